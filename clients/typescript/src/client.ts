@@ -1,0 +1,106 @@
+import { Election } from "./election.js";
+import { type CallOptions, Engine } from "./engine.js";
+import { invalid } from "./errors.js";
+import { acquire, type Lock, type LockNames, type LockOptions } from "./lock.js";
+import { encodeJob, type NewJob } from "./new-job.js";
+import { type PutOptions, Queue, submit } from "./queue.js";
+import type { ConnectOptions } from "./settings.js";
+import { millis, rejectUnknown } from "./wire.js";
+
+/** When a schedule runs: by a cron expression in a time zone (UTC by default), or at an interval. */
+export type ScheduleOptions = ({ cron: string; zone?: string } | { everyMs: number }) &
+  CallOptions & {
+    /** Enqueues a job for every missed run, and not only for the latest. */
+    runMissed?: boolean;
+  };
+
+type Callback<L, T> = (lock: L) => T | Promise<T>;
+type Waiting = LockOptions & { ifAvailable?: false };
+type Trying = LockOptions & { ifAvailable: boolean };
+
+/** Creates a client, which connects at its first call. Share one within a process. */
+export function connect(options: ConnectOptions = {}): Client {
+  return new Client(new Engine(options));
+}
+
+/** A client of a cluster. It fails over, and replaces a lost session. While idle, it lets the process exit. */
+export class Client implements AsyncDisposable {
+  readonly #engine: Engine;
+
+  /** @internal */
+  constructor(engine: Engine) {
+    this.#engine = engine;
+  }
+
+  /**
+   * Waits for a lock in FIFO order, runs `callback`, and releases. Rejects with `LockLost` if the lock
+   * was lost meanwhile, even if the callback has succeeded. The option `signal` does not stop the callback.
+   */
+  lock<T>(names: LockNames, callback: Callback<Lock, T>): Promise<T>;
+  lock<T>(names: LockNames, options: Waiting, callback: Callback<Lock, T>): Promise<T>;
+  /** With `ifAvailable` it does not wait, and passes null if the lock is held. */
+  lock<T>(names: LockNames, options: Trying, callback: Callback<Lock | null, T>): Promise<T>;
+  /** Waits for a lock, which the caller must release, for example with `await using`. */
+  lock(names: LockNames, options?: Waiting): Promise<Lock>;
+  lock(names: LockNames, options: Trying): Promise<Lock | null>;
+  async lock(names: LockNames, second?: Partial<Trying> | Callback<Lock, unknown>, third?: Callback<never, unknown>) {
+    const options = typeof second === "function" ? {} : (second ?? {});
+    const callback = (typeof second === "function" ? second : third) as Callback<Lock | null, unknown> | undefined;
+    const lock = await acquire(this.#engine, names, options);
+    if (!callback) return lock;
+    return lock ? lock.hold(callback, options.signal) : callback(null);
+  }
+
+  election(name: string): Election {
+    return new Election(this.#engine, name);
+  }
+
+  queue(name: string): Queue {
+    return new Queue(this.#engine, name);
+  }
+
+  /** Enqueues up to 1,000 jobs in any queues atomically and in order, and returns their numbers. */
+  async putJobs(jobs: readonly NewJob[], { guard, signal, ...unknown }: PutOptions = {}): Promise<bigint[]> {
+    rejectUnknown(unknown);
+    return jobs.length === 0 ? [] : submit(this.#engine, jobs.map(encodeJob), { guard, signal });
+  }
+
+  /**
+   * Enqueues a job repeatedly, and returns the next run times. Replaces the cluster's schedule of this
+   * name, so every process may call it at its start. With a `key`, runs of the job do not overlap.
+   */
+  async schedule(name: string, job: NewJob, options: ScheduleOptions): Promise<Date[]> {
+    const all: CallOptions & { cron?: string; zone?: string; everyMs?: number; runMissed?: boolean } = options;
+    const { cron, zone, everyMs, runMissed, signal, ...unknown } = all;
+    rejectUnknown(unknown);
+    const body = { name, job: encodeJob(job), cron, zone, every_ms: millis(everyMs), run_missed: runMissed };
+    const response = await this.#engine.call<{ next_ms: string[] }>("/v1/queue/declare", body, signal);
+    return response.next_ms.map((ms) => new Date(Number(ms)));
+  }
+
+  /** Deletes a schedule. The jobs that it has enqueued remain. */
+  async unschedule(name: string, { signal }: CallOptions = {}): Promise<void> {
+    await this.#engine.call("/v1/queue/unschedule", { name }, signal);
+  }
+
+  /**
+   * A unique timestamp that exceeds all that any client received before this call. With a `count` of up
+   * to 1,000,000, it is the first of so many consecutive ones.
+   */
+  async timestamp({ count = 1, signal }: CallOptions & { count?: number } = {}): Promise<bigint> {
+    if (!Number.isInteger(count) || count < 1) throw invalid("the count must be a positive integer");
+    return BigInt((await this.#engine.call<{ first: string }>("/v1/oracle/get", { count }, signal)).first);
+  }
+
+  /**
+   * Ends all calls, and gives up all locks and claims; stop workers first, or their jobs lose an attempt.
+   * Returns within 5 seconds even without a server.
+   */
+  close(): Promise<void> {
+    return this.#engine.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+}

@@ -1,0 +1,156 @@
+import { clearInterval, setInterval } from "node:timers";
+import { ConclaveError, hasReason, SessionLost, Unavailable } from "./errors.js";
+import { Renewer } from "./renewer.js";
+import { Session } from "./session.js";
+import { type ConnectOptions, type Logger, resolve } from "./settings.js";
+import { abortable, isTimeout, scoped, settles } from "./signals.js";
+import { Transport } from "./transport.js";
+import { Waits } from "./waits.js";
+
+export interface CallOptions {
+  /**
+   * Ends the call, even without a server; a write may still apply. The call rejects with the signal's
+   * reason, except that `AbortSignal.timeout` becomes an `Unavailable` that names the last cause.
+   */
+  signal?: AbortSignal;
+}
+
+const CLOSE_TIMEOUT = 2000;
+const TRANSIENT = ["CANCELLED", "NO_SPACE", "PLACE_LOST", "UPGRADE_UNFINISHED"];
+const FULL = ["TOO_MANY_JOBS", "TOO_MANY_LOCKS", "TOO_MANY_WAITS"];
+
+// A program that ends by itself gives up what it holds at once, and not after the TTL.
+const withSession = new Set<Engine>();
+process.on("beforeExit", () => {
+  for (const engine of withSession) void engine.closeSession();
+});
+
+/** What the parts of one client share: its connections, and its current session. */
+export class Engine {
+  readonly transport: Transport;
+  readonly waits = new Waits();
+  readonly logger: Logger;
+  readonly #closed = new AbortController();
+  readonly #keepAlive = setInterval(() => {}, 2 ** 30).unref();
+  #calls = 0;
+  #renewer?: Renewer;
+  #session?: Session;
+  #opening?: Promise<Session>;
+  #closing?: Promise<void>;
+
+  constructor(options: ConnectOptions) {
+    this.transport = new Transport(resolve(options));
+    const logger = options.logger ?? console;
+    this.logger = {
+      warn(message, ...error) {
+        try {
+          logger.warn(`conclave: ${message}`, ...error);
+        } catch {
+          // A broken logger must not keep a job claimed.
+        }
+      },
+    };
+  }
+
+  get closed(): AbortSignal {
+    return this.#closed.signal;
+  }
+
+  /** Keeps the process alive until `work` ends. Nothing else in the client does. */
+  async busy<T>(work: () => Promise<T>): Promise<T> {
+    if (this.#calls++ === 0) this.#keepAlive.ref();
+    try {
+      return await work();
+    } finally {
+      if (--this.#calls === 0) this.#keepAlive.unref();
+    }
+  }
+
+  /** Runs a user's call until its signal is aborted, `limitMs` passes or the client is closed. */
+  async run<T>(
+    signal: AbortSignal | undefined,
+    limitMs: number,
+    work: (signal: AbortSignal) => Promise<T>,
+  ): Promise<T> {
+    try {
+      this.closed.throwIfAborted();
+      const isPlain = !signal && limitMs === Infinity;
+      return await this.busy(() => (isPlain ? work(this.closed) : scoped([signal, this.closed], limitMs, work)));
+    } catch (error) {
+      if (!isTimeout(error)) throw error;
+      throw new Unavailable(`the deadline passed: ${this.transport.cause}`, "DEADLINE_EXCEEDED", true);
+    }
+  }
+
+  /** Makes an idempotent call without a session. */
+  call<T>(path: string, body: object, signal?: AbortSignal): Promise<T> {
+    return this.run(signal, this.transport.settings.timeoutMs, (it) => this.transport.call(path, body, it));
+  }
+
+  /** Runs a user's call that waits in the cluster for up to `waitMs`; see `Waits`. */
+  wait<T>(
+    signal: AbortSignal | undefined,
+    waitMs: number,
+    line: string,
+    call: (waitMs: number, signal: AbortSignal) => Promise<T>,
+  ): Promise<T> {
+    const limit = waitMs + this.transport.settings.timeoutMs;
+    return this.run(signal, limit, (it) => this.waits.run((ms) => call(ms, it), waitMs, line, it));
+  }
+
+  /** The current session, or a new one if that has ended. */
+  async session(signal: AbortSignal): Promise<Session> {
+    if (this.#session && !this.#session.check()) return this.#session;
+    this.#opening ??= this.#open().finally(() => {
+      this.#opening = undefined;
+    });
+    return abortable(this.#opening, signal);
+  }
+
+  /** Whether a worker or a leader loop tries again after this error. */
+  isTransient(error: unknown): boolean {
+    if (error instanceof Unavailable || error instanceof SessionLost) return true;
+    // A route or a token file that has worked before may merely be replaced late.
+    const late = this.transport.settings.tokenFile ? ["UNROUTED", "LOGIN_OVER"] : ["UNROUTED"];
+    return hasReason(error, ...TRANSIENT, ...FULL, ...(this.#session ? late : []));
+  }
+
+  /** Waits briefly for the releases and cancellations that continue in the background. */
+  async settle(ms: number): Promise<void> {
+    await settles(Promise.allSettled(this.#session?.cleanups ?? []), ms);
+  }
+
+  async closeSession(): Promise<void> {
+    const session = this.#session;
+    withSession.delete(this);
+    if (!session || session.check()) return;
+    await this.busy(async () => {
+      await this.settle(CLOSE_TIMEOUT);
+      session.end({ reason: "session_closed", detail: "" });
+      const body = { session_id: session.id };
+      // If this fails, the session expires.
+      await scoped([], CLOSE_TIMEOUT, (it) => this.transport.call("/v1/session/close", body, it)).catch(() => {});
+    });
+  }
+
+  close(): Promise<void> {
+    this.#closing ??= this.busy(async () => {
+      this.#closed.abort(new ConclaveError("the client is closed", "CLIENT_CLOSED", true));
+      await this.closeSession();
+      await this.#renewer?.close();
+      this.transport.move(0);
+    }).finally(() => clearInterval(this.#keepAlive));
+    return this.#closing;
+  }
+
+  async #open(): Promise<Session> {
+    this.closed.throwIfAborted();
+    if (!this.#renewer || this.#renewer.hasFailed) this.#renewer = new Renewer(this.transport);
+    await this.#renewer.ready;
+    const { timeoutMs } = this.transport.settings;
+    this.#session = await scoped([this.closed], timeoutMs, (it) => Session.open(this.transport, this.logger, it));
+    this.#renewer.renew(this.#session);
+    withSession.add(this);
+    return this.#session;
+  }
+}

@@ -1,0 +1,202 @@
+// What locks and elections share: contending, holding and giving up.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import { randomUUID } from "node:crypto";
+import type { CallOptions, Engine } from "./engine.js";
+import { hasReason, LockLost, type Loss, SessionLost, Unavailable } from "./errors.js";
+import type { Holding } from "./holdings.js";
+import type { Session } from "./session.js";
+import { abortable } from "./signals.js";
+import { millis } from "./wire.js";
+
+export interface WaitOptions extends CallOptions {
+  /** Rejects with `WaitTimeout` after this time. By default there is no limit. */
+  waitMs?: number;
+}
+
+/** What the cluster has granted, and to whom. */
+export interface Granted {
+  engine: Engine;
+  session: Session;
+  service: "lock" | "election";
+  name: string;
+  owner: string;
+  /** Who holds it, as far as the deadlock report is concerned. */
+  party: string;
+  request: number;
+  token: string;
+  revision: bigint;
+}
+
+interface GrantResponse {
+  header: { revision: string };
+  token?: string;
+  term: string;
+}
+
+/** The grant whose callback is running. Work that the callback has started may outlive it. */
+const enclosing = new AsyncLocalStorage<() => Granted | undefined>();
+
+/** A held lock or leadership. Leaving the scope of `await using` releases it. */
+export abstract class Grant implements AsyncDisposable {
+  readonly name: string;
+  /** The fencing token, which exceeds those of all earlier conflicting grants. Pass it to the protected resource. */
+  readonly token: bigint;
+  readonly #granted: Granted;
+  readonly #holding: Holding;
+  readonly #ended = new AbortController();
+  #loss?: Loss;
+  #releasing?: Promise<void>;
+
+  /** @internal */
+  constructor(granted: Granted) {
+    this.name = granted.name;
+    this.token = BigInt(granted.token);
+    this.#granted = granted;
+    this.#holding = { token: granted.token, revision: granted.revision, lose: (loss) => this.#lose(loss) };
+    granted.session.holdings.add(this.#holding);
+  }
+
+  /**
+   * Why it is no longer held, or undefined. Makes no call, and is correct even after a pause: expiry
+   * shows here before the cluster can grant it to another. A forced release shows shortly after.
+   */
+  get lost(): Loss | undefined {
+    const loss = this.#granted.session.check();
+    if (loss) this.#lose(loss);
+    return this.#loss;
+  }
+
+  /** Aborted with `LockLost` once it is lost or released. */
+  get signal(): AbortSignal {
+    this.#granted.session.check();
+    return this.#ended.signal;
+  }
+
+  /** Throws `LockLost` unless it is held. */
+  check(): void {
+    if (this.lost) throw this.#error();
+  }
+
+  /** Gives it up, and continues with that if the signal is aborted. Rejects with `LockLost` if it was lost. */
+  release({ signal }: CallOptions = {}): Promise<void> {
+    const [releasing, { engine }] = [this.#startRelease(), this.#granted];
+    if (engine.closed.aborted) return engine.busy(() => releasing);
+    return engine.run(signal, Infinity, (it) => abortable(releasing, signal && it));
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    if (!this.#releasing) await this.#leave();
+  }
+
+  /** @internal Runs `callback` and then releases. An error of the callback matters more than a loss. */
+  hold<T>(callback: (grant: this) => T | Promise<T>, signal?: AbortSignal): Promise<T> {
+    return this.#granted.engine.busy(async () => {
+      let result: T;
+      try {
+        this.check();
+        result = await enclosing.run(() => (this.#loss ? undefined : this.#granted), callback, this);
+      } catch (error) {
+        await this.#leave(signal).catch(() => {});
+        throw error;
+      }
+      if (!this.#releasing) await this.#leave(signal);
+      return result;
+    });
+  }
+
+  /** @internal Aborts `signal`, although it is still held. */
+  interrupt(reason: unknown): void {
+    this.#ended.abort(reason);
+  }
+
+  /** @internal Makes a call as the holder. */
+  protected async ask(method: string, fields: object, signal?: AbortSignal): Promise<void> {
+    this.check();
+    await this.#granted.engine.run(signal, Infinity, (it) => this.#ask(method, fields, it));
+  }
+
+  #ask(method: string, fields: object, signal?: AbortSignal): Promise<{ lost?: boolean }> {
+    const { session, service, name, owner, token } = this.#granted;
+    const body = { name, owner, [service === "lock" ? "token" : "term"]: token, ...fields };
+    return session.ask(`/v1/${service}/${method}`, body, signal);
+  }
+
+  /** Releases at the end of a scope, whose work is done even if no server confirms that in time. */
+  async #leave(signal?: AbortSignal): Promise<void> {
+    const { engine } = this.#granted;
+    const releasing = this.#startRelease();
+    try {
+      await engine.run(signal, engine.transport.settings.timeoutMs, (it) => abortable(releasing, it));
+    } catch (error) {
+      if (this.#loss?.reason !== "released") throw this.#error();
+      if (!(error instanceof Unavailable || signal?.aborted || engine.closed.aborted)) throw error;
+    }
+  }
+
+  #startRelease(): Promise<void> {
+    this.#releasing ??= this.#granted.session.cleanUp(this.#release());
+    return this.#releasing;
+  }
+
+  async #release(): Promise<void> {
+    const { session, service, request } = this.#granted;
+    let loss = this.lost;
+    session.holdings.delete(this.#holding);
+    this.#lose({ reason: "released", detail: "" });
+    try {
+      // A lost grant is released too: that ends its lock-delay and frees the rest of a set.
+      const response = await (service === "lock" ? this.#ask("release", { entry: request }) : this.#ask("resign", {}));
+      if (response.lost) loss ??= { reason: "key_deleted", detail: "" };
+    } catch (error) {
+      // A session needs no permission to release what it holds.
+      if (hasReason(error, "NOT_HOLDER", "PERMISSION_DENIED")) {
+        const { forced = "" } = error.metadata;
+        loss ??= { reason: forced ? "forced" : "key_deleted", detail: forced };
+      } else if (!(error instanceof SessionLost)) {
+        session.abandon(error);
+        throw error;
+      }
+    }
+    if (!loss) return;
+    this.#loss = loss;
+    throw this.#error();
+  }
+
+  #lose(loss: Loss): void {
+    if (this.#loss) return;
+    this.#loss = loss;
+    this.#ended.abort(this.#error());
+  }
+
+  #error(): LockLost {
+    const { reason = "", detail = "" } = this.#loss ?? {};
+    const message = `${JSON.stringify(this.name)} is no longer held: ${reason}${detail && ` (${detail})`}`;
+    return new LockLost(message, "NOT_HOLDER", false, { loss: reason, detail });
+  }
+}
+
+/** Waits for a grant, in FIFO order. A call that is aborted leaves nothing behind. */
+export function contend<G extends Grant>(
+  engine: Engine,
+  kind: new (granted: Granted) => G,
+  request: { service: Granted["service"]; method: string; name: string; body: object; owner?: string },
+  { signal, waitMs }: WaitOptions,
+): Promise<G> {
+  // Distinct owners make the callers within one session exclude each other.
+  const { service, method, name, body, owner = randomUUID() } = request;
+  const outer = enclosing.getStore()?.();
+  // A reentrant acquire overtakes the waiters.
+  const line = request.owner === undefined ? JSON.stringify(body) : "";
+  return engine.wait(signal, millis(waitMs) ?? Infinity, line, async (ms, call) => {
+    const session = await engine.session(call);
+    const party = service === "lock" && outer?.session === session ? outer.party : undefined;
+    return session.wait(`/v1/${service}/${method}`, { ...body, owner, party }, ms, call, {
+      accept({ header, term, token = term }: GrantResponse, request) {
+        const revision = BigInt(header.revision);
+        return new kind({ engine, session, service, name, owner, party: party ?? owner, request, token, revision });
+      },
+      undo: (request) => session.repeat(`/v1/${service}/cancel`, { name, owner, session_id: session.id, request }),
+    });
+  });
+}

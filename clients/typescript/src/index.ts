@@ -1,0 +1,26 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
+export { type Client, connect, type ScheduleOptions } from "./client.js";
+export type { Election, Leader, Leadership } from "./election.js";
+export type { CallOptions } from "./engine.js";
+export {
+  ClaimLost,
+  ConclaveError,
+  JobFailed,
+  LockLost,
+  type Loss,
+  Permanent,
+  SessionLost,
+  Snooze,
+  Unavailable,
+  WaitTimeout,
+} from "./errors.js";
+export type { Grant, WaitOptions } from "./grant.js";
+export type { Job } from "./job.js";
+export type { Lock, LockMode, LockNames, LockOptions } from "./lock.js";
+export type { JobOptions, NewJob } from "./new-job.js";
+export type { PutOptions, Queue } from "./queue.js";
+export type { ConnectOptions, Logger } from "./settings.js";
+export { type Route, router, Task, type TaskOptions } from "./tasks.js";
+export type { Data, Guard } from "./wire.js";
+export type { Handler, Worker, WorkOptions } from "./worker.js";

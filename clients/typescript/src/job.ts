@@ -1,0 +1,169 @@
+import type { Batcher } from "./batcher.js";
+import { ClaimLost, hasReason } from "./errors.js";
+import { encodeJob, type NewJob } from "./new-job.js";
+import type { Session } from "./session.js";
+import { type Data, encode, encodeGuard, type Guard, rejectUnknown } from "./wire.js";
+
+/** A claimed job. */
+export interface Job {
+  readonly queue: string;
+  readonly number: bigint;
+  /** Counts from 1. */
+  readonly attempt: number;
+  readonly body: Buffer;
+  readonly headers: Readonly<Record<string, string>>;
+  /** Empty if it has none, like `key`. */
+  readonly group: string;
+  readonly key: string;
+  /** The run time for which a schedule has enqueued it. */
+  readonly scheduledFor: Date | undefined;
+  /** Aborted with `ClaimLost` when the job is cancelled, times out or loses its session, or a stop times out. */
+  readonly signal: AbortSignal;
+  /**
+   * Completes the job, and atomically enqueues others. The handler's return value is then ignored.
+   * Rejects with `ClaimLost` or `SessionLost` if the claim has ended.
+   */
+  complete(result?: Data, options?: { enqueue?: readonly NewJob[]; guard?: Guard }): Promise<void>;
+}
+
+export interface Claim {
+  number: string;
+  token: string;
+}
+
+export interface TakenJob extends Claim {
+  attempt: number;
+  job: Pick<Job, "queue" | "headers" | "group" | "key"> & { body: string; scheduled_ms: string };
+}
+
+export interface Result {
+  claim: Claim;
+  result: string;
+  dropped: boolean;
+}
+
+const RESULT_BYTES_MAX = 64 * 1024;
+
+/** Sends reports, and returns the claims among them that had ended. */
+export async function sendReports(session: Session, body: object): Promise<Claim[]> {
+  return (await session.ask<{ stale: Claim[] }>("/v1/queue/complete", body)).stale;
+}
+
+/** A job as its worker sees it. */
+export class ClaimedJob implements Job {
+  readonly queue: string;
+  readonly number: bigint;
+  readonly attempt: number;
+  readonly body: Buffer;
+  readonly headers: Readonly<Record<string, string>>;
+  readonly group: string;
+  readonly key: string;
+  readonly scheduledFor: Date | undefined;
+  readonly #claim: Claim;
+  readonly #session: Session;
+  readonly #results: Batcher<Result, boolean>;
+  readonly #ended = new AbortController();
+  readonly #onCancel: () => void;
+  #isCancelled = false;
+  #report?: Promise<void>;
+
+  /** `results` tells for each result whether its claim had ended. */
+  constructor(taken: TakenJob, session: Session, results: Batcher<Result, boolean>, onCancel: () => void) {
+    const { number, token, attempt, job } = taken;
+    ({ queue: this.queue, headers: this.headers, group: this.group, key: this.key } = job);
+    this.number = BigInt(number);
+    this.attempt = attempt;
+    this.body = Buffer.from(job.body, "base64");
+    this.scheduledFor = job.scheduled_ms === "0" ? undefined : new Date(Number(job.scheduled_ms));
+    this.#claim = { number, token };
+    this.#session = session;
+    this.#results = results;
+    this.#onCancel = onCancel;
+  }
+
+  get signal(): AbortSignal {
+    this.#session.check();
+    return this.#ended.signal;
+  }
+
+  get claim(): Claim {
+    return this.#claim;
+  }
+
+  get session(): Session {
+    return this.#session;
+  }
+
+  get isCancelled(): boolean {
+    return this.#isCancelled;
+  }
+
+  /** Whether a report was accepted or is in flight. */
+  get isReporting(): boolean {
+    return this.#report !== undefined;
+  }
+
+  toString(): string {
+    return `job ${this.number} of ${JSON.stringify(this.queue)} (attempt ${this.attempt})`;
+  }
+
+  cancel(why: string): void {
+    this.#isCancelled = true;
+    this.#ended.abort(new ClaimLost(`${this} ${why}`, "STALE_CLAIMS"));
+    this.#onCancel();
+  }
+
+  async complete(result: Data = "", options: Parameters<Job["complete"]>[1] = {}): Promise<void> {
+    const { enqueue = [], guard, ...unknown } = options;
+    rejectUnknown(unknown);
+    const body = { results: [this.#result(result)], jobs: enqueue.map(encodeJob), guard: encodeGuard(guard) };
+    await this.#send(async () => (await sendReports(this.#session, body)).length > 0);
+  }
+
+  /** Completes it in a batch with others. Without a result, it counts as dropped. */
+  succeed(result: Data | undefined): Promise<void> {
+    const report = this.#result(result);
+    return this.#send(() => this.#results.add(report, report.result.length + 100));
+  }
+
+  fail(error: string, dead: boolean): Promise<void> {
+    // The conversion replaces unpaired surrogates, which the server rejects.
+    return this.#sendAlone({
+      nacks: [{ claim: this.#claim, error: Buffer.from(error.slice(0, 1024)).toString(), dead }],
+    });
+  }
+
+  snooze(delayMs: number): Promise<void> {
+    return this.#sendAlone({ snoozes: [{ claim: this.#claim, delay_ms: delayMs }] });
+  }
+
+  /** Waits for a report in flight, which a later one could overtake. */
+  async isReported(): Promise<boolean> {
+    await this.#report?.catch(() => {});
+    return this.isReporting;
+  }
+
+  #result(result: Data | undefined): Result {
+    const dropped = result === undefined || Buffer.byteLength(result) > RESULT_BYTES_MAX;
+    return { claim: this.#claim, result: dropped ? "" : encode(result), dropped };
+  }
+
+  #sendAlone(body: object): Promise<void> {
+    // A session needs no permission to give up a claim that it holds.
+    const denied = (error: unknown): boolean | Promise<never> =>
+      hasReason(error, "PERMISSION_DENIED") || Promise.reject(error);
+    return this.#send(() => sendReports(this.#session, body).then((stale) => stale.length > 0, denied));
+  }
+
+  async #send(isStale: () => Promise<boolean>): Promise<void> {
+    if (this.#report) throw new ClaimLost(`${this} is already reported`, "STALE_CLAIMS");
+    const send = async (): Promise<void> => {
+      if (await isStale()) throw new ClaimLost(`${this} is no longer claimed`, "STALE_CLAIMS");
+    };
+    this.#report = send().catch((error) => {
+      this.#report = undefined;
+      throw error;
+    });
+    await this.#session.cleanUp(this.#report);
+  }
+}

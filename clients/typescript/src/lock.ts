@@ -1,0 +1,67 @@
+import type { CallOptions, Engine } from "./engine.js";
+import { invalid, WaitTimeout } from "./errors.js";
+import { contend, Grant, type WaitOptions } from "./grant.js";
+import { millis, rejectUnknown } from "./wire.js";
+
+export interface LockMode {
+  /** Exclusive by default. */
+  mode?: "exclusive" | "shared";
+  /** Makes the lock a semaphore with this many permits. */
+  limit?: number;
+  /** How many of them to take; one by default. */
+  permits?: number;
+}
+
+/** A lock, or up to 64 that are granted together with one token, so that such calls cannot deadlock. */
+export type LockNames = string | readonly (string | (LockMode & { name: string }))[];
+
+/** The mode applies to each lock that is given by its name alone. */
+export interface LockOptions extends LockMode, WaitOptions {
+  /** If the lock is lost and not released, nobody gets it for this long, so that work in flight can end. */
+  lockDelayMs?: number;
+  /** Makes the lock reentrant among this client's calls with the same owner. Others exclude each other. */
+  owner?: string;
+}
+
+/** A held lock, or several. */
+export class Lock extends Grant {
+  /** Makes an exclusive grant shared, with the same token. There is no upgrade. */
+  downgrade({ signal }: CallOptions = {}): Promise<void> {
+    return this.ask("downgrade", {}, signal);
+  }
+}
+
+/** @internal */
+export async function acquire(
+  engine: Engine,
+  names: LockNames,
+  options: LockOptions & { ifAvailable?: boolean },
+): Promise<Lock | null> {
+  const { signal, ifAvailable, waitMs, lockDelayMs, owner, ...mode } = options;
+  const list = typeof names === "string" ? [names] : names;
+  const locks = list.map((it) => encodeSpec(typeof it === "string" ? { name: it, ...mode } : it));
+  if (locks.length === 0) throw invalid("at least one lock is needed");
+  const [{ name, shared, limit, permits }] = locks;
+  const isPlain = locks.length === 1 && !shared && limit === undefined && permits === undefined;
+  const body = {
+    ...(isPlain ? { name } : { locks }),
+    lock_delay_ms: millis(lockDelayMs),
+    reentrant: owner !== undefined,
+  };
+  const request = { service: "lock", method: isPlain ? "acquire" : "acquire_set", name, body, owner } as const;
+  try {
+    return await contend(engine, Lock, request, { signal, waitMs: ifAvailable ? 0 : waitMs });
+  } catch (error) {
+    if (ifAvailable && error instanceof WaitTimeout) return null;
+    throw error;
+  }
+}
+
+function encodeSpec(spec: LockMode & { name: string }): Omit<typeof spec, "mode"> & { shared: boolean } {
+  const { name, mode = "exclusive", limit, permits, ...unknown } = spec;
+  rejectUnknown(unknown);
+  if (mode !== "exclusive" && mode !== "shared") throw invalid('the mode must be "exclusive" or "shared"');
+  // JSON would turn these into null, which counts as omitted.
+  if (![limit ?? 1, permits ?? 1].every(Number.isInteger)) throw invalid("limit and permits must be integers");
+  return { name, shared: mode === "shared", limit, permits };
+}

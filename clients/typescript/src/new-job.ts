@@ -1,0 +1,60 @@
+import { invalid } from "./errors.js";
+import { type Data, encode, millis, rejectUnknown } from "./wire.js";
+
+export interface JobOptions {
+  headers?: Readonly<Record<string, string>>;
+  /** Highest first. */
+  priority?: number;
+  delayMs?: number;
+  /** The earliest time to run, instead of a delay. */
+  due?: Date;
+  /** Jobs in a group start in order, by default one at a time. */
+  group?: string;
+  /** While a job with this key is unfinished, no other is enqueued, and its number is returned. */
+  key?: string;
+  /** How long the key stays taken after the job is done. */
+  keepKeyMs?: number;
+  /** The job with this `key` gets the new body and options. If it is running, it runs again. */
+  replace?: boolean;
+  /** The limit of attempts. Like the next two, it defaults to the queue's setting. */
+  attempts?: number;
+  /** Fails an attempt after this time, even if its worker is stuck in a loop. */
+  attemptTimeoutMs?: number;
+  /** How long `Queue.result` can read the result. */
+  keepResultMs?: number;
+  /** Adds the job to a batch, which may span queues. */
+  batch?: string;
+  /** Holds the job until these batches have no unfinished job. Enqueue it last, or in the same call. */
+  after?: readonly string[];
+}
+
+/** A job to enqueue with others, with the completion of another, or on a schedule. */
+export interface NewJob extends JobOptions {
+  queue: string;
+  body: Data;
+}
+
+export function encodeJob(job: NewJob): object {
+  const { queue, body, headers, priority, delayMs, due, group, key, keepKeyMs, replace, ...more } = job;
+  const { attempts, attemptTimeoutMs, keepResultMs, batch, after, ...unknown } = more;
+  rejectUnknown(unknown);
+  // JSON would turn NaN into null, which counts as omitted.
+  if (![priority ?? 0, attempts ?? 0].every(Number.isInteger)) throw invalid("priority and attempts must be integers");
+  return {
+    queue,
+    body: encode(body),
+    headers,
+    priority,
+    delay_ms: millis(delayMs),
+    due_ms: millis(due?.getTime()),
+    group,
+    key,
+    key_kept_ms: millis(keepKeyMs),
+    replace,
+    attempts_max: attempts,
+    attempt_timeout_ms: millis(attemptTimeoutMs),
+    result_kept_ms: millis(keepResultMs),
+    batch,
+    after,
+  };
+}

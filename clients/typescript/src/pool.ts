@@ -1,0 +1,140 @@
+import http from "node:http";
+import http2 from "node:http2";
+import https from "node:https";
+import type { Readable } from "node:stream";
+import type { SecureContext } from "node:tls";
+import { now } from "./clock.js";
+import { after, onAbort } from "./signals.js";
+
+export interface Request {
+  url: string;
+  path: string;
+  token: string;
+  body: string;
+  signal: AbortSignal;
+}
+
+export interface Response {
+  status: number;
+  body: Readable;
+}
+
+const UPGRADE_TIMEOUT = 3000;
+const UPGRADE_PAUSE = 60_000;
+// Larger requests would delay the others on a shared connection.
+const MULTIPLEXED_BYTES_MAX = 64 * 1024;
+const MISDIRECTED = 421;
+
+/**
+ * Connections, none of which keeps the process alive.
+ *
+ * HTTP/2 takes less CPU time, but proxies may lack it. So a `multiplexed` pool tries it in the
+ * background, and uses HTTP/1.1 until a server has spoken it.
+ */
+export class Pool {
+  readonly #agents = new Map<string, http.Agent>();
+  readonly #connections = new Map<string, http2.ClientHttp2Session>();
+  readonly #nextUpgrade = new Map<string, number>();
+
+  constructor(
+    private readonly tls: () => SecureContext | undefined,
+    private readonly kind: "multiplexed" | "reused" | "fresh",
+  ) {}
+
+  /** Resolves with the headers. The signal also ends the response's body. */
+  async post(request: Request): Promise<Response> {
+    request.signal.throwIfAborted();
+    const isMultiplexed = this.kind === "multiplexed" && request.body.length <= MULTIPLEXED_BYTES_MAX;
+    const connection = isMultiplexed ? this.#connection(request.url) : undefined;
+    if (!connection) return this.#postHttp1(request);
+    const response = await postHttp2(connection, request);
+    if (response.status !== MISDIRECTED) return response;
+    // A server with `host-whitelist` rejects HTTP/2 without TLS.
+    response.body.resume();
+    connection.close();
+    this.#nextUpgrade.set(request.url, Infinity);
+    return this.#postHttp1(request);
+  }
+
+  /** Reuses none of the present connections. Their requests continue. */
+  reset(): void {
+    for (const agent of this.#agents.values()) {
+      agent.maxFreeSockets = 0;
+      for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();
+    }
+    for (const connection of this.#connections.values()) {
+      connection.close();
+      // A hung server would never let it finish closing.
+      after(UPGRADE_PAUSE, () => connection.destroy());
+    }
+    this.#agents.clear();
+    this.#connections.clear();
+  }
+
+  #postHttp1({ url, path, token, body, signal }: Request): Promise<Response> {
+    const protocol = url.startsWith("https:") ? https : http;
+    const agent =
+      this.#agents.get(url) ?? new protocol.Agent({ keepAlive: this.kind !== "fresh", maxCachedSessions: 0 });
+    this.#agents.set(url, agent);
+    return new Promise((resolve, reject) => {
+      const options = { method: "POST", agent, headers: headers(token), secureContext: this.tls() };
+      const request = protocol.request(url + path, options, (it) => resolve({ status: it.statusCode ?? 0, body: it }));
+      const unsubscribe = onAbort(signal, () => request.destroy(new Error("aborted")));
+      request.on("socket", (socket) => socket.unref());
+      request.on("error", reject).on("close", unsubscribe).end(body);
+    });
+  }
+
+  #connection(url: string): http2.ClientHttp2Session | undefined {
+    const current = this.#connections.get(url);
+    if (current && !current.closed && !current.destroyed) return current;
+    if (now() >= (this.#nextUpgrade.get(url) ?? 0)) this.#upgrade(url);
+    return undefined;
+  }
+
+  #upgrade(url: string): void {
+    this.#nextUpgrade.set(url, now() + UPGRADE_PAUSE);
+    const connection = http2.connect(url, { secureContext: this.tls() });
+    const cancel = after(UPGRADE_TIMEOUT, () => connection.destroy());
+    // Its requests fail with the same error.
+    connection.on("error", () => {}).unref();
+    connection.once("remoteSettings", () => {
+      cancel();
+      this.#connections.set(url, connection);
+      this.#nextUpgrade.delete(url);
+    });
+  }
+}
+
+function postHttp2(connection: http2.ClientHttp2Session, { path, token, body, signal }: Request): Promise<Response> {
+  return new Promise((resolve, reject) => {
+    const stream = connection.request({ ":method": "POST", ":path": path, ...headers(token) });
+    const unsubscribe = onAbort(signal, () => {
+      reject(signal.reason);
+      stream.destroy(new Error("aborted"));
+    });
+    stream.on("response", (it) => resolve({ status: it[":status"] ?? 0, body: stream }));
+    stream.on("error", reject).on("close", () => {
+      unsubscribe();
+      if (!stream.readableDidRead) reject(new Error("the connection was closed"));
+    });
+    stream.end(body);
+  });
+}
+
+function headers(token: string): Record<string, string> {
+  return { "content-type": "application/json", ...(token && { authorization: token }) };
+}
+
+/** Reads a body to its end. A truncated one is not valid JSON, so it needs no error here. */
+export function readText(body: Readable): Promise<string> {
+  return new Promise((resolve) => {
+    let text = "";
+    const finish = (): void => resolve(text);
+    if (body.destroyed) finish();
+    body.setEncoding("utf8").on("data", (chunk: string) => {
+      text += chunk;
+    });
+    body.on("end", finish).on("error", finish).on("close", finish);
+  });
+}

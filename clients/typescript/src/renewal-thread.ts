@@ -1,0 +1,79 @@
+// The program of the thread that renews a client's sessions, even while the main event loop is blocked.
+
+import { parentPort, workerData } from "node:worker_threads";
+import { now } from "./clock.js";
+import { describe, type Loss, SessionLost } from "./errors.js";
+import { Lease } from "./lease.js";
+import type { Notice, Order } from "./renewer.js";
+import { pause } from "./signals.js";
+import { Transport } from "./transport.js";
+import { SESSION_ENDS } from "./wire.js";
+
+const transport = new Transport(workerData);
+const [usual, fresh] = [transport.pool("reused"), transport.pool("fresh")];
+const never = new AbortController().signal;
+const notify = (notice: Notice): void => parentPort?.postMessage(notice);
+
+class Renewals {
+  #loss: Loss = { reason: "session_expired", detail: "" };
+
+  constructor(
+    private readonly id: string,
+    private readonly lease: Lease,
+  ) {}
+
+  async run(): Promise<void> {
+    const { lease } = this;
+    // With a short TTL, renew earlier so that an election fits before the deadline.
+    const interval = Math.min(Math.max(lease.ttlMs * 0.55 - 1250, lease.ttlMs / 6), lease.ttlMs / 3);
+    while (lease.remainingMs > 0) {
+      const due = interval - lease.ageMs;
+      // Timers stop during a suspend.
+      await (due > 0 ? pause(Math.min(due, 1000)) : this.#renew());
+    }
+    notify({ kind: "lost", id: this.id, loss: this.#loss });
+  }
+
+  /** Asks one server after another, without giving up on those that are late. */
+  async #renew(): Promise<void> {
+    const [{ lease }, first, renewed] = [this, transport.current, new AbortController()];
+    let late = Math.min(Math.max(lease.ttlMs / 24, 20), 500);
+    for (let attempt = 0; lease.remainingMs > 0 && !renewed.signal.aborted; attempt++) {
+      void this.#ask((first + attempt) % transport.settings.urls.length, attempt > 0, renewed);
+      await pause(Math.min(late, lease.remainingMs), renewed.signal);
+      late = Math.min(late * 1.5, lease.ttlMs / 6, 1000);
+    }
+  }
+
+  async #ask(server: number, isRepeat: boolean, renewed: AbortController): Promise<void> {
+    const [sent, limit] = [now(), Math.min(this.lease.ttlMs / 2, 15_000)];
+    try {
+      // Behind one address, only a new connection can lead to another member.
+      const pool = isRepeat ? fresh : usual;
+      await transport.attempt(server, pool, "/v1/session/renew", { session_id: this.id }, limit, never);
+    } catch (error) {
+      if (this.lease.remainingMs === 0) return;
+      this.#loss.detail = describe(error);
+      if (!(error instanceof SessionLost)) return;
+      this.#loss = { reason: SESSION_ENDS[error.reason], detail: "" };
+      this.lease.end();
+      return;
+    }
+    this.lease.extend(sent);
+    this.#loss.detail = "";
+    if (isRepeat && !renewed.signal.aborted) {
+      // The first attempt was overtaken, so its member is probably hung.
+      usual.reset();
+      transport.move(server);
+      notify({ kind: "moved", server });
+    }
+    renewed.abort();
+  }
+}
+
+parentPort?.on("message", (order: Order) => {
+  transport.current = order.server;
+  transport.credentials.login = order.login;
+  void new Renewals(order.id, new Lease(order.ttlMs, order.memory)).run();
+});
+notify({ kind: "ready" });

@@ -1,0 +1,51 @@
+// Turns the end of a handler into the report of its job.
+
+import { ClaimLost, describe, Permanent, SessionLost, Snooze } from "./errors.js";
+import type { ClaimedJob } from "./job.js";
+import type { Logger } from "./settings.js";
+import type { Data } from "./wire.js";
+
+export type Outcome = { value: unknown } | { error: unknown };
+
+/** Never rejects. If the cluster refuses the report, the session is abandoned, since only that frees the job. */
+export async function report(job: ClaimedJob, outcome: Outcome, isOverdue: boolean, logger: Logger): Promise<void> {
+  try {
+    if (job.isReporting && (await job.isReported())) {
+      if ("error" in outcome) logger.warn(`the handler of ${job} failed after its completion`, outcome.error);
+    } else if (job.isCancelled) {
+      // Even a handler that returned may have skipped work, since it saw the signal.
+      if (isOverdue) await job.snooze(0);
+      else logger.warn(describe(job.signal.reason));
+    } else if ("error" in outcome) await fail(job, outcome.error, logger);
+    else await succeed(job, outcome.value, logger);
+  } catch (error) {
+    logger.warn(`the outcome of ${job} was discarded: ${describe(error)}`);
+    if (!isLost(error)) job.session.abandon(error);
+  }
+}
+
+function isLost(error: unknown): boolean {
+  return error instanceof ClaimLost || error instanceof SessionLost;
+}
+
+function fail(job: ClaimedJob, error: unknown, logger: Logger): Promise<void> {
+  const delayMs = error instanceof Snooze ? Math.ceil(error.delayMs) : -1;
+  if (Number.isSafeInteger(delayMs) && delayMs >= 0) return job.snooze(delayMs);
+  logger.warn(`${job} ${error instanceof Permanent ? "is dead" : "failed"}`, error);
+  return job.fail(describe(error), error instanceof Permanent);
+}
+
+async function succeed(job: ClaimedJob, value: unknown, logger: Logger): Promise<void> {
+  let result: Data | undefined;
+  try {
+    result = typeof value === "string" || value instanceof Uint8Array ? value : (JSON.stringify(value) ?? "");
+  } catch (error) {
+    logger.warn(`the result of ${job} was dropped: ${describe(error)}`);
+  }
+  try {
+    await job.succeed(result);
+  } catch (error) {
+    if (isLost(error)) throw error;
+    await fail(job, error, logger);
+  }
+}

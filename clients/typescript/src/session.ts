@@ -1,0 +1,182 @@
+import { randomBytes } from "node:crypto";
+import { now } from "./clock.js";
+import { describe, hasReason, type Loss, SessionLost, Unavailable } from "./errors.js";
+import { decodeLoss, Holdings, type SessionEvent } from "./holdings.js";
+import { Lease } from "./lease.js";
+import type { Logger } from "./settings.js";
+import { pause, scoped } from "./signals.js";
+import type { Body, Transport } from "./transport.js";
+import { SESSION_ENDS } from "./wire.js";
+
+// A retry that fails like this has not reached the wait that an earlier attempt began.
+const REJECTED_EARLY = ["", "PERMISSION_DENIED", "LOGIN_NEEDED", "LOGIN_OVER", "LOGIN_FAILED", "UNROUTED"];
+
+/** A session: its request IDs, and the news of its end. */
+export class Session {
+  readonly holdings = new Holdings();
+  /** Releases, reports and cancellations that continue without their callers. */
+  readonly cleanups = new Set<Promise<unknown>>();
+  readonly #ended = new AbortController();
+  readonly #unfinished = new Set<number>();
+  #lastRequest = 0;
+  #loss?: Loss;
+
+  private constructor(
+    private readonly transport: Transport,
+    private readonly logger: Logger,
+    readonly id: string,
+    readonly lease: Lease,
+  ) {
+    void this.#followEvents();
+  }
+
+  static async open(transport: Transport, logger: Logger, signal: AbortSignal): Promise<Session> {
+    const { ttlMs, name } = transport.settings;
+    const body = { ttl_ms: ttlMs, name, secret: randomBytes(16).toString("base64") };
+    let sent = now();
+    const opened = await transport.call<{ session_id: string; ttl_ms: string }>("/v1/session/open", body, signal);
+    const renewal = (): object => {
+      sent = now();
+      return { session_id: opened.session_id };
+    };
+    // A retry does not renew the session, so much of its TTL may be gone.
+    if (now() - sent > ttlMs / 3) {
+      await transport.call("/v1/session/renew", renewal, signal).catch((error) => {
+        throw error instanceof SessionLost ? new Unavailable("the session expired while it was being opened") : error;
+      });
+    }
+    const lease = new Lease(Number(opened.ttl_ms));
+    lease.start(sent);
+    return new Session(transport, logger, opened.session_id, lease);
+  }
+
+  /** Aborted with `SessionLost` when the session ends. */
+  get signal(): AbortSignal {
+    return this.#ended.signal;
+  }
+
+  /** Why it has ended, if it has. Reads the clock, since no timer fires in a paused process. */
+  check(): Loss | undefined {
+    if (!this.#loss && this.lease.remainingMs === 0) this.end({ reason: "session_expired", detail: "" });
+    return this.#loss;
+  }
+
+  /** Stops renewing, and fails the session's calls and grants. The first reason wins. */
+  end(loss: Loss): void {
+    if (this.#loss) return;
+    this.#loss = loss;
+    this.lease.end();
+    const cause = loss.detail || (loss.reason === "session_expired" ? this.transport.cause : "");
+    const message = `the session was lost: ${loss.reason}${cause && ` (${cause})`}`;
+    if (loss.reason !== "session_closed") this.logger.warn(message);
+    this.holdings.loseAll(loss);
+    this.#ended.abort(new SessionLost(message, `SESSION_${loss.reason.replace("session_", "").toUpperCase()}`, true));
+  }
+
+  /** Frees what the cluster refuses to take back. The session is left to expire, so that its holders can stop. */
+  abandon(error: unknown): void {
+    this.end({ reason: "abandoned", detail: describe(error) });
+  }
+
+  /** Executes a request exactly once, retrying until the session ends. */
+  async ask<T>(path: string, body: object, signal?: AbortSignal): Promise<T> {
+    let request = 0;
+    const attempt = (): object => {
+      request ||= this.#begin();
+      return { ...body, ...this.numbered(request) };
+    };
+    try {
+      return await this.repeat(path, attempt, signal);
+    } finally {
+      this.#unfinished.delete(request);
+    }
+  }
+
+  /**
+   * Like `ask`, for a request that waits in the cluster for `waitMs`. If it is abandoned, `undo`
+   * runs in the background. `accept` runs before the request counts as finished.
+   */
+  async wait<R, T>(
+    path: string,
+    body: object,
+    waitMs: number,
+    signal: AbortSignal,
+    steps: { accept(response: R, request: number): T; undo(request: number): Promise<unknown> },
+  ): Promise<T> {
+    const end = now() + waitMs;
+    let request = 0;
+    const attempt = (): object => {
+      request ||= this.#begin();
+      // Zero means "do not wait", but the last attempt of a wait still has to.
+      const left = waitMs === Infinity ? undefined : waitMs && Math.max(Math.ceil(end - now()), 1);
+      return { ...body, ...this.numbered(request), wait_ms: left };
+    };
+    try {
+      const accepted = steps.accept(await this.repeat<R>(path, attempt, signal, waitMs > 0), request);
+      this.#unfinished.delete(request);
+      return accepted;
+    } catch (error) {
+      const isAbandoned = signal.aborted || (hasReason(error, ...REJECTED_EARLY) && error.mayHaveApplied);
+      if (!isAbandoned || !request) this.#unfinished.delete(request);
+      else void this.cleanUp(this.#undo(request, steps.undo));
+      throw error;
+    }
+  }
+
+  /** Sends an idempotent request until the cluster responds or the session ends. */
+  async repeat<T>(path: string, body: Body, signal?: AbortSignal, waits = false): Promise<T> {
+    if (this.check()) throw new SessionLost(this.signal.reason.message, this.signal.reason.reason);
+    const send = (it: AbortSignal): Promise<T> => this.transport[waits ? "wait" : "call"](path, body, it);
+    try {
+      return await (signal ? scoped([signal, this.signal], Infinity, send) : send(this.signal));
+    } catch (error) {
+      const isOwn = error instanceof SessionLost && error !== signal?.reason;
+      if (isOwn) this.end({ reason: SESSION_ENDS[error.reason], detail: "" });
+      throw error;
+    }
+  }
+
+  /** The fields that identify a request and acknowledge the finished ones. */
+  numbered(request: number): object {
+    const unfinished = [...this.#unfinished];
+    let acknowledged = this.#lastRequest;
+    for (; unfinished.at(-1) === acknowledged; acknowledged--) unfinished.pop();
+    // The server takes no longer list.
+    if (unfinished.length > 4096) acknowledged = unfinished.splice(4096)[0] - 1;
+    return { session_id: this.id, number: { request, acknowledged, unfinished } };
+  }
+
+  /** Registers work that closing the client waits for. */
+  cleanUp<T>(work: Promise<T>): Promise<T> {
+    const forget = (): boolean => this.cleanups.delete(work);
+    this.cleanups.add(work);
+    work.then(forget, forget);
+    return work;
+  }
+
+  #begin(): number {
+    if (this.#unfinished.size === 0) this.holdings.forgetLosses();
+    this.#unfinished.add(++this.#lastRequest);
+    return this.#lastRequest;
+  }
+
+  async #undo(request: number, undo: (request: number) => Promise<unknown>): Promise<void> {
+    try {
+      await undo(request);
+    } catch (error) {
+      // It is denied only if the session has nothing to give up.
+      if (!hasReason(error, "PERMISSION_DENIED", "CANCELLED")) this.abandon(error);
+    } finally {
+      this.#unfinished.delete(request);
+    }
+  }
+
+  async #followEvents(): Promise<void> {
+    const deliver = (it: SessionEvent): void => (it.ended ? this.end(decodeLoss(it.ended)) : this.holdings.apply(it));
+    while (!this.#loss) {
+      // Renewals meet the same rejection, and report it.
+      await this.transport.stream("/v1/session/watch", { session_id: this.id }, this.signal, deliver).catch(() => {});
+      await pause(1000, this.signal);
+    }
+  }
+}

@@ -1,0 +1,72 @@
+import { invalid } from "./errors.js";
+import { rejectUnknown } from "./wire.js";
+
+/** Receives failed jobs, lost sessions and outages. `console` is one. */
+export interface Logger {
+  warn(message: string, error?: unknown): void;
+}
+
+/** The defaults of endpoints and credentials come from the variables that the CLI reads. */
+export interface ConnectOptions {
+  /** `HOST[:PORT]` or `http(s)://HOST[:PORT]`, as a list or separated by commas. */
+  endpoints?: string | readonly string[];
+  /** How long locks and claims outlive this process if it dies; 30 s by default. */
+  ttlMs?: number;
+  /** How long a call without a session is retried, or a limited wait may be overdue; 15 s by default. */
+  timeoutMs?: number;
+  /** The session's name in listings. */
+  name?: string;
+  /** `NAME` or `NAME:PASSWORD`. */
+  user?: string;
+  password?: string;
+  /** A JWT, instead of a user. */
+  token?: string;
+  /** A file with a JWT. Like the three TLS files, it is read again when it changes. */
+  tokenFile?: string;
+  cacert?: string;
+  cert?: string;
+  key?: string;
+  logger?: Logger;
+}
+
+/** Plain data, so that the renewal thread can have a copy. */
+export type Settings = Required<Omit<ConnectOptions, "endpoints" | "logger">> & { urls: string[] };
+
+const variable = (name: string): string => process.env[`CONCLAVE_${name}`] ?? "";
+
+/** Validates the options without contacting a server. */
+export function resolve(options: ConnectOptions): Settings {
+  const {
+    endpoints = variable("ENDPOINTS") || "127.0.0.1:2379",
+    ttlMs = 30_000,
+    timeoutMs = 15_000,
+    name = "",
+    user: login = variable("USER"),
+    password = login.split(":").slice(1).join(":") || variable("PASSWORD"),
+    token = options.user || options.tokenFile ? "" : variable("AUTH_JWT_TOKEN"),
+    tokenFile = options.user || options.token ? "" : variable("AUTH_JWT_TOKEN_FILE"),
+    cacert = variable("CACERT"),
+    cert = variable("CERT"),
+    key = variable("KEY"),
+    logger: _,
+    ...unknown
+  } = options;
+  rejectUnknown(unknown);
+  // Ignoring it would give this client other locks than the CLI next to it.
+  if (variable("NAMESPACE")) throw invalid("CONCLAVE_NAMESPACE is not supported; unset it and use full names");
+  if (!(ttlMs >= 500 && ttlMs <= 86_400_000)) throw invalid("ttlMs must be between 500 ms and 24 h");
+  if (!(timeoutMs > 0)) throw invalid("timeoutMs must be positive");
+  if (token && tokenFile) throw invalid("token and tokenFile exclude each other");
+  const list = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
+  if (list.length === 0) throw invalid("at least one endpoint is needed");
+  const urls = list.map((it) => toUrl(it.trim(), cacert || cert ? "https" : "http"));
+  const [user] = login.split(":");
+  return { urls, ttlMs: Math.ceil(ttlMs), timeoutMs, name, user, password, token, tokenFile, cacert, cert, key };
+}
+
+function toUrl(endpoint: string, scheme: string): string {
+  const parts = /^(?:(https?):\/\/)?([\w.-]+|\[[\da-f:.]+\])(?::(\d+))?\/?$/i.exec(endpoint);
+  const url = parts && `${parts[1]?.toLowerCase() ?? scheme}://${parts[2]}:${parts[3] ?? 2379}`;
+  if (url && URL.canParse(url)) return url;
+  throw invalid(`the endpoint ${JSON.stringify(endpoint)} is not HOST[:PORT] or http(s)://HOST[:PORT]`);
+}

@@ -1,0 +1,116 @@
+import type { Client } from "./client.js";
+import { describe, invalid, Permanent } from "./errors.js";
+import type { WaitOptions } from "./grant.js";
+import type { Job } from "./job.js";
+import type { JobOptions, NewJob } from "./new-job.js";
+import type { PutOptions } from "./queue.js";
+import type { Handler } from "./worker.js";
+
+/** The job options are defaults for each of the task's jobs. */
+export interface TaskOptions<A> extends JobOptions {
+  /** `tasks` by default. */
+  queue?: string;
+  /**
+   * Checks the arguments after their trip through JSON, and returns them or throws; for example, the
+   * `parse` of a Zod schema. An argument that is missing from what it returns is rejected as unknown.
+   */
+  parse(args: Record<string, unknown>): A;
+}
+
+/** A task with its function, for `router`. */
+export interface Route {
+  readonly name: string;
+  run(args: Record<string, unknown>, job: Job): unknown;
+}
+
+/** A function that runs as a job, in any language. `A` has its arguments by name, and `R` is its result. */
+export class Task<A extends object, R = unknown> {
+  readonly queue: string;
+  readonly #parse: TaskOptions<A>["parse"];
+  readonly #defaults: JobOptions;
+
+  /** Results are kept for an hour, unless `keepResultMs` says otherwise. */
+  constructor(
+    readonly name: string,
+    { queue = "tasks", parse, keepResultMs = 3_600_000, ...defaults }: TaskOptions<A>,
+  ) {
+    this.queue = queue;
+    this.#parse = parse;
+    this.#defaults = { ...defaults, keepResultMs };
+  }
+
+  /** The job for `putJobs`, `complete` or `schedule`. Throws if a worker would reject the arguments. */
+  job(args: A, options: JobOptions = {}): NewJob {
+    try {
+      const body = JSON.stringify({ task: this.name, args });
+      this.#check(decodeCall(body).args);
+      return { ...this.#defaults, ...options, queue: this.queue, body };
+    } catch (error) {
+      throw invalid(this.#misfit(error));
+    }
+  }
+
+  /** Enqueues it exactly once, and returns the job's number. */
+  async enqueue(client: Client, args: A, { guard, signal, ...options }: JobOptions & PutOptions = {}): Promise<bigint> {
+    const { queue, body, ...rest } = this.job(args, options);
+    return client.queue(queue).put(body, { ...rest, guard, signal });
+  }
+
+  /** Waits for the result, whose type is not checked. Rejects with `JobFailed` if there is none. */
+  async result(client: Client, number: bigint, options?: WaitOptions): Promise<R> {
+    return JSON.parse((await client.queue(this.queue).result(number, options)).toString() || "null");
+  }
+
+  handle(run: (args: A, job: Job) => R | Promise<R>): Route {
+    const check = (args: Record<string, unknown>): A => {
+      try {
+        return this.#check(args);
+      } catch (cause) {
+        throw new Permanent(this.#misfit(cause), { cause });
+      }
+    };
+    return { name: this.name, run: (args, job) => run(check(args), job) };
+  }
+
+  #check(args: Record<string, unknown>): A {
+    const parsed = this.#parse(args);
+    const unknown = Object.keys(args).find((name) => !Object.hasOwn(parsed, name));
+    if (unknown !== undefined) throw new Permanent(`unknown argument ${JSON.stringify(unknown)}`);
+    return parsed;
+  }
+
+  #misfit(error: unknown): string {
+    return `the arguments do not fit the task ${JSON.stringify(this.name)}: ${describe(error)}`;
+  }
+}
+
+/** The handler that runs these tasks. Any other job, or one whose arguments do not fit, is dead at once. */
+export function router(...routes: Route[]): Handler {
+  const byName = new Map(routes.map((it) => [it.name, it]));
+  if (byName.size < routes.length) throw invalid("two tasks have the same name");
+  return async (job) => {
+    const { task, args } = decodeCall(job.body);
+    const route = byName.get(task);
+    if (!route) {
+      const known = [...byName.keys()].sort().join(", ");
+      throw new Permanent(`unknown task ${JSON.stringify(task.slice(0, 200))}; this worker has: ${known}`);
+    }
+    const value = await route.run(args, job);
+    // The worker would store text and bytes as they are. In a task's JSON, bytes are base64.
+    if (value instanceof Uint8Array) return JSON.stringify(Buffer.from(value).toString("base64"));
+    return typeof value === "string" ? JSON.stringify(value) : (value ?? null);
+  };
+}
+
+function decodeCall(body: string | Buffer): { task: string; args: Record<string, unknown> } {
+  try {
+    const { task, args } = JSON.parse(
+      typeof body === "string" ? body : new TextDecoder("utf-8", { fatal: true }).decode(body),
+    );
+    if (typeof task !== "string") throw new TypeError('"task" is not a string');
+    if (typeof (args ?? {}) !== "object" || Array.isArray(args)) throw new TypeError('"args" is not an object');
+    return { task, args: args ?? {} };
+  } catch (error) {
+    throw new Permanent(`the body is not a task like {"task": NAME, "args": {...}}: ${describe(error)}`);
+  }
+}

@@ -1,0 +1,99 @@
+// The encodings of the JSON API.
+
+import {
+  ClaimLost,
+  ConclaveError,
+  invalid,
+  LockLost,
+  type Loss,
+  SessionLost,
+  Unavailable,
+  WaitTimeout,
+} from "./errors.js";
+
+/** Text is sent as UTF-8. */
+export type Data = string | Uint8Array;
+
+/** Makes a write fail with `LockLost` unless `token` holds the lock when it applies. Any grant is a guard. */
+export interface Guard {
+  readonly name: string;
+  readonly token: bigint;
+  /** Also accepts a shared holder, or a semaphore's. */
+  readonly allowShared?: boolean;
+}
+
+export const SESSION_ENDS: Record<string, Loss["reason"]> = {
+  SESSION_NOT_FOUND: "session_expired",
+  SESSION_EXPIRED: "session_expired",
+  SESSION_CLOSED: "session_closed",
+  SESSION_REVOKED: "revoked",
+  SESSION_SUPERSEDED: "superseded",
+};
+const BY_REASON: Record<string, typeof ConclaveError> = {
+  LOCK_HELD: WaitTimeout,
+  WAIT_TIMED_OUT: WaitTimeout,
+  NOT_HOLDER: LockLost,
+  STALE_CLAIMS: ClaimLost,
+  OVERLOADED: Unavailable,
+  TOO_MANY_REQUESTS: Unavailable,
+};
+// The login belongs to the etcd API, which has no reasons, but stable messages.
+const ETCD_REASONS = new Map([
+  ["etcdserver: too many requests", "OVERLOADED"],
+  ["etcdserver: authentication is not enabled", "LOGIN_DISABLED"],
+  ["etcdserver: authentication failed, invalid user ID or password", "LOGIN_FAILED"],
+]);
+const TEMPORARY_CODES = [4, 13, 14];
+
+export interface WireError {
+  code: number;
+  message: string;
+  reason?: string;
+  may_have_applied?: boolean;
+  metadata?: Record<string, string>;
+}
+
+export function decodeError(body: WireError): ConclaveError {
+  const reason = body.reason || (ETCD_REASONS.get(body.message) ?? "");
+  const byCode = TEMPORARY_CODES.includes(body.code) ? Unavailable : ConclaveError;
+  const kind = reason in SESSION_ENDS ? SessionLost : (BY_REASON[reason] ?? byCode);
+  return new kind(body.message, reason, body.may_have_applied ?? kind === Unavailable, body.metadata);
+}
+
+/** The error for a status other than 200, which may be a proxy's. */
+export function decodeRejection(url: string, status: number, text: string): ConclaveError {
+  try {
+    const body: WireError = JSON.parse(text);
+    // Some proxies also respond in JSON, but not with a gRPC code.
+    if (typeof body.message === "string" && body.code >= 1 && body.code <= 16) return decodeError(body);
+  } catch {
+    // A proxy's page is described below.
+  }
+  const message = `${url}: HTTP ${status} ${text.slice(0, 200).replace(/\s+/g, " ")}`;
+  if ([408, 429, 500, 502, 503, 504].includes(status)) return new Unavailable(message, "", true);
+  return new ConclaveError(message, { 404: "UNROUTED", 413: "REQUEST_TOO_LARGE" }[status]);
+}
+
+export function encode(data: Data): string {
+  if (typeof data !== "string" && !ArrayBuffer.isView(data)) throw invalid("expected a string or a Uint8Array");
+  return Buffer.from(data).toString("base64");
+}
+
+export function encodeGuard(guard: Guard | undefined): object | undefined {
+  // `null`, as from a lock that was not available, must not write unguarded.
+  if (guard === null) throw invalid("the guard is null");
+  return guard && { name: guard.name, token: String(guard.token), allow_shared: guard.allowShared };
+}
+
+/** Rounds up, since zero often means "none". */
+export function millis(ms: number | undefined): number | undefined {
+  if (ms === undefined) return undefined;
+  if (!Number.isFinite(ms) || ms < 0) throw invalid(`${ms} is not a number of milliseconds`);
+  return Math.ceil(ms);
+}
+
+/** For callers without a type checker: a misspelled guard must not write unguarded. */
+export function rejectUnknown(options: object): void {
+  const names = Object.keys(options);
+  if (names.length > 0) throw invalid(`unknown options: ${names.join(", ")}`);
+}

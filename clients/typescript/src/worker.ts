@@ -1,0 +1,183 @@
+import { setImmediate } from "node:timers/promises";
+import { Batcher } from "./batcher.js";
+import { Claims } from "./claims.js";
+import type { Engine } from "./engine.js";
+import { describe, invalid, WaitTimeout } from "./errors.js";
+import { ClaimedJob, type Job, type Result, sendReports, type TakenJob } from "./job.js";
+import { type Outcome, report } from "./report.js";
+import type { Session } from "./session.js";
+import { abortable, after, onAbort, pause, settles } from "./signals.js";
+import { millis, rejectUnknown } from "./wire.js";
+
+/**
+ * Returning completes the job: text or bytes become its result, and other values do as JSON. A result
+ * over 64 KiB is dropped. Throwing fails the attempt; see also `Permanent` and `Snooze`.
+ */
+export type Handler = (job: Job) => unknown;
+
+export interface WorkOptions {
+  /** How many jobs run at a time, up to 1,000; one by default. */
+  concurrency?: number;
+  /** Stops the worker like `stop()`. */
+  signal?: AbortSignal;
+}
+
+// How long a handler has to end after its job was cancelled.
+const GRACE = 1000;
+// How many handlers may run beyond that without counting towards the concurrency.
+const STRAGGLERS_MAX = 64;
+const TAKE = "/v1/queue/take";
+
+/** Runs a handler for each job of a queue, and reports how it ended. Outlasts outages. */
+export class Worker implements AsyncDisposable {
+  /** Resolves once it has stopped. Rejects, also after the running jobs, if the cluster rejects it for good. */
+  readonly done: Promise<void>;
+  readonly #engine: Engine;
+  readonly #queue: string;
+  readonly #handler: Handler;
+  readonly #stopping = new AbortController();
+  readonly #overdue = new AbortController();
+  readonly #running = new Map<ClaimedJob, Promise<void>>();
+  #current?: { claims: Claims; results: Batcher<Result, boolean> };
+  #stragglers = 0;
+  #madeRoom = (): void => {};
+
+  /** @internal */
+  constructor(engine: Engine, queue: string, handler: Handler, { concurrency = 1, signal, ...unknown }: WorkOptions) {
+    rejectUnknown(unknown);
+    if (typeof handler !== "function") throw invalid("the handler must be a function");
+    if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > 1000) {
+      throw invalid("the concurrency must be between 1 and 1,000");
+    }
+    engine.closed.throwIfAborted();
+    this.#engine = engine;
+    this.#queue = queue;
+    this.#handler = handler;
+    onAbort(this.#stopping.signal, () => this.#madeRoom());
+    this.done = engine.busy(() => this.#run(concurrency, signal));
+  }
+
+  /**
+   * Takes no more jobs, and waits for those that run. After `timeoutMs` it aborts their signals, and
+   * returns within 3 seconds even without a server. Each such job is given back when its handler ends.
+   */
+  async stop({ timeoutMs }: { timeoutMs?: number } = {}): Promise<void> {
+    const cancel = after(millis(timeoutMs) ?? Infinity, () => this.#overdue.abort());
+    this.#stopping.abort();
+    await this.done.finally(cancel);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.stop();
+  }
+
+  async #run(concurrency: number, signal: AbortSignal | undefined): Promise<void> {
+    const subscriptions = [signal, this.#engine.closed].map((it) => onAbort(it, () => this.#stopping.abort()));
+    try {
+      await this.#claim(concurrency);
+    } finally {
+      for (const unsubscribe of subscriptions) unsubscribe();
+      await this.#finish();
+    }
+  }
+
+  async #claim(concurrency: number): Promise<void> {
+    const [engine, { signal }] = [this.#engine, this.#stopping];
+    while (!signal.aborted) {
+      const free = concurrency - this.#running.size - Math.max(this.#stragglers - STRAGGLERS_MAX, 0);
+      if (free <= 0) {
+        await new Promise<void>((resolve) => {
+          this.#madeRoom = resolve;
+        });
+        // A batch of reports frees several slots at once.
+        await setImmediate();
+        continue;
+      }
+      try {
+        await engine.wait(signal, Infinity, `queue ${this.#queue}`, (ms, it) => this.#take(free, ms, it));
+      } catch (error) {
+        if (signal.aborted) return;
+        if (!engine.isTransient(error)) throw error;
+        engine.logger.warn(`failed to claim jobs of ${JSON.stringify(this.#queue)}; retrying: ${describe(error)}`);
+        await pause(500, signal);
+      }
+    }
+  }
+
+  async #take(max: number, waitMs: number, signal: AbortSignal): Promise<void> {
+    const [session, body] = [await this.#engine.session(signal), { queue: this.#queue, max }];
+    const jobs = await session.wait(TAKE, body, waitMs, signal, {
+      accept: (response: { jobs: TakenJob[] }) => response.jobs,
+      undo: (request) => withdraw(session, body, request),
+    });
+    if (jobs.length === 0 && waitMs === 0) throw new WaitTimeout("no job is ready");
+    for (const job of jobs) this.#start(session, job);
+  }
+
+  #start(session: Session, taken: TakenJob): void {
+    // The job of a lost session may already run elsewhere.
+    if (session.check()) return;
+    if (this.#current?.claims.session !== session) {
+      this.#current = { claims: new Claims(session), results: new Batcher((it) => complete(session, it)) };
+    }
+    const { claims, results } = this.#current;
+    let giveUp = (): void => {};
+    const job = new ClaimedJob(taken, session, results, () => after(GRACE, giveUp));
+    const ended = new Promise<undefined>((resolve) => {
+      giveUp = () => resolve(undefined);
+    });
+    claims.add(job);
+    const processed = this.#process(job, ended).finally(() => {
+      claims.delete(job);
+      this.#running.delete(job);
+      this.#madeRoom();
+    });
+    this.#running.set(job, processed);
+  }
+
+  async #process(job: ClaimedJob, givenUp: Promise<undefined>): Promise<void> {
+    const { logger } = this.#engine;
+    const handling = handle(this.#handler, job);
+    const outcome = await Promise.race([handling, givenUp]);
+    if (outcome) return report(job, outcome, this.#overdue.signal.aborted, logger);
+    const limit = ++this.#stragglers > STRAGGLERS_MAX ? `; with ${this.#stragglers} of them, it takes fewer jobs` : "";
+    logger.warn(`the handler of ${job} still runs, although its signal was aborted${limit}`);
+    // After a stop the claim may be live, and no other worker must get the job while it runs here.
+    void handling.then((late) => {
+      this.#stragglers--;
+      this.#madeRoom();
+      return report(job, late, this.#overdue.signal.aborted, logger);
+    });
+  }
+
+  async #finish(): Promise<void> {
+    const finished = Promise.all(this.#running.values());
+    await abortable(finished, this.#overdue.signal).catch(() => {
+      for (const job of this.#running.keys()) job.cancel("was interrupted, since its worker is stopping");
+      return settles(finished, 1.5 * GRACE);
+    });
+    await this.#engine.settle(GRACE);
+  }
+}
+
+async function handle(handler: Handler, job: Job): Promise<Outcome> {
+  try {
+    return { value: await handler(job) };
+  } catch (error) {
+    return { error };
+  }
+}
+
+/** Tells for each result whether its claim had ended. */
+async function complete(session: Session, results: Result[]): Promise<boolean[]> {
+  const stale = await sendReports(session, { results });
+  return results.map(({ claim }) => stale.some((it) => it.number === claim.number && it.token === claim.token));
+}
+
+/** Ends a take. It may have claimed jobs already, which only its response names. */
+async function withdraw(session: Session, body: object, request: number): Promise<void> {
+  await session.repeat("/v1/session/withdraw", () => session.numbered(request));
+  const again = (): object => ({ ...body, wait_ms: 0, ...session.numbered(request) });
+  const { jobs } = await session.repeat<{ jobs: TakenJob[] }>(TAKE, again);
+  if (jobs.length > 0) await sendReports(session, { releases: jobs.map(({ number, token }) => ({ number, token })) });
+}

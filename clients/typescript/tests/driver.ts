@@ -1,0 +1,129 @@
+// Runs the conformance scenarios' commands; see docs/reference/clients.md for the protocol.
+
+import { once } from "node:events";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client } from "../dist/client.js";
+import { Engine } from "../dist/engine.js";
+import { ConclaveError, type Grant, type Job, SessionLost, Unavailable, type Worker } from "../dist/index.js";
+
+// The scenarios need counters in the client's session, which only its internals can offer.
+const engine = new Engine({ ttlMs: Number(process.env.DRIVER_TTL_MS) });
+const client: Client = Reflect.construct(Client, [engine]);
+const grants = new Map<string, Grant>();
+const workers = new Map<string, Worker>();
+const commands = new Map<string, AbortController>();
+
+function find<T>(map: Map<string, T>, id: string): T {
+  const found = map.get(id);
+  if (!found) throw new Error(`no command ${id}`);
+  return found;
+}
+
+async function add(name: string): Promise<string> {
+  const session = await engine.session(engine.closed);
+  return (await session.ask<{ value: string }>("/v1/counter/add", { name, amount: 1 })).value;
+}
+
+async function reach(name: string, value: number, signal: AbortSignal): Promise<void> {
+  while (Number((await engine.call<{ value?: string }>("/v1/counter/get", { name }, signal)).value ?? 0) < value) {
+    await sleep(50, undefined, { signal });
+  }
+}
+
+/** Repeats `work` after these errors. */
+async function despite<T>(kinds: (typeof ConclaveError)[], work: () => Promise<T>): Promise<T> {
+  for (;;) {
+    try {
+      return await work();
+    } catch (error) {
+      if (!kinds.some((kind) => error instanceof kind)) throw error;
+    }
+  }
+}
+
+const count = (name: string): Promise<string> => despite([SessionLost, Unavailable], () => add(name));
+
+async function ended({ signal }: Grant): Promise<void> {
+  if (!signal.aborted) await once(signal, "abort");
+}
+
+function status({ lost }: Grant): string {
+  return lost ? `${lost.reason.toUpperCase()} ${lost.reason === "forced" ? lost.detail : ""}`.trim() : "HELD";
+}
+
+async function handle(job: Job): Promise<unknown> {
+  const [action, ms] = job.body.toString().split(" ");
+  if (action === "hang") return new Promise(() => {});
+  // Not even a string can be made of this.
+  if (action === "crash") throw Object.create(null);
+  if (action !== "sleep") throw new Error("the job failed");
+  return sleep(Number(ms), "done", { signal: job.signal }).catch(() => count(`${job.queue}-ended`));
+}
+
+function keep(id: string, grant: Grant): bigint {
+  grants.set(id, grant);
+  return grant.token;
+}
+
+function actions(id: string, signal: AbortSignal): Record<string, (...words: string[]) => unknown> {
+  return {
+    lock: async (name) => keep(id, await client.lock(name, { signal })),
+    campaign: async (name) => keep(id, await client.election(name).campaign({ signal })),
+    release: (grant) => find(grants, grant).release(),
+    status: (grant) => status(find(grants, grant)),
+    lost: (grant) => ended(find(grants, grant)).then(() => status(find(grants, grant))),
+    add,
+    put: (queue, body, name, token) =>
+      client.queue(queue).put(body, { guard: name ? { name, token: BigInt(token) } : undefined }),
+    fill: (queue, bytes) => client.queue(queue).put(new Uint8Array(Number(bytes))),
+    abort: (other) => find(commands, other).abort(),
+    work(from, to, ms, gate) {
+      const forward = async (job: Job): Promise<void> => {
+        await sleep(Number(ms));
+        if (gate) await reach(gate, 1, job.signal);
+        await job.complete("", { enqueue: [{ queue: to, body: `${job.body} typescript` }] });
+      };
+      return client.queue(from).work(forward, { concurrency: 8, signal }).done;
+    },
+    serve(queue, concurrency) {
+      workers.set(id, client.queue(queue).work(handle, { concurrency: Number(concurrency), signal }));
+      return find(workers, id).done;
+    },
+    stop: (worker, ms) => find(workers, worker).stop({ timeoutMs: Number(ms) }),
+    try(name, ms) {
+      const limits = { waitMs: 0, signal: AbortSignal.timeout(Number(ms)) };
+      return despite([SessionLost], () => client.lock(name, limits, (lock) => lock.token));
+    },
+    lead: (name) => client.election(name).lead((it) => count(name).then(() => ended(it)), { signal }),
+    nest: (outer, inner, counter) =>
+      client.lock(outer, { signal }, async () => {
+        await add(counter);
+        await reach(counter, 2, signal);
+        await client.lock(inner, { signal }, () => {});
+      }),
+  };
+}
+
+async function reply(id: string, command: string, words: string[]): Promise<string> {
+  const controller = new AbortController();
+  commands.set(id, controller);
+  try {
+    return `ok ${(await actions(id, controller.signal)[command](...words)) ?? ""}`;
+  } catch (error) {
+    if (controller.signal.aborted) return "error ABORTED";
+    if (!(error instanceof ConclaveError)) throw error;
+    const reason = error instanceof Unavailable ? "UNAVAILABLE" : error.reason || "UNKNOWN";
+    return ["try", "fill"].includes(command)
+      ? `error ${reason} ${error.message.replace(/\s+/g, " ")}`
+      : `error ${reason}`;
+  }
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const [id, command, ...words] = line.trim().split(" ");
+  void reply(id, command, words).then((it) => console.log(id, it));
+}
+await client.close();
+// Handlers may hang.
+process.exit();

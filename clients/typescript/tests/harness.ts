@@ -1,0 +1,136 @@
+import assert from "node:assert/strict";
+import { type ChildProcess, execFile, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
+import { once } from "node:events";
+import { after, type TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+import { type Client, type ConnectOptions, connect } from "conclave-client";
+
+const BINARY = process.env.CONCLAVE_BINARY ?? "conclave";
+/** Long enough for a loaded machine. */
+export const PATIENCE = 60_000;
+/** Outlasts a test, so that no expiry can hide a leaked lock or job. */
+export const LONG = 600_000;
+for (const name of Object.keys(process.env)) if (name.startsWith("CONCLAVE_")) delete process.env[name];
+
+export async function eventually<T>(what: string, probe: () => T | Promise<T>): Promise<NonNullable<T>> {
+  for (const end = performance.now() + PATIENCE; performance.now() < end; await sleep(20)) {
+    const value = await probe();
+    if (value) return value;
+  }
+  assert.fail(`timed out waiting for ${what}`);
+}
+
+export async function aborted(signal: AbortSignal): Promise<void> {
+  await eventually("an aborted signal", () => signal.aborted);
+}
+
+/** A child process and its output. */
+export class Program {
+  output = "";
+  readonly child: ChildProcess;
+  readonly exited: Promise<number | null>;
+
+  constructor(command: string, args: string[], env: Record<string, string>) {
+    this.child = spawn(command, args, { env: { ...process.env, ...env }, cwd: import.meta.dirname, timeout: LONG });
+    this.exited = once(this.child, "close").then(([code]) => code);
+    for (const stream of [this.child.stdout, this.child.stderr]) {
+      stream?.on("data", (chunk) => {
+        this.output += chunk;
+      });
+    }
+  }
+
+  async printed(text: string): Promise<void> {
+    await eventually(text, () => this.output.includes(text)).catch(() => assert.fail(`no ${text} in: ${this.output}`));
+  }
+
+  async succeeded(): Promise<void> {
+    await eventually("the exit", () => this.child.exitCode !== null);
+    assert.equal(await this.exited, 0, this.output);
+  }
+}
+
+/** A real server, for the tests of one file. It also ends if this process is killed. */
+export class Cluster {
+  private constructor(readonly env: Record<string, string>) {}
+
+  static async start(...flags: string[]): Promise<Cluster> {
+    for (;;) {
+      const command = ["--", "sh", "-c", "env | grep ^CONCLAVE_; echo STARTED; cat"];
+      const dev = new Program(
+        BINARY,
+        ["dev", "--nodes=1", `--port=${randomInt(3000, 12_000)}`, ...flags, ...command],
+        {},
+      );
+      await eventually("a server", () => dev.output.includes("STARTED") || dev.child.exitCode !== null);
+      if (dev.output.includes("STARTED")) {
+        after(() => {
+          dev.child.stdin?.end();
+          return dev.exited;
+        });
+        return new Cluster(
+          Object.fromEntries([...dev.output.matchAll(/^(CONCLAVE_\w+)=(.*)$/gm)].map((it) => it.slice(1))),
+        );
+      }
+      await dev.exited;
+      assert.match(dev.output, /in use/);
+    }
+  }
+
+  get endpoint(): string {
+    return this.env.CONCLAVE_ENDPOINTS;
+  }
+
+  /** A client that is closed with the test. `log` has its warnings. */
+  connect(t: TestContext, options: ConnectOptions = {}): Client & { log: string[] } {
+    const log: string[] = [];
+    const logger = { warn: (message: string) => log.push(message) };
+    const client = connect({ endpoints: this.endpoint, ttlMs: LONG, timeoutMs: PATIENCE, logger, ...options });
+    t.after(() => client.close());
+    return Object.assign(client, { log });
+  }
+
+  async cli(...args: string[]): Promise<string> {
+    return (await promisify(execFile)(BINARY, args, { env: { ...process.env, ...this.env }, timeout: PATIENCE }))
+      .stdout;
+  }
+
+  async post<T>(path: string, body: object): Promise<T> {
+    const url = `http://${this.endpoint.replace("http://", "")}${path}`;
+    const response = await fetch(url, {
+      method: "POST",
+      body: JSON.stringify(body),
+      signal: AbortSignal.timeout(PATIENCE),
+    });
+    assert.equal(response.status, 200);
+    return (await response.json()) as T;
+  }
+
+  /** Runs a module in a process of its own, which ends with the test. */
+  node(t: TestContext, source: string): Program {
+    const program = new Program(process.execPath, ["--input-type=module", "--eval", source], this.env);
+    t.after(() => program.child.kill("SIGKILL"));
+    return program;
+  }
+
+  /** Waits until a lock or election has this many holders and waiters. */
+  async contenders(name: string, count: number): Promise<void> {
+    const [key, range_end] = [btoa(`${name}/`), btoa(`${name}0`)];
+    const read = (): Promise<{ count?: string }> => this.post("/v3/kv/range", { key, range_end, count_only: true });
+    await eventually(`${count} contenders for ${name}`, async () => Number((await read()).count ?? 0) === count);
+  }
+
+  /** Waits until a queue has these numbers, such as `ready` or `claimed`. */
+  async jobs(queue: string, expected: Record<string, number>): Promise<void> {
+    await eventually(`${JSON.stringify(expected)} in ${queue}`, async () => {
+      const { queues } = await this.post<{ queues: Record<string, string>[] }>("/v1/queue/list", { queue });
+      return Object.entries(expected).every(([name, count]) => Number(queues[0]?.[name] ?? 0) === count);
+    });
+  }
+
+  async force(name: string): Promise<void> {
+    await this.post("/v1/lock/force_release", { name, reason: "stuck" });
+  }
+}

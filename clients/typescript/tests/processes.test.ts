@@ -1,0 +1,76 @@
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { Cluster, LONG } from "./harness.js";
+
+const cluster = await Cluster.start();
+const readme = readFileSync(new URL("../README.md", import.meta.resolve("conclave-client")), "utf8");
+const examples = [...readme.matchAll(/```js\n(.*?)```/gs)].map((it) => it[1]);
+const [lock, worker, standby, tasks] = examples;
+const connecting = (ttlMs: number): string =>
+  `import { connect } from "conclave-client"; const client = connect({ ttlMs: ${ttlMs} });`;
+
+test("the README's examples are short", () => {
+  assert.deepEqual(
+    examples.map((it) => it.trim().split("\n").length <= 15),
+    [true, true, true, true],
+  );
+});
+
+test("the examples of a lock and of tasks run, and exit by themselves", async (t) => {
+  const programs = [cluster.node(t, lock), cluster.node(t, tasks)];
+  for (const program of programs) await program.succeeded();
+  assert.match(programs[0].output, /^deploying with token \d+n\n$/);
+  assert.match(programs[1].output, /^sent to ann at \d+n\n$/);
+});
+
+test("the example of a worker runs until SIGTERM", async (t) => {
+  const program = cluster.node(t, worker);
+  await program.printed("sending to ann@example.com");
+  await cluster.connect(t).queue("mail").put("bob");
+  await program.printed("sending to bob");
+  program.child.kill("SIGTERM");
+  await program.succeeded();
+});
+
+test("the example's standby takes over", async (t) => {
+  const first = cluster.node(t, standby);
+  await first.printed("active");
+  const second = cluster.node(t, standby);
+  await cluster.contenders("primary", 2);
+  assert.equal(second.output, "");
+  first.child.kill("SIGTERM");
+  await first.succeeded();
+  await second.printed("active");
+});
+
+test("a program that ends gives up its locks", async (t) => {
+  await cluster.node(t, `${connecting(LONG)} await client.lock("forgotten");`).succeeded();
+  await cluster.contenders("forgotten", 0);
+});
+
+test("a blocked event loop loses neither a lock nor a job", async (t) => {
+  const source = `${connecting(8000)}
+    const queue = client.queue("blocked");
+    const number = await queue.put("", { attempts: 1, keepResultMs: ${LONG} });
+    const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10_000);
+    const worker = queue.work(() => client.lock("blocked", block));
+    console.log(String(await queue.result(number)));
+    await worker.stop();`;
+  const program = cluster.node(t, source);
+  await program.succeeded();
+  assert.equal(program.output, "timed-out\n");
+});
+
+test("many waits, workers and clients cause no warning about listeners", async (t) => {
+  const source = `${connecting(LONG)}
+    const stop = new AbortController(), { signal } = stop;
+    for (let index = 0; index < 20; index++) await connect().timestamp({ signal });
+    const workers = Array.from({ length: 20 }, (_, index) => client.queue("q" + index).work(() => {}, { signal }));
+    await Promise.all(Array.from({ length: 100 }, () => client.lock("listeners", { signal }, () => {})));
+    stop.abort();
+    await Promise.all(workers.map((it) => it.done));`;
+  const program = cluster.node(t, source);
+  await program.succeeded();
+  assert.equal(program.output, "");
+});

@@ -1,0 +1,169 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { type Handler, type Job, Permanent, router, Snooze, Task } from "conclave-client";
+import { aborted, Cluster, eventually, LONG } from "./harness.js";
+
+const cluster = await Cluster.start();
+const keepResultMs = LONG;
+const circular: Record<string, unknown> = {};
+circular.self = circular;
+
+test("concurrent puts get their own numbers and results, and a bad one fails alone", async (t) => {
+  const queue = cluster.connect(t).queue("many");
+  const bodies = Array.from({ length: 1200 }, (_, index) => `job ${index}`);
+  const bad = assert.rejects(queue.put("", { delayMs: 1, due: new Date() }), { reason: "INVALID_ARGUMENT" });
+  const few = await Promise.all(bodies.slice(0, 5).map((it) => queue.put(it, { keepResultMs })));
+  const numbers = [...few, ...(await Promise.all(bodies.slice(5).map((it) => queue.put(it, { keepResultMs }))))];
+  await bad;
+  await using _worker = queue.work((job) => job.body, { concurrency: 100 });
+  for (const index of [0, 4, 5, 1004, 1005, 1199]) assert.equal(`${await queue.result(numbers[index])}`, bodies[index]);
+  await cluster.jobs("many", { ready: 0, claimed: 0, retrying: 0 });
+});
+
+test("however a handler ends, its job is reported", async (t) => {
+  const throwing = (error: unknown) => (): never => {
+    throw error;
+  };
+  const cases: [Handler, string | object][] = [
+    [() => {}, ""],
+    [() => ({ a: [1] }), '{"a":[1]}'],
+    [(job) => (job.attempt === 1 ? "é" : "again"), "é"],
+    [() => circular, { reason: "RESULT_DROPPED" }],
+    [() => 1n, { reason: "RESULT_DROPPED" }],
+    [() => "x".repeat(70_000), { reason: "RESULT_DROPPED" }],
+    [throwing(undefined), { reason: "DEAD" }],
+    [throwing(Object.assign(new Error("loop"), circular)), { message: /Error: loop/ }],
+    [throwing(Object.create(null)), { reason: "DEAD" }],
+    [throwing(new Error("half a \ud83d and a \0")), { message: /half a/ }],
+    [throwing(new Snooze(Number.NaN)), { reason: "DEAD" }],
+  ];
+  const queue = cluster.connect(t, { logger: { warn: throwing(new Error("a broken logger")) } }).queue("ends");
+  await using _worker = queue.work((job) => cases[Number(job.body)][0](job));
+  for (const [index, [, expected]] of cases.entries()) {
+    const result = queue.result(await queue.put(`${index}`, { keepResultMs, attempts: 1 }));
+    if (typeof expected === "string") assert.equal(`${await result}`, expected);
+    else await assert.rejects(result, expected);
+  }
+});
+
+test("a snooze uses no attempt, and a permanent failure all", async (t) => {
+  const [queue, attempts] = [cluster.connect(t).queue("snooze"), [] as number[]];
+  await using _worker = queue.work((job) => {
+    throw attempts.push(job.attempt) < 3 ? new Snooze(1) : new Permanent("no such user");
+  });
+  await assert.rejects(queue.result(await queue.put("")), { reason: "DEAD", message: /no such user/ });
+  assert.deepEqual(attempts, [1, 1, 1]);
+});
+
+test("a completion enqueues follow-up jobs, and a batch holds a job", async (t) => {
+  const client = cluster.connect(t);
+  await client.putJobs([
+    { queue: "parts", body: "1", batch: "book" },
+    { queue: "whole", body: "", after: ["book"] },
+  ]);
+  await cluster.jobs("whole", { held: 1 });
+  await using _worker = client
+    .queue("parts")
+    .work((job) => job.complete("", { enqueue: [{ queue: "whole", body: "" }] }));
+  await cluster.jobs("whole", { ready: 2 });
+});
+
+test("cancelling aborts the signal, and a handler that ignores it frees its slot", async (t) => {
+  const [client, jobs] = [cluster.connect(t), [] as Job[]];
+  const queue = client.queue("cancel");
+  const [first] = [await queue.put("", { keepResultMs }), await queue.put("")];
+  await using _worker = queue.work((job) => jobs.push(job) === 1 && new Promise(() => {}));
+  await eventually("a job", () => jobs.length > 0);
+  await assert.rejects(queue.result(first, { waitMs: 10 }), { reason: "WAIT_TIMED_OUT" });
+  await queue.cancel(first);
+  await aborted(jobs[0].signal);
+  await assert.rejects(queue.result(first), { reason: "CANCELLED" });
+  await eventually("the next job", () => jobs.length === 2);
+  assert.match(client.log.join(), /still runs/);
+});
+
+test("a stop waits for running jobs, and after its timeout gives them back with their attempt", async (t) => {
+  const queue = cluster.connect(t).queue("stop");
+  const [quick, slow] = [await queue.put("quick", { keepResultMs }), await queue.put("slow", { keepResultMs })];
+  let [started, mayEnd] = [0, false];
+  const handler = (job: Job): Promise<unknown> => {
+    started++;
+    return job.number === quick ? eventually("the gate", () => mayEnd) : aborted(job.signal);
+  };
+  const worker = queue.work(handler, { concurrency: 3 });
+  await eventually("two jobs", () => started === 2);
+  const stopping = worker.stop();
+  await cluster.jobs("stop", { waiting: 0, claimed: 2 });
+  mayEnd = true;
+  assert.equal(`${await queue.result(quick)}`, "true");
+  await Promise.all([worker.stop({ timeoutMs: 0 }), stopping]);
+  await using _next = queue.work((job) => job.attempt);
+  assert.equal(`${await queue.result(slow)}`, "1");
+});
+
+test("a stop that races with a take leaves no job claimed", async (t) => {
+  const queue = cluster.connect(t).queue("race");
+  let done = 0;
+  await queue.work(() => {}).stop();
+  for (let round = 0; round < 20; round++) {
+    const worker = queue.work(() => done++);
+    if (round % 2 === 0) await new Promise(setImmediate);
+    await Promise.all([queue.put(""), worker.stop()]);
+  }
+  await cluster.jobs("race", { claimed: 0, waiting: 0, retrying: 0, ready: 20 - done });
+});
+
+const send = new Task<{ to: string }, string>("send", {
+  parse({ to }) {
+    if (typeof to !== "string") throw new TypeError("to must be a string");
+    return { to };
+  },
+});
+
+test("tasks use the common format, and jobs that do not fit are dead at once", async (t) => {
+  const client = cluster.connect(t);
+  const [queue, idle] = [client.queue("tasks"), new Task("idle", { parse: () => ({}) })];
+  await using _worker = queue.work(
+    router(
+      send.handle(({ to }) => `sent to ${to}`),
+      idle.handle(() => {}),
+    ),
+  );
+  const run = async (body: string): Promise<string> => `${await queue.result(await queue.put(body, { keepResultMs }))}`;
+  assert.equal(await send.result(client, await send.enqueue(client, { to: "ann" })), "sent to ann");
+  assert.equal(await run('{"task": "send", "args": {"to": "bob"}, "other": 1}'), '"sent to bob"');
+  assert.equal(await run('{"task": "idle", "args": null}'), "null");
+  for (const [body, message] of Object.entries({
+    null: /not a task/,
+    '{"task": "idle", "args": []}': /not a task/,
+    '{"task": "toString"}': /unknown task "toString"; this worker has: idle, send/,
+    '{"task": "send", "args": {"to": 1}}': /"send".*must be a string/,
+    '{"task": "send", "args": {"to": "", "cc": ""}}': /"send".*unknown argument "cc"/,
+  })) {
+    await assert.rejects(run(body), { reason: "DEAD", message });
+  }
+  // @ts-expect-error: the type checker rejects it too.
+  await assert.rejects(send.enqueue(client, { to: 1 }), { reason: "INVALID_ARGUMENT" });
+});
+
+test("a schedule enqueues jobs until it is deleted", async (t) => {
+  const [client, jobs] = [cluster.connect(t), [] as Job[]];
+  const [next] = await client.schedule("tick", { queue: "ticks", body: "" }, { everyMs: 1000 });
+  await using _worker = client.queue("ticks").work((job) => jobs.push(job));
+  assert.ok(Number(await eventually("a run", () => jobs[0]?.scheduledFor)) >= Number(next));
+  await client.unschedule("tick");
+  assert.deepEqual((await cluster.post<{ schedules: [] }>("/v1/queue/list_schedules", {})).schedules, []);
+});
+
+test("mistakes that a type checker would find are rejected, and not ignored", async (t) => {
+  const client = cluster.connect(t);
+  const mistakes: object[] = [{ gaurd: {} }, { guard: null }, { delayMs: Number.NaN }, { priority: Number.NaN }];
+  const invalid = { reason: "INVALID_ARGUMENT" };
+  for (const options of mistakes) await assert.rejects(client.queue("bad").put("", options), invalid);
+  await assert.rejects(client.queue("bad").put([1] as never), invalid);
+  await assert.rejects(client.lock("bad", { shared: true } as object), invalid);
+  await assert.rejects(client.election("bad").campaign({ wait: 1 } as object), invalid);
+  assert.throws(() => client.queue("bad").work(() => {}, { concurrency: 0 }), invalid);
+  assert.throws(() => cluster.connect(t, { endpoints: "host/path" }), invalid);
+  await assert.rejects(client.queue("").work(() => {}).done, { reason: "INVALID_NAME" });
+});

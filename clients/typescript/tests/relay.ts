@@ -1,0 +1,47 @@
+import { once } from "node:events";
+import { type AddressInfo, createConnection, createServer, type Socket } from "node:net";
+import type { TestContext } from "node:test";
+
+/** A TCP relay in front of a server, for outages. */
+export class Relay {
+  endpoint = "";
+  #isUp = true;
+  readonly #sockets = new Set<Socket>();
+
+  static async start(t: TestContext, target: string): Promise<Relay> {
+    const [relay, port] = [new Relay(), Number(target.split(":").at(-1))];
+    const server = createServer((client) => relay.#forward(client, port)).listen(0, "127.0.0.1");
+    await once(server, "listening");
+    relay.endpoint = `127.0.0.1:${(server.address() as AddressInfo).port}`;
+    t.after(() => {
+      relay.down();
+      server.close();
+    });
+    return relay;
+  }
+
+  down(): void {
+    this.#isUp = false;
+    for (const socket of this.#sockets) socket.destroy();
+  }
+
+  up(): void {
+    this.#isUp = true;
+  }
+
+  #forward(client: Socket, port: number): void {
+    if (!this.#isUp) {
+      client.destroy();
+      return;
+    }
+    const server = createConnection(port, "127.0.0.1");
+    for (const [from, to] of [
+      [client, server],
+      [server, client],
+    ]) {
+      this.#sockets.add(from.setNoDelay());
+      from.on("error", () => {}).on("close", () => this.#sockets.delete(from) && to.destroy());
+      from.pipe(to);
+    }
+  }
+}
