@@ -42,11 +42,11 @@ export class Engine {
     this.transport = new Transport(resolve(options));
     const logger = options.logger ?? console;
     this.logger = {
-      warn(message, ...error) {
+      async warn(message, ...error) {
         try {
-          logger.warn(`conclave: ${message}`, ...error);
+          await logger.warn(`conclave: ${message}`, ...error);
         } catch {
-          // A broken logger must not keep a job claimed.
+          // A broken logger must neither keep a job claimed nor end the process.
         }
       },
     };
@@ -101,10 +101,14 @@ export class Engine {
   /** The current session, or a new one if that has ended. */
   async session(signal: AbortSignal): Promise<Session> {
     if (this.#session && !this.#session.check()) return this.#session;
-    this.#opening ??= this.#open().finally(() => {
-      this.#opening = undefined;
-    });
-    return abortable(this.#opening, signal);
+    const isJoining = this.#opening !== undefined;
+    try {
+      return await abortable(this.#sharedOpening(), signal);
+    } catch (error) {
+      // An opening that an earlier call began may have had little time left.
+      if (!isJoining || signal.aborted || !isTimeout(error)) throw error;
+      return abortable(this.#sharedOpening(), signal);
+    }
   }
 
   /** Whether a worker or a leader loop tries again after this error. */
@@ -141,6 +145,13 @@ export class Engine {
       this.transport.move(0);
     }).finally(() => clearInterval(this.#keepAlive));
     return this.#closing;
+  }
+
+  #sharedOpening(): Promise<Session> {
+    this.#opening ??= this.#open().finally(() => {
+      this.#opening = undefined;
+    });
+    return this.#opening;
   }
 
   async #open(): Promise<Session> {

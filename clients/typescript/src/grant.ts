@@ -62,14 +62,13 @@ export abstract class Grant implements AsyncDisposable {
    * shows here before the cluster can grant it to another. A forced release shows shortly after.
    */
   get lost(): Loss | undefined {
-    const loss = this.#granted.session.check();
-    if (loss) this.#lose(loss);
+    this.#checkSession();
     return this.#loss;
   }
 
   /** Aborted with `LockLost` once it is lost or released. */
   get signal(): AbortSignal {
-    this.#granted.session.check();
+    this.#checkSession();
     return this.#ended.signal;
   }
 
@@ -161,6 +160,11 @@ export abstract class Grant implements AsyncDisposable {
     if (!loss) return;
     this.#loss = loss;
     throw this.#error();
+  }
+
+  #checkSession(): void {
+    const loss = this.#granted.session.check();
+    if (loss) this.#lose(loss);
   }
 
   #lose(loss: Loss): void {

@@ -1,6 +1,8 @@
+import dns from "node:dns";
 import http from "node:http";
 import http2 from "node:http2";
 import https from "node:https";
+import type { LookupFunction } from "node:net";
 import type { Readable } from "node:stream";
 import type { SecureContext } from "node:tls";
 import { now } from "./clock.js";
@@ -24,6 +26,15 @@ const UPGRADE_PAUSE = 60_000;
 // Larger requests would delay the others on a shared connection.
 const MULTIPLEXED_BYTES_MAX = 64 * 1024;
 const MISDIRECTED = 421;
+
+/** Starts at any of a name's addresses, since the member at the first one may hang. */
+const lookup: LookupFunction = (host, options, callback) =>
+  dns.lookup(host, { ...options, all: true }, (error, addresses) => {
+    if (error) return callback(error, []);
+    addresses.push(...addresses.splice(0, Math.floor(Math.random() * addresses.length)));
+    if (options.all) callback(null, addresses);
+    else callback(null, addresses[0].address, addresses[0].family);
+  });
 
 /**
  * Connections, none of which keeps the process alive.
@@ -77,7 +88,7 @@ export class Pool {
       this.#agents.get(url) ?? new protocol.Agent({ keepAlive: this.kind !== "fresh", maxCachedSessions: 0 });
     this.#agents.set(url, agent);
     return new Promise((resolve, reject) => {
-      const options = { method: "POST", agent, headers: headers(token), secureContext: this.tls() };
+      const options = { method: "POST", agent, headers: headers(token), secureContext: this.tls(), lookup };
       const request = protocol.request(url + path, options, (it) => resolve({ status: it.statusCode ?? 0, body: it }));
       const unsubscribe = onAbort(signal, () => request.destroy(new Error("aborted")));
       request.on("socket", (socket) => socket.unref());
@@ -94,7 +105,7 @@ export class Pool {
 
   #upgrade(url: string): void {
     this.#nextUpgrade.set(url, now() + UPGRADE_PAUSE);
-    const connection = http2.connect(url, { secureContext: this.tls() });
+    const connection = http2.connect(url, { secureContext: this.tls(), lookup });
     const cancel = after(UPGRADE_TIMEOUT, () => connection.destroy());
     // Its requests fail with the same error.
     connection.on("error", () => {}).unref();
@@ -116,6 +127,7 @@ function postHttp2(connection: http2.ClientHttp2Session, { path, token, body, si
     stream.on("response", (it) => resolve({ status: it[":status"] ?? 0, body: stream }));
     stream.on("error", reject).on("close", () => {
       unsubscribe();
+      // This matters only before the response, and creating an error for each call is costly.
       if (!stream.readableDidRead) reject(new Error("the connection was closed"));
     });
     stream.end(body);

@@ -13,9 +13,9 @@ export async function report(job: ClaimedJob, outcome: Outcome, isOverdue: boole
     if (job.isReporting && (await job.isReported())) {
       if ("error" in outcome) logger.warn(`the handler of ${job} failed after its completion`, outcome.error);
     } else if (job.isCancelled) {
+      logger.warn(describe(job.signal.reason));
       // Even a handler that returned may have skipped work, since it saw the signal.
       if (isOverdue) await job.snooze(0);
-      else logger.warn(describe(job.signal.reason));
     } else if ("error" in outcome) await fail(job, outcome.error, logger);
     else await succeed(job, outcome.value, logger);
   } catch (error) {

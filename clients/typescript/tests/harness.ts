@@ -56,13 +56,13 @@ export class Program {
 export class Cluster {
   private constructor(readonly env: Record<string, string>) {}
 
-  static async start(...flags: string[]): Promise<Cluster> {
+  static async start(flags: string[] = [], env: Record<string, string> = {}): Promise<Cluster> {
     for (;;) {
       const command = ["--", "sh", "-c", "env | grep ^CONCLAVE_; echo STARTED; cat"];
       const dev = new Program(
         BINARY,
         ["dev", "--nodes=1", `--port=${randomInt(3000, 12_000)}`, ...flags, ...command],
-        {},
+        env,
       );
       await eventually("a server", () => dev.output.includes("STARTED") || dev.child.exitCode !== null);
       if (dev.output.includes("STARTED")) {

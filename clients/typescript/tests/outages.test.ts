@@ -63,3 +63,29 @@ test("an observer resumes without a gap", async (t) => {
   assert.deepEqual((await changes.next()).value, { term: leadership.token, value: Buffer.alloc(0) });
   await changes.return();
 });
+
+test("a call does not inherit the deadline of an earlier one that opens the session", async (t) => {
+  const relay = await Relay.start(t, cluster.endpoint);
+  const client = cluster.connect(t, { endpoints: relay.endpoint, timeoutMs: 8000 });
+  relay.down();
+  const [first, second] = [client.lock("first"), client.lock("second")];
+  await assert.rejects(first, Unavailable);
+  relay.up();
+  await second;
+});
+
+test("a stop without a timeout outlasts an outage, and the job is completed", async (t) => {
+  const relay = await Relay.start(t, cluster.endpoint);
+  const queue = cluster.connect(t, { endpoints: relay.endpoint }).queue("stopping");
+  const number = await queue.put("", { keepResultMs: LONG });
+  let stopping: Promise<void> | undefined;
+  const worker = queue.work(async () => {
+    stopping = worker.stop();
+    relay.down();
+    setTimeout(() => relay.up(), 500);
+    return "done";
+  });
+  await worker.done;
+  await stopping;
+  assert.equal(`${await queue.result(number, { waitMs: 0 })}`, "done");
+});

@@ -74,3 +74,23 @@ test("many waits, workers and clients cause no warning about listeners", async (
   await program.succeeded();
   assert.equal(program.output, "");
 });
+
+test("a stop that times out is logged, and neither a hung handler nor the logger ends or keeps the process", async (t) => {
+  const source = `import { connect } from "conclave-client";
+    async function warn(message) {
+      console.log(message);
+      throw new Error("a broken logger");
+    }
+    const queue = connect({ ttlMs: ${LONG}, logger: { warn } }).queue("overdue");
+    await Promise.all([queue.put("hang"), queue.put("obey")]);
+    let started = 0;
+    const worker = queue.work((job) => new Promise((resolve) => {
+      if (String(job.body) === "obey") job.signal.onabort = resolve;
+      if (++started === 2) setImmediate(() => worker.stop({ timeoutMs: 0 }));
+    }), { concurrency: 2 });
+    await worker.done;`;
+  const program = cluster.node(t, source);
+  await program.succeeded();
+  assert.match(program.output, /still runs/);
+  assert.match(program.output, /its worker is stopping/);
+});

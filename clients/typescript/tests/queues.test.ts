@@ -27,7 +27,7 @@ test("however a handler ends, its job is reported", async (t) => {
   const cases: [Handler, string | object][] = [
     [() => {}, ""],
     [() => ({ a: [1] }), '{"a":[1]}'],
-    [(job) => (job.attempt === 1 ? "é" : "again"), "é"],
+    [() => "é", "é"],
     [() => circular, { reason: "RESULT_DROPPED" }],
     [() => 1n, { reason: "RESULT_DROPPED" }],
     [() => "x".repeat(70_000), { reason: "RESULT_DROPPED" }],

@@ -5,6 +5,8 @@ import type { TestContext } from "node:test";
 /** A TCP relay in front of a server, for outages. */
 export class Relay {
   endpoint = "";
+  /** What the server has sent on HTTP/2 connections. */
+  http2 = "";
   #isUp = true;
   readonly #sockets = new Set<Socket>();
 
@@ -35,6 +37,12 @@ export class Relay {
       return;
     }
     const server = createConnection(port, "127.0.0.1");
+    client.once("data", (preface) => {
+      if (!preface.toString().startsWith("PRI ")) return;
+      server.on("data", (chunk) => {
+        this.http2 += chunk;
+      });
+    });
     for (const [from, to] of [
       [client, server],
       [server, client],

@@ -6,7 +6,11 @@ import { after, test } from "node:test";
 import { Unavailable } from "conclave-client";
 import { aborted, Cluster, eventually } from "./harness.js";
 
-const [secure, stranger, plain] = await Promise.all([Cluster.start("--tls"), Cluster.start("--tls"), Cluster.start()]);
+const [secure, stranger, plain] = await Promise.all([
+  Cluster.start(["--tls"]),
+  Cluster.start(["--tls"]),
+  Cluster.start(),
+]);
 const directory = mkdtempSync(join(tmpdir(), "conclave-test-"));
 after(() => rmSync(directory, { recursive: true }));
 

@@ -1,0 +1,25 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Cluster, eventually } from "./harness.js";
+import { Relay } from "./relay.js";
+
+const [open, strict] = await Promise.all([Cluster.start(), Cluster.start([], { ETCD_HOST_WHITELIST: "127.0.0.1" })]);
+
+test("calls move to HTTP/2", async (t) => {
+  const relay = await Relay.start(t, open.endpoint);
+  const client = open.connect(t, { endpoints: relay.endpoint });
+  await eventually("responses in HTTP/2", async () => (await client.timestamp()) && relay.http2.includes('"first"'));
+});
+
+test("calls return to HTTP/1.1 if the server rejects HTTP/2", async (t) => {
+  const relay = await Relay.start(t, strict.endpoint);
+  const client = strict.connect(t, { endpoints: relay.endpoint });
+  await eventually("a rejection", async () => (await client.timestamp()) && /host/i.test(relay.http2));
+  await client.lock("a", () => client.timestamp());
+  assert.ok(!relay.http2.includes('"first"'));
+});
+
+test("an endpoint may be a name", async (t) => {
+  const endpoints = `localhost:${open.endpoint.split(":").at(-1)}`;
+  await open.connect(t, { endpoints }).lock("a", () => {});
+});
