@@ -27,6 +27,8 @@ const UPGRADE_PAUSE = 60_000;
 const MULTIPLEXED_BYTES_MAX = 64 * 1024;
 const MISDIRECTED = 421;
 
+const ignore = (): void => {};
+
 /** Starts at any of a name's addresses, since the member at the first one may hang. */
 const lookup: LookupFunction = (host, options, callback) =>
   dns.lookup(host, { ...options, all: true }, (error, addresses) => {
@@ -91,7 +93,10 @@ export class Pool {
       const options = { method: "POST", agent, headers: headers(token), secureContext: this.tls(), lookup };
       const request = protocol.request(url + path, options, (it) => resolve({ status: it.statusCode ?? 0, body: it }));
       const unsubscribe = onAbort(signal, () => request.destroy(new Error("aborted")));
-      request.on("socket", (socket) => socket.unref());
+      request.on("socket", (socket) => {
+        // After an early response, Node.js removes its own listener, although the write may yet fail.
+        socket.unref().off("error", ignore).on("error", ignore);
+      });
       request.on("error", reject).on("close", unsubscribe).end(body);
     });
   }
@@ -108,7 +113,7 @@ export class Pool {
     const connection = http2.connect(url, { secureContext: this.tls(), lookup });
     const cancel = after(UPGRADE_TIMEOUT, () => connection.destroy());
     // Its requests fail with the same error.
-    connection.on("error", () => {}).unref();
+    connection.on("error", ignore).unref();
     connection.once("remoteSettings", () => {
       cancel();
       this.#connections.set(url, connection);

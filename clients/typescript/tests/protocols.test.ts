@@ -23,3 +23,10 @@ test("an endpoint may be a name", async (t) => {
   const endpoints = `localhost:${open.endpoint.split(":").at(-1)}`;
   await open.connect(t, { endpoints }).lock("a", () => {});
 });
+
+test("a request that is rejected while it is being sent fails only its call", async (t) => {
+  const [queue, body] = [open.connect(t).queue("large"), new Uint8Array(5 << 20)];
+  // The write's failure races with the response.
+  for (let round = 0; round < 15; round++) await assert.rejects(queue.put(body), { reason: "REQUEST_TOO_LARGE" });
+  await queue.put("small");
+});
