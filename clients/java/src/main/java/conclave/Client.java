@@ -1,0 +1,159 @@
+package conclave;
+
+import static java.lang.System.Logger.Level.DEBUG;
+
+import java.time.Duration;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+
+/**
+ * A connection to a cluster, for all threads of a program. It opens a session at first use, renews
+ * it, and opens another after a loss. It does not keep the JVM alive.
+ */
+public final class Client implements AutoCloseable {
+  static final long RETRY_PAUSE = 1_000;
+
+  /** Code that calls a client. */
+  @FunctionalInterface
+  public interface Calls<T> {
+    T run() throws InterruptedException;
+  }
+
+  final Transport transport;
+  final Waits waits;
+  final Map<LockView.Holder, LockView.Hold> holds = new ConcurrentHashMap<>();
+  private final long ttl;
+  private final String name;
+  private CompletableFuture<Session> opening;
+  private boolean isClosed;
+
+  Client(Settings settings) {
+    transport = new Transport(settings);
+    waits = new Waits(transport);
+    ttl = settings.ttl;
+    name = settings.name;
+  }
+
+  /** Uses {@code CONCLAVE_ENDPOINTS} and the CLI's other variables. See {@link Settings}. */
+  public static Client connect() {
+    return new Settings().connect();
+  }
+
+  /**
+   * Gives all calls that the code makes on this thread a deadline, which holds without a server.
+   * After it, they throw {@link UnavailableException}.
+   */
+  public static <T> T within(Duration time, Calls<T> calls) throws InterruptedException {
+    return Time.within(Time.millis(time), calls);
+  }
+
+  /** Waits for an exclusive lock, in FIFO order. Not reentrant. An interrupt cancels the wait. */
+  public Grant lock(String name) throws InterruptedException {
+    return lock(LockSpec.exclusive(name));
+  }
+
+  /** Like {@link #lock(String)}, for a shared lock, a semaphore or several locks. */
+  public Grant lock(LockSpec locks) throws InterruptedException {
+    return locks.contest(this).enter(Time.FOREVER, Grant::new).orElseThrow();
+  }
+
+  /**
+   * Like {@link #lock(String)}, but returns nothing once the wait, which may be zero, has passed.
+   */
+  public Optional<Grant> tryLock(String name, Duration wait) throws InterruptedException {
+    return tryLock(LockSpec.exclusive(name), wait);
+  }
+
+  /** Like {@link #lock(LockSpec)}, but returns nothing once the wait has passed. */
+  public Optional<Grant> tryLock(LockSpec locks, Duration wait) throws InterruptedException {
+    return locks.contest(this).enter(Time.millis(wait), Grant::new);
+  }
+
+  /** The exclusive lock of this name as a {@link java.util.concurrent.locks.Lock}. */
+  public LockView lockView(String name) {
+    return new LockView(this, Objects.requireNonNull(name));
+  }
+
+  public Election election(String name) {
+    return new Election(this, Objects.requireNonNull(name));
+  }
+
+  public JobQueue queue(String name) {
+    return new JobQueue(this, Objects.requireNonNull(name));
+  }
+
+  /** A timestamp that exceeds all that any client received before this call began. */
+  public long timestamp() throws InterruptedException {
+    return timestamps(1);
+  }
+
+  /** Reserves 1 to 1,000,000 consecutive timestamps, and returns the first. */
+  public long timestamps(int count) throws InterruptedException {
+    if (count < 1) {
+      throw new IllegalArgumentException("the count must be positive");
+    }
+    return transport.call("oracle/get", Wire.object("count", count)).path("first").asLong();
+  }
+
+  /** Ends the session, and so its locks and claims. Without a server, they expire after the TTL. */
+  @Override
+  public void close() {
+    CompletableFuture<Session> last;
+    synchronized (this) {
+      last = isClosed ? null : opening;
+      isClosed = true;
+    }
+    boolean wasInterrupted = Thread.interrupted();
+    try {
+      if (last != null && last.isDone()) {
+        Background.result(last).close();
+      }
+    } catch (InterruptedException e) {
+      wasInterrupted = true;
+    } catch (ConclaveException e) {
+      Background.LOG.log(DEBUG, "the session is left to expire: " + e.getMessage());
+    } finally {
+      if (last != null) {
+        last.thenAccept(it -> it.end(new Loss(Loss.Reason.SESSION_CLOSED)));
+      }
+      transport.close();
+    }
+    if (wasInterrupted) {
+      Thread.currentThread().interrupt();
+    }
+  }
+
+  Session session() throws InterruptedException {
+    CompletableFuture<Session> current = currentSession();
+    if (!Time.await(current, Time.FOREVER)) {
+      throw transport.overdue(false);
+    }
+    try {
+      return Background.result(current);
+    } catch (ConclaveException e) {
+      // Whatever became of the session, the caller's own request was not sent.
+      e.mayHaveApplied = false;
+      throw e;
+    }
+  }
+
+  /** Whether a worker or a leader loop tries again after this error. */
+  boolean outlasts(ConclaveException error) {
+    return !Time.isOverdue() && (error.isTransient() || transport.credentials.mayBeLate(error));
+  }
+
+  private synchronized CompletableFuture<Session> currentSession() {
+    if (isClosed) {
+      throw Transport.closedError();
+    }
+    if (opening == null
+        || opening.isDone()
+            && (opening.isCompletedExceptionally() || opening.join().loss() != null)) {
+      opening = Background.call(() -> Session.open(transport, ttl, name));
+    }
+    return opening;
+  }
+}

@@ -1,0 +1,65 @@
+package conclave;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.function.Function;
+
+/** A request for a lock or a leadership. */
+record Contest(Client client, String method, String name, Map<String, Object> body) {
+  /** What the cluster has granted, and to whom. */
+  record Won(Session session, String name, String owner, String party, JsonNode response) {}
+
+  /** Waits in FIFO order. A call that fails or is interrupted leaves nothing behind. */
+  <G extends Grant> Optional<G> enter(long wait, Function<Won, G> kind)
+      throws InterruptedException {
+    return client.waits.run(
+        body,
+        wait,
+        left -> {
+          Session session = client.session();
+          String party = method.startsWith("lock/") ? session.holdings.enclosingParty() : null;
+          try {
+            return attempt(session, party, left, kind);
+          } catch (ConclaveException e) {
+            // A member before 0.1.3 rejects the field.
+            if (party != null && e.is("INVALID_ARGUMENT") && e.getMessage().contains("party")) {
+              return attempt(session, null, left, kind);
+            }
+            throw e;
+          }
+        });
+  }
+
+  private <G extends Grant> Optional<G> attempt(
+      Session session, String party, long wait, Function<Won, G> kind) throws InterruptedException {
+    // Distinct owners make the threads of one session exclude each other.
+    String owner = Long.toHexString(ThreadLocalRandom.current().nextLong());
+    try (var request = new Request(session)) {
+      var fields = Wire.with(body, "owner", owner, "party", party);
+      JsonNode response =
+          request.await(method, fields, wait, () -> cancel(session, owner, request.id()));
+      G grant = kind.apply(new Won(session, name, owner, party == null ? owner : party, response));
+      session.holdings.add(grant);
+      return Optional.of(grant);
+    } catch (ConclaveException e) {
+      if (e.is("LOCK_HELD", "WAIT_TIMED_OUT")) {
+        return Optional.empty();
+      }
+      throw e;
+    }
+  }
+
+  private void cancel(Session session, String owner, long request) throws InterruptedException {
+    var fields = Wire.with(session.identity(), "name", name, "owner", owner, "request", request);
+    try {
+      session.repeat(method.replaceFirst("/.*", "/cancel"), () -> fields, Transport.Kind.URGENT);
+    } catch (ConclaveException e) {
+      // Denied only if the session has nothing to cancel.
+      if (!e.is("PERMISSION_DENIED") && !e.reason().startsWith("INVALID_")) {
+        throw e;
+      }
+    }
+  }
+}

@@ -1,0 +1,179 @@
+package conclave;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import java.time.Duration;
+import java.time.ZoneId;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.function.Supplier;
+
+/** A queue. Each job is delivered to one worker at a time, until it is completed. */
+public final class JobQueue {
+  /** Below the time after which proxies end a silent request. */
+  static final long POLL = 45_000;
+
+  final Client client;
+  final String name;
+
+  JobQueue(Client client, String name) {
+    this.client = client;
+    this.name = name;
+  }
+
+  /** Like {@link #put(NewJob)}, for text without options. */
+  public long put(String body) throws InterruptedException {
+    return put(NewJob.of(body));
+  }
+
+  /**
+   * Enqueues a job exactly once, and returns its number. After an interrupt, it may be enqueued.
+   */
+  public long put(NewJob job) throws InterruptedException {
+    return putAll(List.of(job)).get(0);
+  }
+
+  /** Enqueues up to 1,000 jobs atomically, and returns their numbers. */
+  public List<Long> putAll(List<NewJob> jobs) throws InterruptedException {
+    return submit(jobs, null);
+  }
+
+  /** Like {@link #putAll(List)}, if the guard holds. */
+  public List<Long> putAll(List<NewJob> jobs, Guard guard) throws InterruptedException {
+    return submit(jobs, Objects.requireNonNull(guard));
+  }
+
+  /** A worker that runs up to {@code concurrency} jobs at a time, once it is {@link Worker#run}. */
+  public Worker worker(int concurrency, Worker.Handler handler) {
+    return new Worker(this, concurrency, Objects.requireNonNull(handler));
+  }
+
+  /**
+   * Waits for the result of a job with {@link NewJob#keepResult}, through its attempts and outages.
+   * Limit the wait with {@link Client#within}.
+   *
+   * @throws JobFailedException if it has none
+   */
+  public byte[] result(long number) throws InterruptedException {
+    Optional<JsonNode> finished = Optional.empty();
+    while (finished.isEmpty()) {
+      try {
+        finished = client.waits.run(number, POLL, wait -> outcome(number, wait));
+      } catch (UnavailableException e) {
+        if (Time.isOverdue()) {
+          throw e;
+        }
+      }
+    }
+    JsonNode job = finished.get();
+    String outcome =
+        job.path("result_dropped").asBoolean() ? "RESULT_DROPPED" : job.path("outcome").asText();
+    if (outcome.equals("DONE")) {
+      return Wire.bytes(job.path("result"));
+    }
+    throw new JobFailedException(
+        outcome,
+        "job "
+            + number
+            + switch (outcome) {
+              case "DEAD" -> " is dead: " + job.path("error").asText();
+              case "CANCELLED" -> " was cancelled";
+              case "RESULT_DROPPED" -> " is done, but its result was dropped";
+              default -> " does not exist, or is finished and was put without keepResult";
+            });
+  }
+
+  /** Deletes a job unless it is finished. If it is running, its handler is interrupted. */
+  public void cancel(long number) throws InterruptedException {
+    client.transport.call("queue/cancel", Wire.object("numbers", List.of(number)));
+  }
+
+  /**
+   * Enqueues the job at the times of a cron expression. Replaces the cluster's schedule of this
+   * name, so every process may call it at its start.
+   */
+  public void schedule(String schedule, String cron, ZoneId zone, NewJob job)
+      throws InterruptedException {
+    String region = zone.normalized().getId().equals("Z") ? "UTC" : zone.getId();
+    client.transport.call(
+        "queue/declare",
+        Wire.object("name", schedule, "cron", cron, "zone", region, "job", job.encode(name)));
+  }
+
+  /** Like the other {@code schedule}, at an interval of at least a second. */
+  public void schedule(String schedule, Duration every, NewJob job) throws InterruptedException {
+    client.transport.call(
+        "queue/declare",
+        Wire.object("name", schedule, "every_ms", Time.millis(every), "job", job.encode(name)));
+  }
+
+  /** Deletes a schedule. The jobs that it has enqueued remain. */
+  public void unschedule(String schedule) throws InterruptedException {
+    client.transport.call("queue/unschedule", Wire.object("name", schedule));
+  }
+
+  /** Waits for up to {@code count} jobs. If it fails or is interrupted, it leaves none claimed. */
+  List<Job> take(int count) throws InterruptedException {
+    var body = Wire.object("queue", name, "max", count);
+    Optional<List<Job>> taken =
+        client.waits.run(
+            name,
+            Time.FOREVER,
+            wait -> {
+              Session session = client.session();
+              var jobs = new ArrayList<Job>();
+              try (var request = new Request(session)) {
+                JsonNode response =
+                    request.await("queue/take", body, wait, () -> undoTake(session, request, body));
+                response.path("jobs").forEach(it -> jobs.add(new Job(session, it)));
+              }
+              return jobs.isEmpty() ? Optional.empty() : Optional.of(jobs);
+            });
+    return taken.orElse(List.of());
+  }
+
+  private static void undoTake(Session session, Request request, Map<String, Object> body)
+      throws InterruptedException {
+    request.send("session/withdraw", Map::of, Transport.Kind.URGENT);
+    try {
+      // The take may have claimed jobs already, which only its response names.
+      for (JsonNode job :
+          request
+              .send("queue/take", () -> Wire.with(body, "wait_ms", 0), Transport.Kind.URGENT)
+              .path("jobs")) {
+        new Job(session, job).snooze(0);
+      }
+    } catch (ConclaveException e) {
+      if (!e.is("CANCELLED")) {
+        throw e;
+      }
+    }
+  }
+
+  private List<Long> submit(List<NewJob> jobs, Guard guard) throws InterruptedException {
+    var body =
+        Wire.object(
+            "jobs",
+            jobs.stream().map(it -> it.encode(name)).toList(),
+            "guard",
+            Guard.encode(guard));
+    var numbers = new ArrayList<Long>();
+    client
+        .session()
+        .ask("queue/submit", body, Transport.Kind.ORDINARY)
+        .path("numbers")
+        .forEach(it -> numbers.add(it.asLong()));
+    return numbers;
+  }
+
+  private Optional<JsonNode> outcome(long number, long wait) throws InterruptedException {
+    long end = Time.now() + wait;
+    Supplier<Map<String, Object>> body =
+        () -> Wire.object("number", number, "wait_ms", Math.max(end - Time.now(), 0));
+    var kind = wait == 0 ? Transport.Kind.ORDINARY : Transport.Kind.WAITING;
+    JsonNode job = client.transport.call("queue/wait", body, kind, client.transport.closed);
+    return Optional.of(job).filter(it -> !it.path("outcome").asText().equals("PENDING"));
+  }
+}

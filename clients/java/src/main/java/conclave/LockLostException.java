@@ -1,0 +1,10 @@
+package conclave;
+
+/** The lock or leadership is no longer held, or a guard failed. Stop the protected work. */
+public final class LockLostException extends ConclaveException {
+  private static final long serialVersionUID = 1;
+
+  LockLostException(String message) {
+    super("NOT_HOLDER", message);
+  }
+}

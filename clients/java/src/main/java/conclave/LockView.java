@@ -1,0 +1,123 @@
+package conclave;
+
+import java.time.Duration;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.Condition;
+import java.util.concurrent.locks.Lock;
+
+/**
+ * An exclusive lock as a {@link Lock}: it belongs to a thread, and is reentrant. A client's views
+ * of one name are the same lock.
+ *
+ * <p>After a loss, reentry fails: {@code tryLock} returns false, the other methods throw {@link
+ * LockLostException}, and the thread then holds the lock no more. The last {@code unlock} throws
+ * too.
+ */
+public final class LockView implements Lock {
+  record Holder(String name, Thread thread) {}
+
+  record Hold(Grant grant, int count) {}
+
+  private final Client client;
+  private final String name;
+
+  LockView(Client client, String name) {
+    this.client = client;
+    this.name = name;
+  }
+
+  /** The current thread's grant, for its token and its loss. Release it with {@link #unlock}. */
+  public Grant grant() {
+    return hold().grant;
+  }
+
+  /** An interrupt does not end the wait, but moves it to the end of the queue. */
+  @Override
+  public void lock() {
+    uninterruptibly(() -> enter(Time.FOREVER));
+  }
+
+  @Override
+  public void lockInterruptibly() throws InterruptedException {
+    enter(Time.FOREVER);
+  }
+
+  @Override
+  public boolean tryLock() {
+    return uninterruptibly(() -> tryLock(0, TimeUnit.SECONDS));
+  }
+
+  @Override
+  public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
+    try {
+      return enter(Time.millis(Duration.ofNanos(Math.max(unit.toNanos(time), 0))));
+    } catch (LockLostException e) {
+      return false;
+    }
+  }
+
+  @Override
+  public void unlock() {
+    Hold hold = hold();
+    if (hold.count > 1) {
+      client.holds.put(holder(), new Hold(hold.grant, hold.count - 1));
+    } else {
+      client.holds.remove(holder()).grant.close();
+    }
+  }
+
+  /** Not supported. */
+  @Override
+  public Condition newCondition() {
+    throw new UnsupportedOperationException("a distributed lock has no conditions");
+  }
+
+  private boolean enter(long wait) throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
+    Hold hold = client.holds.get(holder());
+    if (hold == null) {
+      var grant = LockSpec.exclusive(name).contest(client).enter(wait, Grant::new);
+      grant.ifPresent(it -> client.holds.put(holder(), new Hold(it, 1)));
+      return grant.isPresent();
+    }
+    if (hold.grant.loss().isPresent()) {
+      // Spring's leader loop does not unlock after a failed reentry, and must be able to win again.
+      client.holds.remove(holder());
+      hold.grant.close();
+      hold.grant.check();
+    }
+    client.holds.put(holder(), new Hold(hold.grant, hold.count + 1));
+    return true;
+  }
+
+  private Holder holder() {
+    return new Holder(name, Thread.currentThread());
+  }
+
+  private Hold hold() {
+    Hold hold = client.holds.get(holder());
+    if (hold == null) {
+      throw new IllegalMonitorStateException("this thread does not hold " + name);
+    }
+    return hold;
+  }
+
+  private static boolean uninterruptibly(Client.Calls<Boolean> calls) {
+    boolean wasInterrupted = false;
+    try {
+      while (true) {
+        try {
+          return calls.run();
+        } catch (InterruptedException e) {
+          wasInterrupted = true;
+        }
+      }
+    } finally {
+      if (wasInterrupted) {
+        Thread.currentThread().interrupt();
+      }
+    }
+  }
+}

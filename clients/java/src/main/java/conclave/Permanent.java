@@ -1,0 +1,10 @@
+package conclave;
+
+/** Throw it from a handler to make the job dead at once, since a retry cannot help. */
+public final class Permanent extends RuntimeException {
+  private static final long serialVersionUID = 1;
+
+  public Permanent(String message) {
+    super(message);
+  }
+}

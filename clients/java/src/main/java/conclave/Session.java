@@ -1,0 +1,234 @@
+package conclave;
+
+import static java.lang.System.Logger.Level.WARNING;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import java.security.SecureRandom;
+import java.util.Map;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Supplier;
+
+/** A session: its renewal, and its end. */
+final class Session {
+  /** The part of the TTL for which a renewal is trusted; the rest allows for clock drift. */
+  private static final double TRUSTED = 0.85;
+
+  /** Only the wall clock advances during suspend, and only the other one never goes back. */
+  private record Moment(long monotonic, long wall) {
+    static Moment now() {
+      return new Moment(Time.now(), System.currentTimeMillis());
+    }
+
+    long age() {
+      return Math.max(Time.now() - monotonic, System.currentTimeMillis() - wall);
+    }
+  }
+
+  final String id;
+  final Transport transport;
+  final CompletableFuture<Loss> ended = new CompletableFuture<>();
+  final Request.Numbers numbers = new Request.Numbers();
+  final Holdings holdings = new Holdings(this);
+  private final Set<CompletableFuture<?>> cleanups = ConcurrentHashMap.newKeySet();
+  private final long ttl;
+  private Moment confirmed;
+  private Loss loss;
+
+  private Session(Transport transport, JsonNode opened, Moment sent) {
+    this.transport = transport;
+    id = opened.path("session_id").asText();
+    ttl = opened.path("ttl_ms").asLong();
+    confirmed = sent;
+  }
+
+  static Session open(Transport transport, long ttl, String name) throws InterruptedException {
+    var secret = new byte[16];
+    new SecureRandom().nextBytes(secret);
+    Moment sent = Moment.now();
+    JsonNode opened =
+        transport.call("session/open", Wire.object("ttl_ms", ttl, "name", name, "secret", secret));
+    if (sent.age() > ttl / 3) {
+      // A retry does not renew the session, so much of its TTL may be gone.
+      sent = Moment.now();
+      transport.call("session/renew", Wire.object("session_id", opened.get("session_id")));
+    }
+    var session = new Session(transport, opened, sent);
+    Background.run(session::keepAlive);
+    Background.run(session.holdings::follow);
+    return session;
+  }
+
+  /**
+   * Null while it is live. Reads the clock, so it is correct right after a pause. A loss is final.
+   */
+  synchronized Loss loss() {
+    if (loss == null && remaining() <= 0) {
+      loss = new Loss(Loss.Reason.SESSION_EXPIRED);
+    }
+    return loss;
+  }
+
+  /** Stops renewing, and fails the session's calls and grants. The first reason wins. */
+  void end(Loss reason) {
+    synchronized (this) {
+      loss = Objects.requireNonNullElse(loss(), reason);
+    }
+    ended.complete(loss());
+    holdings.loseAll(loss());
+  }
+
+  void close() throws InterruptedException {
+    // Jobs that are being given back would otherwise use an attempt.
+    Time.await(CompletableFuture.allOf(cleanups.toArray(CompletableFuture<?>[]::new)), 2_000);
+    boolean isLive = loss() == null;
+    end(new Loss(Loss.Reason.SESSION_CLOSED));
+    if (isLive) {
+      Time.within(
+          Math.min(transport.timeout, ttl),
+          () ->
+              transport.call(
+                  "session/close", this::identity, Transport.Kind.URGENT, transport.closed));
+    }
+  }
+
+  Map<String, Object> identity() {
+    return Wire.object("session_id", id);
+  }
+
+  /** Executes a request exactly once, retrying until the session ends. */
+  JsonNode ask(String method, Map<String, Object> body, Transport.Kind kind)
+      throws InterruptedException {
+    try (var request = new Request(this)) {
+      return request.send(method, () -> body, kind);
+    }
+  }
+
+  /** Sends an idempotent request until the cluster responds or the session ends. */
+  JsonNode repeat(String method, Supplier<Map<String, Object>> body, Transport.Kind kind)
+      throws InterruptedException {
+    if (loss() != null) {
+      throw lost(false);
+    }
+    try {
+      return transport.call(method, body, kind, ended);
+    } catch (SessionLostException e) {
+      end(e.loss());
+      throw e;
+    } catch (ConclaveException e) {
+      throw e.is("CLIENT_CLOSED") ? lost(e.mayHaveApplied) : e;
+    }
+  }
+
+  /** Gives something up in the background. If that is rejected, only an expiry can free it. */
+  CompletableFuture<Void> cleanUp(Background.Action action) {
+    var cleanup =
+        Background.run(
+            () -> {
+              try {
+                action.run();
+              } catch (ConclaveException e) {
+                abandon(e);
+              }
+            });
+    cleanups.add(cleanup);
+    cleanup.whenComplete((value, e) -> cleanups.remove(cleanup));
+    return cleanup;
+  }
+
+  /** Leaves the session to expire, so that its other holders have time to stop. */
+  void abandon(ConclaveException rejection) {
+    if (loss() == null) {
+      end(new Loss(Loss.Reason.ABANDONED, rejection.getMessage()));
+    }
+  }
+
+  private SessionLostException lost(boolean mayHaveApplied) {
+    String reason = "SESSION_" + loss().reason().name().replace("SESSION_", "");
+    var error = new SessionLostException(reason, "the session was lost: " + describeLoss());
+    error.mayHaveApplied = mayHaveApplied;
+    return error;
+  }
+
+  private String describeLoss() {
+    boolean isExpired = loss().reason() == Loss.Reason.SESSION_EXPIRED;
+    return loss() + (isExpired ? " (" + transport.cause() + ")" : "");
+  }
+
+  private synchronized long remaining() {
+    return (long) (ttl * TRUSTED) - confirmed.age();
+  }
+
+  private synchronized void confirm(Moment sent) {
+    if (loss() == null && sent.monotonic >= confirmed.monotonic) {
+      confirmed = sent;
+    }
+  }
+
+  private void keepAlive() throws InterruptedException {
+    // With a short TTL, renew earlier so that an election fits before the deadline.
+    long interval = Math.min(Math.max((long) (ttl * 0.55) - 1250, ttl / 6), ttl / 3);
+    Transport.Route route = transport.newRoute(0);
+    try {
+      while (loss() == null) {
+        long due = remaining() - (long) (ttl * TRUSTED) + interval;
+        if (due > 0) {
+          // Timers stop during suspend.
+          Time.await(ended, Math.min(due, 1000));
+        } else {
+          route = renew(route);
+        }
+      }
+    } finally {
+      route.connections().retire();
+      end(new Loss(Loss.Reason.ABANDONED, "the renewals failed"));
+    }
+    if (loss().reason() != Loss.Reason.SESSION_CLOSED) {
+      Background.LOG.log(
+          WARNING, "session %x was lost: %s".formatted(Long.parseLong(id), describeLoss()));
+    }
+  }
+
+  /**
+   * Asks one server after another, without giving up on late ones. Returns the next route to use.
+   */
+  private Transport.Route renew(Transport.Route last) throws InterruptedException {
+    Transport.Route shared = transport.route();
+    var first = new Transport.Route(shared.server(), last.connections(), last.left());
+    var winner = new CompletableFuture<Transport.Route>();
+    long late = Math.min(Math.max(ttl / 24, 20), 500);
+    for (int attempt = 0; loss() == null && !winner.isDone(); attempt++) {
+      // Behind one address, only a new connection can lead to another member.
+      Transport.Route route = attempt == 0 ? first : transport.newRoute(shared.server() + attempt);
+      Background.run(() -> renewAt(route, winner));
+      Time.await(winner, Math.min(late, remaining()));
+      late = Math.min(late * 3 / 2, Math.min(ttl / 6, 1000));
+    }
+    winner.complete(first);
+    if (winner.join() != first) {
+      // The first attempt was overtaken, so its member is probably hung.
+      first.connections().retire();
+      transport.move(shared, winner.join().server());
+    }
+    return winner.join();
+  }
+
+  private void renewAt(Transport.Route route, CompletableFuture<Transport.Route> winner)
+      throws InterruptedException {
+    Moment sent = Moment.now();
+    boolean hasWon = false;
+    try {
+      transport.attempt(route, "session/renew", identity(), Math.min(ttl / 2, 15_000), ended, null);
+      confirm(sent);
+      hasWon = winner.complete(route);
+    } catch (SessionLostException e) {
+      end(e.loss());
+    } finally {
+      if (!hasWon) {
+        route.connections().retire();
+      }
+    }
+  }
+}

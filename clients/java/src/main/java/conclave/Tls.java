@@ -1,0 +1,102 @@
+package conclave;
+
+import static java.lang.System.Logger.Level.WARNING;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.GeneralSecurityException;
+import java.security.KeyFactory;
+import java.security.KeyStore;
+import java.security.cert.Certificate;
+import java.security.cert.CertificateFactory;
+import java.security.spec.PKCS8EncodedKeySpec;
+import java.util.Base64;
+import java.util.regex.Pattern;
+import javax.net.ssl.KeyManager;
+import javax.net.ssl.KeyManagerFactory;
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.TrustManager;
+import javax.net.ssl.TrustManagerFactory;
+
+/** Reads the PEM files again for each new pool of connections, such as after a failed handshake. */
+final class Tls {
+  private static final Pattern KEY = Pattern.compile("-----BEGIN PRIVATE KEY-----([^-]+)-");
+
+  private final Path authority, certificate, key;
+  private SSLContext context;
+
+  /** A null path means the JVM's CAs, or no client certificate. */
+  Tls(Path authority, Path certificate, Path key) {
+    this.authority = authority;
+    this.certificate = certificate;
+    this.key = key == null ? certificate : key;
+    try {
+      context = load();
+    } catch (IOException | GeneralSecurityException e) {
+      throw new IllegalArgumentException("cannot load the TLS files: " + e, e);
+    }
+  }
+
+  synchronized SSLContext context() {
+    try {
+      context = load();
+    } catch (IOException | GeneralSecurityException | IllegalArgumentException e) {
+      Background.LOG.log(WARNING, "keeping the previous TLS files: " + e);
+    }
+    return context;
+  }
+
+  private SSLContext load() throws IOException, GeneralSecurityException {
+    if (authority == null && certificate == null) {
+      return SSLContext.getDefault();
+    }
+    var loaded = SSLContext.getInstance("TLS");
+    loaded.init(certificate == null ? null : identity(), authority == null ? null : trust(), null);
+    return loaded;
+  }
+
+  private TrustManager[] trust() throws IOException, GeneralSecurityException {
+    KeyStore store = emptyStore();
+    for (Certificate it : certificates(authority)) {
+      store.setCertificateEntry("ca" + store.size(), it);
+    }
+    var factory = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
+    factory.init(store);
+    return factory.getTrustManagers();
+  }
+
+  private KeyManager[] identity() throws IOException, GeneralSecurityException {
+    Certificate[] chain = certificates(certificate);
+    var pem = KEY.matcher(Files.readString(key));
+    if (!pem.find()) {
+      throw new IOException(key + " has no PKCS #8 key; convert it with `openssl pkey`");
+    }
+    var encoded = new PKCS8EncodedKeySpec(Base64.getMimeDecoder().decode(pem.group(1)));
+    var secret =
+        KeyFactory.getInstance(chain[0].getPublicKey().getAlgorithm()).generatePrivate(encoded);
+    KeyStore store = emptyStore();
+    store.setKeyEntry("client", secret, new char[0], chain);
+    var factory = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
+    factory.init(store, new char[0]);
+    return factory.getKeyManagers();
+  }
+
+  private static Certificate[] certificates(Path file)
+      throws IOException, GeneralSecurityException {
+    try (InputStream input = Files.newInputStream(file)) {
+      var found = CertificateFactory.getInstance("X.509").generateCertificates(input);
+      if (found.isEmpty()) {
+        throw new IOException(file + " has no certificate");
+      }
+      return found.toArray(Certificate[]::new);
+    }
+  }
+
+  private static KeyStore emptyStore() throws IOException, GeneralSecurityException {
+    var store = KeyStore.getInstance("PKCS12");
+    store.load(null, null);
+    return store;
+  }
+}

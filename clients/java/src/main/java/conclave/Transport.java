@@ -1,0 +1,301 @@
+package conclave;
+
+import static java.lang.System.Logger.Level.DEBUG;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import java.net.ConnectException;
+import java.net.URI;
+import java.net.http.HttpConnectTimeoutException;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Consumer;
+import java.util.function.Supplier;
+
+/** Sends calls to one server, and moves to the next when it fails. All calls are safe to repeat. */
+final class Transport {
+  static final long ATTEMPT_TIMEOUT = 3_000;
+
+  /** Proxies commonly end a silent request after a minute. */
+  private static final long SILENCE_MAX = 50_000;
+
+  /** How long a wait stays on a server that the client has left, in case it responds. */
+  private static final long LINGER = 500;
+
+  private static final long PROBE_AFTER = 2_000;
+
+  /** Urgent calls give something up, and never queue behind others. {@link Waits} limits waits. */
+  enum Kind {
+    ORDINARY,
+    URGENT,
+    WAITING
+  }
+
+  /** One address may lead to any member, so each route has its own connections. */
+  record Route(int server, Connections connections, CompletableFuture<Void> left) {}
+
+  final long timeout;
+  final Credentials credentials;
+  final CompletableFuture<Void> closed = new CompletableFuture<>();
+  final List<URI> servers;
+  private final Tls tls;
+  private final AtomicReference<Route> route = new AtomicReference<>();
+  private final Map<Kind, Semaphore> turns =
+      Map.of(
+          Kind.ORDINARY,
+          new Semaphore(64, true),
+          Kind.URGENT,
+          new Semaphore(32, true),
+          Kind.WAITING,
+          new Semaphore(Integer.MAX_VALUE));
+  private final AtomicInteger waiting = new AtomicInteger();
+  private volatile long heard;
+  private volatile String failure;
+
+  Transport(Settings settings) {
+    timeout = settings.timeout;
+    servers = settings.servers();
+    tls = new Tls(settings.authority, settings.certificate, settings.key);
+    credentials = new Credentials(settings);
+    route.set(newRoute(0));
+    Background.run(this::probeWhileWaiting);
+  }
+
+  void close() {
+    closed.complete(null);
+    route().connections.retire();
+  }
+
+  Route route() {
+    return route.get();
+  }
+
+  Route newRoute(int server) {
+    return new Route(server % servers.size(), new Connections(tls), new CompletableFuture<>());
+  }
+
+  /** Waiting calls follow. Does nothing if the client has left {@code from} already. */
+  void move(Route from, int server) {
+    if (route.compareAndSet(from, newRoute(server))) {
+      from.connections.retire();
+      from.left.completeOnTimeout(null, LINGER, TimeUnit.MILLISECONDS);
+      if (closed.isDone()) {
+        close();
+      }
+    }
+  }
+
+  /** Why a call has no response: the last failure, unless a server has responded since. */
+  String cause() {
+    return Objects.requireNonNullElse(failure, servers.get(route().server) + ": no response");
+  }
+
+  UnavailableException overdue(boolean mayHaveApplied) {
+    return new UnavailableException(
+        "DEADLINE_EXCEEDED", "the deadline passed: " + cause(), mayHaveApplied);
+  }
+
+  static ConclaveException closedError() {
+    return new ConclaveException("CLIENT_CLOSED", "the client is closed");
+  }
+
+  /** Retries for the client's timeout. */
+  JsonNode call(String method, Map<String, Object> body) throws InterruptedException {
+    return Time.within(timeout, () -> call(method, () -> body, Kind.ORDINARY, closed));
+  }
+
+  /**
+   * Retries until the thread's deadline, or fails with {@code CLIENT_CLOSED} once {@code end} is
+   * done. The body is evaluated for each attempt, and not before the call's turn.
+   */
+  JsonNode call(
+      String method, Supplier<Map<String, Object>> body, Kind kind, CompletableFuture<?> end)
+      throws InterruptedException {
+    if (!Time.acquire(turns.get(kind), Time.FOREVER)) {
+      throw overdue(false);
+    }
+    boolean mayHaveApplied = false;
+    try {
+      for (int failures = 0; !end.isDone(); failures++) {
+        if (Time.isOverdue()) {
+          throw overdue(false);
+        }
+        try {
+          return kind == Kind.WAITING
+              ? await(method, body, failures, end, null)
+              : attempt(
+                  route(),
+                  method,
+                  body.get(),
+                  Math.min(ATTEMPT_TIMEOUT + 1500L * failures, 30_000),
+                  end,
+                  null);
+        } catch (ConclaveException e) {
+          // A release that failed for good would cost the session.
+          boolean persists = kind == Kind.URGENT && (e.is("UNROUTED") || credentials.mayBeLate(e));
+          if (!(e instanceof UnavailableException || persists)) {
+            throw e;
+          }
+          mayHaveApplied |= e.mayHaveApplied;
+          // A take gets no jobs until it is back.
+          Time.backOff(e.is("INTERRUPTED") ? 0 : failures, end);
+        }
+      }
+      throw closedError();
+    } catch (ConclaveException e) {
+      e.mayHaveApplied |= mayHaveApplied;
+      throw e;
+    } finally {
+      turns.get(kind).release();
+    }
+  }
+
+  /** One attempt of a wait or a stream. It ends early if the client moves on, or it is silent. */
+  JsonNode await(
+      String method,
+      Supplier<Map<String, Object>> body,
+      int repeats,
+      CompletableFuture<?> end,
+      Consumer<String> lines)
+      throws InterruptedException {
+    long limit = SILENCE_MAX;
+    if (servers.size() == 1) {
+      // Behind a balancer, the probes may not reach the member that has the wait.
+      limit = Math.min(5_000L * (repeats + 1), SILENCE_MAX);
+      if (repeats > 0) {
+        // Leaves a connection to a live member in the pool.
+        probe(end);
+      }
+    }
+    Route current = route();
+    var silence =
+        new CompletableFuture<Void>().completeOnTimeout(null, limit, TimeUnit.MILLISECONDS);
+    waiting.incrementAndGet();
+    try {
+      return attempt(
+          current,
+          method,
+          body.get(),
+          Time.FOREVER,
+          CompletableFuture.anyOf(end, current.left, silence),
+          lines);
+    } finally {
+      waiting.decrementAndGet();
+      silence.complete(null);
+    }
+  }
+
+  /** Sends a request to one server, and leaves that if it fails. */
+  JsonNode attempt(
+      Route to,
+      String method,
+      Map<String, Object> body,
+      long limit,
+      CompletableFuture<?> end,
+      Consumer<String> lines)
+      throws InterruptedException {
+    try {
+      JsonNode response = exchange(to, "/v1/" + method, Wire.encode(body), limit, end, lines);
+      failure = null;
+      return response;
+    } catch (UnavailableException e) {
+      if (!e.is("INTERRUPTED")) {
+        failure = e.getMessage();
+      }
+      if (!e.is("INTERRUPTED", "OVERLOADED", "TOO_MANY_REQUESTS")) {
+        move(to, to.server + 1);
+      }
+      throw e;
+    }
+  }
+
+  private JsonNode exchange(
+      Route to,
+      String path,
+      byte[] body,
+      long limit,
+      CompletableFuture<?> end,
+      Consumer<String> lines)
+      throws InterruptedException {
+    URI server = servers.get(to.server);
+    for (boolean isLast = false; ; isLast = true) {
+      // The copy keeps the shared login from being cancelled.
+      String token =
+          finish(server, credentials.token(server, to.connections).copy(), ATTEMPT_TIMEOUT, end);
+      var response =
+          finish(server, to.connections.post(server.resolve(path), token, body, lines), limit, end);
+      if (to == route()) {
+        heard = Time.now();
+      }
+      try {
+        return Wire.read(server, response);
+      } catch (ConclaveException e) {
+        if (!e.is("LOGIN_NEEDED", "LOGIN_OVER") || !credentials.replace(token) || isLast) {
+          throw e;
+        }
+      }
+    }
+  }
+
+  private static <T> T finish(
+      URI server, CompletableFuture<T> step, long limit, CompletableFuture<?> end)
+      throws InterruptedException {
+    try {
+      if (!step.isDone()) {
+        Time.await(CompletableFuture.anyOf(step, end), limit);
+      }
+      if (step.isDone()) {
+        return step.get();
+      }
+      // The client's own reasons to give up must not cause a failover.
+      String reason = end.isDone() || Time.isOverdue() ? "INTERRUPTED" : "";
+      throw new UnavailableException(reason, server + ": no response", true);
+    } catch (ExecutionException e) {
+      Throwable cause = e.getCause();
+      if (cause instanceof ConclaveException rejection) {
+        throw rejection;
+      }
+      boolean isUnsent =
+          cause instanceof ConnectException || cause instanceof HttpConnectTimeoutException;
+      throw new UnavailableException("", server + ": " + cause, !isUnsent);
+    } finally {
+      step.cancel(true);
+    }
+  }
+
+  /** Waits are silent, so only another call can detect that their server hangs or is isolated. */
+  private void probeWhileWaiting() throws InterruptedException {
+    while (!Time.await(closed, PROBE_AFTER / 2)) {
+      if (waiting.get() > 0 && Time.now() - heard >= PROBE_AFTER) {
+        try {
+          probe(closed);
+        } catch (UnavailableException e) {
+          Background.LOG.log(DEBUG, "a probe failed: " + e.getMessage());
+        }
+      }
+    }
+  }
+
+  private void probe(CompletableFuture<?> end) throws InterruptedException {
+    try {
+      attempt(
+          route(),
+          "lock/check",
+          Wire.object("name", "probe", "token", 1),
+          ATTEMPT_TIMEOUT,
+          end,
+          null);
+    } catch (ConclaveException e) {
+      // Any other rejection shows that the server works.
+      if (e instanceof UnavailableException) {
+        throw e;
+      }
+    }
+  }
+}

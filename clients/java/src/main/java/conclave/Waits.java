@@ -1,0 +1,80 @@
+package conclave;
+
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.Semaphore;
+
+/** Limits the calls that wait in the cluster, since each needs a connection and a request ID. */
+final class Waits {
+  private static final int SLOTS = 128, SLOTS_PER_LINE = 32;
+
+  interface Call<T> {
+    /** Waits in the cluster for so many milliseconds, and then returns nothing. */
+    Optional<T> run(long wait) throws InterruptedException;
+  }
+
+  private static final class Line {
+    final Semaphore front = new Semaphore(SLOTS_PER_LINE, true);
+    int users;
+  }
+
+  private final Transport transport;
+  private final Semaphore slots = new Semaphore(SLOTS, true);
+  private final Map<Object, Line> lines = new HashMap<>();
+
+  Waits(Transport transport) {
+    this.transport = transport;
+  }
+
+  /** The cluster serves the calls with equal keys in order, so only the first few need a slot. */
+  <T> Optional<T> run(Object key, long wait, Call<T> call) throws InterruptedException {
+    long end = Time.now() + wait;
+    Line line = enter(key);
+    try {
+      return Time.within(
+          wait + transport.timeout,
+          () -> {
+            if (wait == 0 || !Time.acquire(line.front, wait)) {
+              return call.run(0);
+            }
+            try {
+              return inSlot(end, call);
+            } finally {
+              line.front.release();
+            }
+          });
+    } finally {
+      leave(key, line);
+    }
+  }
+
+  /** A call without a slot polls, so that it still succeeds once it need not wait. */
+  private <T> Optional<T> inSlot(long end, Call<T> call) throws InterruptedException {
+    long pause = 0;
+    while (!Time.acquire(slots, Math.min(pause, end - Time.now()))) {
+      Optional<T> result = call.run(0);
+      if (result.isPresent() || Time.now() >= end) {
+        return result;
+      }
+      pause = 250 + 10L * slots.getQueueLength();
+    }
+    try {
+      return call.run(Math.max(end - Time.now(), 0));
+    } finally {
+      slots.release();
+    }
+  }
+
+  private synchronized Line enter(Object key) {
+    Line line = lines.computeIfAbsent(key, it -> new Line());
+    line.users++;
+    return line;
+  }
+
+  private synchronized void leave(Object key, Line line) {
+    if (--line.users == 0) {
+      lines.remove(key);
+    }
+  }
+}

@@ -1,0 +1,108 @@
+package conclave;
+
+import com.fasterxml.jackson.core.JsonProcessingException;
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.node.MissingNode;
+import java.net.URI;
+import java.util.Base64;
+import java.util.HashMap;
+import java.util.LinkedHashMap;
+import java.util.Map;
+
+/** The JSON of requests, responses and errors. */
+final class Wire {
+  private static final ObjectMapper JSON = new ObjectMapper();
+  private static final int DEADLINE_EXCEEDED = 4,
+      INTERNAL = 13,
+      UNAVAILABLE = 14,
+      UNAUTHENTICATED = 16;
+
+  private Wire() {}
+
+  /** An object of alternating names and values. Null values are left out. */
+  static Map<String, Object> object(Object... fields) {
+    return with(Map.of(), fields);
+  }
+
+  static Map<String, Object> with(Map<String, Object> base, Object... fields) {
+    var object = new LinkedHashMap<>(base);
+    for (int i = 0; i < fields.length; i += 2) {
+      Object value = fields[i + 1];
+      object.compute((String) fields[i], (name, old) -> value);
+    }
+    return object;
+  }
+
+  static byte[] encode(Map<String, Object> object) {
+    try {
+      return JSON.writeValueAsBytes(object);
+    } catch (JsonProcessingException e) {
+      throw new IllegalArgumentException(e);
+    }
+  }
+
+  /** Text that is not JSON has no fields. */
+  static JsonNode decode(String text) {
+    try {
+      return JSON.readTree(text);
+    } catch (JsonProcessingException e) {
+      return MissingNode.getInstance();
+    }
+  }
+
+  static byte[] bytes(JsonNode base64) {
+    return Base64.getDecoder().decode(base64.asText());
+  }
+
+  static Map<String, String> strings(JsonNode object) {
+    var strings = new HashMap<String, String>();
+    object.properties().forEach(it -> strings.put(it.getKey(), it.getValue().asText()));
+    return strings;
+  }
+
+  /** The body of a successful response. Throws the error of any other. */
+  static JsonNode read(URI server, Connections.Response response) {
+    JsonNode body = decode(response.body());
+    JsonNode error = body.path("error").isObject() ? body.get("error") : body;
+    if (response.status() == 200 && body.isObject() && error == body) {
+      return body;
+    }
+    int code = error.path("code").asInt();
+    // Some proxies also respond in JSON, but not with a gRPC code.
+    if (code < 1 || code > UNAUTHENTICATED || !error.has("message")) {
+      throw proxyError(server, response);
+    }
+    var failure = serverError(code, error.path("reason").asText(), error.get("message").asText());
+    failure.mayHaveApplied = error.path("may_have_applied").asBoolean(failure.mayHaveApplied);
+    failure.metadata.putAll(strings(error.path("metadata")));
+    throw failure;
+  }
+
+  private static ConclaveException serverError(int code, String reason, String message) {
+    if (reason.startsWith("SESSION_")) {
+      return new SessionLostException(reason, message);
+    }
+    return switch (reason) {
+      case "NOT_HOLDER" -> new LockLostException(message);
+      case "WAIT_TIMED_OUT" -> new ConclaveException(reason, message);
+      case "OVERLOADED", "TOO_MANY_REQUESTS" -> new UnavailableException(reason, message, false);
+      default ->
+          code == DEADLINE_EXCEEDED || code == INTERNAL || code == UNAVAILABLE
+              ? new UnavailableException(reason, message, true)
+              : new ConclaveException(reason, message);
+    };
+  }
+
+  private static ConclaveException proxyError(URI server, Connections.Response response) {
+    int status = response.status();
+    String page = response.body().substring(0, Math.min(response.body().length(), 200));
+    String message = server + ": HTTP " + status + " " + page.replaceAll("\\s+", " ");
+    return switch (status) {
+      case 404 -> new ConclaveException("UNROUTED", message);
+      case 413 -> new ConclaveException("REQUEST_TOO_LARGE", message);
+      case 200, 408, 429, 500, 502, 503, 504 -> new UnavailableException("", message, true);
+      default -> new ConclaveException("", message);
+    };
+  }
+}

@@ -1,0 +1,96 @@
+package conclave;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import java.net.URI;
+import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.FutureTask;
+
+/** What the tests share. Waits have no limit of their own, since each test has a timeout. */
+final class Checks {
+  /** A call on a thread of its own. */
+  record Running<T>(Thread thread, FutureTask<T> task) {
+    T get() throws Exception {
+      return task.get();
+    }
+
+    Throwable failure() {
+      return assertThrows(ExecutionException.class, task::get).getCause();
+    }
+
+    void assertInterruptible() {
+      thread.interrupt();
+      assertInstanceOf(InterruptedException.class, failure());
+    }
+  }
+
+  private Checks() {}
+
+  static <T> Running<T> call(Callable<T> work) {
+    var task = new FutureTask<>(work);
+    var thread = new Thread(task);
+    thread.setDaemon(true);
+    thread.start();
+    return new Running<>(thread, task);
+  }
+
+  static Running<Void> run(Background.Action work) {
+    return call(
+        () -> {
+          work.run();
+          return null;
+        });
+  }
+
+  static void eventually(Callable<Boolean> condition) throws Exception {
+    while (!condition.call()) {
+      Thread.sleep(20);
+    }
+  }
+
+  /** Waits until a lock or election has this many holders and waiters. */
+  static void contenders(Client client, String name, int count) throws Exception {
+    var range =
+        Wire.object(
+            "key",
+            (name + "/").getBytes(UTF_8),
+            "range_end",
+            (name + "0").getBytes(UTF_8),
+            "count_only",
+            true);
+    eventually(() -> etcd(client, "kv/range", range).path("count").asInt() == count);
+  }
+
+  /** Calls etcd's API, which the client does not cover, with the client's login. */
+  static JsonNode etcd(Client client, String method, Map<String, Object> body) throws Exception {
+    URI server = client.transport.servers.get(0);
+    Connections connections = client.transport.route().connections();
+    // Renews the login if it has ended.
+    client.timestamp();
+    String token = client.transport.credentials.token(server, connections).get();
+    return Wire.read(
+        server,
+        connections.post(server.resolve("/v3/" + method), token, Wire.encode(body), null).get());
+  }
+
+  static void forceRelease(Client client, String name) throws InterruptedException {
+    client.transport.call("lock/force_release", Wire.object("name", name, "reason", "stuck"));
+  }
+
+  static JsonNode stats(Client client, String queue) throws InterruptedException {
+    return client
+        .transport
+        .call("queue/list", Wire.object("queue", queue, "with_idle", true))
+        .at("/queues/0");
+  }
+
+  static NewJob kept(String body) {
+    return NewJob.of(body).keepResult(Duration.ofHours(1));
+  }
+}

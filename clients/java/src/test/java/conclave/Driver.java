@@ -1,0 +1,207 @@
+package conclave;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.time.Duration;
+import java.util.Arrays;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Semaphore;
+
+/**
+ * Runs the conformance scenarios' commands; docs/reference/clients.md has the protocol. The client
+ * has no counters, so those use its session directly.
+ */
+final class Driver {
+  private final Client client;
+  private final Map<String, Grant> grants = new ConcurrentHashMap<>();
+  private final Map<String, Thread> commands = new ConcurrentHashMap<>();
+  private final Map<String, Worker> workers = new ConcurrentHashMap<>();
+
+  private Driver(Client client) {
+    this.client = client;
+  }
+
+  public static void main(String[] arguments) throws IOException {
+    var ttl = Duration.ofMillis(Long.parseLong(System.getenv("DRIVER_TTL_MS")));
+    try (Client client = new Settings().ttl(ttl).connect()) {
+      var driver = new Driver(client);
+      var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+      for (String line; (line = input.readLine()) != null; ) {
+        driver.start(line.split(" "));
+      }
+    }
+  }
+
+  private void start(String[] words) {
+    String id = words[0];
+    var thread =
+        new Thread(
+            () ->
+                System.out.println(
+                    id + " " + reply(id, Arrays.copyOfRange(words, 1, words.length))));
+    thread.setDaemon(true);
+    commands.put(id, thread);
+    thread.start();
+  }
+
+  private String reply(String id, String[] words) {
+    try {
+      return "ok " + run(id, words);
+    } catch (InterruptedException e) {
+      return "error ABORTED";
+    } catch (ConclaveException e) {
+      String reason =
+          e instanceof UnavailableException ? "UNAVAILABLE" : e.is("") ? "UNKNOWN" : e.reason();
+      boolean hasText = Set.of("try", "fill").contains(words[0]);
+      return "error " + reason + (hasText ? " " + e.getMessage().replaceAll("\\s+", " ") : "");
+    } catch (ExecutionException | RuntimeException e) {
+      e.printStackTrace();
+      return "error UNKNOWN";
+    } finally {
+      commands.remove(id);
+    }
+  }
+
+  private Object run(String id, String[] words) throws InterruptedException, ExecutionException {
+    String name = words[1];
+    return switch (words[0]) {
+      case "lock" -> keep(id, client.lock(name));
+      case "campaign" -> keep(id, client.election(name).campaign(""));
+      case "status" -> grants.get(name).loss().map(Driver::describe).orElse("HELD");
+      case "lost" -> describe(grants.get(name).onLoss().get());
+      case "add" -> add(name);
+      case "put" ->
+          words.length == 3
+              ? client.queue(name).put(words[2])
+              : client
+                  .queue(name)
+                  .putAll(
+                      List.of(NewJob.of(words[2])), new Guard(words[3], Long.parseLong(words[4])))
+                  .get(0);
+      case "try" -> Client.within(millis(words[2]), () -> tryLock(name));
+      case "fill" -> client.queue(name).put(NewJob.of(new byte[Integer.parseInt(words[2])]));
+      default -> {
+        perform(id, name, words);
+        yield "";
+      }
+    };
+  }
+
+  private void perform(String id, String name, String[] words)
+      throws InterruptedException, ExecutionException {
+    switch (words[0]) {
+      case "release" -> grants.remove(name).close();
+      case "abort" -> Optional.ofNullable(commands.get(name)).ifPresent(Thread::interrupt);
+      case "work" -> client.queue(name).worker(8, job -> forward(job, words)).run();
+      case "serve" -> {
+        workers.put(id, client.queue(name).worker(Integer.parseInt(words[2]), this::handle));
+        workers.get(id).run();
+      }
+      case "stop" -> workers.get(name).stop(millis(words[2]));
+      case "lead" ->
+          client
+              .election(name)
+              .lead(
+                  "",
+                  leadership -> {
+                    count(name);
+                    leadership.onLoss().get();
+                  });
+      case "nest" -> {
+        try (Grant outer = client.lock(name)) {
+          add(words[3]);
+          awaitCounter(words[3], 2);
+          client.lock(words[2]).close();
+          outer.check();
+        }
+      }
+      default -> throw new IllegalArgumentException("unknown command " + words[0]);
+    }
+  }
+
+  private long keep(String id, Grant grant) {
+    grants.put(id, grant);
+    return grant.token();
+  }
+
+  private long tryLock(String name) throws InterruptedException {
+    while (true) {
+      try (Grant grant =
+          client
+              .tryLock(name, Duration.ZERO)
+              .orElseThrow(() -> new ConclaveException("LOCK_HELD", "held"))) {
+        return grant.token();
+      } catch (SessionLostException e) {
+        System.err.println("trying again: " + e);
+      }
+    }
+  }
+
+  private void forward(Job job, String[] words) throws InterruptedException {
+    Thread.sleep(Long.parseLong(words[3]));
+    if (words.length > 4) {
+      awaitCounter(words[4], 1);
+    }
+    job.then(NewJob.of(job.text() + " java").queue(words[2]));
+  }
+
+  private void handle(Job job) throws InterruptedException, IOException {
+    String[] words = job.text().split(" ");
+    switch (words[0]) {
+      case "sleep" -> {
+        try {
+          Thread.sleep(Long.parseLong(words[1]));
+          job.setResult("done".getBytes(UTF_8));
+        } catch (InterruptedException e) {
+          count(job.queue() + "-ended");
+        }
+      }
+      case "crash" -> throw new StackOverflowError();
+      case "hang" -> new Semaphore(0).acquireUninterruptibly();
+      default -> throw new IOException("the job failed");
+    }
+  }
+
+  private long add(String name) throws InterruptedException {
+    var body = Wire.object("name", name, "amount", 1);
+    return client
+        .session()
+        .ask("counter/add", body, Transport.Kind.ORDINARY)
+        .path("value")
+        .asLong();
+  }
+
+  private void count(String name) throws InterruptedException {
+    while (true) {
+      try {
+        add(name);
+        return;
+      } catch (SessionLostException | UnavailableException e) {
+        System.err.println("counting again: " + e);
+      }
+    }
+  }
+
+  private void awaitCounter(String name, int value) throws InterruptedException {
+    while (client.transport.call("counter/get", Wire.object("name", name)).path("value").asLong()
+        < value) {
+      Thread.sleep(50);
+    }
+  }
+
+  private static Duration millis(String text) {
+    return Duration.ofMillis(Long.parseLong(text));
+  }
+
+  private static String describe(Loss loss) {
+    return (loss.reason() + " " + loss.detail()).strip();
+  }
+}
