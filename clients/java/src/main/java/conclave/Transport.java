@@ -12,6 +12,7 @@ import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
@@ -173,6 +174,8 @@ final class Transport {
         probe(end);
       }
     }
+    // Waits that all reconnect at once could exceed a proxy's limit of connections.
+    limit -= ThreadLocalRandom.current().nextLong(limit / 4);
     Route current = route();
     var silence =
         new CompletableFuture<Void>().completeOnTimeout(null, limit, TimeUnit.MILLISECONDS);
