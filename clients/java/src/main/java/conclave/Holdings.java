@@ -8,6 +8,13 @@ import java.util.Set;
 
 /** The grants of a session, and the events that report their loss. */
 final class Holdings {
+  private static final Set<Loss.Reason> SESSION_ENDS =
+      Set.of(
+          Loss.Reason.SESSION_EXPIRED,
+          Loss.Reason.SESSION_CLOSED,
+          Loss.Reason.REVOKED,
+          Loss.Reason.SUPERSEDED);
+
   private final Session session;
   private final Map<Long, Grant> grants = new HashMap<>();
 
@@ -76,13 +83,18 @@ final class Holdings {
 
   private void onLoss(JsonNode lost) {
     long token = lost.at("/grant/token").asLong();
+    Loss loss = Loss.of(lost);
+    if (SESSION_ENDS.contains(loss.reason())) {
+      // The session's own event comes later, when the holder may already have made its next call.
+      session.end(loss);
+    }
     if (session.numbers.isIdle()) {
       earlyLosses.clear();
     }
     if (grants.containsKey(token)) {
-      grants.get(token).lose(Loss.of(lost));
+      grants.get(token).lose(loss);
     } else {
-      earlyLosses.putIfAbsent(token, Loss.of(lost));
+      earlyLosses.putIfAbsent(token, loss);
     }
   }
 

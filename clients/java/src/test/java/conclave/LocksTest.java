@@ -187,9 +187,14 @@ class LocksTest {
 
   @Test
   void aRevokedSessionIsReplaced(Client client) throws Exception {
+    // Several grants lengthen the time between the first loss and the session's last event.
     Grant old = client.lock("revoked");
+    for (int i = 0; i < 20; i++) {
+      client.lock("revoked-" + i);
+    }
+    var next = old.onLoss().thenCompose(loss -> Background.call(() -> client.lock("revoked")));
     etcd(client, "lease/revoke", Wire.object("ID", old.session.id));
     assertEquals(Loss.Reason.REVOKED, old.onLoss().get().reason());
-    assertTrue(client.lock("revoked").token() > old.token());
+    assertTrue(next.get().token() > old.token());
   }
 }
