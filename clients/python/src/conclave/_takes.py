@@ -110,8 +110,6 @@ class Takes:
 
 
 async def _is_active(queue: Queue) -> bool:
-    response = await queue._engine.transport.call("/v1/queue/list", {"queue": queue.name})
-    return any(
-        int(it["claimed"]) or (int(it["ready"]) and not it["settings"].get("paused"))
-        for it in response["queues"]
-    )
+    if not (info := await queue._info()):
+        return False
+    return bool(int(info["claimed"]) or (int(info["ready"]) and not info["settings"].get("paused")))

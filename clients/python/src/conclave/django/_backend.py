@@ -38,16 +38,15 @@ class Backend(BaseTaskBackend):
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
-        given = {name.lower(): value for name, value in self.options.items()}
-        options: Any = dict(given)
-        self.queue_prefix: str = options.pop("queue_prefix", "")
-        self.attempts: int = options.pop("attempts", 1)
-        self._keep_result = options.pop("keep_result", KEEP_RESULT)
-        self._attempt_timeout = options.pop("attempt_timeout", 0)
+        options: Any = {name.lower(): value for name, value in self.options.items()}
         try:
             for name in ("keep_result", "attempt_timeout", "ttl", "timeout"):
-                if not isinstance(given.get(name, 0), int | float | timedelta):
+                if not isinstance(options.get(name, 0), int | float | timedelta):
                     raise TypeError(f"{name} must be a number of seconds or a timedelta")
+            self.queue_prefix: str = options.pop("queue_prefix", "")
+            self.attempts: int = options.pop("attempts", 1)
+            self._keep_result = options.pop("keep_result", KEEP_RESULT)
+            self._attempt_timeout = options.pop("attempt_timeout", 0)
             millis(self._keep_result), millis(self._attempt_timeout)
             if not isinstance(self.attempts, int) or self.attempts < 1:
                 raise TypeError("attempts must be a positive number")

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import datetime
+from typing import Any
 
 from .._clock import now
 from .._handlers import Handlers, MixedHandlers, Outcome, TaskHandlers, ThreadHandlers, check_ran
@@ -68,7 +69,7 @@ def running(context: Context) -> Iterator[None]:
 class Function:
     """A registered function."""
 
-    def __init__(self, name: str, function: Callable[..., object]) -> None:
+    def __init__(self, name: str, function: Callable[..., Any]) -> None:
         self.name, self.function, self.codec = name, function, Codec(name, function)
         self.is_async = inspect.iscoroutinefunction(function)
 
@@ -80,8 +81,8 @@ class Function:
         return result
 
     async def acall(self, arguments: Mapping[str, object]) -> object:
-        result = self.function(**arguments)
-        return await result if inspect.isawaitable(result) else result
+        """Only if `is_async`."""
+        return await self.function(**arguments)
 
 
 class Router:
