@@ -3,4 +3,5 @@
 pub(crate) mod identity;
 pub(crate) mod jwt;
 pub(crate) mod logins;
+mod password_cache;
 pub(crate) mod token_ttl;

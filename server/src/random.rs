@@ -6,7 +6,7 @@ pub(crate) fn random() -> u64 {
     number.max(1)
 }
 
-/// A new signing key for login tokens.
+/// A new HMAC key.
 pub(crate) fn random_key() -> bytes::Bytes {
     (0..4).flat_map(|_| random().to_be_bytes()).collect()
 }

@@ -26,14 +26,11 @@ use futures_util::{
 use tokio::{sync::Semaphore, task};
 
 use crate::{
-    auth::{identity::Identity, jwt::Jwt, token_ttl::TokenTtl},
+    auth::{identity::Identity, jwt::Jwt, password_cache::PasswordCache, token_ttl::TokenTtl},
     etcd_format::LOCKED,
-    random,
     wall_clock::now_ms,
 };
 
-/// Capacity of the cache of verified passwords, which is cleared when full.
-const CHECKED_MAX: usize = 10_000;
 /// bcrypt ignores anything beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 /// Prefixes the revision in a token issued for a non-empty password. Earlier releases, which also
@@ -48,10 +45,7 @@ pub(crate) struct Logins {
     jwt: Option<Jwt>,
     ttl: Option<TokenTtl>,
     threads: Arc<Semaphore>,
-    /// Random salt for the hashes in `checked`.
-    salt: [u8; 16],
-    /// Per user: the stored password hash, and a fast hash of the password that matched it.
-    checked: Mutex<BTreeMap<String, (String, Vec<u8>)>>,
+    cache: Arc<PasswordCache>,
     /// Whether the empty password matches a hash. Cached for tokens without [`NOT_EMPTY`].
     of_empty: Mutex<BTreeMap<String, Shared<BoxFuture<'static, bool>>>>,
 }
@@ -60,17 +54,12 @@ impl Logins {
     /// `cost` is the bcrypt cost for new passwords.
     pub(crate) fn new(cost: u32, jwt: Option<Jwt>) -> Self {
         let processors = thread::available_parallelism().map_or(1, NonZero::get);
-        let mut salt = [0; 16];
-        for half in salt.chunks_exact_mut(8) {
-            half.copy_from_slice(&random::random().to_be_bytes());
-        }
         Self {
             cost,
             jwt,
             ttl: None,
             threads: Arc::new(Semaphore::new((processors / 2).max(1))),
-            salt,
-            checked: Mutex::default(),
+            cache: Arc::new(PasswordCache::new()),
             of_empty: Mutex::default(),
         }
     }
@@ -170,30 +159,20 @@ impl Logins {
         if is_empty(&password) {
             return false;
         }
-        let fast = hmac::sign(&hmac_key(&self.salt), password.as_bytes());
-        let fast = fast.as_ref().to_vec();
-        if self.known(user, hash, &fast) {
+        if self.cache.contains(user, hash, &password) {
             return true;
         }
-        let of = hash.to_owned();
-        let fits = self
-            .run_blocking(move || bcrypt::verify(password, &of))
-            .await;
-        let fits = fits.unwrap_or(false);
-        if fits {
-            let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
-            if checked.len() >= CHECKED_MAX {
-                checked.clear();
+        let (cache, user, hash) = (Arc::clone(&self.cache), user.to_owned(), hash.to_owned());
+        let verify = move || {
+            // A fleet that shares a user logs in at once, and only the first needs bcrypt.
+            let matches =
+                cache.contains(&user, &hash, &password) || bcrypt::verify(&password, &hash)?;
+            if matches {
+                cache.insert(user, hash, &password);
             }
-            checked.insert(user.to_owned(), (hash.to_owned(), fast));
-        }
-        fits
-    }
-
-    fn known(&self, user: &str, hash: &str, fast: &[u8]) -> bool {
-        let checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = checked.get(user);
-        known.is_some_and(|(of, known)| of == hash && known == fast)
+            Ok(matches)
+        };
+        self.run_blocking(verify).await.unwrap_or(false)
     }
 
     async fn run_blocking<T: Send + 'static>(
@@ -317,6 +296,20 @@ mod tests {
                 .await
                 .is_err()
         );
+    }
+
+    #[tokio::test]
+    async fn a_queued_check_uses_the_result_of_an_earlier_one() {
+        let logins = Logins::new(4, None);
+        let threads = logins.threads.forget_permits(usize::MAX);
+        // No password matches this in bcrypt, so a success can only come from the cache.
+        let hash = "not a hash";
+        let check = |password: &str| logins.check("a", password.to_owned(), hash);
+        let mut queued = Box::pin(async { tokio::join!(check("secret"), check("wrong")) });
+        assert_eq!((&mut queued).now_or_never(), None);
+        logins.cache.insert("a".into(), hash.into(), "secret");
+        logins.threads.add_permits(threads);
+        assert_eq!(queued.await, (true, false));
     }
 
     #[tokio::test]
