@@ -55,8 +55,7 @@ pub mod watch;
 
 pub use self::{
     apply_version::{
-        APPLY_VERSION, HISTORY_SINCE, LOCK_SETS_SINCE, PARKED_WAITS_SINCE as PARKING_SINCE,
-        PARTIES_SINCE, QUEUE_ORDERING_SINCE as ORDERING_SINCE,
+        APPLY_VERSION, HISTORY_SINCE, LOCK_SETS_SINCE, PARTIES_SINCE,
         RELEASE_WITHOUT_PERMISSION_SINCE as GIVING_UP_SINCE,
     },
     state::{records, requests, session, system},

@@ -81,6 +81,15 @@ const LAYERS: [(&str, &str); 6] = [
     ),
 ];
 
+/// Modules whose layer is lower than that of the module that contains them.
+const NESTED: [&str; 5] = [
+    "core/src/replica/liveness.rs",
+    "core/src/state/records.rs",
+    "core/src/state/requests.rs",
+    "core/src/state/session.rs",
+    "core/src/state/system.rs",
+];
+
 /// Runs cargo and returns its stdout.
 fn cargo(arguments: &[&str]) -> Vec<u8> {
     let output = Command::new(env!("CARGO"))
@@ -190,12 +199,15 @@ fn modules_import_only_from_lower_layers() {
             layers.split('>').position(has)
         };
         let has_root_items = matches!(root, "core/src" | "primitives/src");
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../..")
-            .join(root);
+        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let entries = fs::read_dir(workspace.join(root)).unwrap();
+        let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+        let nested = NESTED.iter().filter(|path| path.starts_with(root));
+        paths.extend(nested.map(|path| workspace.join(path)));
         let mut checked = 0;
-        for entry in fs::read_dir(&root).unwrap() {
-            let path = entry.unwrap().path().with_extension("");
+        for path in paths {
+            assert!(path.exists(), "{path:?} has moved");
+            let path = path.with_extension("");
             let module = path.file_name().unwrap().to_str().unwrap();
             if matches!(module, "lib" | "main") {
                 continue;
