@@ -293,13 +293,16 @@ def test_a_hung_login_is_repeated(cluster: Cluster) -> None:
         assert proxy.holding.is_set()
 
 
-def test_a_slow_rejection_of_a_login_is_reported(cluster: Cluster) -> None:
-    with Proxy(cluster.endpoints[0]) as proxy:
-        proxy.reject.add(b"/v3/auth/authenticate")
-        # Longer than an attempt.
-        proxy.rejection, proxy.rejection_delay = rejection(400, 3, "LOGIN_FAILED", "wrong"), 4.5
+@pytest.mark.parametrize("servers", [1, 2])
+def test_a_slow_rejection_of_a_login_is_reported(cluster: Cluster, servers: int) -> None:
+    with Proxy(cluster.endpoints[0]) as first, Proxy(cluster.endpoints[0]) as second:
+        for proxy in (first, second):
+            proxy.reject.add(b"/v3/auth/authenticate")
+            # Longer than an attempt.
+            proxy.rejection, proxy.rejection_delay = rejection(400, 3, "LOGIN_FAILED", "wrong"), 4.5
+        endpoints = [first.endpoint, second.endpoint][:servers]
         with (
-            conclave.connect(proxy.endpoint, user="ann:secret", timeout=WAIT) as client,
+            conclave.connect(endpoints, user="ann:secret", timeout=WAIT) as client,
             pytest.raises(conclave.Error, match="wrong"),
         ):
             client.timestamp()

@@ -37,6 +37,8 @@ export class Credentials {
   readonly #file?: Reloading<string>;
   /** For each server, the logins in progress and when they began. */
   readonly #logins = new Map<number, Map<Promise<string>, number>>();
+  /** The calls that wait for a login, with their servers. */
+  readonly #waiters = new Map<(login: Promise<string>) => void, number>();
 
   constructor(
     private readonly settings: Settings,
@@ -70,8 +72,12 @@ export class Credentials {
     if ([...logins.values()].every((began) => now() - began > late)) {
       const login: Promise<string> = this.#logIn(server).finally(() => logins.delete(login));
       logins.set(login, now());
+      login.then(
+        () => this.#wake(login),
+        (error) => this.#wake(login, hasReason(error, "LOGIN_FAILED") ? undefined : server),
+      );
     }
-    return Promise.race(logins.keys());
+    return new Promise((resolve) => this.#waiters.set(resolve, server));
   }
 
   /** Returns whether the next request can have another token. */
@@ -83,6 +89,15 @@ export class Credentials {
 
   get #hasPassword(): boolean {
     return this.settings.user !== "" && this.settings.token === "";
+  }
+
+  /** A token or a wrong password is the same for all members; other failures concern `only` one. */
+  #wake(login: Promise<string>, only?: number): void {
+    for (const [resolve, server] of this.#waiters) {
+      if (only !== undefined && only !== server) continue;
+      this.#waiters.delete(resolve);
+      resolve(login);
+    }
   }
 
   async #logIn(server: number): Promise<string> {

@@ -87,7 +87,7 @@ export function describeWithCauses(error: unknown, depth = 3): string {
   try {
     const cause = error instanceof AggregateError ? error.errors[0] : error instanceof Error && error.cause;
     const detail = cause && depth > 0 ? describeWithCauses(cause, depth - 1) : "";
-    if (!text.includes(detail)) return `${text}, caused by ${detail}`;
+    if (!text.includes(detail.replace(/^\w*Error: /, ""))) return `${text}, caused by ${detail}`;
   } catch {
     // A getter has thrown, which must not prevent the job's report.
   }

@@ -203,3 +203,13 @@ test("hung reports of jobs delay no release", async (t) => {
     isHung = false;
   }
 });
+
+test("a wait whose login hangs continues with a later login", async (t) => {
+  const faults: "hung"[] = ["hung"];
+  const hanging = await proxy(t, cluster.endpoint, (path) => (/authenticate/.test(path) ? faults.shift() : undefined));
+  const client = cluster.connect(t, { endpoints: [hanging, cluster.endpoint], user: "ann:secret", ttlMs: 6000 });
+  // Shorter than the timeout of the first login.
+  const signal = AbortSignal.timeout(18_000);
+  await assert.rejects(client.queue("login").result(10n ** 9n, { signal }), { reason: "NOT_FOUND" });
+  assert.deepEqual(faults, []);
+});

@@ -36,6 +36,7 @@ test("however a handler ends, its job is reported", async (t) => {
     [throwing(Object.assign(new Error("loop"), circular)), { message: /Error: loop/ }],
     [throwing({ message: "plain", password: "secret" }), { message: /dead: plain$/ }],
     [throwing(new Error("said once", { cause: "once" })), { message: /said once$/ }],
+    [throwing(new Error("said once", { cause: new Error("once") })), { message: /said once$/ }],
     [throwing(new Error("outer", { cause: new AggregateError([new Error("inner")]) })), { message: /outer.*inner/ }],
     [throwing(Object.create(null)), { reason: "DEAD" }],
     [throwing(new Error("half a \ud83d and a \0")), { message: /half a/ }],

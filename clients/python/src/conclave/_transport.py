@@ -76,6 +76,7 @@ class Transport:
         self._lacking: dict[str, float] = {}
         self._token = settings.token or None
         self._logins: dict[int, dict[asyncio.Task[None], float]] = {}
+        self._login_waiters: dict[asyncio.Future[asyncio.Task[None]], int] = {}
         self._tasks = Tasks()
         self._tasks.spawn(self._probe())
 
@@ -345,14 +346,26 @@ class Transport:
             pool = self.unused if logins else self._pool
             login = self._tasks.spawn(self._authenticate(server, pool))
             logins[login] = now()
-            login.add_done_callback(logins.pop)
-        done, _ = await asyncio.wait(
-            list(logins), timeout=ATTEMPT_TIMEOUT, return_when=asyncio.FIRST_COMPLETED
-        )
+            login.add_done_callback(lambda it: self._login_ended(server, it))
+        waiter: asyncio.Future[asyncio.Task[None]] = asyncio.Future()
+        self._login_waiters[waiter] = server
+        try:
+            await asyncio.wait([waiter], timeout=ATTEMPT_TIMEOUT)
+        finally:
+            del self._login_waiters[waiter]
         if self._token is None:
-            if not done:
+            if not waiter.done():
                 raise Unavailable(f"{self.settings.urls[server]}: no response to the login")
-            done.pop().result()
+            await waiter.result()
+
+    def _login_ended(self, server: int, login: asyncio.Task[None]) -> None:
+        """A token or a wrong password is the same for all members; other failures concern one."""
+        del self._logins[server][login]
+        error = None if login.cancelled() else login.exception()
+        is_final = error is None or (isinstance(error, Error) and error.reason == "LOGIN_FAILED")
+        for waiter, its_server in self._login_waiters.items():
+            if (is_final or its_server == server) and not waiter.done():
+                waiter.set_result(login)
 
     async def _authenticate(self, server: int, pool: Pool) -> None:
         path = "/v3/auth/authenticate"
