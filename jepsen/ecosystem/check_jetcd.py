@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from members import HOSTS, PATIENCE, from_guide, passed, running_members
+from members import HOSTS, TIMEOUT, from_guide, passed, running_members
 
 STEPS = ["keys", "transactions", "watches", "leases", "locks", "elections"]
 STEPS += [f"the loss of {host}" for host in HOSTS] + ["handovers after the losses"]
@@ -37,7 +37,7 @@ def main() -> None:
                 assert verb == "start", line
                 members.start(subject)
             print("done", file=java.stdin, flush=True)
-        assert java.wait(PATIENCE) == 0
+        assert java.wait(TIMEOUT) == 0
         assert steps == STEPS, steps
 
 

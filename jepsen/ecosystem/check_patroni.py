@@ -10,7 +10,7 @@ from pathlib import Path
 
 from members import (
     HOSTS,
-    PATIENCE,
+    TIMEOUT,
     Members,
     from_guide,
     passed,
@@ -59,14 +59,14 @@ class Node:
     def kill(self) -> None:
         """Crashes both programs, so that the leader key stays until its lease expires."""
         self._patroni.kill()
-        self._patroni.wait(PATIENCE)
+        self._patroni.wait(TIMEOUT)
         postmaster = int(Path(self.name, "postmaster.pid").read_text().split()[0])
         os.kill(postmaster, signal.SIGKILL)
 
     def sql(self, statement: str) -> str | None:
         """Returns the output of a statement, or None if it failed."""
         command = ["psql", "-XAt", "-h", self.host, "-U", "postgres", "-c", statement]
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
         return ended.stdout.strip() if ended.returncode == 0 else None
 
     def is_primary(self) -> bool:
@@ -80,7 +80,7 @@ class Node:
 
 def patronictl(arguments: str) -> str:
     command = ["patronictl", "-c", "a.yaml", *arguments.split()]
-    return subprocess.check_output(command, text=True, timeout=PATIENCE)
+    return subprocess.check_output(command, text=True, timeout=TIMEOUT)
 
 
 def expect_replication(primary: Node, replica: Node, row: int) -> None:

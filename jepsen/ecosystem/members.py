@@ -14,7 +14,7 @@ from typing import Any
 
 GUIDE = Path(__file__).parents[2] / "docs/integrations/etcd-tools.md"
 HOSTS = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
-PATIENCE = 120
+TIMEOUT = 120
 BEGAN = time.monotonic()
 
 
@@ -30,13 +30,13 @@ def passed(what: str) -> None:
 
 def wait_for(what: str, holds: Callable[[], object]) -> None:
     """Polls until `holds` returns a true value. A failed HTTP request counts as false."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         with suppress(OSError, HTTPException):
             if holds():
                 return
         time.sleep(0.25)
-    raise TimeoutError(f"waited {PATIENCE} s for {what}")
+    raise TimeoutError(f"waited {TIMEOUT} s for {what}")
 
 
 def request(url: str, body: object = None) -> Any:
@@ -80,7 +80,7 @@ class Members:
         for host in hosts:
             assert self._processes[host].poll() is None, f"{host} has exited on its own"
             self._processes[host].kill()
-            self._processes[host].wait(PATIENCE)
+            self._processes[host].wait(TIMEOUT)
 
     def kill_as_leader(self, host: str) -> None:
         """Makes a member the Raft leader, and kills it."""
@@ -106,7 +106,7 @@ def running_members() -> Iterator[Members]:
     """Starts a cluster in the current directory. All processes end with this one."""
     assert os.getppid() == 1, "run .ci/ecosystem: this check needs its own namespaces"
     for command in ["link set lo up", *(f"address add {host} dev lo" for host in HOSTS)]:
-        subprocess.run(["ip", *command.split()], check=True, timeout=PATIENCE)
+        subprocess.run(["ip", *command.split()], check=True, timeout=TIMEOUT)
     try:
         members = Members()
         members.start(*HOSTS)

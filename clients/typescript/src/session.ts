@@ -83,7 +83,7 @@ export class Session {
     let request = 0;
     const attempt = (): object => {
       request ||= this.#begin();
-      return { ...body, ...this.numbered(request) };
+      return { ...body, ...this.requestFields(request) };
     };
     try {
       return await this.repeat(path, attempt, signal);
@@ -109,7 +109,7 @@ export class Session {
       request ||= this.#begin();
       // Zero means "do not wait", but the last attempt of a wait still has to.
       const left = waitMs === Infinity ? undefined : waitMs && Math.max(Math.ceil(end - now()), 1);
-      return { ...body, ...this.numbered(request), wait_ms: left };
+      return { ...body, ...this.requestFields(request), wait_ms: left };
     };
     try {
       const accepted = steps.accept(await this.repeat<R>(path, attempt, signal, waitMs > 0), request);
@@ -140,7 +140,7 @@ export class Session {
   }
 
   /** The fields that identify a request and acknowledge the finished ones. */
-  numbered(request: number): object {
+  requestFields(request: number): object {
     const unfinished = [...this.#unfinished];
     let acknowledged = this.#lastRequest;
     for (; unfinished.at(-1) === acknowledged; acknowledged--) unfinished.pop();

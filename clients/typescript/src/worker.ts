@@ -210,8 +210,8 @@ async function complete(session: Session, results: Result[]): Promise<boolean[]>
 
 /** Ends a take. It may have claimed jobs already, which only its response names. */
 async function withdraw(session: Session, body: object, request: number): Promise<void> {
-  await session.repeat("/v1/session/withdraw", () => session.numbered(request));
-  const again = (): object => ({ ...body, wait_ms: 0, ...session.numbered(request) });
+  await session.repeat("/v1/session/withdraw", () => session.requestFields(request));
+  const again = (): object => ({ ...body, wait_ms: 0, ...session.requestFields(request) });
   await release(session, (await session.repeat<{ jobs: TakenJob[] }>(TAKE, again)).jobs);
 }
 

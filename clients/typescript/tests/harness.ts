@@ -9,13 +9,13 @@ import { type Client, type ConnectOptions, connect } from "conclave-client";
 
 const BINARY = process.env.CONCLAVE_BINARY ?? "conclave";
 /** Long enough for a loaded machine. */
-export const PATIENCE = 60_000;
+export const TIMEOUT = 60_000;
 /** Outlasts a test, so that no expiry can hide a leaked lock or job. */
 export const LONG = 600_000;
 for (const name of Object.keys(process.env)) if (name.startsWith("CONCLAVE_")) delete process.env[name];
 
 export async function eventually<T>(what: string, probe: () => T | Promise<T>): Promise<NonNullable<T>> {
-  for (const end = performance.now() + PATIENCE; performance.now() < end; await sleep(20)) {
+  for (const end = performance.now() + TIMEOUT; performance.now() < end; await sleep(20)) {
     const value = await probe();
     if (value) return value;
   }
@@ -87,14 +87,13 @@ export class Cluster {
   connect(t: TestContext, options: ConnectOptions = {}): Client & { log: string[] } {
     const log: string[] = [];
     const logger = { warn: (message: string) => log.push(message) };
-    const client = connect({ endpoints: this.endpoint, ttlMs: LONG, timeoutMs: PATIENCE, logger, ...options });
+    const client = connect({ endpoints: this.endpoint, ttlMs: LONG, timeoutMs: TIMEOUT, logger, ...options });
     t.after(() => client.close());
     return Object.assign(client, { log });
   }
 
   async cli(...args: string[]): Promise<string> {
-    return (await promisify(execFile)(BINARY, args, { env: { ...process.env, ...this.env }, timeout: PATIENCE }))
-      .stdout;
+    return (await promisify(execFile)(BINARY, args, { env: { ...process.env, ...this.env }, timeout: TIMEOUT })).stdout;
   }
 
   async post<T>(path: string, body: object): Promise<T> {
@@ -102,7 +101,7 @@ export class Cluster {
     const response = await fetch(url, {
       method: "POST",
       body: JSON.stringify(body),
-      signal: AbortSignal.timeout(PATIENCE),
+      signal: AbortSignal.timeout(TIMEOUT),
     });
     assert.equal(response.status, 200);
     return (await response.json()) as T;

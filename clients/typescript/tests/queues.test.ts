@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, type Handler, type Job, Permanent, router, Snooze, Task } from "conclave-client";
-import { aborted, Cluster, eventually, LONG, PATIENCE } from "./harness.js";
+import { aborted, Cluster, eventually, LONG, TIMEOUT } from "./harness.js";
 
 const cluster = await Cluster.start();
 const keepResultMs = LONG;
@@ -91,7 +91,7 @@ test("a handler that hangs after its completion frees its slot", async (t) => {
   const queue = cluster.connect(t).queue("completed");
   const [, second] = [await queue.put("hang"), await queue.put("", { keepResultMs })];
   const worker = queue.work((job) => job.body.length > 0 && job.complete().then(() => new Promise(() => {})));
-  await queue.result(second, { waitMs: PATIENCE });
+  await queue.result(second, { waitMs: TIMEOUT });
   await worker.stop();
 });
 

@@ -14,7 +14,7 @@ import java.util.concurrent.Future;
 
 /** Assertions, and waits that fail after a minute. */
 final class Expect {
-    private static final long PATIENCE_SECONDS = 60;
+    private static final long TIMEOUT_SECONDS = 60;
 
     private Expect() {}
 
@@ -29,11 +29,11 @@ final class Expect {
     }
 
     static <T> T await(Future<T> call) throws Exception {
-        return call.get(PATIENCE_SECONDS, SECONDS);
+        return call.get(TIMEOUT_SECONDS, SECONDS);
     }
 
     static <T> T next(BlockingQueue<T> queue) throws InterruptedException {
-        return Objects.requireNonNull(queue.poll(PATIENCE_SECONDS, SECONDS), "nothing arrived");
+        return Objects.requireNonNull(queue.poll(TIMEOUT_SECONDS, SECONDS), "nothing arrived");
     }
 
     /** Returns the exception with which a call fails. */
@@ -49,7 +49,7 @@ final class Expect {
     static void eventually(String what, Callable<Boolean> holds) throws Exception {
         long began = System.nanoTime();
         ExecutionException last = null;
-        while (System.nanoTime() - began < SECONDS.toNanos(PATIENCE_SECONDS)) {
+        while (System.nanoTime() - began < SECONDS.toNanos(TIMEOUT_SECONDS)) {
             try {
                 if (holds.call()) {
                     return;

@@ -405,11 +405,11 @@ async fn campaign(plan: &Plan, number: usize, lease: i64) -> Result<(), Failure>
 
 async fn keep_alive(plan: &Plan, number: usize, lease: i64) -> Result<(), Failure> {
     let mut client = plan.client(number);
-    let (mut keeper, mut answers) = client.lease_keep_alive(lease).await?;
+    let (mut keeper, mut responses) = client.lease_keep_alive(lease).await?;
     while plan.is_running() {
         let since = Instant::now();
         keeper.keep_alive().await?;
-        let kept = answers.message().await?.ok_or("stream closed")?;
+        let kept = responses.message().await?.ok_or("stream closed")?;
         if kept.ttl() <= 0 {
             return Err("lease expired".into());
         }

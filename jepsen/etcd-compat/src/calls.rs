@@ -23,16 +23,16 @@ struct Calls {
     client: Client,
     made: Vec<&'static str>,
     /// Rejected calls, with the server's error messages.
-    refused: Vec<(&'static str, String)>,
+    rejected: Vec<(&'static str, String)>,
 }
 
-/// Makes all calls. The server must reject exactly those in `may_refuse`.
-pub async fn run(endpoints: &[String], access: Access, may_refuse: &[String]) -> Checked {
+/// Makes all calls. The server must reject exactly those in `may_reject`.
+pub async fn run(endpoints: &[String], access: Access, may_reject: &[String]) -> Checked {
     let mut calls = Calls {
         client: crate::connect(endpoints, &access).await?,
         access,
         made: Vec::new(),
-        refused: Vec::new(),
+        rejected: Vec::new(),
     };
     timeout(TIMEOUT, calls.kv()).await??;
     timeout(TIMEOUT, calls.txn()).await??;
@@ -49,18 +49,18 @@ pub async fn run(endpoints: &[String], access: Access, may_refuse: &[String]) ->
     println!(
         "{} calls, {} of them rejected",
         calls.made.len(),
-        calls.refused.len()
+        calls.rejected.len()
     );
-    for (name, words) in &calls.refused {
-        println!("  {name}: {words}");
+    for (name, message) in &calls.rejected {
+        println!("  {name}: {message}");
         check(
-            may_refuse.iter().any(|may| may == name),
-            &format!("{name} was rejected: {words}"),
+            may_reject.iter().any(|may| may == name),
+            &format!("{name} was rejected: {message}"),
         )?;
     }
-    for name in may_refuse {
-        let refused = calls.refused.iter().any(|(refused, _)| refused == name);
-        check(refused, &format!("{name} is no longer rejected"))?;
+    for name in may_reject {
+        let rejected = calls.rejected.iter().any(|(rejected, _)| rejected == name);
+        check(rejected, &format!("{name} is no longer rejected"))?;
     }
     Ok(())
 }
@@ -99,7 +99,7 @@ impl Calls {
         match result {
             Ok(value) => Ok(Some(value)),
             Err(etcd_client::Error::GRpcStatus(status)) if is_rejection(status.code() as i32) => {
-                self.refused.push((name, status.message().to_owned()));
+                self.rejected.push((name, status.message().to_owned()));
                 Ok(None)
             }
             Err(error) => Err(format!("{name}: {error}").into()),
@@ -185,13 +185,13 @@ impl Calls {
             .or_else([TxnOp::get("k/3", None)]);
         let done = self.client.txn(txn.clone()).await?;
         check(done.succeeded(), "transaction failed")?;
-        let answers = done.op_responses();
-        check(answers.len() == 4, "wrong number of responses")?;
-        let TxnOpResponse::Get(seen) = &answers[1] else {
+        let responses = done.op_responses();
+        check(responses.len() == 4, "wrong number of responses")?;
+        let TxnOpResponse::Get(seen) = &responses[1] else {
             return Err("expected a get response".into());
         };
         check(seen.kvs()[0].value() == b"x", "txn missed its write")?;
-        let TxnOpResponse::Txn(inner) = &answers[3] else {
+        let TxnOpResponse::Txn(inner) = &responses[3] else {
             return Err("expected a transaction response".into());
         };
         check(inner.succeeded(), "nested transaction failed")?;
@@ -276,9 +276,9 @@ impl Calls {
         let all = client.leases().await?;
         let listed = |id| all.leases().iter().any(|lease| lease.id() == id);
         check(listed(4711) && listed(made.id()), "lease list")?;
-        let (mut keeper, mut answers) = client.lease_keep_alive(4711).await?;
+        let (mut keeper, mut responses) = client.lease_keep_alive(4711).await?;
         keeper.keep_alive().await?;
-        let kept = answers.message().await?.ok_or("no response")?;
+        let kept = responses.message().await?.ok_or("no response")?;
         check(kept.id() == 4711 && kept.ttl() == 60, "keep-alive response")?;
         client.lease_revoke(4711).await?;
         check(
@@ -286,7 +286,7 @@ impl Calls {
             "key of a revoked lease still exists",
         )?;
         keeper.keep_alive().await?;
-        let gone = answers.message().await?.ok_or("no response")?;
+        let gone = responses.message().await?.ok_or("no response")?;
         check(gone.ttl() == 0, "revoked lease still has a TTL")?;
         client.lease_revoke(made.id()).await?;
         let names = [
@@ -386,11 +386,11 @@ impl Calls {
         let options = CompactionOptions::new().with_physical();
         self.client.compact(revision, Some(options)).await?;
         let old = GetOptions::new().with_revision(revision - 1);
-        let refused = self.client.get("c", Some(old)).await;
-        let words = format!("{:?}", refused.err());
+        let rejected = self.client.get("c", Some(old)).await;
+        let message = format!("{:?}", rejected.err());
         check(
-            words.contains("etcdserver: mvcc: required revision has been compacted"),
-            &words,
+            message.contains("etcdserver: mvcc: required revision has been compacted"),
+            &message,
         )?;
         let old = WatchOptions::new().with_start_revision(1).with_prefix();
         let mut stream = self.client.watch("c", Some(old)).await?;

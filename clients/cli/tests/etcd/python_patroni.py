@@ -7,7 +7,7 @@ import time
 
 from patroni.dcs import get_dcs
 
-PATIENCE = 20
+TIMEOUT = 20
 
 
 servers = {"hosts": sys.argv[1]}
@@ -35,7 +35,7 @@ def check(holds, what):
 
 def soon(what, holds):
     """Polls a condition, because members learn about each other through a watch."""
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + TIMEOUT
     while not holds():
         check(time.monotonic() < until, what)
         time.sleep(0.01)
@@ -82,7 +82,7 @@ check(b.delete_sync_state(sync), "delete_sync_state")
 soon("b hears of the leader", lambda: b.get_cluster().leader)
 b.event.clear()
 woken = []
-waits = threading.Thread(target=lambda: woken.append(b.watch(None, PATIENCE)))
+waits = threading.Thread(target=lambda: woken.append(b.watch(None, TIMEOUT)))
 waits.start()
 check(a.delete_leader(a.get_cluster().leader), "delete_leader")
 waits.join()

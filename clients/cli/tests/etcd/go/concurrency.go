@@ -113,7 +113,7 @@ func (r run) memory() {
 					if err := r.move(isolation, from, to); err != nil {
 						return err
 					}
-					r.watchdog.Reset(patience)
+					r.watchdog.Reset(stepTimeout)
 				}
 				return nil
 			}))

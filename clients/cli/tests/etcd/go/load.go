@@ -65,7 +65,7 @@ func benchLatency(arguments []string) {
 	for at := range 8 {
 		running.Go(func() {
 			for ; stop.Err() == nil; time.Sleep(5 * time.Millisecond) {
-				ctx, cancel := context.WithTimeout(context.Background(), patience)
+				ctx, cancel := context.WithTimeout(context.Background(), stepTimeout)
 				began := time.Now()
 				_, err := client.Put(ctx, "latency/"+strconv.Itoa(at), "value")
 				cancel()

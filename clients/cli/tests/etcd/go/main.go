@@ -16,7 +16,7 @@ import (
 )
 
 // A step that takes this long counts as hung, and stack traces show where.
-const patience = 25 * time.Second
+const stepTimeout = 25 * time.Second
 
 // run is one run against a cluster.
 type run struct {
@@ -48,14 +48,14 @@ func main() {
 		inNamespace(os.Args[2:])
 	}
 	debug.SetTraceback("all")
-	watchdog := time.AfterFunc(patience, func() { panic("it hangs") })
+	watchdog := time.AfterFunc(stepTimeout, func() { panic("it hangs") })
 	if os.Args[1] == "naming" {
 		naming(os.Args[2:])
 		return
 	}
 	config := clientv3.Config{
 		Endpoints:   strings.Split(os.Args[1], ","),
-		DialTimeout: patience,
+		DialTimeout: stepTimeout,
 	}
 	if authority, isSecure := os.LookupEnv("ETCDCTL_CACERT"); isSecure {
 		files := transport.TLSInfo{
@@ -78,7 +78,7 @@ func main() {
 		r.remains,
 	} {
 		part()
-		watchdog.Reset(patience)
+		watchdog.Reset(stepTimeout)
 	}
 	must(client.Close())
 	fmt.Println("done")

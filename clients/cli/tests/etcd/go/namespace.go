@@ -17,8 +17,8 @@ import (
 // inNamespace runs the lines of stdin through etcd's namespace wrapper, and prints one line of
 // results for each. Keys are in hexadecimal. The arguments are the endpoint and the namespace.
 func inNamespace(args []string) {
-	time.AfterFunc(patience, func() { panic("it hangs") })
-	client, err := clientv3.New(clientv3.Config{Endpoints: args[:1], DialTimeout: patience})
+	time.AfterFunc(stepTimeout, func() { panic("it hangs") })
+	client, err := clientv3.New(clientv3.Config{Endpoints: args[:1], DialTimeout: stepTimeout})
 	must(err)
 	client.KV = namespace.NewKV(client.KV, args[1])
 	client.Watcher = namespace.NewWatcher(client.Watcher, args[1])
