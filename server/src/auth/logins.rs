@@ -164,9 +164,11 @@ impl Logins {
         }
         let (cache, user, hash) = (Arc::clone(&self.cache), user.to_owned(), hash.to_owned());
         let verify = move || {
-            // A fleet that shares a user logs in at once, and only the first needs bcrypt.
-            let matches =
-                cache.contains(&user, &hash, &password) || bcrypt::verify(&password, &hash)?;
+            // An earlier check may have verified it while this one was queued.
+            if cache.contains(&user, &hash, &password) {
+                return Ok(true);
+            }
+            let matches = bcrypt::verify(&password, &hash)?;
             if matches {
                 cache.insert(user, hash, &password);
             }

@@ -362,9 +362,10 @@ class Transport:
         """A token or a wrong password is the same for all members; other failures concern one."""
         del self._logins[server][login]
         error = None if login.cancelled() else login.exception()
-        is_final = error is None or (isinstance(error, Error) and error.reason == "LOGIN_FAILED")
+        is_rejected = isinstance(error, Error) and error.reason == "LOGIN_FAILED"
+        concerns_all = is_rejected or self._token is not None
         for waiter, its_server in self._login_waiters.items():
-            if (is_final or its_server == server) and not waiter.done():
+            if (concerns_all or its_server == server) and not waiter.done():
                 waiter.set_result(login)
 
     async def _authenticate(self, server: int, pool: Pool) -> None:
