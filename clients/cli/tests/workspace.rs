@@ -224,6 +224,17 @@ fn modules_import_only_from_lower_layers() {
     }
 }
 
+/// `imports` sees only `crate::` paths.
+#[test]
+fn nested_modules_import_nothing_from_their_parent() {
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    for path in NESTED {
+        let source = fs::read_to_string(workspace.join(path)).unwrap();
+        let code = source.split("#[cfg(test)]\nmod tests").next().unwrap();
+        assert!(!code.contains("super::"), "{path} uses `super::`");
+    }
+}
+
 /// `session_state` is the client's lowest layer, but its file lies inside `session`, a higher one.
 #[test]
 fn the_session_state_machine_imports_no_other_module() {
