@@ -28,7 +28,7 @@ type source[T any] struct {
 }
 
 // follow passes a stream's messages to handle, and reopens it after temporary failures and when
-// the client switches members. It warns once about each outage that lasts [Config.Timeout], and
+// the client switches members. It logs each outage that lasts [Config.Timeout], and its end, and
 // returns nil once handle returns false.
 func follow[T any](outer context.Context, c *Client, from source[T], handle func(T) bool) error {
 	ctx, cancel := within(outer, c.life)
@@ -50,6 +50,9 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 		// A resumed stream may have nothing to deliver, so its acceptance ends the outage.
 		wasAccepted := false
 		accepted := func() {
+			if hasWarned {
+				c.config.Logger.Info("conclave: the stream has resumed", from.subject)
+			}
 			downSince, hasWarned, wasAccepted = time.Time{}, false, true
 			c.noteSuccess()
 		}

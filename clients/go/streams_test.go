@@ -57,8 +57,14 @@ func TestObserverWarnsOncePerOutageAndContinues(t *testing.T) {
 	election, leaders := client.Election(name), make(chan *conclave.Leader, 8)
 	go func() {
 		defer close(leaders)
-		for leader := range election.Observe(ctx) {
-			leaders <- leader
+		// On a busy machine, the first item may miss the short timeout.
+		for hasStarted := false; !hasStarted && ctx.Err() == nil; {
+			for leader, err := range election.Observe(ctx) {
+				if err == nil {
+					hasStarted = true
+					leaders <- leader
+				}
+			}
 		}
 	}()
 	receive(t, leaders)
@@ -70,8 +76,7 @@ func TestObserverWarnsOncePerOutageAndContinues(t *testing.T) {
 		time.Sleep(p.config.Timeout * 3 / 2)
 		equal(t, logged(), outage+1)
 		p.isDown.Store(false)
-		eventually(t, func() bool { return errOf(election.Leader(ctx)) == nil })
-		time.Sleep(2 * time.Second) // The observer retries within a quarter of this.
+		eventually(t, func() bool { return log.count("the stream has resumed") > outage })
 	}
 	term := must(shared.Client(t).Election(name).Campaign(ctx, nil))(t).Token()
 	leader := receive(t, leaders)
