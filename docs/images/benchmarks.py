@@ -12,9 +12,9 @@ BARS = [
     ("Linearizable reads, against etcd", "etcd:plaintext", "get at all"),
     ("Locks, against etcd", "etcd:plaintext", "lock at all"),
     ("Java's locks, against Curator on ZooKeeper", "clients:java", "java-locks"),
-    ("Jobs, against JetStream with syncs", "queue", "jetstream-sync"),
-    ("Jobs, against JetStream without syncs", "queue", "jetstream-no-sync"),
-    ("Jobs, against a RabbitMQ quorum queue", "queue:workers", "rabbitmq-quorum"),
+    ("Jobs in turn, against JetStream with syncs", "queue", "jetstream-sync"),
+    ("Jobs in turn, against JetStream without syncs", "queue", "jetstream-no-sync"),
+    ("Jobs to a worker, against RabbitMQ", "queue:workers", "rabbitmq-quorum"),
     ("TypeScript's jobs, against BullMQ on Redis", "clients:typescript", "typescript-end-to-end"),
     ("Python's tasks, against Celery on Redis", "clients:python", "tasks-end-to-end"),
 ]
