@@ -2,6 +2,7 @@ package conclave_test
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"strings"
 	"testing"
@@ -63,6 +64,8 @@ func TestObserverWarnsOncePerOutageAndContinues(t *testing.T) {
 				if err == nil {
 					hasStarted = true
 					leaders <- leader
+				} else if !errors.Is(err, conclave.ErrUnavailable) {
+					return
 				}
 			}
 		}
