@@ -191,12 +191,21 @@ fn speed(sim_s: u64, options: &Options, started: Instant) -> String {
     format!("{real_s:.0} s, {per_core:.0} simulated seconds per second per core")
 }
 
+/// Whether a run with or without membership changes includes this fault or operation.
+fn can_occur(word: &str, members: bool) -> bool {
+    if members {
+        word != "slow_leader_disk"
+    } else {
+        !word.starts_with("member_")
+    }
+}
+
 fn conclude(options: &Options, report: &Report, started: Instant) -> ExitCode {
     let sim_s = report.seeds * options.sim_seconds;
     warn(&format!("{}\n", speed(sim_s, options, started)));
     say(&format!("occurred{}\n", report.tally));
     let mut missing = report.tally.missing();
-    missing.retain(|word| options.members || !word.starts_with("member_"));
+    missing.retain(|word| can_occur(word, options.members));
     let incomplete = options.seeds >= COMPLETE_FROM_SEEDS && !missing.is_empty();
     if incomplete && report.violations == 0 {
         say(&format!("never occurred: {}\n", missing.join(" ")));
