@@ -6,7 +6,7 @@ from pathlib import Path
 from matplotlib import rcParams
 from matplotlib.figure import Figure
 
-# The label, the part of .ci/bench, and how the line starts whose third number is the ratio.
+# The label, the part of .ci/bench, and how the line starts whose first two numbers are the rates.
 BARS = [
     ("Puts, against etcd", "etcd:plaintext", "put at all"),
     ("Linearizable reads, against etcd", "etcd:plaintext", "get at all"),
@@ -24,7 +24,7 @@ def ratio(results: Path, case: str) -> float:
     start = case.split()
     for words in map(str.split, results.read_text().splitlines()):
         if words[: len(start)] == start:
-            return float(words[len(start) + 2])
+            return float(words[len(start)]) / float(words[len(start) + 1])
     raise SystemExit(f"{results} has no case {case}")
 
 
