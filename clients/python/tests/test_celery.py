@@ -215,14 +215,15 @@ def test_events_are_stored_only_for_listeners(cluster: Cluster, tmp_path: Path) 
         project.task("add", 1, 1).delay().get(WAIT)
         assert not project.client.keys.get(f"celery/broadcasts/{project.name}.events")
 
-        seen = set[str]()
+        # The first task's last event follows its result, so the listener may get it too.
+        seen, second = set[tuple[str, str | None]](), None
         with project.app.connection_for_read() as connection:
-            handlers = {"*": lambda event: seen.add(event["type"])}
+            handlers = {"*": lambda event: seen.add((event["type"], event.get("uuid")))}
             for _ in project.app.events.Receiver(connection, handlers).itercapture(timeout=WAIT):
-                if {"worker-heartbeat", "task-received", "task-succeeded"} <= seen:
+                if not second and ("worker-heartbeat", None) in seen:
+                    second = project.task("add", 1, 1).delay().id
+                if {("task-received", second), ("task-succeeded", second)} <= seen:
                     break
-                if seen == {"worker-heartbeat"}:
-                    project.task("add", 1, 1).delay()
 
 
 def test_beat(cluster: Cluster, tmp_path: Path) -> None:
