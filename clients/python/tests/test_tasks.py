@@ -438,3 +438,31 @@ def test_an_app_with_a_lock_follows_the_fixture(
 def test_the_package_imports_no_framework(cluster: Cluster) -> None:
     program = "import conclave.tasks, conclave.__main__, sys; print(*sys.modules)"
     assert not {"celery", "kombu", "django", "pydantic"} & set(run(cluster, program).split())
+
+
+INTERRUPTED = """
+import conclave.tasks, freezegun, signal, sys, time
+
+# A shell starts background jobs with SIGINT ignored.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+app = conclave.tasks.App()
+
+@app.task(queue=sys.argv[1])
+def interrupt() -> str:
+    # A timer that the caller's loop sets meanwhile is never due.
+    with freezegun.freeze_time("2100-01-01"):
+        time.sleep(0.5)
+    time.sleep(0.5)
+    signal.raise_signal(signal.SIGINT)
+    return "finished"
+
+result = interrupt.enqueue()
+try:
+    app.work()
+except KeyboardInterrupt:
+    print(result.get())
+"""
+
+
+def test_ctrl_c_on_another_thread_ends_work(cluster: Cluster, name: str) -> None:
+    assert run(cluster, INTERRUPTED, name) == "finished"

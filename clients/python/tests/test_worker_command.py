@@ -15,7 +15,7 @@ from conclave import Client, JobFailed, connect
 from conclave.testing import Cluster
 
 APP = """
-import atexit, concurrent.futures, multiprocessing, os, pathlib, sys, time
+import atexit, concurrent.futures, multiprocessing, os, pathlib, signal, sys, time
 import conclave.tasks
 
 app = conclave.tasks.App(ttl=float(os.environ.get("TTL", 30)), timeout=2)
@@ -42,12 +42,25 @@ async def fail() -> None:
 
 @task
 def fork() -> int | None:
-    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[60])
+    def idle():
+        started.set()
+        # A signal just before a sleep does not end it.
+        for _ in range(600):
+            time.sleep(0.1)
+    context = multiprocessing.get_context("fork")
+    started, child = context.Event(), context.Process(target=idle)
     child.start()
-    time.sleep(0.2)
+    # Python discards the signals that a forked child gets before it runs.
+    started.wait()
     child.terminate()
     child.join(10)
     return child.exitcode
+
+@task
+def interrupt() -> None:
+    # Lets the main thread become idle.
+    time.sleep(0.5)
+    signal.raise_signal(signal.SIGINT)
 """
 Start = Callable[..., subprocess.Popen[bytes]]
 
@@ -128,6 +141,14 @@ def test_a_second_signal_or_the_timeout_abandons_them(
     assert worker.wait(WAIT) == 0
     assert client.queue(name).take(wait=WAIT)[0].attempt == 1
     assert (tmp_path / "exited").exists()
+
+
+def test_a_signal_to_another_thread_stops_a_worker(
+    start: Start, client: Client, name: str, tmp_path: Path
+) -> None:
+    put(client, name, "interrupt")
+    assert start("shop").wait(WAIT) == 0
+    assert "stopping after" in (tmp_path / "log").read_text()
 
 
 def test_a_killed_process_is_replaced_and_none_outlives_its_parent(

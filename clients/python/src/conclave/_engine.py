@@ -25,7 +25,7 @@ from ._deadlines import current_deadline, no_deadline
 from ._loop import Loop
 from ._session import Session
 from ._settings import Settings
-from ._tasks import Tasks, log
+from ._tasks import SIGNAL_POLL, Tasks, log
 from ._threads import NativeThread, from_any_thread
 from ._transport import Transport
 from ._waits import Waits
@@ -255,9 +255,8 @@ class _Call(Generic[T]):
             raise _closed()
 
     def wait(self) -> None:
-        # The timeout lets a signal that went to another thread take effect.
         while not self._is_done:
-            self._pending.acquire(timeout=0.2)
+            self._pending.acquire(timeout=SIGNAL_POLL)
 
     def result(self) -> T:
         if isinstance(self.error, Error):

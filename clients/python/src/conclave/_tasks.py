@@ -17,6 +17,8 @@ log = logging.getLogger("conclave")
 
 # Events of other threads and processes cannot be awaited.
 STOP_POLL = 0.05
+# Python handles signals on the main thread, and does not wake it for one that went to another.
+SIGNAL_POLL = 0.2
 RETRY_PAUSE = 1.0
 
 

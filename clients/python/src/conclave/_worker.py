@@ -11,7 +11,7 @@ from ._deadlines import no_deadline
 from ._engine import CLEANUP_TIMEOUT, Engine, waker
 from ._handlers import CANCELLED, Handlers, Outcome, describe
 from ._jobs import Job
-from ._tasks import RETRY_PAUSE, STOP_POLL, Stop, Tasks, log, wait_for
+from ._tasks import RETRY_PAUSE, SIGNAL_POLL, STOP_POLL, Stop, Tasks, log, wait_for
 from ._wire import invalid, millis
 from .errors import ClaimLost, Error, SessionLost, Unavailable
 
@@ -81,7 +81,7 @@ class Worker:
             earlier = caller.cancelling()
             self.is_interrupted = lambda: caller.cancelling() > earlier
         with no_deadline():
-            running = self._engine.start(self.run(), waker(done))
+            running = self._engine.start(self._run_waking(waker(asyncio.Event())), waker(done))
         cancellation = None
         while not done.is_set():
             try:
@@ -111,6 +111,20 @@ class Worker:
         for job in self.overdue:
             self._engine.cleanups.spawn(_release(job))
         await self._engine.settle(timeout=GRACE)
+
+    async def _run_waking(self, wake: Callable[[], None]) -> None:
+        """Keeps the caller from sleeping through a signal. Its own clock may be patched."""
+
+        async def wake_regularly() -> None:
+            while True:
+                await sleep(SIGNAL_POLL)
+                wake()
+
+        waking = asyncio.create_task(wake_regularly())
+        try:
+            await self.run()
+        finally:
+            waking.cancel()
 
     def _should_stop(self) -> bool:
         return self.is_stopping or (self._stop is not None and self._stop.is_set())
