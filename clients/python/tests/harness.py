@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import select
+import signal
 import socket
 import socketserver
 import subprocess
@@ -28,6 +29,19 @@ def until(condition: Callable[[], object]) -> None:
     while not condition():
         assert time.monotonic() < deadline, "the condition never held"
         time.sleep(0.02)
+
+
+def halt(pid: int, fault: signal.Signals) -> None:
+    """Stops or kills a server and, on Linux, waits for its threads, which go on for a moment."""
+
+    def is_running(thread: Path) -> bool:
+        with suppress(OSError):
+            return (thread / "stat").read_text().rpartition(") ")[2][0] not in "TZX"
+        return False
+
+    threads = list(Path(f"/proc/{pid}/task").glob("*"))
+    os.kill(pid, fault)
+    until(lambda: not any(map(is_running, threads)))
 
 
 def post(endpoint: str, path: str, **body: object) -> Any:

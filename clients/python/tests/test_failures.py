@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from harness import WAIT, Proxy, cli, contenders, leader, post, rejection, until
+from harness import WAIT, Proxy, cli, contenders, halt, leader, post, rejection, until
 
 import conclave
 from conclave import Client, Loss, aio
@@ -92,7 +92,7 @@ def test_a_revoked_session_is_replaced(client: Client, cluster: Cluster, name: s
 def test_a_session_expires_without_a_cluster() -> None:
     with Cluster() as cluster, cluster.connect(ttl=4) as client:
         grant = client.lock("a").acquire()
-        os.kill(cluster.pids[0], signal.SIGSTOP)
+        halt(cluster.pids[0], signal.SIGSTOP)
         with pytest.raises(conclave.SessionLost) as raised:
             client.counter("c").add()
         assert raised.value.may_have_applied and grant.lost == Loss("session_expired")
@@ -199,7 +199,10 @@ def test_a_grant_deleted_while_disconnected_is_lost(
         ThreadPoolExecutor() as threads,
         conclave.connect(proxy.endpoint) as client,
     ):
-        marker = client.lock(name + "m").acquire()
+        marker, probe = (client.lock(name + it).acquire() for it in "mp")
+        # The session's stream opens in the background, and must be open before it can be cut.
+        other.force_release(name + "p", "probe")
+        assert probe.wait_lost(WAIT)
         proxy.reject.add(b"/v1/session/watch")
         proxy.lose.add(b"/v1/session/watch")
         other.force_release(name + "m", "marker")

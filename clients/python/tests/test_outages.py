@@ -1,7 +1,6 @@
 """Deadlines, leader loops and watches without a server, and proxies in between."""
 
 import asyncio
-import os
 import queue
 import signal
 import socket
@@ -17,6 +16,7 @@ from harness import (
     Proxy,
     contenders,
     free_port,
+    halt,
     leader,
     rejection,
     response,
@@ -35,7 +35,7 @@ from conclave.testing import Cluster
 def test_deadlines_hold_without_a_server(fault: signal.Signals) -> None:
     with Cluster() as cluster, cluster.connect(ttl=600, timeout=2) as client:
         with conclave.deadline(3), client.lock("held"):
-            os.kill(cluster.pids[0], fault)
+            halt(cluster.pids[0], fault)
         with pytest.raises(DeadlineExceeded, match=cluster.endpoints[0]), conclave.deadline(0.2):
             client.queue("q").put("x")
         with ThreadPoolExecutor() as threads:
@@ -152,7 +152,7 @@ def test_a_watch_leaves_a_hung_member_behind_one_address(monkeypatch: pytest.Mon
             others = [client.election("e").observe() for _ in range(3)]
             assert [it.next(WAIT) for it in others] == [None] * 3
             front.ports = [int(cluster.endpoints[healthy].split(":")[1])]
-            os.kill(cluster.pids[healthy - 1], signal.SIGSTOP)
+            halt(cluster.pids[healthy - 1], signal.SIGSTOP)
             client.timestamp()
             with conclave.connect(cluster.endpoints[healthy]) as direct:
                 direct.keys.put("k", "after")

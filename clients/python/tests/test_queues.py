@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, cast
 
 import pytest
-from harness import WAIT, Proxy, until, working
+from harness import WAIT, Proxy, working
 
 import conclave
 from conclave import ClaimLost, Client, Job, JobFailed, NewJob, QueueFull, WaitTimeout
@@ -52,10 +52,15 @@ def test_a_rejected_follow_up_does_not_stall_the_worker(client: Client, name: st
 
 
 def test_a_handler_learns_of_cancellation(client: Client, name: str) -> None:
-    queue, seen = client.queue(name), []
+    queue, started, seen = client.queue(name), threading.Event(), []
+
+    def handle(job: Job) -> None:
+        started.set()
+        seen.append(job.wait_cancelled(WAIT))
+
     number = queue.put("x")
-    with working(queue, lambda job: seen.append(job.wait_cancelled(WAIT))):
-        until(lambda: queue.stats().claimed)
+    with working(queue, handle):
+        assert started.wait(WAIT)
         assert queue.cancel(number)
     assert seen == [True]
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import os
 import signal
 import threading
 import weakref
@@ -10,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
 import pytest
-from harness import WAIT, Balancer, Proxy, rejection, until, working
+from harness import WAIT, Balancer, Proxy, halt, rejection, until, working
 
 import conclave
 from conclave import Client, Job, JobFailed, NewJob, aio
@@ -156,7 +155,7 @@ def test_a_stop_timeout_holds_without_a_server() -> None:
         queue, stop = client.queue("q"), threading.Event()
 
         def handle(_: Job) -> None:
-            os.kill(cluster.pids[0], signal.SIGSTOP)
+            halt(cluster.pids[0], signal.SIGSTOP)
             stop.set()
 
         queue.put("x")
