@@ -206,12 +206,20 @@ async fn no_instance_is_dropped_when_the_cluster_comes_back_restored_or_empty() 
     let ((second, b), (third, c)) = tokio::join!(server(&cluster), server(&cluster));
     let service = service(&cluster);
     let load = Load::start(&service.channel().await.unwrap());
-    let mut watch = service.watch().await.unwrap();
-    let mut sees = async |marker: &str| loop {
-        let list = timeout(TIMEOUT, watch.next()).await.unwrap();
-        assert_eq!(list.instances.len(), 3, "{list:?}");
-        if list.malformed.iter().any(|key| key == marker) {
-            return;
+    // The second watch is first read when the restore is over.
+    let late = service.watch().await.unwrap();
+    let mut watches = [service.watch().await.unwrap(), late];
+    let mut keep_three = async |client: Client, marker: &str| {
+        let put = Put::new(marker.to_owned(), "");
+        client.kv().put(put).await.unwrap();
+        for watch in &mut watches {
+            loop {
+                let list = timeout(TIMEOUT, watch.next()).await.unwrap();
+                assert_eq!(list.instances.len(), 3, "{list:?}");
+                if list.malformed.iter().any(|key| key == marker) {
+                    break;
+                }
+            }
         }
     };
     for marker in ["example/restored", "example/empty"] {
@@ -223,16 +231,12 @@ async fn no_instance_is_dropped_when_the_cluster_comes_back_restored_or_empty() 
             true => restore(&mut cluster).await,
             false => recreate(&mut cluster).await,
         }
-        cluster
-            .client()
-            .kv()
-            .put(Put::new(marker, ""))
-            .await
-            .unwrap();
-        sees(marker).await;
+        keep_three(cluster.client(), marker).await;
         servers.iter().for_each(|it| it.signal(Signal::CONT));
         load.reaches(&[&a, &b, &c]).await;
         listed(&service, 3).await;
+        // The watches must see the servers return, or their grace would run on.
+        keep_three(cluster.client(), &format!("{marker}-again")).await;
     }
 }
 

@@ -42,7 +42,9 @@ pub struct ServiceWatch {
 }
 
 impl ServiceWatch {
-    pub(super) fn new(cache: Cache, table: InstanceTable) -> ServiceWatch {
+    pub(super) fn new(cache: Cache, mut table: InstanceTable) -> ServiceWatch {
+        // A reload may precede the first call of `next`.
+        table.update(&cache.snapshot());
         ServiceWatch {
             cache,
             table,
