@@ -449,7 +449,7 @@ app = conclave.tasks.App()
 
 @app.task(queue=sys.argv[1])
 def interrupt() -> str:
-    # A timer that the caller's loop sets meanwhile is never due.
+    # A timer that the caller's loop sets meanwhile would never be due.
     with freezegun.freeze_time("2100-01-01"):
         time.sleep(0.5)
     time.sleep(0.5)
@@ -466,3 +466,30 @@ except KeyboardInterrupt:
 
 def test_ctrl_c_on_another_thread_ends_work(cluster: Cluster, name: str) -> None:
     assert run(cluster, INTERRUPTED, name) == "finished"
+
+
+BLOCKED = """
+import asyncio, conclave._worker, conclave.tasks, signal, sys, time
+
+# The loop learns of signals through a pipe, which unread wake-ups would fill.
+conclave._worker.SIGNAL_POLL = 0.001
+app = conclave.tasks.App()
+
+@app.task(queue=sys.argv[1])
+async def block() -> None:
+    time.sleep(2)
+    signal.raise_signal(signal.SIGTERM)
+
+async def main():
+    stop = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    await app.awork(stop=stop)
+    print("stopped")
+
+block.enqueue()
+asyncio.run(main())
+"""
+
+
+def test_a_blocked_loop_keeps_its_signal(cluster: Cluster, name: str) -> None:
+    assert run(cluster, BLOCKED, name) == "stopped"

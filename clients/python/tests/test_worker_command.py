@@ -51,7 +51,7 @@ def fork() -> int | None:
     started, child = context.Event(), context.Process(target=idle)
     child.start()
     # Python discards the signals that a forked child gets before it runs.
-    started.wait()
+    assert started.wait(30)
     child.terminate()
     child.join(10)
     return child.exitcode

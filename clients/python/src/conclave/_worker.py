@@ -75,13 +75,13 @@ class Worker:
 
     async def run_for_task(self, on_cancel: Callable[[], object]) -> None:
         """Awaits `run` from a task of another loop, whose cancellation is raised afterwards."""
-        done = asyncio.Event()
+        done, woken = asyncio.Event(), asyncio.Event()
         if caller := asyncio.current_task():
             # Known before the caller runs again, if it is cancelled along with its handlers.
             earlier = caller.cancelling()
             self.is_interrupted = lambda: caller.cancelling() > earlier
         with no_deadline():
-            running = self._engine.start(self._run_waking(waker(asyncio.Event())), waker(done))
+            running = self._engine.start(self._run_waking(woken, waker(woken)), waker(done))
         cancellation = None
         while not done.is_set():
             try:
@@ -112,13 +112,17 @@ class Worker:
             self._engine.cleanups.spawn(_release(job))
         await self._engine.settle(timeout=GRACE)
 
-    async def _run_waking(self, wake: Callable[[], None]) -> None:
-        """Keeps the caller from sleeping through a signal. Its own clock may be patched."""
+    async def _run_waking(self, woken: asyncio.Event, wake: Callable[[], None]) -> None:
+        """Keeps the caller from sleeping through a signal; its timers follow patched clocks."""
 
         async def wake_regularly() -> None:
             while True:
-                await sleep(SIGNAL_POLL)
+                woken.clear()
                 wake()
+                await sleep(SIGNAL_POLL)
+                # Unread wake-ups would fill the pipe through which a blocked loop gets signals.
+                while not woken.is_set():
+                    await sleep(SIGNAL_POLL)
 
         waking = asyncio.create_task(wake_regularly())
         try:
