@@ -206,7 +206,7 @@ async fn no_instance_is_dropped_when_the_cluster_comes_back_restored_or_empty() 
     let ((second, b), (third, c)) = tokio::join!(server(&cluster), server(&cluster));
     let service = service(&cluster);
     let load = Load::start(&service.channel().await.unwrap());
-    // The second watch is first read when the restore is over.
+    // `late` notices the restore first, but is not read until the other watch has noticed it.
     let late = service.watch().await.unwrap();
     let mut watches = [service.watch().await.unwrap(), late];
     let mut keep_three = async |client: Client, marker: &str| {

@@ -33,7 +33,8 @@ pub struct Instances {
 ///
 /// The list survives an outage. If the cluster comes back empty or restored, or changes were
 /// compacted before they arrived, missing instances stay listed for 15 s: those that still run
-/// register again in that time.
+/// register again in that time. This covers the instances that existed when the watch was created
+/// or last read, and the time starts at the next read.
 #[derive(Debug)]
 pub struct ServiceWatch {
     cache: Cache,
