@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -128,6 +129,16 @@ func TestHandlerLearnsWhyItsClaimEnded(t *testing.T) {
 	equal(t, must(q.Info(ctx))(t).Ready, 1) // Its only attempt was not used.
 }
 
+// beat sends heartbeats for a while.
+func beat(ctx context.Context, job *conclave.Job, d time.Duration) error {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		if err := job.Heartbeat(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func TestHeartbeatsKeepAClaimAndSilenceEndsIt(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
@@ -137,17 +148,33 @@ func TestHeartbeatsKeepAClaimAndSilenceEndsIt(t *testing.T) {
 		if len(job.Body) == 0 {
 			return blocked(silent)(ctx, job)
 		}
-		for end := time.Now().Add(timeout * 3 / 2); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-			if err := job.Heartbeat(ctx); err != nil {
-				return err
-			}
-		}
 		job.SetResult(fmt.Append(nil, job.Attempt))
-		return nil
+		return beat(ctx, job, timeout*3/2)
 	}, conclave.HeartbeatTimeout(timeout), conclave.Concurrency(2), conclave.StopTimeout(0))
 	put(t, ctx, q, "")
 	equal(t, string(must(q.Result(ctx, put(t, ctx, q, "beat")))(t)), "1")
 	is(t, causeOf(t, receive(t, silent)), conclave.ErrClaimLost)
+}
+
+func TestJobThatComesStraightBackKeepsItsNewClaim(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	const timeout = 3 * time.Second
+	job := conclave.NewJob{Key: "k", Replace: true, KeepResult: time.Hour}
+	var runs atomic.Int32
+	work(t, ctx, q, func(ctx context.Context, claimed *conclave.Job) error {
+		switch runs.Add(1) {
+		case 1:
+			return conclave.Snooze(0)
+		case 2:
+			return conclave.RetryAfter(0, errors.New("again"))
+		case 3:
+			return errOf(q.Put(ctx, job))
+		}
+		return beat(ctx, claimed, timeout*3/2)
+	}, conclave.HeartbeatTimeout(timeout), conclave.Concurrency(2))
+	must(q.Result(ctx, must(q.Put(ctx, job))(t)))(t)
+	equal(t, runs.Load(), 4)
 }
 
 func TestStoppedWorkerClaimsNothing(t *testing.T) {

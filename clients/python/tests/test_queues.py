@@ -109,6 +109,23 @@ def test_a_claim_lasts_until_its_last_heartbeat_expires(client: Client, name: st
         job.complete()
 
 
+def test_a_job_that_comes_straight_back_keeps_its_new_claim(client: Client, name: str) -> None:
+    queue, timeout = client.queue(name), 3
+    queue.configure(backoff=0.001)
+    number = queue.put("x")
+    (old,) = queue.take(timeout=0.01)
+    (new,) = queue.take(wait=WAIT, timeout=timeout)
+    assert old.wait_cancelled(WAIT)
+    with pytest.raises(ClaimLost):
+        old.complete()
+    for _ in range(15):
+        new.extend(timeout)
+        assert not new.wait_cancelled(timeout / 10)
+    # The end of the old claim has not stopped the watching of the new one.
+    assert queue.cancel(number)
+    assert new.wait_cancelled(WAIT)
+
+
 def test_an_oversized_result_is_dropped(client: Client, name: str) -> None:
     queue = client.queue(name)
     number = queue.put("x", keep_result=600)
