@@ -1,8 +1,8 @@
 //! Apply versions, and the version from which each feature or rule is in force.
 //!
 //! The apply version determines the semantics of commands: code branches on the one that the
-//! cluster has agreed on in the log. Versions 1 to 5 are frozen. A change to what applying does,
-//! even a bug fix, must take effect only from version 6, and gets a constant here.
+//! cluster has agreed on in the log. Versions 1 to 6 are frozen. A change to what applying does,
+//! even a bug fix, must take effect only from version 7, and gets a constant here.
 //!
 //! | Version | Release | Checkpoint format | Main changes |
 //! |---|---|---|---|
@@ -11,7 +11,7 @@
 //! | 3 | | 3 | records, counters, queues, sequences, timestamps, guards and access control |
 //! | 4 | 0.1.1 | 4 | membership changes and restores |
 //! | 5 | 0.1.2 | 4 | shared locks, sets of locks, barriers, queue policies and large commands |
-//! | 6 | | 5 | the history, parked waits for jobs, ordered queues and parties |
+//! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 

@@ -2,6 +2,8 @@
 
 use std::{
     cell::Cell,
+    fs, io,
+    path::{Path, PathBuf},
     process::ExitCode,
     sync::{
         Mutex, PoisonError,
@@ -9,6 +11,8 @@ use std::{
     },
     time::{Duration, Instant},
 };
+
+use conclave_core::log::LogEntry;
 
 use crate::{
     checkers::STAYS_UP,
@@ -57,6 +61,9 @@ pub(crate) struct Options {
     /// Print every event.
     #[arg(long)]
     pub(crate) trace: bool,
+    /// Write the committed log of each seed to DIR/SEED.bin, as a golden log.
+    #[arg(long, value_name = "DIR")]
+    pub(crate) record: Option<PathBuf>,
 }
 
 #[derive(Debug, Default)]
@@ -107,8 +114,17 @@ fn simulate(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &Mut
         if options.ordering {
             world = world.with_ordering();
         }
+        if options.record.is_some() {
+            world = world.with_recording();
+        }
         let outcome = world.run();
         SEED.set(None);
+        if let Some((directory, log)) = options.record.as_ref().zip(outcome.log.as_ref())
+            && let Err(error) = record(&directory.join(format!("{seed}.bin")), log)
+        {
+            say(&format!("{}: {error}\n", directory.display()));
+            std::process::exit(2);
+        }
         let mut report = report.lock().unwrap_or_else(PoisonError::into_inner);
         report.seeds += 1;
         report.tally.add(&outcome.tally);
@@ -124,6 +140,18 @@ fn simulate(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &Mut
             stop.store(true, Ordering::Relaxed);
         }
     }
+}
+
+/// Writes a log in the format of `primitives/tests/integration/replay.rs`.
+fn record(path: &Path, log: &[LogEntry]) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    for LogEntry { term, data, .. } in log {
+        let length = u32::try_from(data.len()).map_err(io::Error::other)?;
+        bytes.extend(term.to_le_bytes());
+        bytes.extend(length.to_le_bytes());
+        bytes.extend(data);
+    }
+    fs::write(path, bytes)
 }
 
 fn found(options: &Options, seed: u64, outcome: &Outcome) -> String {

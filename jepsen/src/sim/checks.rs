@@ -82,7 +82,7 @@ pub(crate) struct Checks {
     pub(crate) leases: Leases,
     pub(crate) sharing: SharedLocks,
     pub(crate) barriers: Barriers,
-    replay: Replay,
+    pub(super) replay: Replay,
     read_back: ReadBack,
     observed: Observed,
     /// By node and lock.

@@ -68,6 +68,8 @@ pub(crate) struct Replay {
     leases_expired: u64,
     /// From this revision on, checkpoints preserve the order of writes.
     ordered_from: Option<Revision>,
+    /// The committed entries, if they are recorded.
+    pub(crate) recorded: Option<Vec<LogEntry>>,
 }
 
 impl Default for Replay {
@@ -81,6 +83,7 @@ impl Default for Replay {
             alarms: Vec::new(),
             leases_expired: 0,
             ordered_from: None,
+            recorded: None,
         }
     }
 }
@@ -159,6 +162,9 @@ impl Replay {
                 self.majority.uses(self.state.system().roster())?;
             }
             digest(index, self.state.digest())?;
+            if let Some(recorded) = &mut self.recorded {
+                recorded.push(entry);
+            }
         }
         for log in self.logs.values_mut() {
             while log

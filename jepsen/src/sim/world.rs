@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use conclave_core::{
+    log::LogEntry,
     roster::Roster,
     watch::{Notice, StreamId},
 };
@@ -159,6 +160,8 @@ pub(crate) struct Outcome {
     pub(crate) violation_us: u64,
     pub(crate) tally: Tally,
     pub(crate) trace: String,
+    /// The committed log; see [`World::with_recording`].
+    pub(crate) log: Option<Vec<LogEntry>>,
 }
 
 impl World {
@@ -222,6 +225,12 @@ impl World {
         self
     }
 
+    /// Keeps the committed log for the outcome.
+    pub(crate) fn with_recording(mut self) -> Self {
+        self.context.checks.replay.recorded = Some(Vec::new());
+        self
+    }
+
     /// Runs to the end, or to the first violation.
     pub(crate) fn run(mut self) -> Outcome {
         while let Some(event) = self.context.advance() {
@@ -253,6 +262,7 @@ impl World {
             violation_us: self.context.now_us,
             tally: self.context.tally.clone(),
             trace: self.context.trace.take(),
+            log: self.context.checks.replay.recorded.take(),
         }
     }
 

@@ -4,11 +4,12 @@
 //! data length (4 bytes), both little-endian, and the data. A second file holds the digest of the
 //! final state, which covers every key change and the effects of each entry.
 //!
-//! `log-v1` is what [`history`] records. `log-v5` is the log in the data directory that 0.1.2 wrote
-//! for `clients/cli/tests/released`. These versions are frozen, so the fixtures never change: a
-//! change that would fail these tests needs a higher apply version.
+//! `log-v1` is what [`history`] records. `log-v5` and `log-v6` are the logs in the data directories
+//! that 0.1.2 and 0.1.3 wrote for `clients/cli/tests/released`. The compressed logs are from the
+//! simulator of their release, with all workloads. These versions are frozen, so the fixtures never
+//! change: a change that would fail these tests needs a higher apply version.
 
-use std::{env, fs, path::PathBuf};
+use std::{env, fs, io, path::PathBuf};
 
 use bytes::{Buf as _, Bytes};
 use conclave_core::{
@@ -21,11 +22,16 @@ use conclave_proto::internal::{
     Origin, PublishMember, Put, RaiseApplyVersion, Range, Request, Stamp, Txn, command, compare,
     operation::Operation as Kind, primitive_command::Contention as Primitive,
 };
+use flate2::read::GzDecoder;
 use prost::Message as _;
 
 const CLUSTER: u64 = 7;
 /// The cluster in the data directories of releases. Session IDs depend on it.
 const RELEASED_CLUSTER: u64 = 0xdd98_e93c_7202_7ceb;
+/// The cluster in the simulator.
+const SIMULATED_CLUSTER: u64 = 0xC0_9C1A;
+/// What sets each simulated log apart, and its digest.
+const SIMULATED: [(&str, u64); 2] = [("users", 0xf6e4b69ee577d2e7), ("quota", 0xaf3c25280e778521)];
 
 /// Applies and records entries.
 struct Recorder {
@@ -417,7 +423,15 @@ fn fixture(name: &str) -> PathBuf {
 
 /// Applies a fixture's entries, and checks the digest of the resulting state.
 fn replay(version: u32, cluster: u64) -> State<Primitives> {
-    let mut log = Bytes::from(fs::read(fixture(&format!("log-v{version}.bin"))).unwrap());
+    let log = fs::read(fixture(&format!("log-v{version}.bin"))).unwrap();
+    let state = applied(log.into(), cluster);
+    let digest = fs::read_to_string(fixture(&format!("log-v{version}.digest"))).unwrap();
+    assert_eq!(format!("{:016x}", state.digest()), digest.trim());
+    assert_eq!(state.system().apply_version(), version);
+    state
+}
+
+fn applied(mut log: Bytes, cluster: u64) -> State<Primitives> {
     let mut state = State::<Primitives>::new(cluster);
     while log.has_remaining() {
         let term = log.get_u64_le();
@@ -427,9 +441,6 @@ fn replay(version: u32, cluster: u64) -> State<Primitives> {
             .apply(state.applied() + 1, term, &data, |_| true)
             .unwrap();
     }
-    let digest = fs::read_to_string(fixture(&format!("log-v{version}.digest"))).unwrap();
-    assert_eq!(format!("{:016x}", state.digest()), digest.trim());
-    assert_eq!(state.system().apply_version(), version);
     state
 }
 
@@ -443,6 +454,24 @@ fn replaying_the_stored_log_of_version_1_gives_the_recorded_digest() {
 #[test]
 fn replaying_the_stored_log_of_version_5_gives_the_recorded_digest() {
     assert!(!replay(5, RELEASED_CLUSTER).sessions().is_empty());
+}
+
+#[test]
+fn replaying_the_stored_log_of_version_6_gives_the_recorded_digest() {
+    assert!(!replay(6, RELEASED_CLUSTER).sessions().is_empty());
+}
+
+#[test]
+fn replaying_the_simulated_logs_of_version_6_gives_the_recorded_digests() {
+    let digests = SIMULATED.map(|(name, _)| {
+        let mut log = Vec::new();
+        let file = fs::File::open(fixture(&format!("log-v6-{name}.bin.gz"))).unwrap();
+        io::copy(&mut GzDecoder::new(file), &mut log).unwrap();
+        let state = applied(log.into(), SIMULATED_CLUSTER);
+        assert_eq!(state.system().apply_version(), 6);
+        (name, state.digest())
+    });
+    assert_eq!(digests, SIMULATED);
 }
 
 /// Converts the log in the data directory `DATA_DIR`, which must be complete, into a fixture.

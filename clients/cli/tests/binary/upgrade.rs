@@ -30,7 +30,7 @@ use crate::{
 /// The highest apply version of the current code.
 const APPLY_VERSION: u64 = 6;
 /// Each release, with its highest apply version.
-const RELEASES: [(&str, u64); 3] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5)];
+const RELEASES: [(&str, u64); 4] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5), ("0.1.3", 6)];
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 
 /// Makes checkpoints frequent. Members also compare their states every 128 entries.
@@ -338,13 +338,19 @@ async fn status_names_the_release_of_each_member() {
         assert_eq!(shows(&cluster, version).await, apply_version);
         let table = cluster.run(["status"]).await;
         let row = Vec::from_iter(table.stdout.lines().nth(1).unwrap().split_whitespace());
-        assert_eq!(row[8..], [version, "-"], "{table:?}");
+        let in_force = if apply_version < 6 { "-" } else { "6" };
+        assert_eq!(row[8..], [version, in_force], "{table:?}");
         let note = format!("with apply version {apply_version} in force: n0 runs {version} and");
         assert!(table.stderr.contains(&note), "{table:?}");
         let alone = cluster
             .run(["status", "--endpoints", &cluster.endpoints()[0]])
             .await;
-        assert!(alone.stdout.contains("<=0.1.2"), "{alone:?}");
+        let shown = if apply_version < 6 {
+            "<=0.1.2"
+        } else {
+            version
+        };
+        assert!(alone.stdout.contains(shown), "{alone:?}");
 
         replace(&mut cluster, 0, current).await;
         shows(&cluster, VERSION).await;
