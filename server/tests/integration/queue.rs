@@ -423,6 +423,33 @@ async fn a_worker_stream_delivers_jobs_and_extends_their_claims() {
 }
 
 #[tokio::test]
+async fn a_worker_stream_extends_the_new_claim_of_a_job_that_comes_straight_back() {
+    let (_node, client) = Node::with_client().await;
+    let mut producer = Worker::new(&client).await;
+    producer.put(vec![job("mail", b"1")]).await.unwrap();
+    let start = v1::WorkStart {
+        queue: "mail".to_owned(),
+        credit: 2,
+        timeout_ms: 2_000,
+        claims: Vec::new(),
+    };
+    let mut worker = Streaming::start(&client, start).await.unwrap();
+    let old = worker.jobs().await.remove(0);
+    // Another call ends the claim, so the stream has the new one before it hears of the old one.
+    let release = v1::FinishJobsRequest {
+        releases: vec![claim(&old)],
+        ..v1::FinishJobsRequest::default()
+    };
+    client.queues().finish(release).await.unwrap();
+    let new = worker.jobs().await.remove(0);
+    assert_eq!(new.number, old.number);
+    worker.ack(&old, Vec::new()).await;
+    worker.send_heartbeats(Duration::from_millis(3_000)).await;
+    let finished = producer.finish(&new, Vec::new()).await.unwrap();
+    assert_eq!(finished.stale, []);
+}
+
+#[tokio::test]
 async fn jobs_of_a_broken_worker_stream_go_to_other_workers() {
     let (_node, client) = Node::with_client().await;
     let start = v1::WorkStart {

@@ -55,15 +55,16 @@ struct Worker {
     context: Arc<ServiceContext>,
     start: v1::WorkStart,
     responses: mpsc::Sender<Result<v1::WorkResponse, Status>>,
-    claims: BTreeMap<u64, Claimed>,
+    /// By number and token: a job can come back before its earlier claim is known to have ended.
+    claims: BTreeMap<(u64, u64), Claimed>,
     /// Claims of jobs that the worker cannot have received yet.
     unsent: Vec<internal::JobClaim>,
     /// Whether the claims should be extended now. The response also reports those that have ended.
     is_due: bool,
 }
 
+#[derive(Default)]
 struct Claimed {
-    token: u64,
     /// Whether an in-flight request ends this claim.
     ends: bool,
 }
@@ -95,10 +96,7 @@ pub(super) async fn open(
         TIMEOUT_MS_MIN.. => start.timeout_ms,
         _ => return Err(Invalid::Argument("timeout_ms: must be at least 1,000").into()),
     };
-    let known = start.claims.iter().map(|JobClaim { number, token }| {
-        let (token, ends) = (*token, false);
-        (*number, Claimed { token, ends })
-    });
+    let known = start.claims.iter().map(|it| (key(it), Claimed::default()));
     let claims: BTreeMap<_, _> = known.collect();
     let (responses, stream) = mpsc::channel(1);
     let worker = Worker {
@@ -200,11 +198,8 @@ impl Worker {
     fn extend(&self) -> BoxFuture<'static, Done> {
         let timeout_ms = self.start.timeout_ms;
         let claims = self.claims.iter().filter(|(_, claimed)| !claimed.ends);
-        let extensions = claims.map(|(number, claimed)| v1::JobExtension {
-            claim: Some(JobClaim {
-                number: *number,
-                token: claimed.token,
-            }),
+        let extensions = claims.map(|(&(number, token), _)| v1::JobExtension {
+            claim: Some(JobClaim { number, token }),
             timeout_ms,
         });
         let request = v1::FinishJobsRequest {
@@ -220,9 +215,8 @@ impl Worker {
         if taken.jobs.is_empty() {
             return;
         }
-        for v1::TakenJob { number, token, .. } in &taken.jobs {
-            let (number, token, ends) = (*number, *token, false);
-            self.claims.insert(number, Claimed { token, ends });
+        for &v1::TakenJob { number, token, .. } in &taken.jobs {
+            self.claims.insert((number, token), Claimed::default());
             self.unsent.push(internal::JobClaim { number, token });
         }
         if self.respond(Response::Jobs(taken)).await {
@@ -235,11 +229,11 @@ impl Worker {
         let mut lost = extended.stale;
         lost.retain(|claim| {
             self.claims
-                .get(&claim.number)
-                .is_some_and(|known| known.token == claim.token && !known.ends)
+                .get(&key(claim))
+                .is_some_and(|known| !known.ends)
         });
         for claim in &lost {
-            self.claims.remove(&claim.number);
+            self.claims.remove(&key(claim));
         }
         if !lost.is_empty() {
             self.respond(Response::Lost(v1::LostClaims { claims: lost }))
@@ -253,7 +247,7 @@ impl Worker {
         let response = match outcome {
             Ok(finished) => {
                 for claim in ended(&request) {
-                    self.claims.remove(&claim.number);
+                    self.claims.remove(&key(claim));
                 }
                 Response::Finished(finished)
             }
@@ -281,7 +275,7 @@ impl Worker {
     /// Marks the request's claims as ending, or unmarks them if it was rejected.
     fn mark_ending(&mut self, request: &v1::FinishJobsRequest, ends: bool) {
         for claim in ended(request) {
-            if let Some(claimed) = self.claims.get_mut(&claim.number) {
+            if let Some(claimed) = self.claims.get_mut(&key(claim)) {
                 claimed.ends = ends;
             }
         }
@@ -305,6 +299,10 @@ type Finished = (
 async fn finished(context: Arc<ServiceContext>, request: v1::FinishJobsRequest) -> Finished {
     let outcome = finish(&context, request.clone()).await;
     (request, outcome)
+}
+
+fn key(claim: &JobClaim) -> (u64, u64) {
+    (claim.number, claim.token)
 }
 
 /// The claims that this request ends.
