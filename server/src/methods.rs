@@ -72,7 +72,7 @@ impl Method {
         !self.label().contains('.')
     }
 
-    /// Whether its requests release or renew something, and so are exempt from the budget.
+    /// Whether its requests release or renew something, and so are admitted even without budget.
     pub(crate) fn releases(self) -> bool {
         releases_resource(self.label()) || self == Self::QueueWork
     }

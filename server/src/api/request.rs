@@ -80,7 +80,9 @@ impl Intake {
             Err(status) => return Ok(status.into_http()),
         };
         let _reservation = reader.end_upload();
-        let response = (self.services).handle(Request::from_parts(head, Body::new(reader)));
+        // tonic would wait for the end of the body, and a client could keep the reservation that way.
+        let body = Body::new(axum::body::Body::from(reader.into_buffered()));
+        let response = (self.services).handle(Request::from_parts(head, body));
         match bytes > INLINE_BYTES_MAX {
             true => worker::run(response).await,
             false => response.await,
@@ -97,7 +99,8 @@ impl Intake {
     ) -> Result<usize, Status> {
         let framed = PREFIX_BYTES + len;
         reader.begin_or_skip(&self.budget, method, framed).await?;
-        let message = reader.peek(framed).await?.get(..framed);
+        // One more byte, to reach the end of the body.
+        let message = reader.peek(framed + 1).await?.get(..framed);
         // gzip ends with the original size. Decompression fails if that is wrong.
         let original = message
             .filter(|_| is_compressed)

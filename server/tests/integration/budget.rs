@@ -125,6 +125,26 @@ impl Member {
         values.sum()
     }
 
+    /// Announces more bytes than the budget has, and sends almost none.
+    fn stall_uploads(&self, path: &str) -> Vec<TcpStream> {
+        let stall = |_| {
+            let mut socket = TcpStream::connect(self.node.client()).unwrap();
+            let head = format!("POST {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {MB}\r\n\r\n{{");
+            socket.write_all(head.as_bytes()).unwrap();
+            socket
+        };
+        (0..70).map(stall).collect()
+    }
+
+    async fn accepts_a_large_put(&self) {
+        let retry = async {
+            while self.kv().put(put("large", MB)).await.is_err() {
+                sleep(Duration::from_millis(200)).await;
+            }
+        };
+        timeout(TIMEOUT, retry).await.unwrap();
+    }
+
     fn assert_within_budget(&self) {
         let used = self.metric("conclave_in_flight_bytes");
         assert!((1..=self.metric("conclave_in_flight_limit_bytes")).contains(&used));
@@ -312,13 +332,7 @@ fn large_job() -> Call {
 async fn uploads_without_room_are_rejected_until_stalled_ones_are_evicted() {
     let member = Member::start().await;
     let mut stream = channel::Stream::open(&member.client).await;
-    let stall = |_| {
-        let mut socket = TcpStream::connect(member.node.client()).unwrap();
-        let head = format!("POST /v3/kv/put HTTP/1.1\r\nHost: a\r\nContent-Length: {MB}\r\n\r\n{{");
-        socket.write_all(head.as_bytes()).unwrap();
-        socket
-    };
-    let _stalled = Vec::from_iter((0..70).map(stall));
+    let _stalled = member.stall_uploads("/v3/kv/put");
     eventually("the budget is full", || {
         member.metric("conclave_in_flight_rejections_total") > 0
     });
@@ -331,12 +345,37 @@ async fn uploads_without_room_are_rejected_until_stalled_ones_are_evicted() {
     stream.open_session().await;
     member.kv().put(put("small", 1_000)).await.unwrap();
 
-    let retry = async {
-        while member.kv().put(put("large", MB)).await.is_err() {
-            sleep(Duration::from_millis(200)).await;
-        }
-    };
-    timeout(TIMEOUT, retry).await.unwrap();
+    member.accepts_a_large_put().await;
+}
+
+#[tokio::test]
+async fn stalled_uploads_are_evicted_even_if_their_method_is_always_admitted() {
+    let member = Member::start().await;
+    let _stalled = member.stall_uploads("/v1/queue/finish");
+    eventually("the budget is full", || {
+        member.metric("conclave_in_flight_bytes") >= 70 * MB
+    });
+    member.accepts_a_large_put().await;
+}
+
+#[tokio::test]
+async fn a_unary_call_whose_body_never_ends_is_evicted() {
+    let member = Member::start().await;
+    let mut calls = JoinSet::new();
+    for _ in 0..70 {
+        let mut grpc = Grpc::new(member.slow_connection().await);
+        let messages = tokio_stream::once(put("key", MB)).chain(tokio_stream::pending());
+        calls.spawn(async move {
+            grpc.ready().await.unwrap();
+            let path = "/etcdserverpb.KV/Put".parse().unwrap();
+            let codec = tonic_prost::ProstCodec::<_, ()>::default();
+            let call = grpc.client_streaming(Request::new(messages), path, codec);
+            call.await.unwrap_err().code()
+        });
+    }
+    let rejected = timeout(TIMEOUT, calls.join_next()).await.unwrap();
+    assert_eq!(rejected.unwrap().unwrap(), Code::ResourceExhausted);
+    member.accepts_a_large_put().await;
 }
 
 #[tokio::test]

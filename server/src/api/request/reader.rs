@@ -152,6 +152,11 @@ impl Reader {
         Ok(mem::take(&mut self.buffered))
     }
 
+    /// What was received but not yet taken. Drops the rest of the body.
+    pub(crate) fn into_buffered(self) -> Bytes {
+        self.buffered
+    }
+
     /// Discards `bytes`, or fewer if the body ends first.
     pub(crate) async fn skip(&mut self, mut bytes: usize) -> Result<(), Status> {
         while bytes > 0 && !self.peek(1).await?.is_empty() {
@@ -187,7 +192,8 @@ fn next_frame(body: &mut Body) -> impl Future<Output = NextFrame> {
 }
 
 impl Upload {
-    /// Fails if the client is too slow while others lack room.
+    /// Fails if the client is too slow while others lack room. That includes releases: they are
+    /// admitted without room, and before their caller is known.
     async fn next_frame(&mut self, body: &mut Body) -> NextFrame {
         let began = Instant::now();
         loop {
@@ -196,8 +202,7 @@ impl Upload {
                 self.lag.note(began.elapsed(), data.map_or(0, Bytes::len));
                 return frame;
             }
-            let is_exempt = self.method.is_some_and(Method::releases);
-            if !is_exempt && self.lag.is_excessive(began.elapsed()) && self.budget.is_contended() {
+            if self.lag.is_excessive(began.elapsed()) && self.budget.is_contended() {
                 return Some(Err(overloaded(self.method)));
             }
             self.check_at = Instant::now() + CHECK_EVERY;
