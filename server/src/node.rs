@@ -1,6 +1,7 @@
 //! Runs the replica, and carries requests, responses and events between it and both APIs.
 //!
-//! - Threads: `event_loop` runs the replica; `wal_writer` writes the log meanwhile.
+//! - Threads: `event_loop` runs the replica; `wal_writer` writes the log meanwhile, and `pauses`
+//!   tells a lack of CPU time from a slow disk.
 //! - Requests: `context` submits them as the current `caller`, `replicated` runs the commands of
 //!   primitives, `mailbox` delivers the responses, and `status` has the errors.
 //! - Load: `callers` counts the calls of each client, and `latency` measures them.
@@ -17,6 +18,7 @@ pub(crate) mod job_hub;
 pub(crate) mod latency;
 pub(crate) mod mailbox;
 pub(crate) mod observe;
+pub(crate) mod pauses;
 pub(crate) mod replicated;
 pub(crate) mod schedules;
 pub(crate) mod session_hub;

@@ -3,8 +3,9 @@
 //! Threads: `conclave-loop` runs the node and the peer links; `conclave-log` writes the log
 //! concurrently; `conclave-io-N` serve clients (`conclave-loop` does on machines with few cores);
 //! each of those has a `conclave-worker` for long computations; `conclave-read` reads old log
-//! entries; `conclave-checkpoint` writes checkpoints, and `conclave-export` snapshots. The control
-//! thread, which calls [`Server::wait`], accepts connections and supervises the others.
+//! entries; `conclave-checkpoint` writes checkpoints, and `conclave-export` snapshots;
+//! `conclave-pauses` runs after a slow sync. The control thread, which calls [`Server::wait`],
+//! accepts connections and supervises the others.
 
 mod backups;
 mod error;

@@ -1,5 +1,7 @@
 //! One write and sync of the log, which may run on another thread.
 
+use std::time::Duration;
+
 use super::now;
 use crate::{
     disk::Disk,
@@ -21,6 +23,17 @@ pub struct Saved<D> {
     /// Whether there was a batch.
     pub(super) outcome: Result<bool, LogError>,
     pub(super) took_us: u64,
+}
+
+impl<D> Saved<D> {
+    /// Does not blame the disk for time in which the process did not run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(mut self, paused: Duration) -> Self {
+        let paused_us = u64::try_from(paused.as_micros()).unwrap_or(u64::MAX);
+        self.took_us = self.took_us.saturating_sub(paused_us);
+        self
+    }
 }
 
 impl<D: Disk> Save<D> {

@@ -24,7 +24,7 @@ use tokio::{
 
 use crate::{
     metrics::Metrics,
-    node::wal_writer::{WalWriter, timed},
+    node::wal_writer::{SyncTimer, WalWriter},
 };
 
 /// Yields per iteration after sending messages, so that the links can write them to their sockets.
@@ -42,7 +42,8 @@ pub(crate) async fn run(
     log_is_closed: Arc<AtomicBool>,
     metrics: Arc<Metrics>,
 ) -> Result<(), Fatal> {
-    let mut wal_writer = WalWriter::start(Arc::clone(&arrived), Arc::clone(&metrics))
+    let mut timer = SyncTimer::new(metrics);
+    let mut wal_writer = WalWriter::start(Arc::clone(&arrived), timer.clone())
         .map_err(|error| Fatal::Storage(format!("cannot start the log writer thread: {error}")))?;
     let mut alarm = Alarm::new();
     loop {
@@ -66,7 +67,7 @@ pub(crate) async fn run(
             }
             match node.has_arrived() {
                 true => wal_writer.save(save),
-                false => node.saved(timed(save, &metrics))?,
+                false => node.saved(timer.run(save))?,
             }
         }
         if node.finish_turn()? == Progress::Stopped {

@@ -17,9 +17,13 @@ use conclave_core::{
 };
 use tokio::sync::Notify;
 
-use crate::metrics::Metrics;
+use crate::{metrics::Metrics, node::pauses::Pauses};
 
 const SAVE_OVERLAP_MAX: Duration = Duration::from_micros(limits::TURNS_DURING_SAVE_US);
+/// A sync that takes this long may count towards a slow disk.
+const SLOW_SYNC: Duration = Duration::from_micros(limits::SLOW_SYNC_US);
+/// How often the warning about pauses is repeated.
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 const LIVES: &str = "the log writer thread outlives its sender";
 
@@ -36,13 +40,13 @@ pub(crate) struct WalWriter {
 
 impl WalWriter {
     /// Starts the thread. It notifies `done` after each save.
-    pub(crate) fn start(done: Arc<Notify>, metrics: Arc<Metrics>) -> io::Result<Self> {
+    pub(crate) fn start(done: Arc<Notify>, mut timer: SyncTimer) -> io::Result<Self> {
         let (to, saves) = mpsc::channel::<Save<FileDisk>>();
         let (saved, from) = mpsc::channel();
         let save_all = move || {
             for save in saves {
                 // An error means that the `WalWriter` was dropped.
-                saved.send(timed(save, &metrics)).ok();
+                saved.send(timer.run(save)).ok();
                 done.notify_one();
             }
         };
@@ -77,14 +81,45 @@ impl WalWriter {
     }
 }
 
-/// Runs a save on this thread and records its duration.
-pub(crate) fn timed(save: Save<FileDisk>, metrics: &Metrics) -> Saved<FileDisk> {
-    let began = (!save.is_empty()).then(Instant::now);
-    let saved = save.run();
-    if let Some(began) = began {
-        metrics.syncs.observe(began.elapsed());
+/// Measures the time that the disk takes for saves. Each thread that runs saves has a clone.
+#[derive(Clone, Debug)]
+pub(crate) struct SyncTimer {
+    metrics: Arc<Metrics>,
+    pauses: Pauses,
+    warned_at: Option<Instant>,
+}
+
+impl SyncTimer {
+    pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
+        Self {
+            metrics,
+            pauses: Pauses::default(),
+            warned_at: None,
+        }
     }
-    saved
+
+    /// Runs a save on this thread and records its duration, without the pauses of the process.
+    pub(crate) fn run(&mut self, save: Save<FileDisk>) -> Saved<FileDisk> {
+        if save.is_empty() {
+            return save.run();
+        }
+        let (began, before) = (Instant::now(), self.pauses.total());
+        let saved = save.run();
+        let (paused, took) = (self.pauses.total().saturating_sub(before), began.elapsed());
+        self.metrics.syncs.observe(took.saturating_sub(paused));
+        if took >= SLOW_SYNC {
+            self.pauses.measure();
+        }
+        if paused >= SLOW_SYNC && self.warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            self.warned_at = Some(began);
+            let paused_ms = paused.as_millis();
+            tracing::warn!(
+                paused_ms,
+                "this process gets too little CPU time; check its CPU limit"
+            );
+        }
+        saved.without(paused)
+    }
 }
 
 impl Drop for WalWriter {

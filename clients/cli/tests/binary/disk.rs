@@ -9,7 +9,11 @@ use std::{
 };
 
 use conclave_client::{Error, LockGuard, Session, SessionOptions};
-use tokio::{task::JoinSet, time::timeout};
+use rustix::process::Signal;
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 use crate::support::{Cluster, Directory, TIMEOUT, eventually, http_get};
 
@@ -337,4 +341,26 @@ async fn a_leader_with_a_slow_disk_hands_over_and_says_why() {
     .await;
     let metrics = http_get(cluster.ports(slow).0, "/metrics").unwrap();
     assert!(metrics.contains("conclave_disk_slow 1"), "{metrics}");
+}
+
+#[tokio::test]
+async fn a_member_under_a_cpu_limit_does_not_blame_its_disk() {
+    let cluster = Cluster::ready("cpu-limit", 1).await;
+    let _load = cluster.begin("bench kv --clients 64 --seconds 60".split(' '));
+    // As a container that may use 15 ms in 100. Four slow seconds would mark the disk.
+    let has_noticed = || cluster.log(0).contains("too little CPU time");
+    let mut periods_left = 70;
+    for _ in 0..300 {
+        cluster.signal(0, Signal::STOP);
+        sleep(Duration::from_millis(85)).await;
+        cluster.signal(0, Signal::CONT);
+        sleep(Duration::from_millis(15)).await;
+        periods_left -= i32::from(has_noticed());
+        if periods_left == 0 {
+            break;
+        }
+    }
+    let metrics = http_get(cluster.ports(0).0, "/metrics").unwrap();
+    assert!(metrics.contains("conclave_disk_slow 0"), "{metrics}");
+    assert!(has_noticed(), "{}", cluster.log(0));
 }
