@@ -49,7 +49,7 @@ fn main() -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),
         Err(failure) => {
-            output::report_line(&failure.message);
+            output::report_failure(&failure.message);
             ExitCode::from(failure.code)
         }
     }

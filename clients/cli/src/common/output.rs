@@ -4,16 +4,20 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use std::{
     io::{self, Write as _},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 use unicode_width::UnicodeWidthStr as _;
 
 /// How often to check whether stdout still has a reader.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Whether stderr is the log of a server with `--log-format json`.
+static LOGS_JSON: AtomicBool = AtomicBool::new(false);
 
 /// How results are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -62,8 +66,31 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     text(&render(header, rows))
 }
 
+/// Makes all later messages look like the lines of a server's JSON log.
+pub(crate) fn report_as_json() {
+    LOGS_JSON.store(true, Ordering::Relaxed);
+}
+
 /// Writes a message to stderr. It may quote a name, so control characters are replaced.
 pub(crate) fn report_line(message: &str) {
+    report("WARN", message);
+}
+
+/// Like [`report_line`], for the error that ends the process.
+pub(crate) fn report_failure(message: &str) {
+    report("ERROR", message);
+}
+
+fn report(level: &str, message: &str) {
+    if LOGS_JSON.load(Ordering::Relaxed) {
+        let line = json!({
+            "timestamp": format!("{:.6}", jiff::Timestamp::now()),
+            "level": level,
+            "fields": { "message": message },
+            "target": "conclave",
+        });
+        return report_verbatim(&format!("{line}\n"));
+    }
     let lines = Vec::from_iter(message.split('\n').map(plain));
     report_verbatim(&format!("conclave: {}\n", lines.join("\n")));
 }

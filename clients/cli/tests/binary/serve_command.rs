@@ -414,3 +414,23 @@ async fn members_with_different_initial_clusters_do_not_form_a_cluster() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn every_line_of_a_json_log_is_json() {
+    let directory = Directory::new("json-log");
+    let mut command = conclave();
+    // Kubernetes sets such variables for a Service. The server then fails at its address.
+    command
+        .args(["serve", "--max-wals", "3", "--data-dir", "data"])
+        .args(["--listen-client-urls=x", "--listen-client-urls=y"])
+        .env("CONCLAVE_SERVICE_HOST", "10.0.0.1")
+        .env("ETCD_LOG_FORMAT", "json")
+        .current_dir(directory.path());
+    let ended = Process::start(directory.path(), &mut command).ended().await;
+    let parse = |line| serde_json::from_str::<Value>(line).expect(line);
+    let lines = Vec::from_iter(ended.stderr.lines().map(parse));
+    let levels = Vec::from_iter(lines.iter().map(|it| &it["level"]));
+    assert_eq!(levels, ["WARN", "WARN", "WARN", "ERROR"], "{ended:?}");
+    let unknown = "ignoring unknown settings: CONCLAVE_SERVICE_HOST";
+    assert_eq!(lines[1]["fields"]["message"], unknown);
+}

@@ -48,21 +48,17 @@ pub(crate) fn prepare(
     args: Vec<OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<OsString>, Failure> {
-    let mut args = args.into_iter();
-    let mut prepared: Vec<OsString> = args.by_ref().take(2).collect();
     let mut settings = Settings::new();
-    let rest = settings.read_flags(args)?;
-    let is_question = rest.iter().any(|arg| INFO_FLAGS.iter().any(|it| arg == it));
-    prepared.extend(rest);
-    if !is_question {
-        let variables = variables(environment);
-        settings.read_variables(&variables, CONCLAVE_PREFIX);
-        settings.read_file(&variables)?;
-        settings.read_variables(&variables, ETCD_PREFIX);
-        settings.warn_of_unknown();
-        settings.write(&mut prepared)?;
+    let prepared = settings.merge(args, environment);
+    // Only now is the format known, which any of the sources may set.
+    let format = settings.given.get("log-format");
+    if format.is_some_and(|given| given.value.as_bytes().trim_ascii() == b"json") {
+        output::report_as_json();
     }
-    Ok(prepared)
+    for warning in &settings.warnings {
+        output::report_line(warning);
+    }
+    prepared
 }
 
 /// Joins clap's error into one line, since operators check the last stderr line when startup fails.
@@ -84,6 +80,7 @@ struct Settings {
     given: BTreeMap<String, Given>,
     /// Provided names that match no setting.
     unknown: Vec<String>,
+    warnings: Vec<String>,
 }
 
 struct Given {
@@ -98,7 +95,31 @@ impl Settings {
             serve: ServeArgs::augment_args(Command::new("serve")),
             given: BTreeMap::new(),
             unknown: Vec::new(),
+            warnings: Vec::new(),
         }
+    }
+
+    /// Reads all sources, and returns the command line for clap.
+    fn merge(
+        &mut self,
+        args: Vec<OsString>,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Vec<OsString>, Failure> {
+        let mut args = args.into_iter();
+        let mut prepared: Vec<OsString> = args.by_ref().take(2).collect();
+        let rest = self.read_flags(args)?;
+        let is_question = rest.iter().any(|arg| INFO_FLAGS.iter().any(|it| arg == it));
+        prepared.extend(rest);
+        if !is_question {
+            let variables = variables(environment);
+            self.read_variables(&variables, CONCLAVE_PREFIX);
+            let file = self.read_file(&variables);
+            self.read_variables(&variables, ETCD_PREFIX);
+            self.warn_of_unknown();
+            file?;
+            self.write(&mut prepared)?;
+        }
+        Ok(prepared)
     }
 
     fn own(&self, name: &str) -> Option<&Arg> {
@@ -147,9 +168,8 @@ impl Settings {
         let is_list = self.own(name).is_some_and(is_list);
         match self.given.entry(name.to_owned()) {
             Entry::Occupied(before) if is_list => {
-                output::report_line(&format!(
-                    "--{name} was given more than once; merging the lists"
-                ));
+                let warning = format!("--{name} was given more than once; merging the lists");
+                self.warnings.push(warning);
                 let list = &mut before.into_mut().value;
                 list.push(",");
                 list.push(given.value);
@@ -191,7 +211,7 @@ impl Settings {
         for (key, value) in config_file::read(&path, &self.serve)? {
             let origin = format!("`{key}` in {}", path.display());
             if let Some(other) = self.take_unless_given(&key, origin.clone(), value.into()) {
-                output::report_line(&format!("{other} overrides {origin}"));
+                self.warnings.push(format!("{other} overrides {origin}"));
             }
         }
         Ok(())
@@ -214,19 +234,19 @@ impl Settings {
         }
     }
 
-    fn warn_of_unknown(&self) {
+    fn warn_of_unknown(&mut self) {
         if !self.unknown.is_empty() {
             let unknown = self.unknown.join(", ");
-            output::report_line(&format!("ignoring unknown settings: {unknown}"));
+            (self.warnings).push(format!("ignoring unknown settings: {unknown}"));
         }
     }
 
     /// Appends the supported settings to a command line and validates the unsupported etcd ones.
-    fn write(&self, line: &mut Vec<OsString>) -> Result<(), Failure> {
+    fn write(&mut self, line: &mut Vec<OsString>) -> Result<(), Failure> {
         for (name, given) in &self.given {
             match self.own(name) {
                 Some(own) => line.extend(given.as_flag(own)?),
-                None => given.check(EtcdFlag::find(name))?,
+                None => self.warnings.extend(given.check(EtcdFlag::find(name))?),
             }
         }
         Ok(())
@@ -288,21 +308,18 @@ impl Given {
         Err(Failure::new(USAGE, message))
     }
 
-    /// Ignores or rejects an unsupported etcd setting.
-    fn check(&self, flag: Option<&EtcdFlag>) -> Result<(), Failure> {
+    /// Ignores or rejects an unsupported etcd setting. Returns the warning, if it deserves one.
+    fn check(&self, flag: Option<&EtcdFlag>) -> Result<Option<String>, Failure> {
         let Self { origin, value } = self;
         let value = value.to_string_lossy();
         match flag.map_or(Outcome::Ignored, |flag| flag.outcome(&value)) {
-            Outcome::Idle => {}
-            Outcome::Ignored => {
-                output::report_line(&format!("{origin} has no effect; ignoring it"));
-            }
+            Outcome::Idle => Ok(None),
+            Outcome::Ignored => Ok(Some(format!("{origin} has no effect; ignoring it"))),
             Outcome::Rejected(reason) => {
                 let message = format!("{origin} is `{value}`, but {reason}");
-                return Err(Failure::new(USAGE, message));
+                Err(Failure::new(USAGE, message))
             }
         }
-        Ok(())
     }
 }
 
