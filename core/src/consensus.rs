@@ -259,6 +259,11 @@ impl Consensus {
         self.saved
     }
 
+    /// The commit index last returned for saving.
+    pub(crate) fn saved_commit(&self) -> Index {
+        self.saved.commit
+    }
+
     pub(crate) fn term(&self) -> Term {
         self.raw.raft.term
     }

@@ -174,13 +174,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         roster: persist_membership,
     } = outlets;
     let newest = state.as_ref().map_or(0, State::applied);
-    let shared = Arc::new(Shared::new(
-        &config,
-        allowance,
-        wake.into(),
-        log.bytes(),
-        newest,
-    ));
+    let shared = Arc::new(Shared::new(allowance, wake.into(), log.bytes(), newest));
     let handle = Handle {
         shared: Arc::clone(&shared),
     };
@@ -217,7 +211,9 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         last_append_us: now.boot_us,
         is_more_left: false,
         give_up_us: None,
+        last_commit: None,
     };
+    node.publish_status();
     (handle, node)
 }
 
@@ -268,6 +264,8 @@ pub struct Node<M: Machine, D: Disk> {
     is_more_left: bool,
     /// The shutdown deadline, once a stop was requested.
     give_up_us: Option<u64>,
+    /// The commit index that is saved before the node stops.
+    last_commit: Option<Index>,
 }
 
 /// Whether the event loop continues.
@@ -436,13 +434,24 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let is_pending = |number| self.replica.is_pending(number);
         self.window.release(self.replica.now_us(), is_pending);
         self.scans.release(is_pending);
+        let Some(give_up_us) = self.give_up_us else {
+            return Ok(Progress::GoOn);
+        };
+        Ok(match self.wind_down() || now().boot_us >= give_up_us {
+            true => Progress::Stopped,
+            false => Progress::GoOn,
+        })
+    }
+
+    /// Saves the commit index once no work is left. Returns whether the node can stop.
+    fn wind_down(&mut self) -> bool {
         let leads = self.replica.status().role == Role::Leader;
         let is_any_waiting = self.window.is_waiting() || self.scans.is_waiting();
-        let is_free = !leads && !self.replica.owes_answers() && !is_any_waiting;
-        Ok(match self.give_up_us {
-            Some(give_up_us) if is_free || now().boot_us >= give_up_us => Progress::Stopped,
-            _ => Progress::GoOn,
-        })
+        if leads || self.replica.owes_answers() || is_any_waiting {
+            return false;
+        }
+        let commit = (self.last_commit).get_or_insert_with(|| self.replica.save_commit());
+        self.replica.has_saved_commit(*commit)
     }
 
     fn inputs(&mut self, mut inbox: Inbox<M>) -> Vec<Input<M>> {
@@ -535,6 +544,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
                 *unpoisoned(self.shared.apply_versions.lock()) = versions.collect();
             }
             *published = Arc::new(self.replica.status().clone());
+        }
+        if !shared.knows_users.load(Ordering::Relaxed) && replica.knows_users() {
+            shared.knows_users.store(true, Ordering::Release);
         }
     }
 }

@@ -159,6 +159,10 @@ plants! {
     ExceedTheGroupConcurrency "exceed-the-group-concurrency" 1,
     ReleaseAHeldJobEarly "release-a-held-job-early" 1,
     LoseAReplacement "lose-a-replacement" 1,
+    ReadWithoutPermission "read-without-permission" 1,
+    ServeWhileReplaying "serve-while-replaying" 1,
+    ChangeUsersBeforeSaving "change-users-before-saving" 1,
+    ProposeWhileReplaying "propose-while-replaying" 1,
 }
 
 /// The planted bugs that show only during membership changes.
@@ -183,6 +187,13 @@ pub const OF_ORDERING: &[&str] = &[
     "exceed-the-group-concurrency",
     "release-a-held-job-early",
     "lose-a-replacement",
+];
+
+/// The planted bugs that show only with authentication.
+pub const OF_USERS: &[&str] = &[
+    "read-without-permission",
+    "serve-while-replaying",
+    "change-users-before-saving",
 ];
 
 #[cfg(feature = "plants")]

@@ -26,6 +26,7 @@
 //! - `leadership`: leader-only state; `compaction`, `quota`, `wall_clock`: the leader's decisions;
 //! - `peers`, `outbox`: incoming and outgoing peer messages; `saving`: persistence;
 //! - `log_cache`: reading old entries from disk; `slow_disk`: handing over when syncs are slow;
+//! - `replay`: not serving an older state after a restart;
 //! - `admission`, `install`: admitting a new data directory and installing a checkpoint;
 //! - `members`: membership changes; `restore`: the first entry after a restore;
 //! - `audit`: the log of administrative calls;
@@ -52,6 +53,7 @@ mod queries;
 mod quota;
 mod reads;
 mod renewals;
+mod replay;
 mod restore;
 mod saving;
 mod slow_disk;
@@ -76,6 +78,7 @@ use self::{
     outbox::Outbox,
     queries::Queries,
     reads::{LeaderRequest, PendingRead, PendingReadBody, Reads, ReplyTo},
+    replay::Replay,
     saving::Saving,
     slow_disk::SyncTimes,
     timestamps::TimestampDemand,
@@ -134,6 +137,8 @@ pub struct Replica<M: Machine> {
 
     /// Set while this directory is new and may not vote yet.
     admission: Option<Admission>,
+    /// Set while the state may be older than before this process started.
+    replay: Option<Replay>,
     /// Set while this node leads.
     leadership: Option<Leadership>,
     /// What planted bugs reuse of the previous leadership.
@@ -205,6 +210,7 @@ impl<M: Machine> Replica<M> {
         } = recovered;
         #[cfg(feature = "plants")]
         let entries = crate::plant::forget_a_lock(entries);
+        let replay = Replay::new(hard_state.commit, &entries);
         let consensus_config = ConsensusConfig {
             node: config.node,
             membership: Arc::clone(&config.roster),
@@ -216,7 +222,7 @@ impl<M: Machine> Replica<M> {
             allowance,
         };
         let mut consensus = Consensus::new(consensus_config, hard_state, evicted, entries);
-        let saving = Saving::new(consensus.last_index());
+        let saving = Saving::new(consensus.last_index(), hard_state.commit);
         let mut install = Install::default();
         let state = state.unwrap_or_else(|| {
             install.want(consensus.before_first(), consensus.committed());
@@ -225,14 +231,10 @@ impl<M: Machine> Replica<M> {
         consensus.learn(state.system().roster());
         let admission =
             (!membership.admitted).then(|| Admission::new(config.node, &membership.voters));
-        let status = Status {
-            roster: Arc::clone(consensus.membership()),
-            ..Status::default()
-        };
-        Self {
+        let mut replica = Self {
             consensus,
             clock: Clock::new(now, config.heartbeat_ms * 1_000, state.system().log_time()),
-            wall_clock: WallClock::new(now),
+            wall_clock: WallClock::starting_at(state.system().date_ms(), now),
             watchers: Hub::new(state.keyspace().revision(), config.watch_queue_bytes),
             state,
             min_matched: 0,
@@ -245,6 +247,7 @@ impl<M: Machine> Replica<M> {
             has_ticked: false,
             next_publish_us: now.boot_us,
             admission,
+            replay: Some(replay),
             leadership: None,
             #[cfg(feature = "plants")]
             old: leadership::Old::default(),
@@ -261,9 +264,12 @@ impl<M: Machine> Replica<M> {
             saving,
             sync_times: SyncTimes::default(),
             output: Finished::default(),
-            status,
+            status: Status::default(),
             published_seen: 0,
-        }
+        };
+        replica.check_replay();
+        replica.update_status();
+        replica
     }
 
     /// The replicated state.
@@ -400,12 +406,13 @@ impl<M: Machine> Replica<M> {
             return self.now.boot_us;
         }
         let applied = self.state.applied();
-        let leadership = self.leadership.as_ref();
+        // A leader that may not propose yet has nothing due before the entries that it awaits.
+        let leadership = self.leadership.as_ref().filter(|_| self.may_propose());
         let expiry_us = leadership.and_then(|leadership| leadership.next_expiry_us(applied));
-        let tell = leadership.and_then(|leadership| leadership.broadcast_commit);
+        let tell = self.leadership.as_ref().and_then(|it| it.broadcast_commit);
         let committed = self.consensus.committed();
         let batch_us = leadership.and_then(|leadership| leadership.batching.due_us(committed));
-        let timer_us = self.leadership.as_ref().and_then(|leadership| {
+        let timer_us = leadership.and_then(|leadership| {
             let due_us = self.state.next_due()?.saturating_mul(1_000);
             let wait_us = due_us.saturating_sub(self.clock.micros());
             let under_way = leadership.timers_entry > self.state.applied();
@@ -420,6 +427,7 @@ impl<M: Machine> Replica<M> {
             timer_us,
             leadership.and_then(|it| it.timestamps.next_iteration_us(applied, self.now.boot_us)),
             self.consensus.next_due_us(),
+            self.commit_due_us(),
         ]
         .into_iter()
         .flatten()
@@ -445,6 +453,7 @@ impl<M: Machine> Replica<M> {
         self.broadcast_commit();
         self.consensus.expedite_if_late(now.boot_us);
         self.request_confirmation();
+        self.plan_commit_save();
         let batch = self.take_ready();
         Ok(Begun {
             messages: self.outbox.take(),
@@ -509,8 +518,7 @@ impl<M: Machine> Replica<M> {
                 caller,
             } => self.take_input_command(number, body, renews, caller),
             Input::Read { number, .. } | Input::LocalRead { number, .. } if !self.may_read() => {
-                let leader = self.consensus.leader();
-                self.fail(number, Failure::NotLeader { leader });
+                self.fail_as_behind(number);
             }
             Input::Read {
                 number,
@@ -537,6 +545,7 @@ impl<M: Machine> Replica<M> {
                 caller,
             } => self.enqueue_read(number, query, caller),
             Input::Watch(request) => self.watch(request),
+            Input::Renew { number, .. } if self.is_behind() => self.fail_as_behind(number),
             Input::Renew { number, of, caller } => match self.permits_renewal(&caller, of) {
                 Ok(()) => self.arrived.renewals.push(LeaderRequest {
                     of,

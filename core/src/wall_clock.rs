@@ -34,6 +34,8 @@ pub(crate) struct WallClock {
     /// How far each peer's clock is ahead of CLOCK_BOOTTIME, and when that was measured.
     others: BTreeMap<NodeId, (i64, u64)>,
     next_ask_us: u64,
+    /// The time is from before this process started, so a jump forward is no surprise.
+    is_resumed: bool,
 }
 
 impl WallClock {
@@ -43,13 +45,28 @@ impl WallClock {
             at_us: now.boot_us,
             others: BTreeMap::new(),
             next_ask_us: 0,
+            is_resumed: false,
         }
+    }
+
+    /// For a member that starts with a state of this time.
+    pub(crate) fn starting_at(wall_ms: u64, now: Now) -> Self {
+        let mut clock = Self::new(now);
+        clock.resume(wall_ms, now);
+        clock
+    }
+
+    /// Like [`WallClock::follow`], for an entry from before this process started.
+    pub(crate) fn resume(&mut self, wall_ms: u64, now: Now) {
+        self.follow(wall_ms, now);
+        self.is_resumed = true;
     }
 
     /// Continues from the wall-clock time of the latest entry.
     pub(crate) fn follow(&mut self, wall_ms: u64, now: Now) {
         self.wall_us = wall_ms.saturating_mul(1_000);
         self.at_us = now.boot_us;
+        self.is_resumed = false;
     }
 
     /// The time last read or followed.
@@ -113,7 +130,9 @@ impl WallClock {
         let clocks_us = self
             .ahead_us(now, members)
             .map(|ahead_us| now.boot_us.saturating_add_signed(ahead_us));
-        if self.is_known() && clocks_us.is_some_and(|it| it > goes_on_us + JUMP_US) {
+        let is_steady = self.is_known() && !self.is_resumed;
+        self.is_resumed &= clocks_us.is_none();
+        if is_steady && clocks_us.is_some_and(|it| it > goes_on_us + JUMP_US) {
             let ahead_s = clocks_us.unwrap_or_default().abs_diff(goes_on_us) / 1_000_000;
             tracing::warn!(ahead_s, "cluster time jumps forward to match most clocks");
         }

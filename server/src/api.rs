@@ -2,7 +2,8 @@
 //! files of the web `console`.
 //!
 //! A request arrives on one of the `connections`; `routes` and `services` find its handler, and
-//! `deadline` enforces its timeout. `request` and `response` keep large messages within the budget.
+//! `deadline` enforces its timeout. `starting` holds it until the member can authorize it.
+//! `request` and `response` keep large messages within the budget.
 
 pub(crate) mod connections;
 mod console;
@@ -18,3 +19,4 @@ mod response;
 pub(crate) mod routes;
 mod schemas;
 mod services;
+mod starting;

@@ -5,9 +5,9 @@ use conclave_proto::internal::{
     CheckpointAuth, CheckpointManifest, CheckpointSystem, checkpoint_record::Record as Body,
 };
 
-use super::records::{FORMAT, Sum, encode};
+use super::records::{Sum, encode, format_of};
 use crate::{
-    apply_version::APPLY_VERSION,
+    apply_version::{APPLY_VERSION, MEMBERSHIP_CHANGES_SINCE},
     ids::{Index, Revision, Term},
 };
 
@@ -22,6 +22,16 @@ pub struct FirstCheckpoint {
 impl FirstCheckpoint {
     /// The index and term of the entry after which the new cluster's log begins.
     pub const AT: (Index, Term) = (1, 1);
+
+    /// The apply version with which a cluster starts from data of version `old`, which is 0 for etcd's.
+    /// It stays the same, so that the release that wrote the data can run the new cluster too. Only
+    /// the first release could not.
+    pub fn apply_version(old: u32) -> u32 {
+        match old {
+            0..MEMBERSHIP_CHANGES_SINCE => APPLY_VERSION,
+            old => old,
+        }
+    }
 
     /// Returns the record to store, or `None` for dropped ones: history, members and alarms.
     pub fn record(&mut self, body: Body) -> Option<Bytes> {
@@ -45,16 +55,17 @@ impl FirstCheckpoint {
 
     /// Returns the final records. `revision` is the old cluster's latest revision.
     pub fn finish(mut self, cluster: u64, revision: Revision) -> [Bytes; 2] {
+        let apply_version = Self::apply_version(self.system.apply_version);
         let system = encode(Body::System(CheckpointSystem {
             log_time_ms: self.system.log_time_ms,
             timestamps_end: self.system.timestamps_end,
-            apply_version: APPLY_VERSION,
+            apply_version,
             is_restoring: true,
             ..CheckpointSystem::default()
         }));
         self.sum.add(&system);
         let manifest = self.sum.seal(CheckpointManifest {
-            format: FORMAT,
+            format: format_of(apply_version),
             cluster_id: cluster,
             applied: Self::AT.0,
             term: Self::AT.1,

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The latest format version. All earlier versions can still be read.
-pub(super) const FORMAT: u32 = 5;
+const FORMAT: u32 = 5;
 
 /// The first byte of an encoded [`Body::Version`].
 const VERSION_TAG: u8 = 1 << 3 | 2;
@@ -62,6 +62,18 @@ pub enum Invalid {
         /// The cluster's apply version.
         needed: u32,
     },
+}
+
+/// The newest format that an apply version supports. Writing that lets every member install the
+/// checkpoint, and an upgrade be rolled back until the version is raised.
+pub(super) fn format_of(apply_version: u32) -> u32 {
+    match apply_version {
+        0..WRITE_ORDERS_SINCE => 1,
+        WRITE_ORDERS_SINCE..RECORDS_SINCE => 2,
+        RECORDS_SINCE..MEMBERSHIP_CHANGES_SINCE => 3,
+        MEMBERSHIP_CHANGES_SINCE..HISTORY_SINCE => 4,
+        HISTORY_SINCE.. => FORMAT,
+    }
 }
 
 /// Lazily encodes the parts of a frozen state as records. The manifest follows the last part, and
@@ -142,15 +154,7 @@ impl FrozenState {
             past,
             orders,
         } = keyspace;
-        // Use the newest format that the active apply version supports, so that every member can
-        // install this checkpoint and an upgrade can be rolled back until the version is raised.
-        let format = match system.apply_version() {
-            0..WRITE_ORDERS_SINCE => 1,
-            WRITE_ORDERS_SINCE..RECORDS_SINCE => 2,
-            RECORDS_SINCE..MEMBERSHIP_CHANGES_SINCE => 3,
-            MEMBERSHIP_CHANGES_SINCE..HISTORY_SINCE => 4,
-            HISTORY_SINCE.. => FORMAT,
-        };
+        let format = format_of(system.apply_version());
         let FrozenRecords {
             live: records,
             digest: records_digest,

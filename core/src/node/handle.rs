@@ -132,6 +132,13 @@ impl<M: Machine> Handle<M> {
         Arc::clone(&*unpoisoned(self.shared.status.lock()))
     }
 
+    /// Whether the users in [`Handle::status`] may authorize calls. Until a restarted member has
+    /// replayed its log, or a new one has caught up, they may lack changes, or be missing altogether.
+    /// Once true, it stays true.
+    pub fn knows_users(&self) -> bool {
+        self.shared.knows_users.load(Ordering::Acquire)
+    }
+
     /// The highest apply version that a member accepts; `None` if it has never served.
     pub fn apply_version_of(&self, member: NodeId) -> Option<u32> {
         let versions = unpoisoned(self.shared.apply_versions.lock());

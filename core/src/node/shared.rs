@@ -13,7 +13,7 @@ use crate::{
     allowance::Allowance,
     ids::{Index, NodeId},
     machine::Machine,
-    replica::{Config, Status},
+    replica::Status,
     watch,
 };
 
@@ -23,6 +23,8 @@ pub(super) struct Shared<M: Machine> {
     pub(super) peer_bytes_max: usize,
     pub(super) wake: Arc<dyn Fn() + Send + Sync>,
     pub(super) status: Mutex<Arc<Status>>,
+    /// Set after the first status with such users is published, and never cleared.
+    pub(super) knows_users: AtomicBool,
     /// The highest apply version of each member in `Status::members`.
     pub(super) apply_versions: Mutex<BTreeMap<NodeId, u32>>,
     pub(super) log_bytes: AtomicU64,
@@ -41,7 +43,6 @@ pub(super) struct Shared<M: Machine> {
 
 impl<M: Machine> Shared<M> {
     pub(super) fn new(
-        config: &Config,
         allowance: Allowance,
         wake: Arc<dyn Fn() + Send + Sync>,
         log_bytes: u64,
@@ -51,10 +52,8 @@ impl<M: Machine> Shared<M> {
             inbox: Mutex::new(Inbox::default()),
             peer_bytes_max: allowance.peer_inbox_bytes(),
             wake,
-            status: Mutex::new(Arc::new(Status {
-                roster: Arc::clone(&config.roster),
-                ..Status::default()
-            })),
+            status: Mutex::default(),
+            knows_users: AtomicBool::new(false),
             apply_versions: Mutex::default(),
             log_bytes: AtomicU64::new(log_bytes),
             log_cache_bytes: AtomicU64::new(0),

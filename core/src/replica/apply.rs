@@ -20,6 +20,7 @@ impl<M: Machine> Replica<M> {
             && bytes < limits::APPLIED_BYTES_PER_TURN_MAX
             && let Some(entry) = self.next_to_apply()
             && !self.delays_slow_entry(entry.index)
+            && !self.delays_change_of_users(&entry)
         {
             work += self.apply(&entry)?;
             bytes += entry.data.len() + limits::ENTRY_OVERHEAD_BYTES;
@@ -28,6 +29,9 @@ impl<M: Machine> Replica<M> {
     }
 
     pub(super) fn next_to_apply(&self) -> Option<LogEntry> {
+        if self.saving.awaits_commit() {
+            return None;
+        }
         self.consensus.entry_to_apply(self.state.applied() + 1)
     }
 
@@ -38,6 +42,7 @@ impl<M: Machine> Replica<M> {
         let (node, boot) = (self.config.node.0, self.config.boot);
         let is_own = |origin: &Origin| origin.node == node && origin.boot == boot;
         let wall_ms = self.state.system().date_ms();
+        let version = self.state.system().apply_version();
         let applied = self
             .state
             .apply(entry.index, entry.term, &entry.data, is_own)?;
@@ -48,15 +53,9 @@ impl<M: Machine> Replica<M> {
         self.watchers.advance(self.state.keyspace(), notices);
         self.watchers.enforce(self.state.system().auth(), notices);
         self.note_own_digest()?;
-        let follows = self.leadership.is_none() && !entry.data.is_empty();
-        if follows {
-            self.clock.follow(self.state.system().log_time());
-        }
-        // If the wall clock went back, an operator reset it, perhaps through the previous leader.
-        if follows || self.state.system().date_ms() < wall_ms {
-            self.wall_clock
-                .follow(self.state.system().date_ms(), self.now);
-        }
+        self.follow_time(entry, wall_ms);
+        self.log_switch_from(version);
+        self.check_replay();
         let Applied {
             outcomes,
             resolved,
@@ -93,5 +92,24 @@ impl<M: Machine> Replica<M> {
         self.output.events.extend(events);
         self.track_session_lifecycle(entry.term, &lives);
         Ok(work)
+    }
+
+    /// Continues from the time of an applied entry, unless this leader stamped it. The cluster's
+    /// wall-clock time was `wall_ms` before.
+    fn follow_time(&mut self, entry: &LogEntry, wall_ms: u64) {
+        if entry.data.is_empty() {
+            return;
+        }
+        let system = self.state.system();
+        let leading = self.leadership.as_ref().map(|leadership| leadership.term);
+        if leading.is_none() {
+            self.clock.follow(system.log_time());
+        }
+        if self.is_replaying() {
+            self.wall_clock.resume(system.date_ms(), self.now);
+        } else if leading != Some(entry.term) || system.date_ms() < wall_ms {
+            // If the wall clock went back, an operator reset it.
+            self.wall_clock.follow(system.date_ms(), self.now);
+        }
     }
 }

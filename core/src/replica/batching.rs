@@ -12,7 +12,7 @@
 
 use conclave_proto::internal::{Command, command};
 
-use super::Replica;
+use super::{Replica, leadership::Leadership};
 use crate::{ids::Index, limits, machine::Machine};
 
 /// The commands that a leader is delaying.
@@ -23,6 +23,8 @@ pub(super) struct Batching {
     is_urgent: bool,
     /// When they are proposed even if no others arrive.
     due_us: Option<u64>,
+    /// When they are rejected if the leader still may not propose.
+    held_until_us: Option<u64>,
     /// Possibly uncommitted entries, with their command counts.
     proposed: Vec<(Index, usize)>,
 }
@@ -35,6 +37,7 @@ impl Batching {
     /// Takes all delayed commands, in order.
     pub(super) fn take(&mut self) -> Vec<Command> {
         self.due_us = None;
+        self.held_until_us = None;
         self.is_urgent = false;
         std::mem::take(&mut self.commands)
     }
@@ -63,6 +66,24 @@ impl Batching {
 }
 
 impl<M: Machine> Replica<M> {
+    /// Keeps commands in the batch while this leader may not propose. If that outlasts the timeout
+    /// of a request, rejects them.
+    pub(super) fn hold(&mut self, arrived: Vec<Command>) {
+        let deadline_us = self.request_deadline_us();
+        let Some(Leadership { batching, .. }) = &mut self.leadership else {
+            return;
+        };
+        batching.commands.extend(arrived);
+        if batching.is_empty() {
+            return;
+        }
+        batching.due_us = Some(0);
+        if *batching.held_until_us.get_or_insert(deadline_us) <= self.now.boot_us {
+            let late = batching.take();
+            self.reject_commands(late);
+        }
+    }
+
     /// Adds new commands to the batch and returns those to propose now.
     pub(super) fn batched(&mut self, arrived: Vec<Command>) -> Vec<Command> {
         let is_urgent = !arrived.iter().all(|command| self.can_wait(command));

@@ -29,9 +29,9 @@ impl<M: Machine> Replica<M> {
         let mut arrived = mem::take(&mut self.arrived);
         let is_restoring = self.state.system().is_restoring;
         if self.leadership.is_some() && is_restoring {
-            self.finish_restore();
-            // Drop rather than reject them: this leader could still accept a duplicate.
-            arrived.forwarded.clear();
+            self.finish_restore(mem::take(&mut arrived.forwarded));
+        } else if is_restoring && !self.is_replaying() {
+            self.publish_self();
         }
         if self.leadership.is_some() && !is_restoring {
             self.lead(arrived);
@@ -77,6 +77,9 @@ impl<M: Machine> Replica<M> {
             self.take_renewal(renewal);
         }
         self.confirm_timestamps(arrived.timestamps);
+        if !self.may_propose() {
+            return self.hold(commands);
+        }
         let mut commands = self.batched(commands);
         let is_change = |it: &mut Command| matches!(it.body, Some(command::Body::ChangeMembers(_)));
         for change in commands.extract_if(.., is_change) {
@@ -113,7 +116,12 @@ impl<M: Machine> Replica<M> {
         self.propose_due_timers();
     }
 
-    fn take_forwarded(&mut self, from: NodeId, forward: Forward, accepted: &mut Vec<Command>) {
+    pub(super) fn take_forwarded(
+        &mut self,
+        from: NodeId,
+        forward: Forward,
+        accepted: &mut Vec<Command>,
+    ) {
         let Forward {
             boot,
             term,
@@ -141,12 +149,16 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Proposes one entry and returns whether raft-rs accepted it. If not, rejects its commands.
+    /// Proposes one entry and returns whether that was possible. If not, rejects its commands.
     pub(super) fn propose(&mut self, commands: Vec<Command>) -> bool {
         self.propose_as(EntryKind::Normal, commands)
     }
 
     pub(super) fn propose_as(&mut self, kind: EntryKind, commands: Vec<Command>) -> bool {
+        if !self.may_propose() {
+            self.reject_commands(commands);
+            return false;
+        }
         self.clock.raise(self.state.system().log_time());
         let agreed_wall_ms = self.wall_ms();
         let stamp = Stamp {
@@ -279,11 +291,15 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Publishes this member's name, URLs and version until the replicated state has them.
-    fn publish_self(&mut self) {
+    pub(super) fn publish_self(&mut self) {
         if self.now.boot_us < self.next_publish_us || self.is_published() {
             return;
         }
-        self.next_publish_us = self.now.boot_us + 2 * self.election_us();
+        self.next_publish_us = match self.state.system().is_restoring {
+            // The restore waits for this, and its leader drops what comes too early.
+            true => self.next_tick_us,
+            false => self.now.boot_us + 2 * self.election_us(),
+        };
         let member = PublishMember {
             node: self.config.node.0,
             name: self.config.name.clone(),
@@ -402,7 +418,7 @@ impl<M: Machine> Replica<M> {
             return;
         }
         let is_over = self.consensus.role() != Role::Leader;
-        let failure = if is_over || self.consensus.is_handing_over() {
+        let failure = if is_over || self.consensus.is_handing_over() || !self.may_propose() {
             Failure::NotLeader { leader: None }
         } else {
             Failure::Overloaded

@@ -73,10 +73,10 @@ impl Install {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Whether this member has no state to serve from: it awaits a checkpoint, the log up to its
-    /// own addition, or the end of a restore.
+    /// Whether this member has no state to serve from: it awaits a checkpoint, the end of its replay,
+    /// the log up to its own addition, or the end of a restore.
     pub(super) fn is_behind(&self) -> bool {
-        self.install.is_wanted() || self.is_newcomer() || self.state.system().is_restoring
+        self.install.is_wanted() || !self.knows_users() || self.state.system().is_restoring
     }
 
     /// Starts fetching the needed checkpoint, unless a fetch is in progress.
@@ -160,7 +160,10 @@ impl<M: Machine> Replica<M> {
             self.saving.last_included = Some(at);
         }
         self.set_waiters_aside();
+        let version = self.state.system().apply_version();
         self.state = state;
+        self.log_switch_from(version);
+        self.check_replay();
         self.watchers.install(self.state.keyspace());
         let notices = &mut self.output.notices;
         self.watchers.enforce(self.state.system().auth(), notices);

@@ -9,6 +9,7 @@ use super::{
 use crate::{
     ids::{Index, NodeId, RequestNumber, SessionId, Term},
     machine::Machine,
+    planted,
 };
 
 /// How long the leader waits for an append to carry a commit before sending it separately. On an
@@ -41,6 +42,8 @@ pub(super) struct Leadership {
     pub(super) version_entry: Index,
     /// The entry that finishes a restore.
     pub(super) restore_entry: Index,
+    /// Until when that entry waits for the members' versions, by CLOCK_BOOTTIME.
+    pub(super) versions_until_us: Option<u64>,
     /// A commit that followers may not know of, and when to notify them if no append has.
     pub(super) broadcast_commit: Option<(Index, u64)>,
     /// Uncommitted entries with forwarded requests, in order, and the member that awaits each.
@@ -77,6 +80,7 @@ impl Leadership {
             alarm_entry: 0,
             version_entry: 0,
             restore_entry: 0,
+            versions_until_us: None,
             broadcast_commit: None,
             awaited: VecDeque::new(),
             long: VecDeque::new(),
@@ -105,6 +109,14 @@ impl Leadership {
 }
 
 impl<M: Machine> Replica<M> {
+    /// Whether this node leads and has applied all entries of earlier terms. Until then, whatever it
+    /// proposed or stamped would be based on the past.
+    pub(super) fn may_propose(&self) -> bool {
+        self.leadership.as_ref().is_some_and(|leadership| {
+            leadership.term == self.state.term() || planted!(ProposeWhileReplaying)
+        })
+    }
+
     /// Creates or drops the leadership when the role or the term has changed.
     pub(super) fn follow_role(&mut self) {
         let term = self.consensus.term();

@@ -63,7 +63,10 @@ impl<M: Machine> Replica<M> {
                 self.consensus.hand_over();
                 self.reject_commands(vec![command]);
             }
-            Ok(next) => self.propose_membership(next, command),
+            Ok(next) => {
+                self.warn_if_upgrade_ends(&next);
+                self.propose_membership(next, command);
+            }
             Err(rejection) => {
                 asked.decision = Some(Decision::Refused(rejection.into()));
                 match self.state.system().apply_version() >= MEMBERSHIP_CHANGES_SINCE {
@@ -78,8 +81,7 @@ impl<M: Machine> Replica<M> {
     fn decide(&self, asked: &ChangeMembers, caller: &Caller) -> Result<Roster, Refusal> {
         let (node, change) = (NodeId(asked.node), asked.change.as_ref());
         let change = change.ok_or(Refusal::NotFound)?;
-        // A leader still replaying earlier terms would authorize the caller against stale users.
-        if !self.consensus.may_change_members() || self.state.term() != self.consensus.term() {
+        if !self.consensus.may_change_members() {
             return Err(Refusal::Busy);
         }
         let permit = self.state.system().auth().permit(caller);

@@ -10,6 +10,7 @@ use crate::{
     limits,
     machine::{Machine, View},
     page::Page,
+    planted,
     session::Session,
 };
 
@@ -139,6 +140,9 @@ impl<M: Machine> Replica<M> {
             return Ok(Permit::ALL);
         }
         let permit = auth.permit(caller)?;
+        if planted!(ReadWithoutPermission) {
+            return Ok(permit);
+        }
         self.state.permits_query(&permit, query)?;
         Ok(permit)
     }

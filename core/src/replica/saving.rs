@@ -16,9 +16,13 @@ use crate::{
 /// How long a non-urgent batch may stay in memory, so that one sync covers several. The leader
 /// requests an earlier sync if an entry needs it.
 const LAZY_SYNC_US: u64 = 10_000;
+/// A batch of entries also saves the commit index. This long after the last one, it gets its own.
+const SAVE_COMMIT_AFTER_US: u64 = 50_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Saving {
+    /// The next batch must include the commit index.
+    has_new_commit: bool,
     /// The next batch must include the membership record.
     pub(super) has_new_membership: bool,
     /// The index and term of an installed checkpoint, after which the next batch restarts the log.
@@ -27,10 +31,16 @@ pub(super) struct Saving {
     pub(super) messages: Vec<(NodeId, PeerMessage)>,
     /// The total number of batches returned.
     given: u64,
+    /// When the last one was returned.
+    given_us: u64,
     /// One per unsynced batch, in order.
     bound: VecDeque<UnsyncedBatch>,
     /// The durable log matches memory up to here, except for entries that `bound` batches replace.
     durable: Index,
+    /// The commit index in the durable log.
+    durable_commit: Index,
+    /// Nothing is applied until `durable_commit` reaches this.
+    awaited_commit: Index,
 }
 
 /// The work that waits until a batch and all earlier ones are durable.
@@ -42,16 +52,19 @@ struct UnsyncedBatch {
     /// The last earlier entry that the batch does not replace, and the last entry after the batch.
     kept: Index,
     last: Index,
+    /// The commit index in the log after the batch.
+    commit: Index,
     /// The number to report to consensus then.
     number: u64,
     messages: Vec<(NodeId, PeerMessage)>,
 }
 
 impl Saving {
-    /// For a log that is durable up to this entry.
-    pub(super) fn new(durable: Index) -> Self {
+    /// For a log that is durable up to this entry, with this commit index.
+    pub(super) fn new(durable: Index, durable_commit: Index) -> Self {
         Self {
             durable,
+            durable_commit,
             ..Self::default()
         }
     }
@@ -72,8 +85,14 @@ impl Saving {
     fn is_urgent(&self) -> bool {
         let held: usize = self.bound.iter().map(|bound| bound.messages.len()).sum();
         self.has_new_membership
+            || self.has_new_commit
             || self.last_included.is_some()
             || held >= limits::APPENDS_INFLIGHT_MAX / 2
+    }
+
+    /// Whether applying waits for [`Replica::save_commit`].
+    pub(super) fn awaits_commit(&self) -> bool {
+        self.awaited_commit > self.durable_commit
     }
 
     /// Whether all batches are durable.
@@ -85,6 +104,7 @@ impl Saving {
         self.bound.front().filter(|first| first.batch <= batches)?;
         let done = self.bound.pop_front()?;
         self.durable = done.last;
+        self.durable_commit = done.commit;
         Some(done)
     }
 }
@@ -113,6 +133,31 @@ impl<M: Machine> Replica<M> {
         self.saving.bound.iter().map(|bound| bound.due_us).min()
     }
 
+    /// Saves the current commit index without delay, and applies nothing meanwhile. Returns it.
+    pub(crate) fn save_commit(&mut self) -> Index {
+        self.saving.awaited_commit = self.consensus.committed();
+        self.saving.awaited_commit
+    }
+
+    /// Whether a restart would know that this entry is committed.
+    pub(crate) fn has_saved_commit(&self, entry: Index) -> bool {
+        entry <= self.saving.durable_commit
+    }
+
+    /// When the commit index needs a batch of its own, unless another one takes it along.
+    pub(super) fn commit_due_us(&self) -> Option<u64> {
+        let given = self.consensus.saved_commit();
+        if self.saving.awaited_commit > given {
+            return Some(self.now.boot_us);
+        }
+        (self.consensus.committed() > given).then_some(self.saving.given_us + SAVE_COMMIT_AFTER_US)
+    }
+
+    pub(super) fn plan_commit_save(&mut self) {
+        let due_us = self.commit_due_us();
+        self.saving.has_new_commit = due_us.is_some_and(|due_us| due_us <= self.now.boot_us);
+    }
+
     /// Takes the consensus output. Returns the batch to persist, if any.
     pub(super) fn take_ready(&mut self) -> Option<Batch> {
         let prepared = self.consensus.prepare(self.now.boot_us);
@@ -128,11 +173,13 @@ impl<M: Machine> Replica<M> {
         messages.extend(prepared.bound.into_iter().map(raft_message));
         if let Some(batch) = &batch {
             self.saving.given += 1;
+            self.saving.given_us = self.now.boot_us;
             self.saving.bound.push_back(UnsyncedBatch {
                 batch: self.saving.given,
                 due_us,
                 kept: kept(batch),
                 last: self.consensus.last_index(),
+                commit: self.consensus.saved_commit(),
                 number: prepared.number,
                 messages,
             });
@@ -151,15 +198,16 @@ impl<M: Machine> Replica<M> {
         let membership =
             mem::take(&mut self.saving.has_new_membership).then(|| self.membership_record.clone());
         let last_included = self.saving.last_included.take();
-        if unsaved.is_none() && membership.is_none() && last_included.is_none() {
+        // A log that restarts after a checkpoint needs a commit index that includes it.
+        let needs_commit = mem::take(&mut self.saving.has_new_commit) || last_included.is_some();
+        if unsaved.is_none() && membership.is_none() && !needs_commit {
             return None;
         }
         let Unsaved {
             hard_state,
             entries,
         } = unsaved.unwrap_or_default();
-        // A log that restarts after a checkpoint needs a commit index that includes it.
-        let hard_state = hard_state.or_else(|| last_included.map(|_| self.consensus.hard_state()));
+        let hard_state = hard_state.or_else(|| needs_commit.then(|| self.consensus.hard_state()));
         Some(Batch {
             hard_state,
             membership,
@@ -180,10 +228,11 @@ mod tests {
             due_us: 0,
             kept,
             last,
+            commit: 0,
             number: 0,
             messages: Vec::new(),
         };
-        let mut saving = Saving::new(10);
+        let mut saving = Saving::new(10, 0);
         // A vote, and then entries of a new leader that replace those from 8 on.
         saving
             .bound

@@ -99,6 +99,9 @@ impl Timestamps {
 
 impl<M: Machine> Replica<M> {
     pub(super) fn take_timestamps(&mut self, number: RequestNumber, count: u64) {
+        if self.is_behind() {
+            return self.fail_as_behind(number);
+        }
         if self.state.system().apply_version() < TIMESTAMPS_SINCE {
             return self.reject_unknown(number);
         }

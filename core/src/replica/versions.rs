@@ -25,6 +25,7 @@ use crate::{
     limits,
     machine::Machine,
     requests::NotRun,
+    roster::Roster,
 };
 
 /// Exceeds any request of an earlier version, including overhead.
@@ -93,7 +94,10 @@ impl<M: Machine> Replica<M> {
 
     /// Accepts a command that every member knows. Otherwise catches up first, before rejecting it.
     pub(super) fn take_command(&mut self, command: Submission) {
-        if self.is_known_to_all(&command.body) && self.permits_piggybacked(&command).is_ok() {
+        if self.is_behind() {
+            self.fail_as_behind(command.number);
+        } else if self.is_known_to_all(&command.body) && self.permits_piggybacked(&command).is_ok()
+        {
             // Older members do not know these fields.
             let version = self.state.system().apply_version();
             let address = command
@@ -118,8 +122,7 @@ impl<M: Machine> Replica<M> {
                 body: PendingReadBody::Command(command),
             });
         } else {
-            let leader = self.consensus.leader();
-            self.fail(command.number, Failure::NotLeader { leader });
+            self.fail_as_behind(command.number);
         }
     }
 
@@ -172,18 +175,53 @@ impl<M: Machine> Replica<M> {
         members.map(supported).min().flatten()
     }
 
+    /// The highest version that the members of a configuration accept, if all are known.
+    pub(super) fn common_version(&self, roster: &Roster) -> Option<u32> {
+        let published = self.state.system().members();
+        // A member that was added but never started must not block the upgrade.
+        let members = roster.seats.iter();
+        let started = members.filter(|(id, it)| !it.is_vacant() || published.contains_key(id));
+        self.supported_by(started.map(|(id, _)| *id))
+    }
+
+    /// The version that a cluster of this configuration switches to, if any.
+    fn next_version(&self, roster: &Roster) -> Option<u32> {
+        let in_force = self.state.system().apply_version();
+        self.common_version(roster).filter(|it| *it > in_force)
+    }
+
+    /// Warns if a membership change removes the last member that keeps an upgrade unfinished.
+    pub(super) fn warn_if_upgrade_ends(&self, next: &Roster) {
+        if self.state.system().apply_version() > 0
+            && self.next_version(self.roster()).is_none()
+            && let Some(apply_version) = self.next_version(next)
+        {
+            tracing::warn!(
+                apply_version,
+                "removing the only member that holds the upgrade or is not upgraded finishes it"
+            );
+        }
+    }
+
+    /// Logs a change of the apply version, unless it is only being replayed.
+    pub(super) fn log_switch_from(&self, from: u32) {
+        let to = self.state.system().apply_version();
+        if (1..to).contains(&from) && self.knows_users() {
+            tracing::warn!(
+                from,
+                to,
+                "the upgrade is finished: the cluster has switched to a new apply version, and \
+                 only a restore from an earlier backup can take it back"
+            );
+        }
+    }
+
     /// Proposes raising the version, if possible and not already proposed.
     pub(super) fn raise_apply_version(&mut self) {
         if self.leadership.is_none() {
             return;
         }
-        let system = self.state.system();
-        // A member that was added but never started must not block the upgrade.
-        let members = self.roster().seats.iter();
-        let started =
-            members.filter(|(id, it)| !it.is_vacant() || system.members().contains_key(id));
-        let version = self.supported_by(started.map(|(id, _)| *id));
-        let Some(version) = version.filter(|version| *version > system.apply_version()) else {
+        let Some(version) = self.next_version(self.roster()) else {
             return;
         };
         let body = Some(Body::RaiseApplyVersion(RaiseApplyVersion { version }));

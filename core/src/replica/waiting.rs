@@ -132,6 +132,12 @@ impl<M: Machine> Replica<M> {
         self.output.answers.push((number, Err(failure)));
     }
 
+    /// Fails a request that this member's state cannot decide. The client may retry anywhere.
+    pub(super) fn fail_as_behind(&mut self, number: RequestNumber) {
+        let leader = self.consensus.leader();
+        self.fail(number, Failure::NotLeader { leader });
+    }
+
     /// Fails the renewals and timestamp requests that were sent under another leader or term.
     pub(super) fn fail_on_leader_change(&mut self) {
         let now_under = self.leader_and_term();

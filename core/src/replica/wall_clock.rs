@@ -31,7 +31,7 @@ impl<M: Machine> Replica<M> {
 
     /// When the next wall-clock timer is due, by CLOCK_BOOTTIME.
     pub(super) fn next_wall_timer_us(&self) -> Option<u64> {
-        let leadership = self.leadership.as_ref()?;
+        let leadership = self.leadership.as_ref().filter(|_| self.may_propose())?;
         let wait_ms = self
             .state
             .next_date()?
@@ -59,7 +59,7 @@ impl<M: Machine> Replica<M> {
     pub(super) fn receive_clock(&mut self, from: NodeId, reading: ClockReading) {
         if let Some(response) = self.wall_clock.receive(from, reading, self.now) {
             self.outbox.send(from, Message::Clock(response));
-        } else if self.leadership.is_some() {
+        } else {
             self.note_clocks();
         }
     }
@@ -75,8 +75,11 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Reports each clock's offset from the cluster's time to operators.
+    /// On a leader that knows the cluster's time, reports each clock's offset from it to operators.
     fn note_clocks(&mut self) {
+        if !self.may_propose() {
+            return;
+        }
         // Update the time first: it may be about to catch up with the clocks.
         self.wall_ms();
         let clocks = self.wall_clock.clocks(self.config.node, self.now);

@@ -9,6 +9,7 @@ mod maintenance;
 mod members;
 mod peers;
 mod quota;
+mod replay;
 mod replication;
 mod sessions;
 mod slow_disk;

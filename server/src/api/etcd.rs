@@ -72,7 +72,7 @@ use crate::{
 /// Bytes that etcd's log adds to a request. They count against the size limit.
 const ENTRY_OVERHEAD_BYTES: usize = 18;
 /// How long a request waits for a leader, as in etcd.
-const LEADER_WITHIN: Duration = Duration::from_secs(7);
+pub(super) const LEADER_WITHIN: Duration = Duration::from_secs(7);
 /// Backoff between attempts to reach the leader.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
@@ -197,7 +197,7 @@ impl Etcd {
     {
         let call = self.metrics.begin(method);
         let (metadata, _, request) = request.into_parts();
-        let outcome = match self.admit_all(method, &metadata).await {
+        let outcome = match self.admit(method, &metadata, false).await {
             Ok(_) => {
                 let work = pin!(work(request));
                 let work = pin!(self.measure(method, work));
@@ -237,7 +237,7 @@ impl Etcd {
         let call = self.metrics.begin(method);
         self.count_caller(method, std::time::Instant::now());
         let (metadata, _, request) = request.into_parts();
-        let opened = match self.admit_all(method, &metadata).await {
+        let opened = match self.admit(method, &metadata, true).await {
             Ok(wants_leader) => open(request, wants_leader).await,
             Err(error) => Err(error),
         };
@@ -251,15 +251,14 @@ impl Etcd {
         }
     }
 
-    async fn admit_all(&self, method: Method, metadata: &MetadataMap) -> Result<bool, Error> {
-        let wants_leader = self.admit(metadata)?;
-        self.admit_caller(method).await?;
-        Ok(wants_leader)
-    }
-
-    /// Checks a call's metadata. Returns whether the client requires a known leader throughout the
-    /// call. If so, a stream must end when [`ServiceContext::wait_closed`] resolves.
-    pub(crate) fn admit(&self, metadata: &MetadataMap) -> Result<bool, Error> {
+    /// Checks a call's metadata and its caller. Returns whether the client requires a known leader
+    /// throughout the call. If so, a stream must end when [`ServiceContext::wait_closed`] resolves.
+    async fn admit(
+        &self,
+        method: Method,
+        metadata: &MetadataMap,
+        is_stream: bool,
+    ) -> Result<bool, Error> {
         if let Some(version) = metadata.get("client-api-version")
             && str::from_utf8(version.as_encoded_bytes()).is_err()
         {
@@ -269,9 +268,25 @@ impl Etcd {
             .get("hasleader")
             .is_some_and(|wanted| wanted == "true");
         if wants_leader && self.handle.status().leader.is_none() {
-            return Err(Error::NoLeader);
+            // Boxed, so that it does not enlarge the future of every call.
+            Box::pin(self.require_leader(is_stream)).await?;
         }
+        self.admit_caller(method).await?;
         Ok(wants_leader)
+    }
+
+    /// Decides on a call that requires a leader while none is known. "No leader" ends a watch for
+    /// good, so a stream outlasts an election. As in etcd, which accepts no clients until it is
+    /// ready, a member that is still looking for its first leader never ends one that way.
+    async fn require_leader(&self, is_stream: bool) -> Result<(), Error> {
+        let is_starting = self.handle.status().leaders_seen.0 == 0;
+        if (is_stream || is_starting) && self.wait_for_leader().await {
+            return Ok(());
+        }
+        match is_stream && is_starting {
+            true => Err(Error::Behind),
+            false => Err(Error::NoLeader),
+        }
     }
 
     /// The error for a negative revision, which is older than any compaction.

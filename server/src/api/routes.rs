@@ -39,7 +39,7 @@ use crate::{
         request::Intake,
         response::body::trailers,
         schemas,
-        services::{Services, with_all},
+        services::{HEALTH, Services, with_all},
     },
     auth::identity::CertifiedUser,
     budget::{Budget, stall::Last},
@@ -51,8 +51,6 @@ pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
 /// Size and time limits for draining the body of a rejected request.
 const DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_WITHIN: Duration = Duration::from_secs(1);
-/// The path prefix of the gRPC health service.
-const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// The handlers of one listener: gRPC services and HTTP paths.
 #[derive(Clone, Debug)]

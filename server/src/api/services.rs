@@ -29,7 +29,7 @@ use tonic::{
 };
 
 use crate::{
-    api::{etcd::status, response},
+    api::{etcd::status, response, starting},
     auth::identity::Identity,
     node::{
         caller::{self, Credentials},
@@ -41,6 +41,8 @@ use crate::{
 /// The native API's path prefix. Its clients treat RESOURCE_EXHAUSTED as overload and would retry
 /// an oversized message, so they get tonic's original error.
 const NATIVE: &str = "/conclave.";
+/// The path prefix of the gRPC health service.
+pub(crate) const HEALTH: &str = "/grpc.health.v1.Health/";
 /// The header that names a call's compression.
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 
@@ -108,25 +110,35 @@ impl Services {
     /// Handles a call as the user identified by its token or client certificate.
     pub(crate) fn handle(&self, request: Request<Body>) -> ResponseFuture {
         let path = request.uri().path_and_query().cloned();
-        let claim = Credentials::of(&request);
-        let work = match (&self.context, claim) {
+        let is_exempt = || request.uri().path().starts_with(HEALTH);
+        let work = match &self.context {
+            Some(context) if !context.handle.knows_users() && !is_exempt() => {
+                let (services, context) = (self.clone(), Arc::clone(context));
+                Box::pin(async move {
+                    match starting::hold(&context, is_native(&request)).await {
+                        Ok(()) => services.identify(request).await,
+                        Err(error) => Ok(rejection(&context, &request, error)),
+                    }
+                })
+            }
+            _ => self.identify(request),
+        };
+        ResponseFuture { path, work }
+    }
+
+    fn identify(&self, request: Request<Body>) -> Work {
+        match (&self.context, Credentials::of(&request)) {
             (Some(context), Some(claim)) => {
                 let (services, context) = (self.clone(), Arc::clone(context));
                 Box::pin(async move {
-                    let error = match claim.verify(&context).await {
-                        Ok(identity) => return services.handle_as(identity, request).await,
-                        Err(error) => error,
-                    };
-                    let status = match request.uri().path().starts_with(NATIVE) {
-                        true => context.status_of(error),
-                        false => status::Error::from(error).into_status(),
-                    };
-                    Ok(status.into_http())
+                    match claim.verify(&context).await {
+                        Ok(identity) => services.handle_as(identity, request).await,
+                        Err(error) => Ok(rejection(&context, &request, error)),
+                    }
                 })
             }
             _ => self.work(request),
-        };
-        ResponseFuture { path, work }
+        }
     }
 
     async fn handle_as(
@@ -151,6 +163,18 @@ impl Services {
                 Box::pin(ready(Ok(status.into_http())))
             }
         }
+    }
+}
+
+fn is_native(request: &Request<Body>) -> bool {
+    request.uri().path().starts_with(NATIVE)
+}
+
+/// The response to a call whose caller could not be identified.
+fn rejection(context: &ServiceContext, request: &Request<Body>, error: ApiError) -> Response<Body> {
+    match is_native(request) {
+        true => context.status_of(error).into_http(),
+        false => status::Error::from(error).into_status().into_http(),
     }
 }
 

@@ -51,6 +51,8 @@ const TIMEOUTS_WITHOUT_LEADER: u32 = 3;
 /// Waits 2 s for a new cluster to agree on an apply version, less than clients' timeouts.
 const AGREED_WITHIN_TRIES: u32 = 40;
 const AGREED_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a held call checks the node's status.
+const HELD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(crate) struct ServiceContext {
@@ -290,6 +292,22 @@ impl ServiceContext {
             () = self.hub.closed() => Failure::ShuttingDown,
             () = self.leader_is_lost(), if wants_leader => Failure::NotLeader { leader: None },
         }
+    }
+
+    /// Waits for a condition that no event announces. Returns whether it came true in time.
+    pub(crate) async fn wait_until(&self, within: Duration, is_met: impl Fn() -> bool) -> bool {
+        let until = Instant::now() + within;
+        while !is_met() && Instant::now() < until {
+            time::sleep(HELD_POLL_INTERVAL).await;
+        }
+        is_met()
+    }
+
+    /// Waits until a leader is known, for as long as an open stream would. Returns whether one is.
+    pub(crate) async fn wait_for_leader(&self) -> bool {
+        let within = Duration::from_millis(self.settings.election_ms) * TIMEOUTS_WITHOUT_LEADER;
+        let has_leader = || self.handle.status().leader.is_some();
+        self.wait_until(within, has_leader).await
     }
 
     /// Resolves after three consecutive checks without a leader, an election timeout apart.

@@ -72,6 +72,9 @@ pub(crate) enum ApiError {
     /// This attempt got no response from the state machine.
     #[error(transparent)]
     Failed(#[from] Failure),
+    /// This member cannot authorize calls yet. Clients treat it like a missing leader.
+    #[error("this member is catching up after its start")]
+    CatchingUp,
     /// The client read a stream too slowly and its queue overflowed.
     #[error("the stream was read too slowly and missed events")]
     SlowReader,
@@ -84,7 +87,7 @@ impl ApiError {
     /// The gRPC status; `leader` is the client address of the leader.
     pub(crate) fn into_status(self, leader: Option<&str>) -> Status {
         let mut metadata = self.metadata();
-        if let (Some(leader), Self::Failed(_)) = (leader, &self) {
+        if let (Some(leader), Self::Failed(_) | Self::CatchingUp) = (leader, &self) {
             metadata.insert("leader".to_owned(), leader.to_owned());
         }
         let (code, reason) = self.code_and_reason();
@@ -125,6 +128,7 @@ impl ApiError {
                 Failure::OutcomeUnknown => (Code::Unavailable, "OUTCOME_UNKNOWN"),
                 Failure::ShuttingDown => (Code::Unavailable, "SHUTTING_DOWN"),
             },
+            Self::CatchingUp => (Code::Unavailable, "NOT_LEADER"),
             Self::LoginEnded => (Code::Unavailable, "OUTCOME_UNKNOWN"),
             Self::SlowReader => (Code::ResourceExhausted, "OVERLOADED"),
             Self::Internal(_) => (Code::Internal, "INTERNAL"),
@@ -149,7 +153,7 @@ impl ApiError {
             Self::Failed(failure) => {
                 vec![("may_have_applied", failure.may_have_applied().to_string())]
             }
-            Self::SlowReader => vec![("may_have_applied", false.to_string())],
+            Self::SlowReader | Self::CatchingUp => vec![("may_have_applied", false.to_string())],
             Self::LoginEnded | Self::Internal(_) => vec![("may_have_applied", true.to_string())],
         };
         pairs

@@ -6,7 +6,7 @@
 
 use std::{
     fs::{self, Permissions},
-    io::{self, Write as _},
+    io::{self, Write},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::Path,
 };
@@ -163,6 +163,11 @@ pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
 /// committed or not. Like [`inspect`], this leaves the directory unchanged and needs space for a
 /// checkpoint in `TMPDIR`.
 pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::RestoreError> {
+    write_snapshot(data_dir, &mut to.file)
+}
+
+/// Like [`save_snapshot`], for any writer.
+pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore::RestoreError> {
     let (path, directory) = (data_dir.to_owned(), data_dir.join(CHECKPOINTS));
     let _lock = storage::lock_if_exists(data_dir)?;
     let Some(log) = storage::read_log(data_dir, Log::inspect)?.filter(|_| directory.is_dir())
@@ -177,8 +182,8 @@ pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::
     let mut state = restore::replay(data_dir, state, &log.entries)?;
     let mut export = || {
         let export = Export::prepare(restore::parts(&mut state), true)?;
-        let hash = export.write(0, |pages| to.file.write_all(&pages))?;
-        to.file.write_all(&hash)
+        let hash = export.write(0, |pages| to.write_all(&pages))?;
+        to.write_all(&hash)
     };
     let not_written = |error| io::Error::other(format!("cannot write its snapshot: {error}"));
     Ok(export()

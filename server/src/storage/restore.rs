@@ -15,7 +15,6 @@ use std::{
 };
 
 use conclave_core::{
-    apply_version::APPLY_VERSION,
     checkpoint::{self, CheckpointStore as _, FirstCheckpoint, Part},
     ids::Revision,
     limits,
@@ -102,8 +101,10 @@ pub fn from_snapshot_with(
         Revisions::Short => 0,
         Revisions::Large => LARGE_REVISIONS_FROM,
     };
+    let saved = snapshot.apply_version().map_err(RestoreError::Snapshot)?;
+    let version = FirstCheckpoint::apply_version(saved.unwrap_or(0));
     // Add every input of the first checkpoint: members that differ in one must not form a cluster.
-    options.initial_cluster_token += &format!("{} {APPLY_VERSION} {floor}", snapshot.hash);
+    options.initial_cluster_token += &format!("{} {version} {floor}", snapshot.hash);
     let (topology, path) = (options.founders()?, options.data_dir());
     if !snapshot.is_verified() {
         snapshot.contents().map_err(RestoreError::Snapshot)?;
@@ -144,6 +145,15 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
         state = replay(path, state, &entries)?;
     }
     let mut state = replay(path, state, &old.recovered.entries)?;
+    let from = state.system().apply_version();
+    let to = FirstCheckpoint::apply_version(from);
+    if (1..to).contains(&from) {
+        tracing::warn!(
+            from,
+            to,
+            "forcing a new cluster finishes the upgrade, since release 0.1.0 cannot run one"
+        );
+    }
     let alone = vec![(name.clone(), peer_url)];
     let topology = Topology::new(name, alone, &random::random().to_string())?;
     stage(path, &topology, |sink| {

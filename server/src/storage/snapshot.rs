@@ -2,18 +2,19 @@
 //!
 //! `bolt` implements the database format, and `schema` its contents. `export` turns the state
 //! into a file, and `import` a file into checkpoint records; `first_format` imports the files of
-//! version 0.1.0. `audit` checks files without a valid hash.
+//! version 0.1.0. `audit` checks files without a valid hash, and `pipe` handles streams.
 
 mod audit;
 mod bolt;
 mod export;
 mod first_format;
 mod import;
+mod pipe;
 mod schema;
 
 use std::{
     fs::{self, File},
-    io::{self, BufRead as _, BufReader, Read as _},
+    io::{self, BufRead as _, BufReader, Read as _, Seek as _},
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     panic,
     path::{Path, PathBuf},
@@ -25,10 +26,12 @@ use std::{
 };
 
 use aws_lc_rs::digest::{Context, SHA256};
-use conclave_core::{ids::Revision, keyspace::RESERVED_PREFIX};
+use conclave_core::{apply_version::APPLY_VERSION_FIRST, ids::Revision, keyspace::RESERVED_PREFIX};
 use conclave_proto::internal::checkpoint_record::Record;
 
 pub(crate) use self::export::Export;
+#[doc(hidden)]
+pub use self::pipe::{Piped, link_target};
 pub use crate::config::backups::Backups;
 
 const HASH_BYTES: u64 = 32;
@@ -94,7 +97,13 @@ impl Snapshot {
         if !fs::metadata(path)?.is_file() {
             return Err(invalid("it is not a regular file"));
         }
-        let file = File::open(path)?;
+        Self::of_file(File::open(path)?, read_bytes)
+    }
+
+    /// Like [`Self::open_with_progress`], for a regular file that is open.
+    #[doc(hidden)]
+    pub fn of_file(mut file: File, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
+        file.rewind()?;
         let bytes = file.metadata()?.len();
         // This also rejects other file types before reading them in full.
         let is_possibly_stale =
@@ -117,11 +126,7 @@ impl Snapshot {
             file,
             read_bytes,
             bytes,
-            hash: sum
-                .as_ref()
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
+            hash: hex(sum.as_ref()),
             is_intact: has_hash.then(|| sum.as_ref() == given),
             is_possibly_stale,
         })
@@ -130,6 +135,15 @@ impl Snapshot {
     /// Whether the file ends with its hash.
     pub fn is_verified(&self) -> bool {
         self.is_intact == Some(true)
+    }
+
+    /// The apply version of the cluster that saved it; `None` if that was etcd. Fails if this release
+    /// does not support it.
+    pub fn apply_version(&self) -> io::Result<Option<u32>> {
+        match first_format::is_one(&self.file) {
+            true => Ok(Some(APPLY_VERSION_FIRST)),
+            false => import::apply_version(&bolt::Reader::open(&self.file)?),
+        }
     }
 
     /// Reads everything that a restore would, and counts it. A file that is not
@@ -206,7 +220,9 @@ pub struct PartFile {
 
 impl PartFile {
     /// Creates the file, or reuses one left by a killed process. Fails if another is writing it.
+    /// A symbolic link stays, and its target gets the snapshot.
     pub fn create(path: &Path) -> io::Result<Self> {
+        let path = &link_target(path)?.ok_or_else(|| invalid("it is not a regular file"))?;
         if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(invalid("it is not a regular file"));
         }
@@ -253,6 +269,10 @@ impl Drop for PartFile {
             fs::remove_file(part).ok();
         }
     }
+}
+
+fn hex(hash: &[u8]) -> String {
+    hash.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn invalid(what: impl ToString) -> io::Error {

@@ -489,21 +489,42 @@ async fn a_stopping_server_ends_watches_with_an_error() {
     );
 }
 
+fn require_leader<T>(request: &mut Request<T>) {
+    let yes = "true".parse().unwrap();
+    request.metadata_mut().insert("hasleader", yes);
+}
+
+async fn rejection_of_watch(client: &Client) -> String {
+    let Err(rejected) = Watcher::open_with(client, require_leader).await else {
+        panic!("there is no leader");
+    };
+    assert_eq!(rejected.code(), Code::Unavailable);
+    rejected.message().to_owned()
+}
+
 #[tokio::test]
 async fn a_watch_that_requires_a_leader_is_rejected_when_there_is_none() {
     let directory = Scratch::new("server");
-    let options = crate::harness::three(&directory).remove(0);
-    let node = Node::start(&options).unwrap();
-    let client = node.connect().await;
-    let require_leader = |request: &mut Request<_>| {
-        let yes = "true".parse().unwrap();
-        request.metadata_mut().insert("hasleader", yes);
-    };
-    let Err(rejected) = Watcher::open_with(&client, require_leader).await else {
-        panic!("there is no leader");
-    };
-    assert_eq!(
-        (rejected.code(), rejected.message()),
-        (Code::Unavailable, "etcdserver: no leader")
-    );
+    let mut nodes = Node::start_all(&crate::harness::three(&directory));
+    let left = nodes.pop().unwrap();
+    for node in nodes {
+        node.stop().unwrap();
+    }
+    crate::harness::eventually("it has noticed", || {
+        let (_, health) = get(left.client(), "/health");
+        health.contains("RAFT NO LEADER")
+    });
+    let rejection = rejection_of_watch(&left.connect().await).await;
+    assert_eq!(rejection, "etcdserver: no leader");
+}
+
+#[tokio::test]
+async fn a_starting_member_never_ends_a_watch_that_requires_a_leader() {
+    let directory = Scratch::new("server");
+    let members = crate::harness::three(&directory);
+    let first = Node::start(&members[0]).unwrap();
+    let client = first.connect().await;
+    // etcd's clients open the stream again after any error but "no leader".
+    let rejection = rejection_of_watch(&client).await;
+    assert!(rejection.contains("request timed out"), "{rejection}");
 }

@@ -1,7 +1,7 @@
 //! `conclave member`: manages cluster membership.
 
 use clap::{Args, Subcommand};
-use conclave_client::{Error, MemberInfo, Members};
+use conclave_client::{Client, Error, MemberInfo, Members};
 use conclave_server::options::check_name;
 use serde_json::{Value, json};
 
@@ -22,6 +22,13 @@ Examples:
   conclave member add d --peer-urls http://10.0.0.4:2380 --learner
   conclave member promote d
   conclave member update d --peer-urls http://10.0.0.9:2380";
+
+const REMOVE_HELP: &str = "\
+Removing the only member that holds an upgrade finishes the upgrade. To keep the way back, first
+restart another member with --hold-upgrade.
+
+Example:
+  conclave member remove c";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct MemberArgs {
@@ -49,7 +56,7 @@ enum MemberCommand {
         learner: bool,
     },
     /// Remove a member permanently. A leader transfers leadership first.
-    #[command(after_help = "Example:\n  conclave member remove c")]
+    #[command(after_help = REMOVE_HELP)]
     Remove {
         /// Member name or ID.
         member: String,
@@ -72,7 +79,8 @@ enum MemberCommand {
 }
 
 pub(crate) async fn run(args: MemberArgs, global: Global) -> Result<u8, Failure> {
-    let members = connect(&global)?.members();
+    let client = connect(&global)?;
+    let members = client.members();
     let all = all(&members).await?;
     let (done, id) = match args.command.unwrap_or(MemberCommand::List) {
         MemberCommand::List => return list(&all, global.output),
@@ -86,6 +94,7 @@ pub(crate) async fn run(args: MemberArgs, global: Global) -> Result<u8, Failure>
         }
         MemberCommand::Remove { member } => {
             let id = find(&all, &member)?;
+            warn_if_upgrade_ends(&client, id).await;
             members.remove(id).await?;
             ("removed", id)
         }
@@ -105,6 +114,24 @@ pub(crate) async fn run(args: MemberArgs, global: Global) -> Result<u8, Failure>
         Format::Table => output::text(&format!("{done} member {id:x}\n"))?,
     }
     Ok(0)
+}
+
+/// Warns if only this member keeps the cluster from switching to a new apply version.
+async fn warn_if_upgrade_ends(client: &Client, id: u64) {
+    let servers = client.status().await;
+    let known = servers.iter().filter_map(|it| it.status.as_ref().ok());
+    let Some(status) = known.max_by_key(|it| (it.apply_version, it.applied_index)) else {
+        return;
+    };
+    let others = status.members.iter().filter(|it| it.id != id);
+    let accepted = others.map(|it| it.apply_version_max).filter(|it| *it != 0);
+    let from = status.apply_version;
+    if let Some(to) = accepted.min().filter(|to| (1..*to).contains(&from)) {
+        output::report_line(&format!(
+            "removing this member finishes the upgrade from apply version {from} to {to}, since no \
+             other one holds it; a rollback then needs a backup from before"
+        ));
+    }
 }
 
 /// Lists the members, adding a troubleshooting hint on failure.

@@ -1,9 +1,12 @@
 //! `conclave snapshot`: saves, verifies and restores snapshots.
 
+mod input;
+mod target;
+
 use std::{
     env,
     error::Error,
-    io::Write as _,
+    io::{self, Write},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -15,10 +18,11 @@ use clap::{Args, Subcommand};
 use conclave_server::{
     Options, inspect,
     restore::{self, RestoreError, Revisions},
-    snapshot::{Contents, Origin, PartFile, Snapshot},
+    snapshot::{Contents, Origin, Snapshot},
 };
 use serde_json::{Value, json};
 
+use self::target::{Saved, Target};
 use crate::common::{
     connect::connect,
     failure::{Failure, GENERAL, UNREACHABLE, USAGE, chain},
@@ -38,8 +42,12 @@ Examples:
   conclave snapshot restore backup.db --data-dir /var/lib/conclave/default";
 
 const SAVE_HELP: &str = "\
+If the snapshot goes to stdout, the summary goes to stderr. A pipe gets the data as it arrives, so
+check the exit code of this command too, as with `set -o pipefail`.
+
 Examples:
   conclave snapshot save backup.db
+  conclave snapshot save - | gzip > backup.db.gz
   conclave snapshot save backup.db --allow-stale --endpoints 10.0.0.1:2379
   conclave snapshot save backup.db --data-dir /var/lib/conclave/default";
 
@@ -47,6 +55,9 @@ const RESTORE_HELP: &str = "\
 Stop all old servers first. Run this once for each member, with the same file, --initial-cluster
 and token, then start them all. Keys keep their revisions; new revisions, tokens and timestamps
 are higher than any the old cluster issued. Leases are preserved; other sessions end.
+
+A snapshot of an earlier release keeps its apply version if a member starts with --hold-upgrade.
+A snapshot from a pipe needs space for a temporary copy on the disk of the data directory.
 
 Example, one of three members:
   conclave snapshot restore backup.db --name a --data-dir /var/lib/conclave/default \\
@@ -73,7 +84,8 @@ enum SnapshotCommand {
 
 #[derive(Clone, Debug, Args)]
 struct SaveArgs {
-    /// Output file; an existing file is replaced once the new one is complete.
+    /// Output file or pipe, or `-` for stdout. An existing file is replaced once the new one is
+    /// complete.
     file: PathBuf,
     /// Without a quorum, save one member's state. The file is marked as possibly stale.
     #[arg(long)]
@@ -85,7 +97,7 @@ struct SaveArgs {
 
 #[derive(Clone, Debug, Args)]
 struct Source {
-    /// A snapshot of Conclave, or of etcd 3.4 or later.
+    /// A snapshot of Conclave, or of etcd 3.4 or later; `-` for stdin.
     file: PathBuf,
     /// Accept a file without a valid hash, such as member/snap/db of a stopped etcd.
     #[arg(long)]
@@ -140,31 +152,54 @@ pub(crate) async fn run(args: SnapshotArgs, global: Global) -> Result<u8, Failur
 }
 
 async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
-    let path = &args.file;
-    let mut part = PartFile::create(path).map_err(about(path))?;
+    let name = named_or(&args.file, "stdout");
+    let (mut target, is_stdout) = Target::open(&args.file).map_err(about(&name))?;
     match &args.data_dir {
         Some(data_dir) => {
             let _progress = Progress::show(|| "reading the data directory".to_owned());
-            inspect::save_snapshot(data_dir, &mut part).map_err(failed)?;
+            inspect::write_snapshot(data_dir, target.writer()).map_err(failed)?;
         }
-        None => download(args, global, &mut part).await?,
+        None => download(args, global, target.writer(), &name).await?,
     }
     let progress = Progress::show(|| "syncing and checking the file".to_owned());
-    let snapshot = part.finish().map_err(about(path))?;
+    let saved = target.finish().map_err(about(&name))?;
     drop(progress);
-    warn_if_stale(&snapshot);
-    let bytes = snapshot.bytes;
-    Ok(match global.output {
-        Format::Json => output::json(&json!({
-            "bytes": bytes,
-            "sha256": snapshot.hash,
-            "possibly_stale": snapshot.is_possibly_stale,
-        })),
-        Format::Table => output::text(&format!("saved {bytes} bytes to {}\n", named(path))),
-    }?)
+    let is_stale = is_possibly_stale(&saved, args);
+    match is_stale {
+        Some(is_stale) => warn_if_stale(is_stale),
+        None => {
+            output::report_line("`conclave snapshot status` tells whether it is possibly stale")
+        }
+    }
+    let summary = match global.output {
+        Format::Json => {
+            json!({ "bytes": saved.bytes, "sha256": saved.hash, "possibly_stale": is_stale })
+                .to_string()
+        }
+        Format::Table => format!("saved {} bytes to {name}", saved.bytes),
+    } + "\n";
+    match is_stdout {
+        true => output::report_verbatim(&summary),
+        false => output::text(&summary)?,
+    }
+    Ok(())
 }
 
-async fn download(args: &SaveArgs, global: &Global, part: &mut PartFile) -> Result<(), Failure> {
+/// `None` if only the snapshot itself could tell.
+fn is_possibly_stale(saved: &Saved, args: &SaveArgs) -> Option<bool> {
+    let by_flags = match args.data_dir {
+        Some(_) => Some(true),
+        None => (!args.allow_stale).then_some(false),
+    };
+    saved.is_possibly_stale.or(by_flags)
+}
+
+async fn download(
+    args: &SaveArgs,
+    global: &Global,
+    to: &mut dyn Write,
+    name: &str,
+) -> Result<(), Failure> {
     let client = connect(global)?;
     // A partitioned member would accept the call and then fail.
     client.find_leader().await;
@@ -183,7 +218,7 @@ async fn download(args: &SaveArgs, global: &Global, part: &mut PartFile) -> Resu
     let mut download = download.map_err(with_hint)?;
     let (received, mut progress) = (Arc::new(AtomicU64::new(0)), None);
     while let Some(piece) = download.next().await.map_err(with_hint)? {
-        part.file.write_all(&piece).map_err(about(&args.file))?;
+        to.write_all(&piece).map_err(about(name))?;
         let bytes = piece.len() as u64;
         received.fetch_add(bytes, Ordering::Relaxed);
         let total = bytes + download.remaining();
@@ -193,16 +228,25 @@ async fn download(args: &SaveArgs, global: &Global, part: &mut PartFile) -> Resu
 }
 
 fn status(source: &Source, format: Format) -> Result<(), Failure> {
-    let (snapshot, progress) = source.open()?;
-    let contents = snapshot.contents().map_err(about(&source.file))?;
+    let (snapshot, progress) = source.open(&env::temp_dir())?;
+    let version = snapshot.apply_version().map_err(about(&source.name()))?;
+    let contents = snapshot.contents().map_err(about(&source.name()))?;
     drop(progress);
     warn_of_losses(&snapshot, &contents);
-    let described = described(&snapshot, &contents);
+    let described = described(&snapshot, &contents, version);
     let header = [
-        "ORIGIN", "REVISION", "KEYS", "LEASES", "USERS", "RECORDS", "BYTES",
+        "ORIGIN",
+        "REVISION",
+        "KEYS",
+        "LEASES",
+        "USERS",
+        "RECORDS",
+        "BYTES",
+        "APPLY_VERSION",
     ];
     let row = header.map(|title| match &described[title.to_lowercase()] {
         Value::String(text) => text.clone(),
+        Value::Null => "-".to_owned(),
         number => number.to_string(),
     });
     Ok(match format {
@@ -232,12 +276,19 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
         false => Revisions::Short,
     };
     restore::check(&options).map_err(failed)?;
-    let (snapshot, progress) = args.source.open()?;
+    let (snapshot, progress) = args.source.open(&nearest_directory(&options.data_dir())?)?;
+    let version = (snapshot.apply_version()).map_err(about(&args.source.name()))?;
     let (topology, contents) =
         restore::from_snapshot_with(&snapshot, &options, revisions).map_err(failed)?;
     drop(progress);
     warn_of_losses(&snapshot, &contents);
-    let mut described = described(&snapshot, &contents);
+    if version == Some(1) {
+        output::report_line(
+            "the restore upgrades this data from apply version 1: release 0.1.0 cannot open it, even \
+             with --hold-upgrade",
+        );
+    }
+    let mut described = described(&snapshot, &contents, version);
     described["cluster_id"] = hex(topology.cluster).into();
     described["member_id"] = hex(topology.own().id.0).into();
     Ok(match format {
@@ -251,6 +302,13 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
             topology.cluster
         )),
     }?)
+}
+
+/// The directory itself, or the one in which it will be created. `TMPDIR` may be small or read-only.
+fn nearest_directory(data_dir: &Path) -> io::Result<PathBuf> {
+    let data_dir = std::path::absolute(data_dir)?;
+    let found = data_dir.ancestors().find(|it| it.is_dir());
+    Ok(found.unwrap_or(&data_dir).to_owned())
 }
 
 /// The data directory that a server would use with this environment, as in the container image.
@@ -270,17 +328,23 @@ fn failed(error: RestoreError) -> Failure {
 }
 
 impl Source {
-    /// Checks the hash. Also returns the progress report for reading the records.
-    fn open(&self) -> Result<(Snapshot, Progress), Failure> {
-        let total = self.file.metadata().map_err(about(&self.file))?.len();
+    fn name(&self) -> String {
+        named_or(&self.file, "stdin")
+    }
+
+    /// Checks the hash. Also returns the progress report for reading the records. A stream is copied
+    /// to `scratch`.
+    fn open(&self, scratch: &Path) -> Result<(Snapshot, Progress), Failure> {
+        let name = self.name();
+        let file = input::open(&self.file, scratch).map_err(about(&name))?;
+        let total = file.metadata().map_err(about(&name))?.len();
         let read_bytes = Arc::new(AtomicU64::new(0));
         let step = |what: &'static str| {
             read_bytes.store(0, Ordering::Relaxed);
             show_bytes(what, &read_bytes, total)
         };
         let progress = step("checking the hash:");
-        let snapshot = Snapshot::open_with_progress(&self.file, Arc::clone(&read_bytes));
-        let snapshot = snapshot.map_err(about(&self.file))?;
+        let snapshot = Snapshot::of_file(file, Arc::clone(&read_bytes)).map_err(about(&name))?;
         drop(progress);
         let problem = match snapshot.is_intact {
             Some(false) if !self.skip_hash_check => "the file is corrupt: hash mismatch",
@@ -290,10 +354,7 @@ impl Source {
             }
             _ => return Ok((snapshot, step("reading the records:"))),
         };
-        Err(Failure::new(
-            GENERAL,
-            format!("{}: {problem}", named(&self.file)),
-        ))
+        Err(Failure::new(GENERAL, format!("{name}: {problem}")))
     }
 }
 
@@ -305,8 +366,8 @@ fn show_bytes(what: &'static str, done: &Arc<AtomicU64>, total: u64) -> Progress
     })
 }
 
-fn warn_if_stale(snapshot: &Snapshot) {
-    if snapshot.is_possibly_stale {
+fn warn_if_stale(is_possibly_stale: bool) {
+    if is_possibly_stale {
         output::report_line(
             "possibly stale: saved without a majority, so acknowledged writes may be missing",
         );
@@ -314,7 +375,7 @@ fn warn_if_stale(snapshot: &Snapshot) {
 }
 
 fn warn_of_losses(snapshot: &Snapshot, contents: &Contents) {
-    warn_if_stale(snapshot);
+    warn_if_stale(snapshot.is_possibly_stale);
     if snapshot.is_intact == Some(false) {
         output::report_line(
             "the hash does not match: the structure is intact, but a name or value may be corrupt",
@@ -328,7 +389,7 @@ fn warn_of_losses(snapshot: &Snapshot, contents: &Contents) {
     }
 }
 
-fn described(snapshot: &Snapshot, contents: &Contents) -> Value {
+fn described(snapshot: &Snapshot, contents: &Contents, apply_version: Option<u32>) -> Value {
     json!({
         "origin": if contents.origin == Origin::Conclave { "conclave" } else { "etcd" },
         "revision": contents.revision,
@@ -339,11 +400,20 @@ fn described(snapshot: &Snapshot, contents: &Contents) -> Value {
         "bytes": snapshot.bytes,
         "sha256": snapshot.hash,
         "possibly_stale": snapshot.is_possibly_stale,
+        "apply_version": apply_version,
     })
 }
 
-fn about<E: Error>(path: &Path) -> impl Fn(E) -> Failure {
-    move |error| Failure::new(GENERAL, format!("{}: {error}", named(path)))
+fn about<E: Error>(name: &str) -> impl Fn(E) -> Failure {
+    move |error| Failure::new(GENERAL, format!("{name}: {error}"))
+}
+
+/// Names a file, or the standard stream that `-` stands for.
+fn named_or(path: &Path, stream: &str) -> String {
+    match path == "-" {
+        true => stream.to_owned(),
+        false => named(path),
+    }
 }
 
 fn named(path: &Path) -> String {

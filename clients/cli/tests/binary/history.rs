@@ -9,8 +9,8 @@ use tonic::transport::Endpoint;
 
 use crate::{
     snapshots::{restore, save},
-    support::{Cluster, Directory, Ended, eventually},
-    upgrade::{assert_equal, released, replace},
+    support::{Cluster, Directory, Ended, eventually, released},
+    upgrade::{assert_equal, replace},
 };
 
 pub async fn run(cluster: &Cluster, line: &str) -> Ended {

@@ -6,8 +6,7 @@ use conclave_client::{Client, Get, Put};
 
 use crate::{
     snapshots::{restore, save},
-    support::{Cluster, Directory, eventually, ready},
-    upgrade::released,
+    support::{Cluster, Directory, eventually, ready, released},
 };
 
 /// The election timeout is long because debug builds are slow with such large values.

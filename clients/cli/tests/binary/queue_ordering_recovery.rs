@@ -8,8 +8,8 @@ use crate::{
     lock_sets::reason,
     queue_policies::{ok, queue},
     snapshots::{restore, save},
-    support::{Cluster, Directory, TIMEOUT, eventually},
-    upgrade::{UNFINISHED, assert_equal, make_leader, released, replace},
+    support::{Cluster, Directory, TIMEOUT, eventually, released},
+    upgrade::{UNFINISHED, assert_equal, make_leader, replace},
 };
 
 /// Claims a job for an hour, and returns its body, and its number and token.

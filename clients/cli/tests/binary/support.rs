@@ -110,6 +110,14 @@ pub fn conclave_at(program: &Path) -> Command {
     command
 }
 
+/// The binary of a release.
+pub fn released(version: &str) -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let path = root.join(format!("target/released/conclave-{version}"));
+    assert!(path.exists(), "no {}: run .ci/released", path.display());
+    path
+}
+
 /// The exit code and output of a process.
 #[derive(Debug)]
 pub struct Ended {

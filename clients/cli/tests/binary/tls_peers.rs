@@ -10,8 +10,8 @@ use tokio::{
 use crate::{
     certificates::{certs, with_arguments},
     cluster::Load,
-    support::{Cluster, Directory, conclave_at, eventually},
-    upgrade::{released, replace},
+    support::{Cluster, Directory, conclave_at, eventually, released},
+    upgrade::replace,
 };
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");

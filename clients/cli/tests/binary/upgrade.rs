@@ -3,7 +3,7 @@
 //! `.ci/released` builds the released binaries. These tests need them and are ignored by default.
 
 use std::{
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
     sync::{
         Arc,
@@ -24,7 +24,7 @@ use crate::{
     cluster::Load,
     lock_modes::{fails, revision, run},
     lock_sets::reason,
-    support::{Cluster, Directory, TIMEOUT, eventually, ready},
+    support::{Cluster, Directory, TIMEOUT, eventually, ready, released},
 };
 
 /// The highest apply version of the current code.
@@ -36,14 +36,6 @@ const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 /// Makes checkpoints frequent. Members also compare their states every 128 entries.
 const FLAGS: [&str; 2] = ["--snapshot-count", "200"];
 const WRITERS: usize = 4;
-
-/// The binary of a release.
-pub fn released(version: &str) -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let path = root.join(format!("target/released/conclave-{version}"));
-    assert!(path.exists(), "no {}: run .ci/released", path.display());
-    path
-}
 
 /// Clients that write keys and acquire locks until stopped.
 struct Work {

@@ -1,6 +1,8 @@
-//! Runs the commands in `docs/operating/members.md` and `docs/operating/backup.md` as written. A
-//! machine is simulated by a directory and two ports, `systemctl stop` by a signal, and `systemctl
-//! start` by a server on the data directory of the shipped unit.
+//! Runs the commands in the manual's pages on members, backups and upgrades as written. A machine is
+//! simulated by a directory and two ports, `systemctl stop` by a signal, and `systemctl start` by a
+//! server on the data directory and with the settings file of the shipped unit.
+
+mod upgrades;
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -13,9 +15,10 @@ use crate::{
     support::{Directory, Process, conclave_at, eventually, http_get},
 };
 
-const PAGES: [&str; 2] = [
+const PAGES: [&str; 3] = [
     include_str!("../../../../docs/operating/members.md"),
     include_str!("../../../../docs/operating/backup.md"),
+    include_str!("../../../../docs/operating/upgrades.md"),
 ];
 const UNIT: &str = include_str!("../../../../contrib/systemd/conclave.service");
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -45,7 +48,11 @@ impl Machines {
 
     /// Starts three members and writes one key.
     async fn three() -> Option<Self> {
-        let mut machines = Self::new()?;
+        Some(Self::new()?.with_three().await)
+    }
+
+    async fn with_three(self) -> Self {
+        let mut machines = self;
         // As systemd does for a unit with DynamicUser=.
         machines.run("all$ mkdir -p /var/lib/private/conclave && ln -s private/conclave /var/lib/conclave").await;
         machines.run("all$ systemctl start conclave").await;
@@ -56,21 +63,31 @@ impl Machines {
             .run("all$ until curl -fs http://$ADDRESS:2379/readyz; do sleep 1; done")
             .await;
         machines.have(&["a", "b", "c"]).await;
-        Some(machines)
+        machines
     }
 
     /// Runs the commands under a heading.
     async fn follow(&mut self, heading: &str) {
+        self.follow_on(heading, &NAMES[..3]).await;
+    }
+
+    /// Like `follow`. The `each$` lines come last, and run on these machines in turn.
+    async fn follow_on(&mut self, heading: &str, names: &[&str]) {
         let heading = format!("\n## {heading}\n");
         let (_, section) = PAGES.iter().find_map(|it| it.split_once(&heading)).unwrap();
         let block = section.split("```").nth(1).unwrap();
-        for line in block
-            .strip_prefix("console\n")
-            .unwrap()
-            .replace("\\\n", "")
-            .lines()
-        {
+        let block = block.strip_prefix("console\n").unwrap().replace("\\\n", "");
+        for line in block.lines().filter(|it| !it.starts_with("each$")) {
             self.run(line).await;
+        }
+        for name in names {
+            for line in block.lines().filter_map(|it| it.strip_prefix("each")) {
+                if line == "$ systemctl restart conclave" {
+                    self.run(&format!("{name}$ systemctl stop conclave")).await;
+                }
+                let line = line.replace("systemctl restart", "systemctl start");
+                self.run(&format!("{name}{line}")).await;
+            }
         }
     }
 
@@ -81,7 +98,8 @@ impl Machines {
             .find_map(|it| it.strip_prefix("Environment="))
             .unwrap();
         let unit = format!(
-            "env {data_dir} conclave serve --name $NAME --initial-cluster $MEMBERS {LISTEN}"
+            "env {data_dir} $(grep -s . /etc/default/conclave) conclave serve --name $NAME \
+             --initial-cluster $MEMBERS {LISTEN}"
         );
         let command = &command.replace("systemctl start conclave", &unit);
         let first = NAMES.iter().position(|name| *name == prompt).unwrap_or(0);
@@ -108,6 +126,8 @@ impl Machines {
             .replace("$NAME", name)
             .replace("$ADDRESS", &format!("10.0.0.{}", machine + 1))
             .replace("$MEMBERS", MEMBERS)
+            .replace("/etc/default/conclave", &format!("{name}.settings"))
+            .replace("/usr/bin/", &format!("{name}.bin/"))
             .replace("/var/lib/", &format!("{name}/"));
         for (usual, ports) in [(2379, &self.clients), (2380, &self.peers)] {
             for (n, port) in (1..).zip(ports) {
@@ -121,7 +141,7 @@ impl Machines {
         assert!(!command.contains("10.0.0."), "{command}");
         let mut shell = conclave_at(Path::new("sh"));
         shell
-            .args(["-c", &command])
+            .args(["-c", &format!("PATH=$PWD/{name}.bin:$PATH; {command}")])
             .current_dir(self.directory.path())
             .env("no_proxy", "127.0.0.1")
             .env("CONCLAVE_ENDPOINTS", self.endpoints().join(","))

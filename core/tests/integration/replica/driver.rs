@@ -10,6 +10,7 @@ struct Member {
     /// Whether it is partitioned from the others.
     is_cut: Arc<AtomicBool>,
     is_stopped: bool,
+    disk: SimDisk,
 }
 
 /// Returns a responder factory and a receiver of the responses. No request may fail.
@@ -38,8 +39,9 @@ impl Member {
 
     fn open(id: NodeId, size: u64, election_ms: u64) -> Self {
         let recovered = fresh(id, size, 100 + id.0);
+        let disk = SimDisk::new();
         let log = Log::create(
-            SimDisk::new(),
+            disk.clone(),
             recovered.identity.clone(),
             recovered.membership.clone(),
         )
@@ -85,6 +87,7 @@ impl Member {
             sent,
             is_cut,
             is_stopped: false,
+            disk,
         }
     }
 
@@ -181,6 +184,8 @@ fn a_stopping_follower_responds_to_pending_requests() {
     assert!(matches!(reported[..], [Ok(_), Ok(_)]), "{reported:?}");
     let rejected = handle.ask(node::Request::Command(letter(b"b").into()), respond());
     assert_eq!(rejected, Err(Failure::ShuttingDown));
+    let saved = Log::inspect(&members[follower].disk).unwrap().unwrap();
+    assert!(saved.recovered.hard_state.commit >= handle.status().applied);
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub(crate) enum Error {
     /// No leader is known, and the client requires one.
     NoLeader,
     RequestTooLarge,
-    /// This member lags too far behind to serve.
+    /// This member is starting, or lags too far behind to serve.
     Behind,
     LeaseTtlTooLarge,
     /// The requested lease ID is in use.
@@ -131,6 +131,7 @@ impl From<AuthError> for Error {
 impl From<ApiError> for Error {
     fn from(shared: ApiError) -> Self {
         match shared {
+            ApiError::CatchingUp => Self::Behind,
             ApiError::Revision(error) => Self::Revision(error),
             shared @ (ApiError::Invalid(_)
             | ApiError::Wrong(_)
@@ -181,7 +182,7 @@ impl Error {
         }
         let is_stopping = *self == Self::Stopped;
         let no_leader = Failure::NotLeader { leader: None };
-        (*self == Self::NoLeader)
+        matches!(self, Self::NoLeader | Self::Behind)
             .then_some(no_leader)
             .or_else(|| is_stopping.then_some(Failure::ShuttingDown))
     }
@@ -402,6 +403,7 @@ fn api_error(error: &ApiError) -> (Code, &'static str) {
         | ApiError::WaitEnded(_)
         | ApiError::Revision(_)
         | ApiError::NoSchedule
+        | ApiError::CatchingUp
         | ApiError::SlowReader => {
             tracing::error!(refusal = %error, "bug: unexpected error for the etcd API");
             (Code::Internal, "etcdserver: internal error")

@@ -12,13 +12,13 @@ use axum::{
 use conclave_core::replica::Role;
 
 use super::is_ready;
-use crate::node::context::ServiceContext;
+use crate::node::{context::ServiceContext, status::ApiError};
 
 #[derive(Clone, Copy, Debug)]
 enum Check {
     /// Passes whenever the process responds.
     None,
-    /// Fails while the member waits for its state from another member.
+    /// Fails while the member replays its log, or waits for its state from another member.
     HasState,
     /// Fails if a linearizable read fails, for example without a majority.
     Linearizable,
@@ -115,6 +115,9 @@ impl Check {
     async fn run(self, context: &ServiceContext) -> Result<(), String> {
         match self {
             Self::None => Ok(()),
+            Self::HasState if !context.handle.knows_users() => {
+                Err(ApiError::CatchingUp.to_string())
+            }
             Self::HasState if context.handle.status().is_behind => {
                 Err("this member is waiting for a checkpoint from another member".to_owned())
             }

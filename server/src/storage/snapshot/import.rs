@@ -5,7 +5,7 @@ use std::{
     io,
 };
 
-use conclave_core::{checkpoint, ids::Revision, keyspace::REVISION_FRESH, limits};
+use conclave_core::{APPLY_VERSION, checkpoint, ids::Revision, keyspace::REVISION_FRESH, limits};
 use conclave_proto::{
     etcd::mvccpb::KeyValue,
     internal::{CheckpointAuth, CheckpointSession, CheckpointVersion, checkpoint_record::Record},
@@ -69,6 +69,27 @@ pub(super) fn read(file: &Reader<'_>, sink: Sink<'_>) -> io::Result<(Origin, Rev
         .try_for_each(&mut *sink)?;
     users(file, sink)?;
     Ok((origin, found.revision))
+}
+
+/// The apply version of the cluster that wrote the file; `None` if that was etcd.
+pub(super) fn apply_version(file: &Reader<'_>) -> io::Result<Option<u32>> {
+    let mut found = None;
+    // The record is among the last, and only an error ends the walk.
+    let walked = file.each(schema::OWN, Order::Descending, |_, stored| {
+        match checkpoint::decode(stored) {
+            Some(Record::System(system)) => found = Some(system.apply_version),
+            _ => return Ok(()),
+        }
+        Err(io::ErrorKind::Interrupted.into())
+    });
+    match found {
+        Some(version) if version > APPLY_VERSION => Err(invalid(format!(
+            "it has apply version {version}, but this release supports {APPLY_VERSION}: use the \
+             release that saved it, or an earlier backup"
+        ))),
+        Some(version) => Ok(Some(version)),
+        None => walked.map(|()| None),
+    }
 }
 
 pub(super) fn has_been_in_etcd(file: &Reader<'_>) -> io::Result<bool> {

@@ -76,14 +76,13 @@ struct Meta {
 }
 
 impl<'a> Reader<'a> {
+    /// Checks that a file starts like a database. The rest may still be missing.
+    pub(crate) fn check_start(file: &File) -> io::Result<()> {
+        newest_meta(file).map(drop)
+    }
+
     pub(crate) fn open(file: &'a File) -> io::Result<Self> {
-        let metas = [0]
-            .into_iter()
-            .chain(PAGE_SIZES)
-            .filter_map(|at| meta(file, at));
-        let has_both_metas = metas.clone().count() == 2;
-        let meta = metas.max_by_key(|meta| meta.transaction);
-        let meta = meta.ok_or_else(|| invalid("it is not a Conclave or etcd snapshot"))?;
+        let (meta, has_both_metas) = newest_meta(file)?;
         if meta.pages > file.metadata()?.len() / meta.page_bytes {
             return Err(invalid("it is truncated"));
         }
@@ -228,6 +227,18 @@ impl<'a> Reader<'a> {
             .fetch_add(page.len() as u64, Ordering::Relaxed);
         Ok(page)
     }
+}
+
+/// Also returns whether both meta pages are valid.
+fn newest_meta(file: &File) -> io::Result<(Meta, bool)> {
+    let metas = [0]
+        .into_iter()
+        .chain(PAGE_SIZES)
+        .filter_map(|at| meta(file, at));
+    let has_both = metas.clone().count() == 2;
+    let meta = metas.max_by_key(|meta| meta.transaction);
+    let meta = meta.ok_or_else(|| invalid("it is not a Conclave or etcd snapshot"))?;
+    Ok((meta, has_both))
 }
 
 /// Parses the meta page at this offset, if it is intact and one of the first two pages.

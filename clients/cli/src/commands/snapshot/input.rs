@@ -1,0 +1,42 @@
+//! What `snapshot status` and `snapshot restore` read: a file, standard input or a pipe.
+
+use std::{
+    fs::{self, File},
+    io::{self, IsTerminal as _},
+    os::{fd::AsFd as _, unix::fs::FileTypeExt as _},
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use conclave_server::snapshot::Snapshot;
+
+use crate::common::progress::Progress;
+
+/// Opens a snapshot as a regular file. A stream is copied to an unnamed one in `scratch`, since a
+/// snapshot is not read in order.
+pub(super) fn open(path: &Path, scratch: &Path) -> io::Result<File> {
+    let is_readable = |kind: fs::FileType| kind.is_file() || kind.is_fifo();
+    let file = if path == "-" {
+        File::from(io::stdin().as_fd().try_clone_to_owned()?)
+    } else if is_readable(fs::metadata(path)?.file_type()) {
+        File::open(path)?
+    } else {
+        return Err(io::Error::other("it is not a regular file or a pipe"));
+    };
+    if file.is_terminal() {
+        return Err(io::Error::other(
+            "it is a terminal; redirect it, or name a file",
+        ));
+    }
+    if file.metadata()?.is_file() {
+        return Ok(file);
+    }
+    let received = Arc::new(AtomicU64::new(0));
+    let shown = Arc::clone(&received);
+    let _progress =
+        Progress::show(move || format!("received {} MiB", shown.load(Ordering::Relaxed) >> 20));
+    Snapshot::spool(file, scratch, &received)
+}

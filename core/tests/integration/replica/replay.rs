@@ -1,0 +1,174 @@
+//! Tests that a restarted member never acts on an older state than it had before.
+
+use conclave_proto::internal::{AddUser, ChangeAuth, UserRole, change_auth::Change};
+
+use super::*;
+
+const DENIED: &str = "Ok(Denied(Nobody))";
+
+impl Cluster {
+    fn change_users(&mut self, change: Change) -> RequestNumber {
+        let change = Some(change);
+        self.send(
+            self.leader(),
+            command::Body::ChangeAuth(ChangeAuth { change }),
+        )
+    }
+
+    fn with_root() -> Self {
+        let (mut cluster, root) = (Self::ready(3), || "root".to_owned());
+        cluster.change_users(Change::AddUser(AddUser {
+            name: root(),
+            password_hash: String::new(),
+        }));
+        cluster.change_users(Change::GrantRole(UserRole {
+            user: root(),
+            role: root(),
+        }));
+        cluster.run_ms(200);
+        cluster
+    }
+
+    /// Restarts a member, and keeps it from reaching the others.
+    fn restart_alone(&mut self, id: NodeId) {
+        self.cut.push(id);
+        self.restart(id, 2);
+    }
+
+    fn read_locally(&mut self, id: NodeId) -> String {
+        self.last_number += 1;
+        let number = self.last_number;
+        let read = Input::LocalRead {
+            number,
+            query: Query::Machine(()),
+            caller: Caller::Nobody,
+        };
+        self.input(id, read);
+        self.settle();
+        self.outcome(id, number)
+    }
+
+    fn is_behind(&self, id: NodeId) -> bool {
+        self.nodes[&id].replica.status().is_behind
+    }
+
+    /// The leader logs a command that reaches no follower, and restarts. Returns its ID.
+    fn restart_with_uncommitted(&mut self, submit: impl Fn(&mut Self) -> RequestNumber) -> NodeId {
+        let leader = self.leader();
+        submit(self);
+        self.cut.push(leader);
+        self.run_ms(100);
+        self.restart(leader, 2);
+        self.run_ms(3_000);
+        leader
+    }
+}
+
+fn enable() -> Change {
+    Change::Enable("key".into())
+}
+
+#[test]
+fn a_member_that_crashes_right_after_enabling_authentication_still_requires_it() {
+    for id in (1..=3).map(NodeId) {
+        let mut cluster = Cluster::with_root();
+        cluster.change_users(enable());
+        while !cluster.nodes[&id].replica.status().auth.is_enabled() {
+            cluster.boot_us += 100;
+            cluster.settle();
+        }
+        cluster.restart_alone(id);
+        assert!(cluster.is_behind(id), "from its first status on");
+        let early = cluster.read_locally(id);
+        assert!(early.starts_with("Err(NotLeader"), "{early}");
+        assert_eq!(cluster.read_locally(id), DENIED);
+    }
+}
+
+#[test]
+fn a_change_of_users_is_applied_only_once_its_commit_is_durable() {
+    let mut cluster = Cluster::with_root();
+    let slow = cluster.follower();
+    cluster.nodes.get_mut(&slow).unwrap().is_slow = true;
+    cluster.change_users(enable());
+    cluster.run_ms(200);
+    assert!(!cluster.nodes[&slow].replica.status().auth.is_enabled());
+    cluster.nodes.get_mut(&slow).unwrap().is_slow = false;
+    cluster.run_ms(100);
+    assert_eq!(cluster.read_locally(slow), DENIED);
+}
+
+#[test]
+fn an_undecided_change_of_users_stops_a_member_until_it_learns_the_outcome() {
+    let mut cluster = Cluster::with_root();
+    let id = cluster.restart_with_uncommitted(|it| it.change_users(enable()));
+    let outcome = cluster.read_locally(id);
+    assert!(outcome.starts_with("Err(NotLeader"), "{outcome}");
+    cluster.cut.clear();
+    cluster.run_ms(1_000);
+    assert_eq!(cluster.read_locally(id), r#"Ok(Query(b""))"#);
+}
+
+#[test]
+fn other_undecided_entries_do_not_stop_local_reads() {
+    let mut cluster = Cluster::ready(3);
+    cluster.append_some(cluster.leader(), 1);
+    let id = cluster.restart_with_uncommitted(|it| it.append(it.leader(), "b"));
+    assert_eq!(cluster.read_locally(id), r#"Ok(Query(b"a"))"#);
+}
+
+#[test]
+fn an_idle_member_saves_its_commit_index_once() {
+    let mut cluster = Cluster::ready(3);
+    let follower = cluster.follower();
+    cluster.append_some(follower, 1);
+    cluster.run_ms(200);
+    let batches = cluster.nodes[&follower].batches;
+    cluster.run_ms(2_000);
+    assert_eq!(cluster.nodes[&follower].batches, batches);
+    cluster.restart_alone(follower);
+    cluster.settle();
+    assert_eq!(cluster.read_locally(follower), r#"Ok(Query(b"a"))"#);
+}
+
+#[test]
+fn a_leader_raises_no_alarm_for_a_state_that_it_only_replays() {
+    let mut cluster = Cluster::ready(1);
+    let id = cluster.leader();
+    let is_raised = |cluster: &Cluster| cluster.nodes[&id].replica.status().is_out_of_space();
+    // A replay takes several iterations to get through them.
+    for _ in 0..40 {
+        cluster.put(id, 1 << 20);
+    }
+    cluster.run_ms(100);
+    assert!(is_raised(&cluster));
+    let revision = cluster.nodes[&id].replica.status().revision;
+    cluster.send(id, compact(revision));
+    cluster.run_ms(100);
+    cluster.send(id, command::Body::NoSpace(NoSpace::default()));
+    cluster.run_ms(100);
+    assert!(!is_raised(&cluster));
+    cluster.restart(id, 2);
+    cluster.run_ms(1_000);
+    assert!(!is_raised(&cluster));
+}
+
+#[test]
+fn a_new_leader_holds_commands_until_its_first_entry_is_applied() {
+    for (stalls_ms, expected) in [(100, "Ok(Machine"), (2_000, "Err(NotLeader")] {
+        let mut cluster = Cluster::ready(1);
+        let id = cluster.leader();
+        cluster.restart(id, 2);
+        cluster.nodes.get_mut(&id).unwrap().is_slow = true;
+        cluster.settle();
+        let last = cluster.nodes[&cluster.leader()].replica.status().last;
+        let number = cluster.append(id, "a");
+        // This also fails if the member spins meanwhile.
+        cluster.run_ms(stalls_ms);
+        assert_eq!(cluster.nodes[&id].replica.status().last, last);
+        cluster.nodes.get_mut(&id).unwrap().is_slow = false;
+        cluster.run_ms(100);
+        let outcome = cluster.outcome(id, number);
+        assert!(outcome.starts_with(expected), "{outcome}");
+    }
+}

@@ -1,0 +1,25 @@
+//! Holds calls while this member is starting.
+//!
+//! Every call passes here before its caller is identified, so no service ever sees the users of a
+//! member that still replays its log.
+
+use std::time::Duration;
+
+use crate::{
+    api::etcd::LEADER_WITHIN,
+    node::{context::ServiceContext, status::ApiError},
+};
+
+/// Waits until the member knows its users. Fails with a retryable error if that takes too long.
+pub(super) async fn hold(context: &ServiceContext, is_native: bool) -> Result<(), ApiError> {
+    // etcd's clients do not retry writes. Native ones do, and are better off at another member.
+    let within = match is_native && context.handle.status().roster.seats.len() > 1 {
+        true => Duration::ZERO,
+        false => LEADER_WITHIN,
+    };
+    let is_ready = || context.handle.knows_users();
+    match context.wait_until(within, is_ready).await {
+        true => Ok(()),
+        false => Err(ApiError::CatchingUp),
+    }
+}

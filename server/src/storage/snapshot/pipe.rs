@@ -1,0 +1,137 @@
+//! Snapshots in streams, which can be neither renamed nor read twice.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read, Write},
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use aws_lc_rs::digest::{Context, SHA256};
+
+use super::{BUFFER_BYTES, HASH_BYTES, Snapshot, bolt, first_format, hex, invalid};
+
+/// As in Linux.
+const LINKS_MAX: usize = 40;
+
+/// The path at the end of a chain of symbolic links, which need not exist. `None` if the chain leads
+/// to an open file descriptor, as `/dev/stdout` does: its owner would not see a file renamed there.
+pub fn link_target(path: &Path) -> io::Result<Option<PathBuf>> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let Ok(target) = fs::read_link(&path) else {
+            return Ok(Some(path));
+        };
+        let directory = path.with_file_name(".").canonicalize()?;
+        if directory.starts_with("/proc") {
+            return Ok(None);
+        }
+        path = directory.join(target);
+    }
+    Err(rustix::io::Errno::LOOP.into())
+}
+
+/// Passes a snapshot on, and verifies it on the way. The trailing hash is withheld until it has
+/// matched, so the reader of a failed transfer never gets a valid file.
+pub struct Piped {
+    to: File,
+    sum: Context,
+    /// The last bytes so far, which may be the hash.
+    withheld: Vec<u8>,
+    bytes: u64,
+}
+
+impl Piped {
+    /// Writes to a pipe, a device or an open file.
+    pub fn new(to: File) -> Self {
+        Self {
+            to,
+            sum: Context::new(&SHA256),
+            withheld: Vec::new(),
+            bytes: 0,
+        }
+    }
+
+    /// Ends the snapshot. Returns its size and [hash](Snapshot::hash).
+    pub fn finish(mut self) -> io::Result<(u64, String)> {
+        let sum = self.sum.finish();
+        if sum.as_ref() != self.withheld {
+            return Err(invalid("it does not end with its hash"));
+        }
+        self.to.write_all(&self.withheld)?;
+        if self.to.metadata()?.is_file() {
+            self.to.sync_all()?;
+        }
+        Ok((self.bytes, hex(sum.as_ref())))
+    }
+}
+
+impl Write for Piped {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.withheld.extend_from_slice(bytes);
+        let passed = self.withheld.len().saturating_sub(HASH_BYTES as usize);
+        self.to.write_all(&self.withheld[..passed])?;
+        self.sum.update(self.withheld.drain(..passed).as_slice());
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.flush()
+    }
+}
+
+impl std::fmt::Debug for Piped {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Piped").finish_non_exhaustive()
+    }
+}
+
+impl Snapshot {
+    /// Copies a stream to an unnamed file in `directory`, and adds to `read_bytes` meanwhile. Fails
+    /// early if the stream does not start like a snapshot.
+    #[doc(hidden)]
+    pub fn spool(from: impl Read, directory: &Path, read_bytes: &AtomicU64) -> io::Result<File> {
+        let in_directory = |error: io::Error| {
+            let text = format!("cannot keep a copy in {}: {error}", directory.display());
+            io::Error::new(error.kind(), text)
+        };
+        let mut file = tempfile::tempfile_in(directory).map_err(in_directory)?;
+        let (mut from, mut piece) = (from.take(0), Vec::new());
+        for number in 0_u64.. {
+            piece.clear();
+            from.set_limit(BUFFER_BYTES as u64);
+            from.read_to_end(&mut piece)?;
+            file.write_all(&piece).map_err(in_directory)?;
+            read_bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
+            match (number, piece.len()) {
+                (0, 0) => return Err(invalid("it is empty")),
+                (_, 0) => break,
+                (0, _) if !first_format::is_one(&file) => bolt::Reader::check_start(&file)?,
+                _ => {}
+            }
+        }
+        Ok(file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::digest::digest;
+    use conclave_testkit::Scratch;
+
+    use super::*;
+
+    #[test]
+    fn only_an_intact_snapshot_is_passed_on_with_its_hash() {
+        let scratch = Scratch::new("piped");
+        let whole = [&[7; 100], digest(&SHA256, &[7; 100]).as_ref()].concat();
+        for (sent, is_intact) in [(&whole[..], true), (&whole[1..], false), (&[], false)] {
+            let path = scratch.join("file");
+            let mut piped = Piped::new(File::create(&path).unwrap());
+            sent.chunks(13).for_each(|it| piped.write_all(it).unwrap());
+            assert_eq!(piped.finish().is_ok(), is_intact);
+            assert_eq!(fs::read(path).unwrap() == whole, is_intact);
+        }
+    }
+}
