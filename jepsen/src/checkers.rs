@@ -5,6 +5,7 @@
 //! has a positive control: a test with an invalid history that the checker must reject.
 
 pub(crate) mod acknowledged;
+pub(crate) mod alarms;
 pub(crate) mod barriers;
 pub(crate) mod counted;
 pub(crate) mod early_expiry;
@@ -22,6 +23,7 @@ pub(crate) mod observed;
 pub(crate) mod once;
 pub(crate) mod one_holder;
 pub(crate) mod ordering;
+pub(crate) mod permissions;
 pub(crate) mod policies;
 pub(crate) mod read_back;
 pub(crate) mod reentrancy;

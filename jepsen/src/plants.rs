@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use conclave_core::plant::{OF_MEMBERS, OF_ORDERING, OF_SHARING, PLANTED};
+use conclave_core::plant::{OF_MEMBERS, OF_ORDERING, OF_SHARING, OF_USERS, PLANTED};
 
 use crate::output::{say, warn};
 
@@ -140,6 +140,7 @@ fn simulate(
         .args(arguments)
         .args(OF_MEMBERS.contains(&name).then_some("--members"))
         .args(OF_ORDERING.contains(&name).then_some("--ordering"))
+        .args(OF_USERS.contains(&name).then_some("--users"))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit());
     warn(&format!("searching for {name}\n"));

@@ -46,7 +46,7 @@ pub(crate) struct Options {
     /// Number of threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) jobs: u64,
-    /// Add users, and repeatedly enable and disable authentication.
+    /// Add users, change their permissions, and call without them.
     #[arg(long)]
     pub(crate) users: bool,
     /// Add, promote and remove members during the other faults.
@@ -219,12 +219,13 @@ fn speed(sim_s: u64, options: &Options, started: Instant) -> String {
     format!("{real_s:.0} s, {per_core:.0} simulated seconds per second per core")
 }
 
-/// Whether a run with or without membership changes includes this fault or operation.
-fn can_occur(word: &str, members: bool) -> bool {
-    if members {
-        word != "slow_leader_disk"
-    } else {
-        !word.starts_with("member_")
+/// Whether a run with these options includes this fault or operation.
+fn can_occur(word: &str, options: &Options) -> bool {
+    match word {
+        "slow_leader_disk" => !options.members,
+        _ if word.starts_with("member_") => options.members,
+        _ if word.starts_with("users_") => options.users,
+        _ => true,
     }
 }
 
@@ -233,7 +234,7 @@ fn conclude(options: &Options, report: &Report, started: Instant) -> ExitCode {
     warn(&format!("{}\n", speed(sim_s, options, started)));
     say(&format!("occurred{}\n", report.tally));
     let mut missing = report.tally.missing();
-    missing.retain(|word| can_occur(word, options.members));
+    missing.retain(|word| can_occur(word, options));
     let incomplete = options.seeds >= COMPLETE_FROM_SEEDS && !missing.is_empty();
     if incomplete && report.violations == 0 {
         say(&format!("never occurred: {}\n", missing.join(" ")));

@@ -28,6 +28,7 @@ use crate::{
     checkers::{
         early_expiry::{Moment, NODES_MAX},
         leases,
+        permissions::Outsider,
     },
     rng::Rng,
 };
@@ -220,6 +221,8 @@ pub(crate) enum CallInfo {
     Withdrawal(Plain),
     /// An operator's call that concerns shared locks or their keys.
     Meddling,
+    /// A call that may lack the permission.
+    Outsider(Outsider),
     /// Grants a lease.
     Grant,
     Lease(leases::Call),
@@ -364,10 +367,12 @@ impl SimContext {
     }
 
     pub(crate) fn new(rng: Rng, settings: Settings, trace: bool) -> Self {
+        let mut checks = Checks::default();
+        checks.replay.justified.quota_bytes = settings.quota_bytes;
         Self {
             now_us: 0,
             network: Network::new(&settings),
-            checks: Checks::default(),
+            checks,
             tally: Tally::default(),
             trace: Trace::new(trace),
             stall_free: Vec::new(),

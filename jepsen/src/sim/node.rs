@@ -114,6 +114,10 @@ struct Running {
     hung_up: BTreeSet<(usize, u64)>,
     calls: u64,
     applied: u64,
+    /// The commit index that it found at its start.
+    saved_commit: Index,
+    /// How much longer each read of the log takes until that is applied.
+    replay_delay_us: u64,
 }
 
 /// A sync in progress. The log cannot be used until it ends.
@@ -134,6 +138,8 @@ struct Caller {
     sent: Moment,
     about: CallInfo,
     is_command: bool,
+    /// The oldest entry whose state may decide the call.
+    oldest: Index,
 }
 
 impl Node {

@@ -26,15 +26,17 @@ use conclave_proto::internal::{
 };
 use prost::Message as _;
 
-use super::node::CLUSTER;
+use super::{node::CLUSTER, users};
 use crate::checkers::{
     STAYS_UP, Verdict,
+    alarms::Alarms,
     barriers::Barriers,
     broken,
     early_expiry::Moment,
     equal_state::same,
     leases::{self, Leases, NAME as LEASES},
     majority::Majority,
+    permissions::Permissions,
     serializable::{Origin, Serializable},
     shared_locks::SharedLocks,
 };
@@ -59,6 +61,8 @@ pub(crate) struct Replay {
     /// Entries in each node's log that no node has applied, durable or not.
     logs: BTreeMap<usize, BTreeMap<Index, LogEntry>>,
     pub(crate) majority: Majority,
+    pub(crate) permissions: Permissions,
+    pub(crate) justified: Alarms,
     log_time: u64,
     /// When each session was opened, in log time.
     opened_at: BTreeMap<SessionId, u64>,
@@ -78,6 +82,8 @@ impl Default for Replay {
             state: State::new(CLUSTER),
             logs: BTreeMap::new(),
             majority: Majority::default(),
+            permissions: Permissions::default(),
+            justified: Alarms::default(),
             log_time: 0,
             opened_at: BTreeMap::new(),
             alarms: Vec::new(),
@@ -128,6 +134,11 @@ impl Replay {
             )?;
         }
         Ok(())
+    }
+
+    /// The last entry that any node has applied.
+    pub(crate) fn last_applied(&self) -> Index {
+        self.state.applied()
     }
 
     pub(crate) fn membership(&self) -> &Arc<Roster> {
@@ -202,6 +213,8 @@ impl Replay {
             };
             self.command(entry.term, command, response, histories)?;
         }
+        let is_raised = self.state.system().is_out_of_space();
+        (self.justified).applied(entry.term, self.state.bytes(), is_raised);
         let newest = self.state.keyspace().revision();
         self.others(newest, histories);
         match histories.keys.model.revision() == newest {
@@ -247,6 +260,16 @@ impl Replay {
             Body::NoSpace(alarm) => {
                 self.alarm(alarm);
                 histories.keys.model.is_out_of_space = !self.alarms.is_empty();
+                match alarm.raised {
+                    true => self.justified.raised(term),
+                    false => Ok(()),
+                }
+            }
+            Body::ChangeAuth(change) => {
+                if let Some(AnswerBody::AuthChanged(Ok(_))) = response.map(|it| it.body) {
+                    let follow = |rules: &mut _| users::follow(rules, change);
+                    self.permissions.changed(self.state.applied(), follow);
+                }
                 Ok(())
             }
             Body::OpenSession(_) => {

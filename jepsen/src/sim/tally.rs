@@ -39,6 +39,8 @@ counted! {
         CrashOfAll = "crash_all",
         CrashDuringSync = "crash_during_sync",
         CrashDuringCheckpoint = "crash_during_checkpoint",
+        CrashWithNewUsers = "users_crash",
+        SlowReplay = "slow_replay",
         CheckpointDamaged = "checkpoint_damaged",
         CheckpointsLost = "checkpoints_all_damaged",
         FetchBroken = "checkpoint_fetch_broken",
@@ -189,6 +191,8 @@ counted! {
         JobScheduled = "job_scheduled",
         StaleClaim = "stale_claim",
         Timestamps = "timestamps",
+        OutsiderAllowed = "users_outsider_allowed",
+        OutsiderDenied = "users_outsider_denied",
         NotUpgraded = "not_upgraded",
         Unknown = "outcome_unknown",
         Restored = "restored_from_checkpoint",
@@ -253,6 +257,7 @@ impl Tally {
             Fault::PacketsAfterPause,
             Fault::StreamBroken,
             Fault::FailedLogRead,
+            Fault::SlowReplay,
         ];
         let injected = Fault::ALL
             .iter()

@@ -1,6 +1,7 @@
-//! Authentication in the simulator. All clients share one user with full read and write access, and
-//! the operator is root. The operator adds the users while clients run, then repeatedly enables and
-//! disables authentication. No request may ever be denied.
+//! Authentication in the simulator. Ordinary clients share one user with full read and write access,
+//! so none of their requests may ever be denied. The operator is root. It adds the users while
+//! clients run, then repeatedly enables and disables authentication, and grants and revokes the role
+//! of a guest.
 
 use std::sync::Arc;
 
@@ -10,11 +11,29 @@ use conclave_proto::internal::{
     AddUser, ChangeAuth, Permission, RolePermission, UserRole, change_auth::Change, permission,
 };
 
-const CLIENT: &str = "client";
+use crate::checkers::permissions::{Outsider, Rules};
 
-/// The identity of a client or the operator, as authenticated by a certificate.
+const CLIENT: &str = "client";
+const GUEST: &str = "guest";
+/// The key that outsiders read and write.
+pub(crate) const SECRET: &[u8] = b"secret";
+/// The number of changes that add the users.
+pub(crate) const SET_UP_CHANGES: u64 = 9;
+
+/// The identity of a client or the operator.
 pub(crate) fn caller(is_operator: bool) -> Caller {
-    let user = if is_operator { ROOT } else { CLIENT };
+    certified(if is_operator { ROOT } else { CLIENT })
+}
+
+pub(crate) fn outsider(who: Outsider) -> Caller {
+    match who {
+        Outsider::Anonymous => Caller::Nobody,
+        Outsider::Guest => certified(GUEST),
+    }
+}
+
+/// A user as authenticated by a certificate.
+fn certified(user: &str) -> Caller {
     Caller::User(Arc::new(Login {
         user: user.to_owned(),
         revision: u64::MAX,
@@ -31,27 +50,43 @@ pub(crate) fn change(number: u64) -> ChangeAuth {
         user: name.to_owned(),
         role: name.to_owned(),
     };
-    let everything = Permission {
-        kind: permission::Kind::Readwrite.into(),
-        key: Bytes::from_static(b"\0"),
-        end: Bytes::from_static(b"\0"),
+    let everything = |role: &str| RolePermission {
+        role: role.to_owned(),
+        permission: Some(Permission {
+            kind: permission::Kind::Readwrite.into(),
+            key: Bytes::from_static(b"\0"),
+            end: Bytes::from_static(b"\0"),
+        }),
     };
     let change = match number {
         0 => Change::AddUser(user(ROOT)),
         1 => Change::GrantRole(role(ROOT)),
         2 => Change::AddUser(user(CLIENT)),
         3 => Change::AddRole(CLIENT.to_owned()),
-        4 => Change::GrantPermission(RolePermission {
-            role: CLIENT.to_owned(),
-            permission: Some(everything),
-        }),
+        4 => Change::GrantPermission(everything(CLIENT)),
         5 => Change::GrantRole(role(CLIENT)),
-        _ if number.is_multiple_of(2) => {
-            Change::Enable(Bytes::from_static(b"a key that signs tokens"))
-        }
-        _ => Change::Disable(true),
+        6 => Change::AddUser(user(GUEST)),
+        7 => Change::AddRole(GUEST.to_owned()),
+        8 => Change::GrantPermission(everything(GUEST)),
+        _ => match (number - SET_UP_CHANGES) % 4 {
+            0 => Change::Enable(Bytes::from_static(b"a key that signs tokens")),
+            1 => Change::GrantRole(role(GUEST)),
+            2 => Change::RevokeRole(role(GUEST)),
+            _ => Change::Disable(true),
+        },
     };
     ChangeAuth {
         change: Some(change),
+    }
+}
+
+/// What a successful change means for outsiders.
+pub(crate) fn follow(rules: &mut Rules, change: &ChangeAuth) {
+    match &change.change {
+        Some(Change::Enable(_)) => rules.is_enabled = true,
+        Some(Change::Disable(_)) => rules.is_enabled = false,
+        Some(Change::GrantRole(it)) if it.user == GUEST => rules.guest_has_role = true,
+        Some(Change::RevokeRole(it)) if it.user == GUEST => rules.guest_has_role = false,
+        _ => {}
     }
 }

@@ -10,6 +10,7 @@ pub(super) mod limited;
 pub(super) mod meddler;
 pub(super) mod operator;
 pub(super) mod ordered;
+pub(super) mod outsider;
 pub(super) mod pace;
 pub(super) mod plain;
 pub(super) mod register;

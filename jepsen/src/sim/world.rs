@@ -20,8 +20,8 @@ use super::{
     workloads::{
         barrier::BarrierClient, client::LockClient, counter::CounterClient, jobs::JobClient,
         kv::KvClient, lease::LeaseClient, limited::LimitedClient, meddler::Meddler,
-        operator::Operator, ordered::OrderedClient, pace::Paced, plain::PlainClient,
-        register::RegisterClient, scheduler::Scheduler, sets::SetClient,
+        operator::Operator, ordered::OrderedClient, outsider::OutsiderClient, pace::Paced,
+        plain::PlainClient, register::RegisterClient, scheduler::Scheduler, sets::SetClient,
         timestamps::TimestampClient, watch::WatchClient,
     },
 };
@@ -200,6 +200,8 @@ impl World {
     /// Enables the authentication workload.
     pub(crate) fn with_users(mut self) -> Self {
         self.context.settings.users = true;
+        let outsiders: Group = (2, |at, c| Box::new(OutsiderClient::new(at, c)));
+        add_actors(&mut self.actors, &[outsiders], &mut self.context);
         self
     }
 
@@ -406,12 +408,14 @@ mod tests {
     }
 
     #[test]
-    fn no_request_is_denied_while_authentication_is_toggled() {
+    fn only_outsiders_are_denied_while_authentication_is_toggled() {
         // In some seeds, faults prevent the operator from getting that far.
         let turned_on_and_off = (1..=12).filter(|&seed| {
             let outcome = World::new(seed, 40, false, true).with_users().run();
             assert_eq!(outcome.violation, None, "seed {seed}");
-            outcome.trace.contains("Enable(") && outcome.trace.contains("Disable(")
+            ["Enable(", "Disable(", "Denied("]
+                .iter()
+                .all(|it| outcome.trace.contains(it))
         });
         assert_eq!(turned_on_and_off.take(3).count(), 3);
     }

@@ -1,11 +1,11 @@
 //! Reports committed entries and responses to the key and lease checkers.
 
-use std::sync::Arc;
+use std::{ops::RangeInclusive, sync::Arc};
 
 use conclave_core::{
     ids::Index,
     log::{Batch, LogEntry},
-    replica::{Answer, AnswerBody, Failure, LogRead},
+    replica::{Answer, AnswerBody, Failure, LogRead, Status},
     roster::Roster,
 };
 use conclave_primitives::Primitives;
@@ -18,7 +18,7 @@ use crate::{
         model::Outcome,
         serializable::Origin,
     },
-    sim::{node::id, replay::Histories},
+    sim::{context::CallInfo, node::id, replay::Histories},
 };
 
 /// The node index of the replayed state, for `equal_state`.
@@ -29,6 +29,37 @@ impl Checks {
     pub(crate) fn starts(&mut self, node: usize, entries: &[LogEntry]) {
         self.replay.starts(node, entries);
         self.read_back.logs(node, entries);
+    }
+
+    /// A node publishes its status, after a start or an event loop iteration.
+    pub(crate) fn has_status(&mut self, node: usize, status: &Status) {
+        self.replay.permissions.reaches(node, status.applied);
+        if !status.is_behind {
+            self.note(self.replay.permissions.serves(node, status.applied));
+        }
+    }
+
+    /// A node responds to a call, which one of the states `within` must have authorized.
+    pub(crate) fn decided(
+        &mut self,
+        about: CallInfo,
+        within: RangeInclusive<Index>,
+        result: &Result<Answer<Primitives>, Failure>,
+    ) {
+        if let (CallInfo::Outsider(who), Ok(response)) = (about, result) {
+            let is_allowed = !matches!(response.body, AnswerBody::Denied(_));
+            self.note(self.replay.permissions.decided(who, within, is_allowed));
+        }
+    }
+
+    /// A node starts with this commit index on its disk.
+    pub(crate) fn finds_commit(&mut self, node: usize, commit: Index) {
+        self.replay.permissions.reaches(node, commit);
+    }
+
+    /// The last entry that any node has applied.
+    pub(crate) fn last_applied(&self) -> Index {
+        self.replay.last_applied()
     }
 
     /// A node has read entries from its disk.

@@ -7,19 +7,19 @@ use conclave_core::{
     ids::NodeId,
     limits,
     log::Batch,
-    replica::{AnswerBody, Failure, Finished, Input, Role, SessionEventBody},
+    replica::{Answer, AnswerBody, Failure, Finished, Input, Role, SessionEventBody},
     roster::Roster,
     session::EndReason,
 };
 use conclave_primitives::Primitives;
 use conclave_proto::internal::PeerMessage;
 
-use super::{Node, Running, Sync, id, index};
+use super::{Caller, Node, Running, Sync, id, index};
 use crate::{
     checkers::leases::Leader,
     sim::{
         context::{CallInfo, Event, Reply, SimContext},
-        tally::Operation,
+        tally::{Fault, Operation},
     },
 };
 
@@ -27,6 +27,8 @@ use crate::{
 const REBUILDS: u64 = 200;
 /// The probability that a sync blocks the event loop, per million.
 const BLOCKS: u64 = 500_000;
+/// The probability that a node crashes right after it has applied a change of users, per million.
+const CRASHES_WITH_NEW_USERS: u64 = 50_000;
 /// The backoff before a server retries a withdrawal.
 const WITHDRAW_PAUSE_US: u64 = 500_000;
 
@@ -159,6 +161,8 @@ impl Node {
         let Some(running) = &mut self.running else {
             return;
         };
+        let status = running.replica.status();
+        let served_users = (!status.is_behind).then(|| status.auth.revision());
         let finished = match running.replica.finish() {
             Ok(finished) => finished,
             Err(fatal) => return context.checks.node_failed(index, &fatal),
@@ -181,6 +185,13 @@ impl Node {
         }
         let (fetch, installed) = (finished.fetch, finished.installed);
         running.deliver(index, finished, context);
+        let status = running.replica.status();
+        context.checks.has_status(index, status);
+        let has_new_users = served_users.is_some_and(|before| before != status.auth.revision());
+        if has_new_users && context.faults_active() && context.rng.chance(CRASHES_WITH_NEW_USERS) {
+            context.tally.fault(Fault::CrashWithNewUsers);
+            return self.crash_for_a_while(context);
+        }
         if let Some(at) = installed {
             self.installed(at, context);
         }
@@ -252,6 +263,22 @@ impl Running {
         context.schedule(context.now_us + later_us, event);
     }
 
+    fn check_result(
+        &self,
+        node: usize,
+        number: u64,
+        caller: &Caller,
+        result: &Result<Answer<Primitives>, Failure>,
+        context: &mut SimContext,
+    ) {
+        if caller.is_command {
+            let origin = (id(node).0, self.process, number);
+            context.checks.command_responded(origin, result);
+        }
+        let within = caller.oldest..=self.replica.status().applied;
+        context.checks.decided(caller.about, within, result);
+    }
+
     /// The checkers get events before responses: they must learn of a forced release before they
     /// see the next grant.
     fn deliver(&mut self, node: usize, finished: Finished<Primitives>, context: &mut SimContext) {
@@ -278,10 +305,7 @@ impl Running {
                 continue;
             };
             context.checks.dropped(node, number, caller.about);
-            if caller.is_command {
-                let origin = (id(node).0, self.process, number);
-                context.checks.command_responded(origin, &result);
-            }
+            self.check_result(node, number, &caller, &result, context);
             let failure = result.as_ref().err().copied();
             self.withdraw(node, caller.about, failure, context);
             let reply = match result {

@@ -28,6 +28,12 @@ impl Node {
             return;
         };
         for read in running.replica.take_log_reads() {
+            let is_replay = read.member == id(self.index) && running.applied < running.saved_commit;
+            let delay_us =
+                running.replay_delay_us * u64::from(is_replay && context.faults_active());
+            if delay_us > 0 {
+                context.tally.fault(Fault::SlowReplay);
+            }
             let bytes_max = 1 + context.rng.below(READ_BYTES_MAX);
             let reading = Box::new(Reading {
                 boot: self.boot,
@@ -36,7 +42,8 @@ impl Node {
             });
             let takes_us = 10 + context.rng.skewed(context.settings.sync_us) * self.slowness;
             let node = self.index;
-            context.schedule(context.now_us + takes_us, Event::LogRead { node, reading });
+            let at_us = context.now_us + takes_us + delay_us;
+            context.schedule(at_us, Event::LogRead { node, reading });
         }
     }
 

@@ -7,6 +7,7 @@ use conclave_proto::internal::{PeerMessage, command};
 use super::{Caller, Node, id};
 use crate::sim::{
     context::{Call, CallBody, CallInfo, Reply, SimContext},
+    users,
     workloads::plain::Plain,
 };
 
@@ -54,16 +55,17 @@ impl Node {
             sent: call.sent,
             about: call.about,
             is_command: matches!(call.body, CallBody::Command(_) | CallBody::CommandOf(..))
-                && !matches!(call.about, CallInfo::PlainUnlock | CallInfo::Meddling),
+                && !matches!(
+                    call.about,
+                    CallInfo::PlainUnlock | CallInfo::Meddling | CallInfo::Outsider(_)
+                ),
+            oldest: match call.body {
+                CallBody::LocalRead(_) => running.applied.max(running.saved_commit),
+                _ => context.checks.last_applied(),
+            },
         };
         running.callers.insert(number, caller);
-        // Compaction, membership changes and meddling need the operator's permissions.
-        let operates = matches!(
-            call.body,
-            CallBody::Command(command::Body::Compact(_) | command::Body::ChangeMembers(_))
-        ) || matches!(call.about, CallInfo::Meddling);
-        let from =
-            context.caller(operates || [context.operator, context.scheduler].contains(&call.actor));
+        let from = identity(&call, context);
         let input = match call.body {
             CallBody::Command(body) => Input::Command {
                 number,
@@ -158,6 +160,7 @@ impl Node {
             sent: context.moment(),
             about: CallInfo::Withdrawal(plain),
             is_command: false,
+            oldest: 0,
         };
         running.callers.insert(number, caller);
         let input = Input::Command {
@@ -180,4 +183,16 @@ impl Node {
             .map(|caller| caller.id)
             .collect()
     }
+}
+
+fn identity(call: &Call, context: &SimContext) -> auth::Caller {
+    if let CallInfo::Outsider(who) = call.about {
+        return users::outsider(who);
+    }
+    // Compaction, membership changes and meddling need the operator's permissions.
+    let operates = matches!(
+        call.body,
+        CallBody::Command(command::Body::Compact(_) | command::Body::ChangeMembers(_))
+    ) || matches!(call.about, CallInfo::Meddling);
+    context.caller(operates || [context.operator, context.scheduler].contains(&call.actor))
 }

@@ -38,6 +38,14 @@ fn wrong_ms(index: usize, context: &mut SimContext) -> i64 {
     }
 }
 
+/// Half of the replays are slow enough for an election to overtake them.
+fn replay_delay_us(context: &mut SimContext) -> u64 {
+    match context.rng.chance(500_000) {
+        true => context.rng.between(5_000, 100_000),
+        false => 0,
+    }
+}
+
 impl Node {
     /// Creates a node with a new data directory, and schedules its start.
     pub(crate) fn new(index: usize, membership: Arc<Roster>, context: &mut SimContext) -> Self {
@@ -119,7 +127,9 @@ impl Node {
         let config = self.config(process, context);
         let allowance = Allowance::default().with_log_cache(context.settings.log_cache_bytes);
         let now = self.clocks(context);
+        let saved_commit = recovered.hard_state.commit;
         let replica = Replica::bounded(config, allowance, evicted, recovered, state, now);
+        context.checks.has_status(self.index, replica.status());
         context.stall_free[self.index].start(self.clock, context.now_us);
         self.running = Some(Running {
             replica,
@@ -145,6 +155,8 @@ impl Node {
             hung_up: BTreeSet::new(),
             calls: 0,
             applied: restored,
+            saved_commit,
+            replay_delay_us: replay_delay_us(context),
         });
         self.paused = false;
         self.alarm.stop();
@@ -157,6 +169,7 @@ impl Node {
             return Ok(None);
         };
         context.checks.starts(self.index, &whole.recovered.entries);
+        (context.checks).finds_commit(self.index, whole.recovered.hard_state.commit);
         if context.settings.log_cache_bytes < u64::MAX {
             return Log::open_lazily(self.disk.clone(), LAYOUT);
         }

@@ -10,16 +10,13 @@ use conclave_proto::internal::{
     AcceptClocks, Compact, LockForceRelease, NoSpace, command, primitive_command,
 };
 
-use crate::{
-    rng::Rng,
-    sim::{
-        checks::lock_name,
-        context::{CallBody, CallInfo, Reply, SimContext},
-        link::{FinalRejection, Pending, outcome},
-        tally::Operation,
-        users,
-        workloads::pace::{Pace, Paced},
-    },
+use crate::sim::{
+    checks::lock_name,
+    context::{CallBody, CallInfo, Reply, SimContext},
+    link::{FinalRejection, Pending, outcome},
+    tally::Operation,
+    users,
+    workloads::pace::{Pace, Paced},
 };
 
 #[derive(Debug)]
@@ -49,6 +46,12 @@ impl Operator {
             made_room: false,
         }
     }
+
+    /// It hurries through this, so that most of a run has authentication.
+    fn is_adding_users(&self, context: &SimContext) -> bool {
+        let settings = &context.settings;
+        settings.users && !settings.hold_upgrade && self.changes < users::SET_UP_CHANGES
+    }
 }
 
 impl Paced for Operator {
@@ -60,8 +63,9 @@ impl Paced for Operator {
 
     fn begin(&mut self, context: &mut SimContext) {
         let name = lock_name(context.rng.index(context.settings.locks));
-        let changes_users = |rng: &mut Rng| rng.chance(300_000);
-        let body = if context.settings.users && changes_users(&mut context.rng) {
+        let body = if self.is_adding_users(context)
+            || context.settings.users && context.rng.chance(400_000)
+        {
             CallBody::Command(command::Body::ChangeAuth(users::change(self.changes)))
         } else if !self.made_room && !context.draining && context.rng.chance(300_000) {
             let reason = "taken by the operator".to_owned();
@@ -167,7 +171,7 @@ impl Paced for Operator {
             (_, hint) => self.pace.not_served(hint, context),
         }
         self.pace.link.served(context);
-        let idle_us = match context.settings.has_small_quota() {
+        let idle_us = match context.settings.has_small_quota() || self.is_adding_users(context) {
             true => context.rng.between(50_000, 500_000),
             false => context.rng.between(200_000, 1_500_000),
         };
