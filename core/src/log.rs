@@ -61,7 +61,7 @@
 //! acknowledged and is dropped.
 //!
 //! No record attests the newest batch, so its corruption looks like a torn write. An idle node
-//! therefore writes a mark, which is an empty batch ([`Log::mark`]).
+//! therefore writes a mark, which is an empty batch ([`Log::mark`]), or one with only a new commit index.
 //!
 //! # The last included entry
 //!
@@ -347,9 +347,9 @@ impl<D: Disk> Log<D> {
         let at = self.attempt(Self::write_record)?;
         self.spans
             .add(batch, self.state.next, at, self.tail.end.offset);
+        self.is_marked = self.synced == at && self.state.is_expendable(batch);
         self.state.advance(batch, next);
         self.tail.behind = self.tail.behind.max(next);
-        self.is_marked = false;
         self.buffer.shrink_to(BUFFER_BYTES_KEPT);
         Ok(())
     }

@@ -341,7 +341,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             self.save()?;
         }
         let idle_us = now.boot_us.saturating_sub(self.last_append_us);
-        let wants_mark = idle_us >= MARK_AFTER_US && self.log.as_ref().is_some_and(Log::wants_mark);
+        // Saving the commit index will mark the log too.
+        let wants_mark = idle_us >= MARK_AFTER_US
+            && !self.replica.has_unsaved_commit()
+            && self.log.as_ref().is_some_and(Log::wants_mark);
         let is_due = self.save_by_us().is_some_and(|due| due <= now.boot_us);
         Ok((is_due || wants_mark).then(|| self.start_save()).flatten())
     }

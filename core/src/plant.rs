@@ -162,6 +162,7 @@ plants! {
     ReadWithoutPermission "read-without-permission" 1,
     ServeWhileReplaying "serve-while-replaying" 1,
     ChangeUsersBeforeSaving "change-users-before-saving" 1,
+    ServeBeforeCatchingUp "serve-before-catching-up" 1,
     ProposeWhileReplaying "propose-while-replaying" 1,
 }
 
@@ -194,6 +195,7 @@ pub const OF_USERS: &[&str] = &[
     "read-without-permission",
     "serve-while-replaying",
     "change-users-before-saving",
+    "serve-before-catching-up",
 ];
 
 #[cfg(feature = "plants")]

@@ -78,7 +78,7 @@ use self::{
     outbox::Outbox,
     queries::Queries,
     reads::{LeaderRequest, PendingRead, PendingReadBody, Reads, ReplyTo},
-    replay::Replay,
+    replay::{CatchUp, Replay},
     saving::Saving,
     slow_disk::SyncTimes,
     timestamps::TimestampDemand,
@@ -139,6 +139,8 @@ pub struct Replica<M: Machine> {
     admission: Option<Admission>,
     /// Set while the state may be older than before this process started.
     replay: Option<Replay>,
+    /// Set until this process has first caught up with a leader.
+    catch_up: Option<CatchUp>,
     /// Set while this node leads.
     leadership: Option<Leadership>,
     /// What planted bugs reuse of the previous leadership.
@@ -229,8 +231,6 @@ impl<M: Machine> Replica<M> {
             State::new(identity.cluster)
         });
         consensus.learn(state.system().roster());
-        let admission =
-            (!membership.admitted).then(|| Admission::new(config.node, &membership.voters));
         let mut replica = Self {
             consensus,
             clock: Clock::new(now, config.heartbeat_ms * 1_000, state.system().log_time()),
@@ -239,6 +239,7 @@ impl<M: Machine> Replica<M> {
             state,
             min_matched: 0,
             incarnation: identity.incarnation,
+            admission: Admission::unless_admitted(config.node, &membership),
             announced: Announced::default(),
             membership_record: membership,
             config,
@@ -246,8 +247,8 @@ impl<M: Machine> Replica<M> {
             next_tick_us: now.boot_us,
             has_ticked: false,
             next_publish_us: now.boot_us,
-            admission,
             replay: Some(replay),
+            catch_up: None,
             leadership: None,
             #[cfg(feature = "plants")]
             old: leadership::Old::default(),
@@ -267,7 +268,7 @@ impl<M: Machine> Replica<M> {
             status: Status::default(),
             published_seen: 0,
         };
-        replica.check_replay();
+        replica.plan_start();
         replica.update_status();
         replica
     }
@@ -452,6 +453,7 @@ impl<M: Machine> Replica<M> {
         self.send_awaited_commits();
         self.broadcast_commit();
         self.consensus.expedite_if_late(now.boot_us);
+        self.continue_catch_up();
         self.request_confirmation();
         self.plan_commit_save();
         let batch = self.take_ready();
@@ -583,6 +585,7 @@ impl<M: Machine> Replica<M> {
         self.broadcast_min_matched();
         self.poll_clocks();
         self.check_disk();
+        self.yield_while_replaying();
     }
 
     fn watch(&mut self, request: watch::Request) {

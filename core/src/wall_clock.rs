@@ -34,7 +34,7 @@ pub(crate) struct WallClock {
     /// How far each peer's clock is ahead of CLOCK_BOOTTIME, and when that was measured.
     others: BTreeMap<NodeId, (i64, u64)>,
     next_ask_us: u64,
-    /// The time is from before this process started, so a jump forward is no surprise.
+    /// The time is that of an old entry, so a jump forward is no surprise.
     is_resumed: bool,
 }
 
@@ -56,7 +56,7 @@ impl WallClock {
         clock
     }
 
-    /// Like [`WallClock::follow`], for an entry from before this process started.
+    /// Like [`WallClock::follow`], for an entry that may be old.
     pub(crate) fn resume(&mut self, wall_ms: u64, now: Now) {
         self.follow(wall_ms, now);
         self.is_resumed = true;
@@ -67,6 +67,11 @@ impl WallClock {
         self.wall_us = wall_ms.saturating_mul(1_000);
         self.at_us = now.boot_us;
         self.is_resumed = false;
+    }
+
+    /// Whether the time may lack a period in which this member was down.
+    pub(crate) fn is_resumed(&self) -> bool {
+        self.is_resumed
     }
 
     /// The time last read or followed.

@@ -7,7 +7,7 @@ use conclave_proto::internal::{
 
 use super::records::{Sum, encode, format_of};
 use crate::{
-    apply_version::{APPLY_VERSION, MEMBERSHIP_CHANGES_SINCE},
+    apply_version::{APPLY_VERSION, RESTORE_NUMBERING_SINCE},
     ids::{Index, Revision, Term},
 };
 
@@ -24,11 +24,11 @@ impl FirstCheckpoint {
     pub const AT: (Index, Term) = (1, 1);
 
     /// The apply version with which a cluster starts from data of version `old`, which is 0 for etcd's.
-    /// It stays the same, so that the release that wrote the data can run the new cluster too. Only
-    /// the first release could not.
+    /// It stays the same, so that the release that wrote the data can run the new cluster too. Older
+    /// data is upgraded, since a restore by its rules would repeat job numbers.
     pub fn apply_version(old: u32) -> u32 {
         match old {
-            0..MEMBERSHIP_CHANGES_SINCE => APPLY_VERSION,
+            0..RESTORE_NUMBERING_SINCE => APPLY_VERSION,
             old => old,
         }
     }

@@ -68,6 +68,15 @@ impl LogState {
         Ok(next)
     }
 
+    /// Whether a batch changes at most the commit index, so that Raft is safe without it.
+    pub(super) fn is_expendable(&self, batch: &Batch) -> bool {
+        let vote = |it: HardState| (it.term, it.vote);
+        batch.entries.is_empty()
+            && batch.membership.is_none()
+            && batch.last_included.is_none()
+            && (batch.hard_state).is_none_or(|it| vote(it) == vote(self.hard_state))
+    }
+
     /// Applies a checked batch.
     pub(super) fn advance(&mut self, batch: &Batch, next: Index) {
         self.next = next;

@@ -242,8 +242,9 @@ impl Found {
         }
         self.spans
             .add(&batch, self.state.next, record.link.at, record.end);
+        let attests_all = record.link.attested == record.link.at;
+        self.is_marked = batch.is_empty() || attests_all && self.state.is_expendable(&batch);
         self.state.advance(&batch, next);
-        self.is_marked = batch.is_empty();
         self.behind = self.behind.max(next);
         if let Some((last_included, _)) = batch.last_included {
             self.entries.clear();

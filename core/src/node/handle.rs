@@ -132,8 +132,8 @@ impl<M: Machine> Handle<M> {
         Arc::clone(&*unpoisoned(self.shared.status.lock()))
     }
 
-    /// Whether the users in [`Handle::status`] may authorize calls. Until a restarted member has
-    /// replayed its log, or a new one has caught up, they may lack changes, or be missing altogether.
+    /// Whether the users in [`Handle::status`] may authorize calls. Until a member has
+    /// caught up after its start, they may lack changes, or be missing altogether.
     /// Once true, it stays true.
     pub fn knows_users(&self) -> bool {
         self.shared.knows_users.load(Ordering::Acquire)

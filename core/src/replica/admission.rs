@@ -15,6 +15,7 @@ use conclave_proto::internal::{Hello, HelloReply, peer_message::Message};
 use super::{Fatal, Replica, outbox::addressed};
 use crate::{
     ids::NodeId,
+    log::Membership,
     machine::Machine,
     roster::{Roster, Seat},
 };
@@ -29,7 +30,11 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub(super) fn new(me: NodeId, voters: &[NodeId]) -> Self {
+    pub(super) fn unless_admitted(me: NodeId, record: &Membership) -> Option<Self> {
+        (!record.admitted).then(|| Self::new(me, &record.voters))
+    }
+
+    fn new(me: NodeId, voters: &[NodeId]) -> Self {
         let others: BTreeSet<_> = voters
             .iter()
             .copied()

@@ -66,10 +66,10 @@ impl Batching {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Keeps commands in the batch while this leader may not propose. If that outlasts the timeout
-    /// of a request, rejects them.
+    /// Keeps commands in the batch while this leader may not propose. If that takes long, rejects
+    /// them before the followers give up, so that their clients know the outcome.
     pub(super) fn hold(&mut self, arrived: Vec<Command>) {
-        let deadline_us = self.request_deadline_us();
+        let deadline_us = self.now.boot_us + 2 * self.election_us();
         let Some(Leadership { batching, .. }) = &mut self.leadership else {
             return;
         };

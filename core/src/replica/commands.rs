@@ -29,9 +29,9 @@ impl<M: Machine> Replica<M> {
         let mut arrived = mem::take(&mut self.arrived);
         let is_restoring = self.state.system().is_restoring;
         if self.leadership.is_some() && is_restoring {
-            self.finish_restore(mem::take(&mut arrived.forwarded));
-        } else if is_restoring && !self.is_replaying() {
-            self.publish_self();
+            self.finish_restore();
+            // Drop rather than reject them: this leader could still accept a duplicate.
+            arrived.forwarded.clear();
         }
         if self.leadership.is_some() && !is_restoring {
             self.lead(arrived);
@@ -116,12 +116,7 @@ impl<M: Machine> Replica<M> {
         self.propose_due_timers();
     }
 
-    pub(super) fn take_forwarded(
-        &mut self,
-        from: NodeId,
-        forward: Forward,
-        accepted: &mut Vec<Command>,
-    ) {
+    fn take_forwarded(&mut self, from: NodeId, forward: Forward, accepted: &mut Vec<Command>) {
         let Forward {
             boot,
             term,
@@ -291,15 +286,11 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Publishes this member's name, URLs and version until the replicated state has them.
-    pub(super) fn publish_self(&mut self) {
+    fn publish_self(&mut self) {
         if self.now.boot_us < self.next_publish_us || self.is_published() {
             return;
         }
-        self.next_publish_us = match self.state.system().is_restoring {
-            // The restore waits for this, and its leader drops what comes too early.
-            true => self.next_tick_us,
-            false => self.now.boot_us + 2 * self.election_us(),
-        };
+        self.next_publish_us = self.now.boot_us + 2 * self.election_us();
         let member = PublishMember {
             node: self.config.node.0,
             name: self.config.name.clone(),

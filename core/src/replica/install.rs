@@ -73,7 +73,7 @@ impl Install {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Whether this member has no state to serve from: it awaits a checkpoint, the end of its replay,
+    /// Whether this member has no state to serve from: it awaits a checkpoint, the end of its start,
     /// the log up to its own addition, or the end of a restore.
     pub(super) fn is_behind(&self) -> bool {
         self.install.is_wanted() || !self.knows_users() || self.state.system().is_restoring
@@ -170,8 +170,8 @@ impl<M: Machine> Replica<M> {
         self.hashings.restart();
         self.install.wanted = None;
         self.clock.follow(self.state.system().log_time());
-        self.wall_clock
-            .follow(self.state.system().date_ms(), self.now);
+        // The checkpoint may be old.
+        (self.wall_clock).resume(self.state.system().date_ms(), self.now);
         self.fail_pending(|_| true);
         self.fail_commands();
         self.resume_waiters();

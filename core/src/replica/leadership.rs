@@ -24,6 +24,8 @@ const SLOW_ENTRY_DELAY_US: u64 = 5_000;
 #[derive(Debug)]
 pub(super) struct Leadership {
     pub(super) term: Term,
+    /// When it began, by CLOCK_BOOTTIME.
+    pub(super) since_us: u64,
     /// Set once the term's first entry is applied; until then some sessions may be unknown.
     pub(super) liveness: Option<Liveness>,
     /// Renewals that arrived before `liveness` was set.
@@ -42,8 +44,6 @@ pub(super) struct Leadership {
     pub(super) version_entry: Index,
     /// The entry that finishes a restore.
     pub(super) restore_entry: Index,
-    /// Until when that entry waits for the members' versions, by CLOCK_BOOTTIME.
-    pub(super) versions_until_us: Option<u64>,
     /// A commit that followers may not know of, and when to notify them if no append has.
     pub(super) broadcast_commit: Option<(Index, u64)>,
     /// Uncommitted entries with forwarded requests, in order, and the member that awaits each.
@@ -68,9 +68,10 @@ pub(super) struct Old {
 }
 
 impl Leadership {
-    pub(super) fn new(term: Term) -> Self {
+    pub(super) fn new(term: Term, since_us: u64) -> Self {
         Self {
             term,
+            since_us,
             liveness: None,
             early: Vec::new(),
             parked: BTreeMap::new(),
@@ -80,7 +81,6 @@ impl Leadership {
             alarm_entry: 0,
             version_entry: 0,
             restore_entry: 0,
-            versions_until_us: None,
             broadcast_commit: None,
             awaited: VecDeque::new(),
             long: VecDeque::new(),
@@ -109,11 +109,12 @@ impl Leadership {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Whether this node leads and has applied all entries of earlier terms. Until then, whatever it
-    /// proposed or stamped would be based on the past.
+    /// Whether this node leads, has applied all entries of earlier terms, and knows the time. Until
+    /// then, whatever it proposed or stamped would be based on the past.
     pub(super) fn may_propose(&self) -> bool {
         self.leadership.as_ref().is_some_and(|leadership| {
-            leadership.term == self.state.term() || planted!(ProposeWhileReplaying)
+            let is_current = leadership.term == self.state.term();
+            (is_current || planted!(ProposeWhileReplaying)) && !self.awaits_clocks(leadership)
         })
     }
 
@@ -147,8 +148,9 @@ impl<M: Machine> Replica<M> {
         }
         if leads {
             self.clock.raise(self.state.system().log_time());
-            self.leadership = Some(Leadership::new(term));
+            self.leadership = Some(Leadership::new(term, self.now.boot_us));
             self.taken = Taken::new(term);
+            self.poll_clocks();
         }
     }
 

@@ -91,6 +91,7 @@ impl<M: Machine> Replica<M> {
                     caller,
                 } => self.enqueue_read(number, query, caller),
                 PendingReadBody::Command(command) => self.accept_or_reject(command),
+                PendingReadBody::CatchUp => self.catch_up = None,
                 PendingReadBody::Renewal(renewal) => self.renew(renewal),
                 PendingReadBody::Timestamps(ask) => self.queue_timestamps(ask),
             }

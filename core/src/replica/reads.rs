@@ -30,6 +30,8 @@ pub(super) enum PendingReadBody<M: Machine> {
     },
     /// This node must catch up before rejecting the command; see [`super::versions`].
     Command(Submission),
+    /// The first read after a start; see [`super::replay`].
+    CatchUp,
     /// Only on a leader.
     Renewal(AcceptedRenewal),
     /// Only on a leader.
@@ -41,6 +43,7 @@ impl<M: Machine> PendingRead<M> {
         match self.body {
             PendingReadBody::Read { .. }
             | PendingReadBody::Command(_)
+            | PendingReadBody::CatchUp
             | PendingReadBody::Timestamps(_) => None,
             PendingReadBody::Renewal(renewal) => Some(renewal),
         }

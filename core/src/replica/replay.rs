@@ -5,15 +5,18 @@
 //! change of users is applied only once its commit is durable, and a member that finds such a change
 //! beyond its commit index waits until it learns the outcome.
 //!
-//! Waiting for the whole log would be simpler, but a member without a quorum could then never serve
-//! a stale snapshot.
+//! If there is a leader, the member also catches up with it first, since users may have changed
+//! while it was down. Without one it serves what it has, so that a stale snapshot can be saved.
 
 use bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-use super::Replica;
+use super::{
+    Replica,
+    reads::{PendingRead, PendingReadBody},
+};
 use crate::{
-    ids::{Index, Term},
+    ids::{Index, NodeId, Term},
     log::LogEntry,
     machine::Machine,
     planted,
@@ -43,7 +46,37 @@ impl Replay {
     }
 }
 
+/// A member's first round of catching up with the leader.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CatchUp {
+    /// Until when it waits for a leader to appear, by CLOCK_BOOTTIME.
+    leader_by_us: u64,
+    /// Whether a read is under way, whose end shows that it has caught up.
+    pub(super) is_reading: bool,
+    /// Whether it was elected too early, and has passed the leadership on.
+    has_yielded: bool,
+}
+
 impl<M: Machine> Replica<M> {
+    /// Decides what this member has to do after its start before it serves.
+    pub(super) fn plan_start(&mut self) {
+        self.check_replay();
+        if self.roster().voters().eq([self.config.node]) {
+            return;
+        }
+        // An empty member has nothing to reveal yet, and operators ask it why it has no leader.
+        let is_empty = self.consensus.last_index() == 0;
+        let leader_by_us = if is_empty {
+            0
+        } else {
+            self.request_deadline_us()
+        };
+        self.catch_up = Some(CatchUp {
+            leader_by_us,
+            ..CatchUp::default()
+        });
+    }
+
     /// Whether the state may be older than before this process started.
     pub(super) fn is_replaying(&self) -> bool {
         self.replay.is_some()
@@ -52,7 +85,54 @@ impl<M: Machine> Replica<M> {
     /// Whether the users and roles in the state are fit to authorize calls. They may still lag
     /// behind the leader's, like the rest of the state.
     pub(crate) fn knows_users(&self) -> bool {
-        !self.is_replaying() && !self.is_newcomer()
+        let is_catching_up = self.catch_up.is_some_and(|it| {
+            self.consensus.leader().is_some() || self.now.boot_us < it.leader_by_us
+        });
+        !self.is_replaying() && !self.is_newcomer() && !is_catching_up
+    }
+
+    /// Starts the read that ends the catch-up, once a leader can confirm it.
+    pub(super) fn continue_catch_up(&mut self) {
+        let Some(catch_up) = self.catch_up.filter(|it| !it.is_reading) else {
+            return;
+        };
+        if planted!(ServeBeforeCatchingUp) {
+            self.catch_up = None;
+        } else if self.can_confirm() {
+            self.catch_up = Some(CatchUp {
+                is_reading: true,
+                ..catch_up
+            });
+            self.reads.add(PendingRead {
+                deadline_us: self.request_deadline_us(),
+                body: PendingReadBody::CatchUp,
+            });
+        }
+    }
+
+    /// Hands over if this member was elected long before the end of its replay, since nobody can
+    /// write meanwhile. Each member does so once, and to the next in a ring, so that leadership
+    /// reaches a member that is ready, or comes to rest if none is.
+    pub(super) fn yield_while_replaying(&mut self) {
+        let patience_us = 2 * self.config.heartbeat_ms * 1_000;
+        let is_stuck = self.leadership.as_ref().is_some_and(|leadership| {
+            leadership.term != self.state.term()
+                && self.consensus.has_committed_in_term()
+                && self.now.boot_us >= leadership.since_us + patience_us
+        });
+        if !is_stuck || self.catch_up.is_none_or(|it| it.has_yielded) {
+            return;
+        }
+        let (own, committed) = (self.config.node, self.consensus.committed());
+        let is_fit = |id: &NodeId| *id != own && self.consensus.matched(*id) >= committed;
+        let fit = self.roster().voters().filter(is_fit);
+        if let Some(next) = fit.min_by_key(|id| (*id < own, *id))
+            && let Some(catch_up) = &mut self.catch_up
+        {
+            tracing::info!(to = %next, "transferring leadership, since this member still replays its log");
+            catch_up.has_yielded = true;
+            self.consensus.hand_over_to(next);
+        }
     }
 
     /// Ends the replay if the state has come far enough.

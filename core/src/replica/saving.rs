@@ -16,7 +16,8 @@ use crate::{
 /// How long a non-urgent batch may stay in memory, so that one sync covers several. The leader
 /// requests an earlier sync if an entry needs it.
 const LAZY_SYNC_US: u64 = 10_000;
-/// A batch of entries also saves the commit index. This long after the last one, it gets its own.
+/// A batch of entries also saves the commit index. Once the log has been idle for this long, the
+/// index gets a batch of its own, which takes the place of a [mark](crate::log::Log::mark).
 const SAVE_COMMIT_AFTER_US: u64 = 50_000;
 
 #[derive(Debug, Default)]
@@ -31,8 +32,8 @@ pub(super) struct Saving {
     pub(super) messages: Vec<(NodeId, PeerMessage)>,
     /// The total number of batches returned.
     given: u64,
-    /// When the last one was returned.
-    given_us: u64,
+    /// When an iteration first found all of them durable.
+    idle_since_us: Option<u64>,
     /// One per unsynced batch, in order.
     bound: VecDeque<UnsyncedBatch>,
     /// The durable log matches memory up to here, except for entries that `bound` batches replace.
@@ -144,16 +145,24 @@ impl<M: Machine> Replica<M> {
         entry <= self.saving.durable_commit
     }
 
+    /// Whether the commit index has advanced since the last batch.
+    pub(crate) fn has_unsaved_commit(&self) -> bool {
+        self.consensus.committed() > self.consensus.saved_commit()
+    }
+
     /// When the commit index needs a batch of its own, unless another one takes it along.
     pub(super) fn commit_due_us(&self) -> Option<u64> {
-        let given = self.consensus.saved_commit();
-        if self.saving.awaited_commit > given {
+        if self.saving.awaited_commit > self.consensus.saved_commit() {
             return Some(self.now.boot_us);
         }
-        (self.consensus.committed() > given).then_some(self.saving.given_us + SAVE_COMMIT_AFTER_US)
+        let idle_since_us = self.saving.idle_since_us?;
+        (self.has_unsaved_commit()).then_some(idle_since_us + SAVE_COMMIT_AFTER_US)
     }
 
     pub(super) fn plan_commit_save(&mut self) {
+        if self.saving.is_done() {
+            self.saving.idle_since_us.get_or_insert(self.now.boot_us);
+        }
         let due_us = self.commit_due_us();
         self.saving.has_new_commit = due_us.is_some_and(|due_us| due_us <= self.now.boot_us);
     }
@@ -173,7 +182,7 @@ impl<M: Machine> Replica<M> {
         messages.extend(prepared.bound.into_iter().map(raft_message));
         if let Some(batch) = &batch {
             self.saving.given += 1;
-            self.saving.given_us = self.now.boot_us;
+            self.saving.idle_since_us = None;
             self.saving.bound.push_back(UnsyncedBatch {
                 batch: self.saving.given,
                 due_us,

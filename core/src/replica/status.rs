@@ -41,7 +41,7 @@ pub struct Status {
     pub state_bytes: u64,
     /// The watch load on this node.
     pub watching: watch::Load,
-    /// Whether this node waits for a state to serve from, or still replays its log after a start.
+    /// Whether this node waits for a state to serve from, or still catches up after a start.
     pub is_behind: bool,
     /// Why this node last dropped an invalid peer message.
     pub dropped_message: Option<&'static str>,

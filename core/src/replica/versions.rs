@@ -175,19 +175,15 @@ impl<M: Machine> Replica<M> {
         members.map(supported).min().flatten()
     }
 
-    /// The highest version that the members of a configuration accept, if all are known.
-    pub(super) fn common_version(&self, roster: &Roster) -> Option<u32> {
-        let published = self.state.system().members();
-        // A member that was added but never started must not block the upgrade.
-        let members = roster.seats.iter();
-        let started = members.filter(|(id, it)| !it.is_vacant() || published.contains_key(id));
-        self.supported_by(started.map(|(id, _)| *id))
-    }
-
     /// The version that a cluster of this configuration switches to, if any.
     fn next_version(&self, roster: &Roster) -> Option<u32> {
-        let in_force = self.state.system().apply_version();
-        self.common_version(roster).filter(|it| *it > in_force)
+        let system = self.state.system();
+        // A member that was added but never started must not block the upgrade.
+        let members = roster.seats.iter();
+        let started =
+            members.filter(|(id, it)| !it.is_vacant() || system.members().contains_key(id));
+        let version = self.supported_by(started.map(|(id, _)| *id));
+        version.filter(|version| *version > system.apply_version())
     }
 
     /// Warns if a membership change removes the last member that keeps an upgrade unfinished.
@@ -203,10 +199,10 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Logs a change of the apply version, unless it is only being replayed.
+    /// Logs a change of the apply version, unless it is older than this process or this member.
     pub(super) fn log_switch_from(&self, from: u32) {
         let to = self.state.system().apply_version();
-        if (1..to).contains(&from) && self.knows_users() {
+        if (1..to).contains(&from) && !self.is_replaying() && !self.is_newcomer() {
             tracing::warn!(
                 from,
                 to,

@@ -197,6 +197,11 @@ impl<M: Machine> Replica<M> {
                 | PendingReadBody::Command(Submission { number, .. }) => {
                     self.fail(number, Failure::NotLeader { leader });
                 }
+                PendingReadBody::CatchUp => {
+                    if let Some(catch_up) = &mut self.catch_up {
+                        catch_up.is_reading = false;
+                    }
+                }
                 PendingReadBody::Renewal(renewal) => {
                     if !renewal.request.only_asks
                         && let Some(leadership) = &mut self.leadership

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use conclave_proto::internal::{ClockReading, Command, command::Body, peer_message::Message};
 
-use super::{Replica, status::is_wrong};
+use super::{Replica, leadership::Leadership, status::is_wrong};
 use crate::{apply_version::WALL_CLOCK_SINCE, ids::NodeId, machine::Machine};
 
 impl<M: Machine> Replica<M> {
@@ -23,6 +23,15 @@ impl<M: Machine> Replica<M> {
     pub(super) fn lacks_room(&self) -> bool {
         // Older versions do not know this flag.
         self.has_wall_clock() && self.state.records().bytes() > self.config.quota_bytes / 2
+    }
+
+    /// Whether a new leader knows only the time before its restart. It waits for the others' clocks,
+    /// but not for long: a slow link may never deliver a usable reading.
+    pub(super) fn awaits_clocks(&self, leadership: &Leadership) -> bool {
+        self.wall_clock.is_resumed()
+            && self.has_wall_clock()
+            && self.now.boot_us < leadership.since_us + self.election_us()
+            && !(self.wall_clock).has_majority(self.now, self.roster().voters().count())
     }
 
     fn has_wall_clock(&self) -> bool {

@@ -38,6 +38,8 @@ pub(crate) struct Permissions {
     changes: BTreeMap<Index, Rules>,
     /// By node: the highest index that it has applied, or found as its commit index at a start.
     reached: BTreeMap<usize, Index>,
+    /// By node: the highest index that any node had applied at its last start.
+    missed: BTreeMap<usize, Index>,
 }
 
 impl Permissions {
@@ -59,15 +61,27 @@ impl Permissions {
         *reached = index.max(*reached);
     }
 
-    /// A node is ready to serve with the state at `applied`.
-    pub(crate) fn serves(&self, node: usize, applied: Index) -> Verdict {
-        let reached = self.reached.get(&node).copied().unwrap_or_default();
+    /// A node starts while the cluster has applied this entry.
+    pub(crate) fn starts(&mut self, node: usize, applied: Index) {
+        self.missed.insert(node, applied);
+    }
+
+    /// A node is ready to serve with the state at `applied`. One that has a leader must also know
+    /// the changes from while it was down.
+    pub(crate) fn serves(&self, node: usize, applied: Index, has_leader: bool) -> Verdict {
+        let missed = self.missed.get(&node).filter(|_| has_leader);
+        let reached = self
+            .reached
+            .get(&node)
+            .max(missed)
+            .copied()
+            .unwrap_or_default();
         match self.changes.range(..=reached).next_back() {
             Some((changed, _)) if applied < *changed => broken(
                 CURRENT_USERS,
                 format!(
                     "node {node} serves at entry {applied}, without the change of users in entry \
-                     {changed}, although it had reached entry {reached}"
+                     {changed}, although it must have reached entry {reached}"
                 ),
             ),
             _ => Ok(()),
@@ -82,10 +96,8 @@ impl Permissions {
         is_allowed: bool,
     ) -> Verdict {
         let (first, last) = (*within.start(), *within.end());
-        // An entry may hold several changes, and a command before them.
-        let before = self.rules_at(first.saturating_sub(1));
         let later = self.changes.range(first..).take_while(|it| *it.0 <= last);
-        let mut candidates = later.map(|(_, rules)| *rules).chain([before]);
+        let mut candidates = later.map(|(_, rules)| *rules).chain([self.rules_at(first)]);
         if candidates.any(|rules| rules.allow(who) == is_allowed) {
             return Ok(());
         }
@@ -123,11 +135,19 @@ mod tests {
     fn a_node_must_not_serve_without_a_change_that_it_had_reached() {
         let mut permissions = history();
         permissions.reaches(0, 25);
-        assert_eq!(permissions.serves(0, 20), Ok(()));
-        assert_eq!(permissions.serves(1, 0), Ok(()));
+        assert_eq!(permissions.serves(0, 20, true), Ok(()));
+        assert_eq!(permissions.serves(1, 0, true), Ok(()));
         assert_eq!(
-            permissions.serves(0, 19).unwrap_err().checker,
+            permissions.serves(0, 19, false).unwrap_err().checker,
             CURRENT_USERS
         );
+    }
+
+    #[test]
+    fn a_node_with_a_leader_must_know_the_changes_that_it_missed() {
+        let mut permissions = history();
+        permissions.starts(0, 35);
+        assert_eq!(permissions.serves(0, 25, false), Ok(()));
+        assert!(permissions.serves(0, 25, true).is_err());
     }
 }

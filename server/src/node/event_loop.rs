@@ -42,7 +42,7 @@ pub(crate) async fn run(
     log_is_closed: Arc<AtomicBool>,
     metrics: Arc<Metrics>,
 ) -> Result<(), Fatal> {
-    let mut timer = SyncTimer::new(metrics);
+    let timer = SyncTimer::new(metrics);
     let mut wal_writer = WalWriter::start(Arc::clone(&arrived), timer.clone())
         .map_err(|error| Fatal::Storage(format!("cannot start the log writer thread: {error}")))?;
     let mut alarm = Alarm::new();

@@ -14,6 +14,8 @@ use std::{
 const STEP: Duration = Duration::from_millis(5);
 /// How long the thread runs after a slow sync. The replica remembers one for a minute.
 const MEASURE_FOR: Duration = Duration::from_secs(90);
+/// How often the warning is repeated.
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The pauses of this process. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -25,6 +27,7 @@ struct Ledger {
     total: Duration,
     /// When that step began, and when the thread exits; `None` if it does not run.
     running: Option<(Instant, Instant)>,
+    warned_at: Option<Instant>,
 }
 
 impl Ledger {
@@ -40,6 +43,20 @@ impl Pauses {
     /// The sum of all pauses that were measured.
     pub(crate) fn total(&self) -> Duration {
         locked(&self.0).total_at(Instant::now())
+    }
+
+    /// Tells the operator of a long pause, unless that was done recently.
+    pub(crate) fn warn(&self, paused: Duration) {
+        let mut ledger = locked(&self.0);
+        if ledger.warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            ledger.warned_at = Some(Instant::now());
+            drop(ledger);
+            let paused_ms = paused.as_millis();
+            tracing::warn!(
+                paused_ms,
+                "this process gets too little CPU time; check its CPU limit"
+            );
+        }
     }
 
     /// Measures pauses from now on, for a while.
@@ -89,6 +106,7 @@ mod tests {
         let ledger = Ledger {
             total: 100 * STEP,
             running: Some((began, began + MEASURE_FOR)),
+            warned_at: None,
         };
         assert_eq!(ledger.total_at(began + 2 * STEP), 100 * STEP);
         assert_eq!(ledger.total_at(began + 18 * STEP), 117 * STEP);

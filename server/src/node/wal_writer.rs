@@ -22,8 +22,6 @@ use crate::{metrics::Metrics, node::pauses::Pauses};
 const SAVE_OVERLAP_MAX: Duration = Duration::from_micros(limits::TURNS_DURING_SAVE_US);
 /// A sync that takes this long may count towards a slow disk.
 const SLOW_SYNC: Duration = Duration::from_micros(limits::SLOW_SYNC_US);
-/// How often the warning about pauses is repeated.
-const WARN_EVERY: Duration = Duration::from_secs(60);
 
 const LIVES: &str = "the log writer thread outlives its sender";
 
@@ -40,7 +38,7 @@ pub(crate) struct WalWriter {
 
 impl WalWriter {
     /// Starts the thread. It notifies `done` after each save.
-    pub(crate) fn start(done: Arc<Notify>, mut timer: SyncTimer) -> io::Result<Self> {
+    pub(crate) fn start(done: Arc<Notify>, timer: SyncTimer) -> io::Result<Self> {
         let (to, saves) = mpsc::channel::<Save<FileDisk>>();
         let (saved, from) = mpsc::channel();
         let save_all = move || {
@@ -86,7 +84,6 @@ impl WalWriter {
 pub(crate) struct SyncTimer {
     metrics: Arc<Metrics>,
     pauses: Pauses,
-    warned_at: Option<Instant>,
 }
 
 impl SyncTimer {
@@ -94,12 +91,11 @@ impl SyncTimer {
         Self {
             metrics,
             pauses: Pauses::default(),
-            warned_at: None,
         }
     }
 
     /// Runs a save on this thread and records its duration, without the pauses of the process.
-    pub(crate) fn run(&mut self, save: Save<FileDisk>) -> Saved<FileDisk> {
+    pub(crate) fn run(&self, save: Save<FileDisk>) -> Saved<FileDisk> {
         if save.is_empty() {
             return save.run();
         }
@@ -110,13 +106,8 @@ impl SyncTimer {
         if took >= SLOW_SYNC {
             self.pauses.measure();
         }
-        if paused >= SLOW_SYNC && self.warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-            self.warned_at = Some(began);
-            let paused_ms = paused.as_millis();
-            tracing::warn!(
-                paused_ms,
-                "this process gets too little CPU time; check its CPU limit"
-            );
+        if paused >= SLOW_SYNC {
+            self.pauses.warn(paused);
         }
         saved.without(paused)
     }

@@ -167,6 +167,7 @@ pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::
 }
 
 /// Like [`save_snapshot`], for any writer.
+#[doc(hidden)]
 pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore::RestoreError> {
     let (path, directory) = (data_dir.to_owned(), data_dir.join(CHECKPOINTS));
     let _lock = storage::lock_if_exists(data_dir)?;
@@ -174,6 +175,9 @@ pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore
     else {
         return Err(restore::RestoreError::NoState { path });
     };
+    // Without this, every checkpoint would seem corrupt.
+    let no_scratch = |error| io::Error::other(format!("cannot use TMPDIR for a copy: {error}"));
+    (scratch().map_err(no_scratch)).map_err(storage::failed(data_dir))?;
     let list = storage::open_checkpoints(data_dir)?.list();
     let list = list.map_err(storage::failed(data_dir))?.into_iter().rev();
     let chosen = checkpoint::choose(&mut list.map(|at| (at, verify(&directory, at))), &log);

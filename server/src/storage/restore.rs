@@ -120,6 +120,12 @@ pub fn from_snapshot_with(
     Ok((topology, contents))
 }
 
+/// Whether a restore cannot keep this apply version, even if a member holds the upgrade.
+#[doc(hidden)]
+pub fn upgrades(apply_version: u32) -> bool {
+    apply_version != 0 && FirstCheckpoint::apply_version(apply_version) != apply_version
+}
+
 /// Whether starting with these options forces a new cluster.
 pub(crate) fn will_force(options: &Options) -> bool {
     options.force_new_cluster && !options.data_dir().join(FORCED).exists()
@@ -145,14 +151,13 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
         state = replay(path, state, &entries)?;
     }
     let mut state = replay(path, state, &old.recovered.entries)?;
-    let from = state.system().apply_version();
-    let to = FirstCheckpoint::apply_version(from);
-    if (1..to).contains(&from) {
-        tracing::warn!(
-            from,
-            to,
-            "forcing a new cluster finishes the upgrade, since release 0.1.0 cannot run one"
+    let version = state.system().apply_version();
+    if settings.hold_upgrade && upgrades(version) {
+        let why = format!(
+            "forcing a new cluster would finish the upgrade from apply version {version}; start \
+             without --hold-upgrade, or go back to the old release first"
         );
+        return Err(failed(path)(io::Error::other(why)).into());
     }
     let alone = vec![(name.clone(), peer_url)];
     let topology = Topology::new(name, alone, &random::random().to_string())?;

@@ -222,10 +222,13 @@ impl PartFile {
     /// Creates the file, or reuses one left by a killed process. Fails if another is writing it.
     /// A symbolic link stays, and its target gets the snapshot.
     pub fn create(path: &Path) -> io::Result<Self> {
-        let path = &link_target(path)?.ok_or_else(|| invalid("it is not a regular file"))?;
-        if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-            return Err(invalid("it is not a regular file"));
-        }
+        // This also lets the kernel refuse another user's link in a shared directory.
+        let is_file = match fs::metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+            found => found?.is_file(),
+        };
+        let target = link_target(path)?.filter(|_| is_file);
+        let path = &target.ok_or_else(|| invalid("it is not a regular file"))?;
         let part = path.with_added_extension("part");
         let file = File::options()
             .append(true)

@@ -94,8 +94,9 @@ pub(crate) async fn run(args: MemberArgs, global: Global) -> Result<u8, Failure>
         }
         MemberCommand::Remove { member } => {
             let id = find(&all, &member)?;
-            warn_if_upgrade_ends(&client, id).await;
+            let warning = end_of_upgrade(&client, id).await;
             members.remove(id).await?;
+            warning.inspect(|it| output::report_line(it));
             ("removed", id)
         }
         MemberCommand::Promote { member } => {
@@ -116,22 +117,21 @@ pub(crate) async fn run(args: MemberArgs, global: Global) -> Result<u8, Failure>
     Ok(0)
 }
 
-/// Warns if only this member keeps the cluster from switching to a new apply version.
-async fn warn_if_upgrade_ends(client: &Client, id: u64) {
+/// A warning, if only this member keeps the cluster from switching to a new apply version.
+async fn end_of_upgrade(client: &Client, id: u64) -> Option<String> {
     let servers = client.status().await;
     let known = servers.iter().filter_map(|it| it.status.as_ref().ok());
-    let Some(status) = known.max_by_key(|it| (it.apply_version, it.applied_index)) else {
-        return;
-    };
+    let status = known.max_by_key(|it| (it.apply_version, it.applied_index))?;
+    // A member that has never started accepts 0, and may not count.
     let others = status.members.iter().filter(|it| it.id != id);
     let accepted = others.map(|it| it.apply_version_max).filter(|it| *it != 0);
-    let from = status.apply_version;
-    if let Some(to) = accepted.min().filter(|to| (1..*to).contains(&from)) {
-        output::report_line(&format!(
-            "removing this member finishes the upgrade from apply version {from} to {to}, since no \
-             other one holds it; a rollback then needs a backup from before"
-        ));
-    }
+    let (from, to) = (status.apply_version, accepted.min()?);
+    (1..to).contains(&from).then(|| {
+        format!(
+            "no other member holds the upgrade, so this removal finishes the upgrade from apply \
+             version {from} to {to}; a rollback now needs an earlier backup"
+        )
+    })
 }
 
 /// Lists the members, adding a troubleshooting hint on failure.

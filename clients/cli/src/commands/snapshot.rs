@@ -6,7 +6,7 @@ mod target;
 use std::{
     env,
     error::Error,
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -22,7 +22,7 @@ use conclave_server::{
 };
 use serde_json::{Value, json};
 
-use self::target::{Saved, Target};
+use self::target::Target;
 use crate::common::{
     connect::connect,
     failure::{Failure, GENERAL, UNREACHABLE, USAGE, chain},
@@ -56,7 +56,7 @@ Stop all old servers first. Run this once for each member, with the same file, -
 and token, then start them all. Keys keep their revisions; new revisions, tokens and timestamps
 are higher than any the old cluster issued. Leases are preserved; other sessions end.
 
-A snapshot of an earlier release keeps its apply version if a member starts with --hold-upgrade.
+A snapshot of 0.1.2 or later keeps its apply version if a member starts with --hold-upgrade.
 A snapshot from a pipe needs space for a temporary copy on the disk of the data directory.
 
 Example, one of three members:
@@ -153,23 +153,25 @@ pub(crate) async fn run(args: SnapshotArgs, global: Global) -> Result<u8, Failur
 
 async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
     let name = named_or(&args.file, "stdout");
-    let (mut target, is_stdout) = Target::open(&args.file).map_err(about(&name))?;
+    let (mut target, is_stdout) = Target::open(&args.file).await.map_err(about(&name))?;
     match &args.data_dir {
         Some(data_dir) => {
             let _progress = Progress::show(|| "reading the data directory".to_owned());
             inspect::write_snapshot(data_dir, target.writer()).map_err(failed)?;
         }
-        None => download(args, global, target.writer(), &name).await?,
+        None => target = download(args, global, target, &name).await?,
     }
     let progress = Progress::show(|| "syncing and checking the file".to_owned());
-    let saved = target.finish().map_err(about(&name))?;
+    let saved = target.finish().await.map_err(about(&name))?;
     drop(progress);
-    let is_stale = is_possibly_stale(&saved, args);
-    match is_stale {
-        Some(is_stale) => warn_if_stale(is_stale),
-        None => {
-            output::report_line("`conclave snapshot status` tells whether it is possibly stale")
-        }
+    // A stream cannot be read back for its mark.
+    let may_be_stale = args.allow_stale || args.data_dir.is_some();
+    let is_stale = saved.is_possibly_stale.unwrap_or(may_be_stale);
+    match saved.is_possibly_stale {
+        None if args.allow_stale => output::report_line(
+            "possibly stale: if the member had no majority, acknowledged writes may be missing",
+        ),
+        _ => warn_if_stale(is_stale),
     }
     let summary = match global.output {
         Format::Json => {
@@ -185,21 +187,12 @@ async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `None` if only the snapshot itself could tell.
-fn is_possibly_stale(saved: &Saved, args: &SaveArgs) -> Option<bool> {
-    let by_flags = match args.data_dir {
-        Some(_) => Some(true),
-        None => (!args.allow_stale).then_some(false),
-    };
-    saved.is_possibly_stale.or(by_flags)
-}
-
 async fn download(
     args: &SaveArgs,
     global: &Global,
-    to: &mut dyn Write,
+    mut target: Target,
     name: &str,
-) -> Result<(), Failure> {
+) -> Result<Target, Failure> {
     let client = connect(global)?;
     // A partitioned member would accept the call and then fail.
     client.find_leader().await;
@@ -217,14 +210,16 @@ async fn download(
     };
     let mut download = download.map_err(with_hint)?;
     let (received, mut progress) = (Arc::new(AtomicU64::new(0)), None);
-    while let Some(piece) = download.next().await.map_err(with_hint)? {
-        to.write_all(&piece).map_err(about(name))?;
+    let mut next = download.next().await.map_err(with_hint)?;
+    while let Some(piece) = next {
         let bytes = piece.len() as u64;
+        target = target.write(piece).await.map_err(about(name))?;
         received.fetch_add(bytes, Ordering::Relaxed);
         let total = bytes + download.remaining();
         progress.get_or_insert_with(|| show_bytes("received", &received, total));
+        next = download.next().await?;
     }
-    Ok(())
+    Ok(target)
 }
 
 fn status(source: &Source, format: Format) -> Result<(), Failure> {
@@ -282,11 +277,11 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
         restore::from_snapshot_with(&snapshot, &options, revisions).map_err(failed)?;
     drop(progress);
     warn_of_losses(&snapshot, &contents);
-    if version == Some(1) {
-        output::report_line(
-            "the restore upgrades this data from apply version 1: release 0.1.0 cannot open it, even \
-             with --hold-upgrade",
-        );
+    if let Some(version) = version.filter(|it| restore::upgrades(*it)) {
+        output::report_line(&format!(
+            "the restore upgrades this data from apply version {version}, even with --hold-upgrade; \
+             to stay with the old release, restore with its program"
+        ));
     }
     let mut described = described(&snapshot, &contents, version);
     described["cluster_id"] = hex(topology.cluster).into();

@@ -1,11 +1,16 @@
 //! Tests what a member does between its start and the end of its replay.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use conclave_client::{Access, KeyRange, Put, Resource};
 use conclave_proto::etcd::etcdserverpb::{
     AuthenticateRequest, RangeRequest, SnapshotRequest, StatusRequest, WatchCreateRequest,
     WatchRequest, auth_client::AuthClient, kv_client::KvClient,
     maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
 };
+use futures_util::future::join_all;
+use serde_json::Value;
+use tokio::time::sleep;
 use tonic::{Code, Request, Status, transport::Channel};
 
 use crate::support::{Cluster, TIMEOUT, eventually, ready};
@@ -160,4 +165,27 @@ async fn a_watch_that_requires_a_leader_survives_a_rolling_restart() {
         opened.await.unwrap();
         ready(cluster.ports(node).0).await;
     }
+}
+
+#[tokio::test]
+async fn the_first_entries_after_an_outage_have_the_present_time() {
+    let mut cluster = Cluster::ready("restart-time", 3).await;
+    let create = async |cluster: &Cluster, queue: &str| {
+        let created = cluster.run(["queue", "create", queue, "--attempts", "3"]);
+        assert_eq!(created.await.code, 0);
+    };
+    create(&cluster, "before").await;
+    (0..3).for_each(|node| cluster.kill(node));
+    sleep(Duration::from_secs(3)).await;
+    let restarted_ms = UNIX_EPOCH.elapsed().unwrap().as_millis();
+    (0..3).for_each(|node| cluster.spawn(node));
+    let names = Vec::from_iter((0..8).map(|number| format!("after-{number}")));
+    join_all(names.iter().map(|name| create(&cluster, name))).await;
+    let history = cluster.run(["history", "-o", "json"]).await.json();
+    let events = history["events"].as_array().unwrap().iter();
+    let mut after = events.filter(|it| it["name"] != "before").peekable();
+    assert!(after.peek().is_some());
+    // The replayed time would be at least three seconds early.
+    let is_present = |it: &Value| u128::from(it["time_ms"].as_u64().unwrap()) > restarted_ms - 500;
+    assert!(after.all(is_present), "{restarted_ms}: {history}");
 }

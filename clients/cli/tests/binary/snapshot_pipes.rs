@@ -55,6 +55,18 @@ async fn a_save_fails_if_its_reader_leaves_or_its_device_is_full() {
 }
 
 #[tokio::test]
+async fn the_command_timeout_ends_a_save_that_nobody_reads() {
+    let cluster = with_a_key("pipe-stalls").await;
+    for script in [
+        "mkfifo unopened; conclave snapshot save unopened --command-timeout 1s",
+        "mkfifo unread; conclave snapshot save - --command-timeout 1s 1<> unread",
+    ] {
+        let ended = shell(&cluster, script).await;
+        assert!(ended.stderr.contains("--command-timeout"), "{ended:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_snapshot_is_restored_from_a_pipe_unless_it_is_incomplete() {
     let mut cluster = with_a_key("pipe-in").await;
     cluster.kill(0);
@@ -65,10 +77,11 @@ async fn a_snapshot_is_restored_from_a_pipe_unless_it_is_incomplete() {
         ("true", "stdin: it is empty"),
         ("yes", "stdin: it is not a Conclave or etcd snapshot"),
         ("head -c 100000 saved", "stdin: it is truncated"),
+        ("cat saved /dev/zero", "stdin: it goes on far beyond"),
         ("head -c -32 saved", "stdin: the file has no trailing hash"),
     ] {
         let ended = shell(&cluster, &format!("{source} | {restore}")).await;
-        assert!(ended.error_message().starts_with(why), "{ended:?}");
+        assert!(ended.code == 1 && ended.stderr.contains(why), "{ended:?}");
         assert!(!cluster.directory().join("new").exists());
     }
     for script in [

@@ -2,12 +2,13 @@
 
 use std::{fs, path::Path, process::Command};
 
-use conclave_client::Client;
+use conclave_client::{Client, Put};
 
 use crate::{
     released::unpacked,
     snapshots::fill,
-    support::{Cluster, Directory, eventually, ready},
+    support::{Cluster, Directory, eventually, ready, released},
+    upgrade::replace,
 };
 
 const HOLD: &[&str] = &["--hold-upgrade"];
@@ -46,27 +47,35 @@ async fn settled_version(cluster: &Cluster, node: usize) -> u32 {
 
 #[tokio::test]
 async fn a_restore_keeps_the_apply_version_while_any_member_holds_the_upgrade() {
-    for (release, version) in [("0.1.1", 4), ("0.1.2", 5)] {
-        let cluster = restored(release, &[2]).await;
-        assert_eq!(settled_version(&cluster, 0).await, version);
-        let status = cluster.own_directory().run("snapshot status saved -o json");
-        assert_eq!(status.await.json()["apply_version"], version);
-        assert!(!cluster.log(0).contains(SWITCHED));
-    }
+    let cluster = restored("0.1.2", &[2]).await;
+    assert_eq!(settled_version(&cluster, 0).await, 5);
+    let status = cluster.own_directory().run("snapshot status saved -o json");
+    assert_eq!(status.await.json()["apply_version"], 5);
+    assert!(!cluster.log(0).contains(SWITCHED));
 }
 
 #[tokio::test]
-async fn a_restore_without_the_hold_follows_the_newest_rules() {
-    let cluster = restored("0.1.1", &[]).await;
+async fn a_restore_without_the_hold_finishes_the_upgrade() {
+    let cluster = restored("0.1.2", &[]).await;
     assert_eq!(settled_version(&cluster, 0).await, 6);
-    let revision = cluster.client().kv().get("any").await.unwrap().revision;
-    assert_eq!(revision.to_string().len(), 14, "version 4 would give 15");
     assert!(cluster.log(0).contains(SWITCHED), "{}", cluster.log(0));
 }
 
 #[tokio::test]
-async fn a_forced_start_keeps_the_apply_version_until_the_hold_ends() {
-    let directory = fixture("0.1.2");
+async fn data_that_cannot_keep_its_version_is_not_upgraded_silently() {
+    let restored = fixture("0.1.1").run("snapshot restore snapshot").await;
+    assert!(
+        restored.stderr.contains("upgrades this data"),
+        "{restored:?}"
+    );
+    let mut cluster = forced("0.1.1");
+    assert_eq!(cluster.ended(0).await, 1);
+    assert!(cluster.log(0).contains("would finish the upgrade"));
+}
+
+/// Starts one member on a release's data, with `--force-new-cluster` and the hold.
+fn forced(release: &str) -> Cluster {
+    let directory = fixture(release);
     let path = directory.path();
     fs::rename(path.join("data"), path.join("n0.conclave")).unwrap();
     // The member's record has its old name and address.
@@ -74,7 +83,28 @@ async fn a_forced_start_keeps_the_apply_version_until_the_hold_ends() {
     let flags = |_, command: &mut Command| {
         command.args(["--force-new-cluster", "--hold-upgrade"]);
     };
-    let mut cluster = Cluster::start_in(directory, 1, Box::new(flags));
+    Cluster::start_in(directory, 1, Box::new(flags))
+}
+
+#[tokio::test]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
+async fn the_old_release_takes_over_after_a_repair_with_the_hold() {
+    for (mut cluster, size) in [(restored("0.1.2", &[0]).await, 3), (forced("0.1.2"), 1)] {
+        settled_version(&cluster, 0).await;
+        let put = Put::new("repaired", "yes");
+        cluster.client().kv().put(put).await.unwrap();
+        for node in 0..size {
+            replace(&mut cluster, node, &released("0.1.2")).await;
+            assert!(!cluster.log(node).contains("skipped a checkpoint"));
+        }
+        let found = cluster.client().kv().get("repaired").await.unwrap();
+        assert_eq!(found.kvs.len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_forced_start_keeps_the_apply_version_until_the_hold_ends() {
+    let mut cluster = forced("0.1.2");
     assert_eq!(settled_version(&cluster, 0).await, 5);
     for _ in 0..2 {
         assert_eq!(cluster.stop(0).await, 0);

@@ -53,6 +53,7 @@ impl Machines {
 
     async fn with_three(self) -> Self {
         let mut machines = self;
+        machines.run("all$ touch /etc/default/conclave").await;
         // As systemd does for a unit with DynamicUser=.
         machines.run("all$ mkdir -p /var/lib/private/conclave && ln -s private/conclave /var/lib/conclave").await;
         machines.run("all$ systemctl start conclave").await;
@@ -71,24 +72,33 @@ impl Machines {
         self.follow_on(heading, &NAMES[..3]).await;
     }
 
-    /// Like `follow`. The `each$` lines come last, and run on these machines in turn.
+    /// Like `follow`. The `each$` lines run on these machines in turn.
     async fn follow_on(&mut self, heading: &str, names: &[&str]) {
         let heading = format!("\n## {heading}\n");
         let (_, section) = PAGES.iter().find_map(|it| it.split_once(&heading)).unwrap();
         let block = section.split("```").nth(1).unwrap();
         let block = block.strip_prefix("console\n").unwrap().replace("\\\n", "");
-        for line in block.lines().filter(|it| !it.starts_with("each$")) {
-            self.run(line).await;
-        }
-        for name in names {
-            for line in block.lines().filter_map(|it| it.strip_prefix("each")) {
-                if line == "$ systemctl restart conclave" {
-                    self.run(&format!("{name}$ systemctl stop conclave")).await;
+        let lines = Vec::from_iter(block.lines());
+        let is_each = |line: &str| line.starts_with("each$");
+        for group in lines.chunk_by(|one, next| is_each(one) && is_each(next)) {
+            if !is_each(group[0]) {
+                self.run(group[0]).await;
+                continue;
+            }
+            for name in names {
+                for line in group {
+                    self.run_or_restart(&line.replacen("each", name, 1)).await;
                 }
-                let line = line.replace("systemctl restart", "systemctl start");
-                self.run(&format!("{name}{line}")).await;
             }
         }
+    }
+
+    async fn run_or_restart(&mut self, line: &str) {
+        if line.contains("systemctl restart") {
+            self.run(&line.replace("restart", "stop")).await;
+        }
+        self.run(&line.replace("systemctl restart", "systemctl start"))
+            .await;
     }
 
     async fn run(&mut self, line: &str) {

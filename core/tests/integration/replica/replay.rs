@@ -1,5 +1,9 @@
 //! Tests that a restarted member never acts on an older state than it had before.
 
+use conclave_core::{
+    allowance::Allowance,
+    log::{Batch, Layout},
+};
 use conclave_proto::internal::{AddUser, ChangeAuth, UserRole, change_auth::Change};
 
 use super::*;
@@ -81,8 +85,59 @@ fn a_member_that_crashes_right_after_enabling_authentication_still_requires_it()
         assert!(cluster.is_behind(id), "from its first status on");
         let early = cluster.read_locally(id);
         assert!(early.starts_with("Err(NotLeader"), "{early}");
+        cluster.run_ms(3 * ELECTION_MS + 100);
         assert_eq!(cluster.read_locally(id), DENIED);
     }
+}
+
+#[test]
+fn a_member_that_missed_a_change_of_users_catches_up_before_it_serves() {
+    let mut cluster = Cluster::with_root();
+    let away = cluster.follower();
+    cluster.cut.push(away);
+    cluster.change_users(enable());
+    cluster.run_ms(200);
+    cluster.restart(away, 2);
+    (cluster.cut, cluster.delay_us) = (Vec::new(), 20_000);
+    let mut outcomes = (0..100).map(|_| {
+        cluster.run_ms(10);
+        cluster.read_locally(away)
+    });
+    let first = outcomes.find(|it| !it.starts_with("Err(NotLeader"));
+    assert_eq!(first.as_deref(), Some(DENIED));
+}
+
+#[test]
+fn a_member_that_is_elected_during_its_replay_hands_over() {
+    let mut cluster = Cluster::ready(3);
+    let (leader, slow) = (cluster.leader(), cluster.follower());
+    cluster.append_some(leader, 3);
+    cluster.run_ms(200);
+    // Nobody serves its reads of the log, so its replay never ends.
+    let node = cluster.nodes.get_mut(&slow).unwrap();
+    let (allowance, state) = (Allowance::default().with_log_cache(0), State::new(7));
+    let disk = SimDisk::new();
+    let (identity, members) = (node.log.identity.clone(), node.log.membership.clone());
+    let mut log = Log::create(disk.clone(), identity, members).unwrap();
+    let batch = Batch {
+        hard_state: Some(node.log.hard_state),
+        entries: node.log.entries.clone(),
+        ..Batch::default()
+    };
+    log.append(&batch).and_then(|()| log.sync()).unwrap();
+    let (_, log, evicted) = Log::open_lazily(disk, Layout::default()).unwrap().unwrap();
+    let now = Now {
+        boot_us: cluster.boot_us,
+        date_ms: 0,
+    };
+    let replica = Replica::bounded(config(&log, 2), allowance, evicted, log, Some(state), now);
+    *node = Node::with(replica, node.log.clone());
+    cluster.run_ms(200);
+    cluster.input(leader, Input::HandOver(slow));
+    cluster.run_ms(50);
+    assert_eq!(cluster.leader(), slow);
+    cluster.run_ms(ELECTION_MS);
+    assert_ne!(cluster.leader(), slow);
 }
 
 #[test]
@@ -127,7 +182,7 @@ fn an_idle_member_saves_its_commit_index_once() {
     cluster.run_ms(2_000);
     assert_eq!(cluster.nodes[&follower].batches, batches);
     cluster.restart_alone(follower);
-    cluster.settle();
+    cluster.run_ms(3 * ELECTION_MS + 100);
     assert_eq!(cluster.read_locally(follower), r#"Ok(Query(b"a"))"#);
 }
 

@@ -172,9 +172,16 @@ fn a_restarted_member_sends_no_old_events_while_it_catches_up() {
     cluster.settle();
     cluster.run_ms(100);
     let newest = cluster.revision(follower);
+    cluster.put(leader, 1);
+    cluster.cut.push(follower);
+    cluster.run_ms(100);
+    let newest = newest + 1;
     cluster.restart(follower, 77);
+    // Without a leader, it serves what it has.
+    cluster.run_ms(2_000);
     // Like a client that has seen the newest revision on another member.
     cluster.watch(follower, Some(newest + 1));
+    cluster.cut.clear();
     cluster.run_ms(1_500);
     assert_eq!(cluster.heard(follower), (vec![], None));
     cluster.put(leader, 1);

@@ -35,7 +35,12 @@ impl Checks {
     pub(crate) fn has_status(&mut self, node: usize, status: &Status) {
         self.replay.permissions.reaches(node, status.applied);
         if !status.is_behind {
-            self.note(self.replay.permissions.serves(node, status.applied));
+            let has_leader = status.leader.is_some();
+            self.note(
+                self.replay
+                    .permissions
+                    .serves(node, status.applied, has_leader),
+            );
         }
     }
 
@@ -54,7 +59,9 @@ impl Checks {
 
     /// A node starts with this commit index on its disk.
     pub(crate) fn finds_commit(&mut self, node: usize, commit: Index) {
+        let applied = self.last_applied();
         self.replay.permissions.reaches(node, commit);
+        self.replay.permissions.starts(node, applied);
     }
 
     /// The last entry that any node has applied.

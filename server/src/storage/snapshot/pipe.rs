@@ -13,6 +13,8 @@ use super::{BUFFER_BYTES, HASH_BYTES, Snapshot, bolt, first_format, hex, invalid
 
 /// As in Linux.
 const LINKS_MAX: usize = 40;
+/// etcd's own database file grows in steps, which leaves unused pages at its end.
+const SPARE_BYTES_MAX: u64 = 64 << 20;
 
 /// The path at the end of a chain of symbolic links, which need not exist. `None` if the chain leads
 /// to an open file descriptor, as `/dev/stdout` does: its owner would not see a file renamed there.
@@ -89,7 +91,7 @@ impl std::fmt::Debug for Piped {
 
 impl Snapshot {
     /// Copies a stream to an unnamed file in `directory`, and adds to `read_bytes` meanwhile. Fails
-    /// early if the stream does not start like a snapshot.
+    /// early if the stream does not start like a snapshot, or does not end like one.
     #[doc(hidden)]
     pub fn spool(from: impl Read, directory: &Path, read_bytes: &AtomicU64) -> io::Result<File> {
         let in_directory = |error: io::Error| {
@@ -98,17 +100,24 @@ impl Snapshot {
         };
         let mut file = tempfile::tempfile_in(directory).map_err(in_directory)?;
         let (mut from, mut piece) = (from.take(0), Vec::new());
-        for number in 0_u64.. {
+        let mut copy_piece = |file: &mut File| {
             piece.clear();
             from.set_limit(BUFFER_BYTES as u64);
-            from.read_to_end(&mut piece)?;
+            let bytes = from.read_to_end(&mut piece)? as u64;
             file.write_all(&piece).map_err(in_directory)?;
-            read_bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
-            match (number, piece.len()) {
-                (0, 0) => return Err(invalid("it is empty")),
-                (_, 0) => break,
-                (0, _) if !first_format::is_one(&file) => bolt::Reader::check_start(&file)?,
-                _ => {}
+            read_bytes.fetch_add(bytes, Ordering::Relaxed);
+            io::Result::Ok(bytes)
+        };
+        let mut bytes = copy_piece(&mut file)?;
+        let bytes_max = match bytes {
+            0 => return Err(invalid("it is empty")),
+            _ if first_format::is_one(&file) => u64::MAX,
+            _ => bolt::Reader::announced_bytes(&file)?.saturating_add(SPARE_BYTES_MAX),
+        };
+        while let more @ 1.. = copy_piece(&mut file)? {
+            bytes += more;
+            if bytes > bytes_max {
+                return Err(invalid("it goes on far beyond the end of a snapshot"));
             }
         }
         Ok(file)

@@ -107,18 +107,21 @@ impl Settings {
     ) -> Result<Vec<OsString>, Failure> {
         let mut args = args.into_iter();
         let mut prepared: Vec<OsString> = args.by_ref().take(2).collect();
-        let rest = self.read_flags(args)?;
-        let is_question = rest.iter().any(|arg| INFO_FLAGS.iter().any(|it| arg == it));
-        prepared.extend(rest);
-        if !is_question {
-            let variables = variables(environment);
-            self.read_variables(&variables, CONCLAVE_PREFIX);
-            let file = self.read_file(&variables);
-            self.read_variables(&variables, ETCD_PREFIX);
-            self.warn_of_unknown();
-            file?;
-            self.write(&mut prepared)?;
+        // Errors wait until all sources are read, since a later one may set their format.
+        let rest = self.read_flags(args);
+        let is_question = |arg: &OsString| INFO_FLAGS.iter().any(|it| arg == it);
+        if rest.iter().flatten().any(is_question) {
+            prepared.extend(rest?);
+            return Ok(prepared);
         }
+        let variables = variables(environment);
+        self.read_variables(&variables, CONCLAVE_PREFIX);
+        let file = self.read_file(&variables);
+        self.read_variables(&variables, ETCD_PREFIX);
+        self.warn_of_unknown();
+        prepared.extend(rest?);
+        file?;
+        self.write(&mut prepared)?;
         Ok(prepared)
     }
 

@@ -5,9 +5,15 @@ use std::{
     io::{self, IsTerminal as _, Write},
     os::{fd::AsFd as _, unix::fs::MetadataExt as _},
     path::Path,
+    thread,
+    time::Duration,
 };
 
 use conclave_server::snapshot::{PartFile, Piped, link_target};
+use tokio::{sync::oneshot, time::timeout};
+
+/// A server gives up on a download after as long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) enum Target {
     File(PartFile),
@@ -25,25 +31,28 @@ pub(super) struct Saved {
 
 impl Target {
     /// Also returns whether the target is stdout, which then must not get any text.
-    pub(super) fn open(path: &Path) -> io::Result<(Self, bool)> {
+    pub(super) async fn open(path: &Path) -> io::Result<(Self, bool)> {
         let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-        let is_stdout = path == "-" || is_same(path, &stdout);
+        let is_descriptor = link_target(path)?.is_none();
+        let is_stdout = path == "-" || is_descriptor && is_same(path, &stdout);
         let is_special = fs::metadata(path).is_ok_and(|it| !it.is_file() && !it.is_dir());
         let stream = if is_stdout {
             stdout
-        } else if is_special || link_target(path)?.is_none() {
-            File::options().append(true).open(path)?
+        } else if is_descriptor || is_special {
+            // A named pipe waits for its reader.
+            let path = path.to_owned();
+            off_thread(|| File::options().append(true).open(path)).await?
         } else {
             return Ok((Self::File(PartFile::create(path)?), false));
         };
         if stream.is_terminal() {
-            return Err(io::Error::other(
-                "it is a terminal; redirect it, or name a file",
-            ));
+            let text = "it is a terminal; redirect it, or name a file";
+            return Err(io::Error::other(text));
         }
         Ok((Self::Stream(Box::new(Piped::new(stream))), is_stdout))
     }
 
+    /// For work that blocks anyway.
     pub(super) fn writer(&mut self) -> &mut dyn Write {
         match self {
             Self::File(part) => &mut part.file,
@@ -51,19 +60,33 @@ impl Target {
         }
     }
 
+    pub(super) async fn write(self, piece: impl AsRef<[u8]> + Send + 'static) -> io::Result<Self> {
+        match self {
+            Self::File(mut part) => {
+                (part.file.write_all(piece.as_ref())).map(|()| Self::File(part))
+            }
+            Self::Stream(mut piped) => {
+                let write = move || piped.write_all(piece.as_ref()).map(|()| piped);
+                unless_stalled(write).await.map(Self::Stream)
+            }
+        }
+    }
+
     /// Verifies the snapshot and completes it.
-    pub(super) fn finish(self) -> io::Result<Saved> {
+    pub(super) async fn finish(self) -> io::Result<Saved> {
         match self {
             Self::File(part) => part.finish().map(|snapshot| Saved {
                 bytes: snapshot.bytes,
                 hash: snapshot.hash,
                 is_possibly_stale: Some(snapshot.is_possibly_stale),
             }),
-            Self::Stream(piped) => piped.finish().map(|(bytes, hash)| Saved {
-                bytes,
-                hash,
-                is_possibly_stale: None,
-            }),
+            Self::Stream(piped) => off_thread(|| piped.finish())
+                .await
+                .map(|(bytes, hash)| Saved {
+                    bytes,
+                    hash,
+                    is_possibly_stale: None,
+                }),
         }
     }
 }
@@ -71,4 +94,22 @@ impl Target {
 fn is_same(path: &Path, file: &File) -> bool {
     let id = |found: io::Result<fs::Metadata>| found.ok().map(|it| (it.dev(), it.ino()));
     id(fs::metadata(path)).is_some_and(|named| Some(named) == id(file.metadata()))
+}
+
+async fn unless_stalled<T: Send + 'static>(
+    write: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let stalled = |_| io::Error::other(format!("its reader has stalled for {STALL_TIMEOUT:?}"));
+    timeout(STALL_TIMEOUT, off_thread(write))
+        .await
+        .map_err(stalled)?
+}
+
+/// Runs work that may block for ever. The runtime would wait for a blocking task at its shutdown.
+async fn off_thread<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (done, result) = oneshot::channel();
+    thread::Builder::new().spawn(|| drop(done.send(work())))?;
+    result.await.map_err(io::Error::other)?
 }

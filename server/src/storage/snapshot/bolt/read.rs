@@ -76,9 +76,10 @@ struct Meta {
 }
 
 impl<'a> Reader<'a> {
-    /// Checks that a file starts like a database. The rest may still be missing.
-    pub(crate) fn check_start(file: &File) -> io::Result<()> {
-        newest_meta(file).map(drop)
+    /// The size of the pages in use, according to the start of a file.
+    pub(crate) fn announced_bytes(file: &File) -> io::Result<u64> {
+        let (meta, _) = newest_meta(file)?;
+        Ok(meta.pages.saturating_mul(meta.page_bytes))
     }
 
     pub(crate) fn open(file: &'a File) -> io::Result<Self> {
