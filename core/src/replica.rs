@@ -77,7 +77,7 @@ use self::{
     members::Announced,
     outbox::Outbox,
     queries::Queries,
-    reads::{LeaderRequest, PendingRead, PendingReadBody, Reads, ReplyTo},
+    reads::{LeaderRequest, Reads, ReplyTo},
     replay::{CatchUp, Replay},
     saving::Saving,
     slow_disk::SyncTimes,
@@ -379,7 +379,7 @@ impl<M: Machine> Replica<M> {
 
     /// The applied state and the current log time, unless this node may not serve reads.
     pub(crate) fn readable_state(&self) -> Result<(&State<M>, LogTime), Failure> {
-        if !self.may_read() || !self.has_state() {
+        if !self.may_read_locally() || !self.has_state() {
             let leader = self.consensus.leader();
             return Err(Failure::NotLeader { leader });
         }
@@ -533,19 +533,12 @@ impl<M: Machine> Replica<M> {
                 number,
                 query,
                 caller,
-            } => self.reads.add(PendingRead {
-                deadline_us: self.request_deadline_us(),
-                body: PendingReadBody::Read {
-                    number,
-                    query,
-                    caller,
-                },
-            }),
+            } => self.confirm_read(number, query, caller),
             Input::LocalRead {
                 number,
                 query,
                 caller,
-            } => self.enqueue_read(number, query, caller),
+            } => self.read_locally(number, query, caller),
             Input::Watch(request) => self.watch(request),
             Input::Renew { number, .. } if self.is_behind() => self.fail_as_behind(number),
             Input::Renew { number, of, caller } => match self.permits_renewal(&caller, of) {
@@ -589,7 +582,7 @@ impl<M: Machine> Replica<M> {
     }
 
     fn watch(&mut self, request: watch::Request) {
-        let may_read = self.may_read();
+        let may_read = self.may_read_locally();
         let notices = &mut self.output.notices;
         match request {
             // This node's state may be older than what the client has seen on another node.

@@ -73,10 +73,13 @@ impl Install {
 }
 
 impl<M: Machine> Replica<M> {
-    /// Whether this member has no state to serve from: it awaits a checkpoint, the end of its start,
+    /// Whether this member has no state to serve from: it awaits a checkpoint, the end of its replay,
     /// the log up to its own addition, or the end of a restore.
     pub(super) fn is_behind(&self) -> bool {
-        self.install.is_wanted() || !self.knows_users() || self.state.system().is_restoring
+        self.install.is_wanted()
+            || self.is_replaying()
+            || self.is_newcomer()
+            || self.state.system().is_restoring
     }
 
     /// Starts fetching the needed checkpoint, unless a fetch is in progress.

@@ -2,7 +2,10 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{AnswerBody, Failure, Query, Replica, reads::PendingReadBody};
+use super::{
+    AnswerBody, Failure, Query, Replica,
+    reads::{PendingRead, PendingReadBody},
+};
 use crate::{
     auth::{Auth, Caller, Denied, Permit},
     ids::{RequestNumber, Revision, SessionId},
@@ -67,6 +70,34 @@ impl<M: Machine> Replica<M> {
     /// Whether this node may serve reads: it must be admitted and not behind.
     pub(super) fn may_read(&self) -> bool {
         !self.is_behind() && self.admission.is_none()
+    }
+
+    /// Whether this node may also serve reads that no leader has confirmed.
+    pub(super) fn may_read_locally(&self) -> bool {
+        self.may_read() && !self.is_catching_up()
+    }
+
+    /// Serves a read from the applied state. While this member catches up, it waits for that.
+    pub(super) fn read_locally(&mut self, number: RequestNumber, query: Query<M>, caller: Caller) {
+        if self.may_read_locally() {
+            self.enqueue_read(number, query, caller);
+        } else if self.consensus.leader().is_some() {
+            self.confirm_read(number, query, caller);
+        } else {
+            self.fail_as_behind(number);
+        }
+    }
+
+    /// Serves a read once this member has everything that was committed at its arrival.
+    pub(super) fn confirm_read(&mut self, number: RequestNumber, query: Query<M>, caller: Caller) {
+        self.reads.add(PendingRead {
+            deadline_us: self.request_deadline_us(),
+            body: PendingReadBody::Read {
+                number,
+                query,
+                caller,
+            },
+        });
     }
 
     /// Queues a read that needs no further confirmation.

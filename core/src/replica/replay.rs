@@ -85,10 +85,15 @@ impl<M: Machine> Replica<M> {
     /// Whether the users and roles in the state are fit to authorize calls. They may still lag
     /// behind the leader's, like the rest of the state.
     pub(crate) fn knows_users(&self) -> bool {
-        let is_catching_up = self.catch_up.is_some_and(|it| {
+        !self.is_replaying() && !self.is_newcomer() && !self.is_catching_up()
+    }
+
+    /// Whether the state may lack what happened while this member was down. That stops only local
+    /// reads: the others go through the leader anyway.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.catch_up.is_some_and(|it| {
             self.consensus.leader().is_some() || self.now.boot_us < it.leader_by_us
-        });
-        !self.is_replaying() && !self.is_newcomer() && !is_catching_up
+        })
     }
 
     /// Starts the read that ends the catch-up, once a leader can confirm it.

@@ -125,7 +125,7 @@ impl<M: Machine> Replica<M> {
         self.status.keys = self.state.keyspace().len();
         self.status.state_bytes = self.state.bytes();
         self.status.watching = self.watchers.load();
-        self.status.is_behind = self.is_behind();
+        self.status.is_behind = self.is_behind() || self.is_catching_up();
         if self.leadership.is_none() && !self.status.clocks.is_empty() {
             self.status.clocks = Arc::default();
         }

@@ -99,12 +99,14 @@ fn a_member_that_missed_a_change_of_users_catches_up_before_it_serves() {
     cluster.run_ms(200);
     cluster.restart(away, 2);
     (cluster.cut, cluster.delay_us) = (Vec::new(), 20_000);
-    let mut outcomes = (0..100).map(|_| {
+    for _ in 0..100 {
         cluster.run_ms(10);
-        cluster.read_locally(away)
-    });
-    let first = outcomes.find(|it| !it.starts_with("Err(NotLeader"));
-    assert_eq!(first.as_deref(), Some(DENIED));
+        let outcome = cluster.read_locally(away);
+        assert!(!outcome.starts_with("Ok(Query"), "{outcome}");
+    }
+    assert_eq!(cluster.read_locally(away), DENIED);
+    let mut late = cluster.nodes[&away].outcomes.values();
+    assert!(late.all(|it| matches!(it, Ok(AnswerBody::Denied(_)))));
 }
 
 #[test]
