@@ -107,6 +107,10 @@ fn choose(context: &mut SimContext) -> Option<Kind> {
     if total == 0 {
         return None;
     }
+    // Only then does a member often lead while it replays an old shortage of space.
+    if context.settings.has_small_quota() && context.rng.chance(150_000) {
+        return Some(Kind::CrashAll);
+    }
     let mut drawn = context.rng.below(total);
     for (_, (kind, weight)) in enabled() {
         if drawn < *weight {
@@ -189,6 +193,16 @@ fn partition(kind: Kind, nodes: &[Node], actors: usize, context: &mut SimContext
         }
     }
     end_later(since, context);
+}
+
+/// Cuts a node off from the others, for longer than it waits for a leader after a start.
+pub(crate) fn isolate(node: usize, context: &mut SimContext) {
+    let since = context.network.begin();
+    for other in (0..context.settings.nodes).filter(|other| *other != node) {
+        context.network.cut(node, other);
+        context.network.cut(other, node);
+    }
+    context.schedule(context.now_us + 3_000_000, Event::NetworkHeals { since });
 }
 
 fn storm(context: &mut SimContext) {

@@ -30,7 +30,7 @@ use conclave_core::{
 };
 use conclave_primitives::Primitives;
 
-use self::install::Receiving;
+use self::{install::Receiving, log_reads::SlowReplay};
 pub(crate) use self::{
     install::{Step, run_step},
     log_reads::Reading,
@@ -116,8 +116,8 @@ struct Running {
     applied: u64,
     /// The commit index that it found at its start.
     saved_commit: Index,
-    /// How much longer each read of the log takes until that is applied.
-    replay_delay_us: u64,
+    /// Set if it reads its log slowly until that is applied.
+    slow_replay: Option<SlowReplay>,
 }
 
 /// A sync in progress. The log cannot be used until it ends.

@@ -19,6 +19,7 @@ use crate::{
     checkers::leases::Leader,
     sim::{
         context::{CallInfo, Event, Reply, SimContext},
+        faults,
         tally::{Fault, Operation},
     },
 };
@@ -190,6 +191,7 @@ impl Node {
         let has_new_users = served_users.is_some_and(|before| before != status.auth.revision());
         if has_new_users && context.faults_active() && context.rng.chance(CRASHES_WITH_NEW_USERS) {
             context.tally.fault(Fault::CrashWithNewUsers);
+            faults::isolate(index, context);
             return self.crash_for_a_while(context);
         }
         if let Some(at) = installed {

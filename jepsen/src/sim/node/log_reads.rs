@@ -1,6 +1,6 @@
 //! Reads of evicted log entries. They take time, during which the log is written and compacted.
 
-use conclave_core::{log::Location, replica::LogRead};
+use conclave_core::{ids::Index, log::Location, replica::LogRead};
 
 use super::{Node, id};
 use crate::sim::{
@@ -12,6 +12,25 @@ use crate::sim::{
 const FAILS: u64 = 5_000;
 /// The most bytes that a read asks for. Small, so that catching up takes many reads.
 const READ_BYTES_MAX: u64 = 24 << 10;
+
+/// A replay that an election can overtake, however short the log is.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlowReplay {
+    entries_per_read: Index,
+    delay_us: u64,
+}
+
+impl SlowReplay {
+    const READS: u64 = 16;
+
+    /// Slows down half of all replays, to take up to three seconds for this many entries.
+    pub(super) fn draw(entries: Index, context: &mut SimContext) -> Option<Self> {
+        context.rng.chance(500_000).then(|| Self {
+            entries_per_read: entries.div_ceil(Self::READS),
+            delay_us: context.rng.between(200_000, 3_000_000) / Self::READS,
+        })
+    }
+}
 
 /// A read in progress.
 #[derive(Debug)]
@@ -29,15 +48,21 @@ impl Node {
         };
         for read in running.replica.take_log_reads() {
             let is_replay = read.member == id(self.index) && running.applied < running.saved_commit;
-            let delay_us =
-                running.replay_delay_us * u64::from(is_replay && context.faults_active());
-            if delay_us > 0 {
+            let (mut indexes, mut delay_us) = (read.indexes.clone(), 0);
+            let mut bytes_max = 1 + context.rng.below(READ_BYTES_MAX);
+            if let Some(slow) = running
+                .slow_replay
+                .filter(|_| is_replay && context.faults_active())
+            {
                 context.tally.fault(Fault::SlowReplay);
+                indexes.end = indexes
+                    .end
+                    .min(indexes.start + slow.entries_per_read.max(1));
+                (bytes_max, delay_us) = (u64::MAX, slow.delay_us);
             }
-            let bytes_max = 1 + context.rng.below(READ_BYTES_MAX);
             let reading = Box::new(Reading {
                 boot: self.boot,
-                location: running.log.locate(read.indexes.clone(), bytes_max),
+                location: running.log.locate(indexes, bytes_max),
                 read,
             });
             let takes_us = 10 + context.rng.skewed(context.settings.sync_us) * self.slowness;

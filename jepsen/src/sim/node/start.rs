@@ -15,7 +15,7 @@ use conclave_core::{
     state::State,
 };
 
-use super::{CLUSTER, LAYOUT, Node, Running, id};
+use super::{CLUSTER, LAYOUT, Node, Running, SlowReplay, id};
 use crate::sim::{
     alarm::{Alarm, Owner},
     clock::{self, Clock},
@@ -34,14 +34,6 @@ fn wrong_ms(index: usize, context: &mut SimContext) -> i64 {
     // With membership changes, any member may become the only one.
     match index < (context.settings.nodes - 1) / 2 && !context.settings.members {
         true => drawn,
-        false => 0,
-    }
-}
-
-/// Half of the replays are slow enough for an election to overtake them.
-fn replay_delay_us(context: &mut SimContext) -> u64 {
-    match context.rng.chance(500_000) {
-        true => context.rng.between(5_000, 100_000),
         false => 0,
     }
 }
@@ -156,7 +148,7 @@ impl Node {
             calls: 0,
             applied: restored,
             saved_commit,
-            replay_delay_us: replay_delay_us(context),
+            slow_replay: SlowReplay::draw(saved_commit.saturating_sub(restored), context),
         });
         self.paused = false;
         self.alarm.stop();
