@@ -14,11 +14,13 @@ pub(crate) struct Alarms {
 }
 
 impl Alarms {
-    /// The state after an entry of this term.
-    pub(crate) fn applied(&mut self, term: Term, bytes: u64, is_raised: bool) {
-        if bytes > self.quota_bytes && !is_raised {
+    /// The state after an entry of this term. Returns whether it calls for the alarm.
+    pub(crate) fn applied(&mut self, term: Term, bytes: u64, is_raised: bool) -> bool {
+        let is_due = bytes > self.quota_bytes && !is_raised;
+        if is_due {
             self.due_in = Some(term);
         }
+        is_due
     }
 
     /// The leader of this term raises the alarm.

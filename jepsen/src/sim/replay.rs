@@ -63,6 +63,8 @@ pub(crate) struct Replay {
     pub(crate) majority: Majority,
     pub(crate) permissions: Permissions,
     pub(crate) justified: Alarms,
+    /// The last entry after which the no-space alarm was due, or 0.
+    pub(crate) last_shortage: Index,
     log_time: u64,
     /// When each session was opened, in log time.
     opened_at: BTreeMap<SessionId, u64>,
@@ -84,6 +86,7 @@ impl Default for Replay {
             majority: Majority::default(),
             permissions: Permissions::default(),
             justified: Alarms::default(),
+            last_shortage: 0,
             log_time: 0,
             opened_at: BTreeMap::new(),
             alarms: Vec::new(),
@@ -214,7 +217,9 @@ impl Replay {
             self.command(entry.term, command, response, histories)?;
         }
         let is_raised = self.state.system().is_out_of_space();
-        (self.justified).applied(entry.term, self.state.bytes(), is_raised);
+        if (self.justified).applied(entry.term, self.state.bytes(), is_raised) {
+            self.last_shortage = entry.index;
+        }
         let newest = self.state.keyspace().revision();
         self.others(newest, histories);
         match histories.keys.model.revision() == newest {

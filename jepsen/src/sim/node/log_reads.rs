@@ -1,5 +1,7 @@
 //! Reads of evicted log entries. They take time, during which the log is written and compacted.
 
+use std::{cmp::Ordering, ops::Range};
+
 use conclave_core::{ids::Index, log::Location, replica::LogRead};
 
 use super::{Node, id};
@@ -18,17 +20,31 @@ const READ_BYTES_MAX: u64 = 24 << 10;
 pub(super) struct SlowReplay {
     entries_per_read: Index,
     delay_us: u64,
+    /// It stalls before this entry, in a state that calls for an alarm. Chance rarely stops there.
+    stalls_at: Index,
 }
 
 impl SlowReplay {
     const READS: u64 = 16;
+    const STALL_US: u64 = 3_000_000;
 
-    /// Slows down half of all replays, to take up to three seconds for this many entries.
+    /// Slows down half of all replays, to take a few seconds for this many entries.
     pub(super) fn draw(entries: Index, context: &mut SimContext) -> Option<Self> {
         context.rng.chance(500_000).then(|| Self {
-            entries_per_read: entries.div_ceil(Self::READS),
+            entries_per_read: entries.div_ceil(Self::READS).max(1),
             delay_us: context.rng.between(200_000, 3_000_000) / Self::READS,
+            stalls_at: context.checks.replay.last_shortage + 1,
         })
+    }
+
+    /// The first part of `wanted` to read at once, and how much longer that takes.
+    fn next_read(&self, wanted: Range<Index>) -> (Range<Index>, u64) {
+        let end = wanted.end.min(wanted.start + self.entries_per_read);
+        match wanted.start.cmp(&self.stalls_at) {
+            Ordering::Less => (wanted.start..end.min(self.stalls_at), 0),
+            Ordering::Equal if self.stalls_at > 1 => (wanted.start..end, Self::STALL_US),
+            _ => (wanted.start..end, self.delay_us),
+        }
     }
 }
 
@@ -55,10 +71,8 @@ impl Node {
                 .filter(|_| is_replay && context.faults_active())
             {
                 context.tally.fault(Fault::SlowReplay);
-                indexes.end = indexes
-                    .end
-                    .min(indexes.start + slow.entries_per_read.max(1));
-                (bytes_max, delay_us) = (u64::MAX, slow.delay_us);
+                (indexes, delay_us) = slow.next_read(indexes);
+                bytes_max = u64::MAX;
             }
             let reading = Box::new(Reading {
                 boot: self.boot,
