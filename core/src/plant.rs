@@ -160,10 +160,10 @@ plants! {
     ReleaseAHeldJobEarly "release-a-held-job-early" 1,
     LoseAReplacement "lose-a-replacement" 1,
     ReadWithoutPermission "read-without-permission" 1,
-    ServeWhileReplaying "serve-while-replaying" 1,
-    ChangeUsersBeforeSaving "change-users-before-saving" 1,
-    ServeBeforeCatchingUp "serve-before-catching-up" 1,
-    ProposeWhileReplaying "propose-while-replaying" 1,
+    ServeWhileReplaying "serve-while-replaying" 3,
+    ChangeUsersBeforeSaving "change-users-before-saving" 8,
+    ServeBeforeCatchingUp "serve-before-catching-up" 2,
+    ProposeWhileReplaying "propose-while-replaying" 10,
 }
 
 /// The planted bugs that show only during membership changes.

@@ -352,7 +352,7 @@ impl<M: Machine> Replica<M> {
     /// Whether clients await responses. Excludes queued waits (e.g. for locks), which may not end.
     pub fn owes_answers(&self) -> bool {
         self.clients.wait_for_leader()
-            || !self.reads.is_empty()
+            || self.reads.is_awaited()
             || !self.queries.is_empty()
             || !self.hashings.is_empty()
     }

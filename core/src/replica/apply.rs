@@ -105,7 +105,8 @@ impl<M: Machine> Replica<M> {
         if leading.is_none() {
             self.clock.follow(system.log_time());
         }
-        if self.is_replaying() || self.catch_up.is_some() && leading != Some(entry.term) {
+        let may_be_old = self.catch_up.is_some() && leading != Some(entry.term);
+        if self.is_replaying() || may_be_old {
             self.wall_clock.resume(system.date_ms(), self.now);
         } else if leading != Some(entry.term) || system.date_ms() < wall_ms {
             // If the wall clock went back, an operator reset it.

@@ -113,8 +113,12 @@ impl<M: Machine> Reads<M> {
         self.fresh.push(ask);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.fresh.is_empty() && self.asked.is_empty() && self.confirmed.is_empty()
+    /// Whether a client waits for one of the requests.
+    pub(super) fn is_awaited(&self) -> bool {
+        let asked = self.asked.iter().flat_map(|asked| &asked.asks);
+        let confirmed = self.confirmed.iter().flat_map(|(_, asks)| asks);
+        let mut all = asked.chain(confirmed).chain(&self.fresh);
+        all.any(|ask| !matches!(ask.body, PendingReadBody::CatchUp))
     }
 
     pub(super) fn has_fresh(&self) -> bool {

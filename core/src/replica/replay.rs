@@ -5,8 +5,8 @@
 //! change of users is applied only once its commit is durable, and a member that finds such a change
 //! beyond its commit index waits until it learns the outcome.
 //!
-//! If there is a leader, the member also catches up with it first, since users may have changed
-//! while it was down. Without one it serves what it has, so that a stale snapshot can be saved.
+//! The member also catches up with the leader first, since users may have changed while it was
+//! down. If it finds none, it serves what it has, so that a stale snapshot can be saved.
 
 use bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -49,10 +49,11 @@ impl Replay {
 /// A member's first round of catching up with the leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CatchUp {
-    /// Until when it waits for a leader to appear, by CLOCK_BOOTTIME.
+    /// Until when it waits for a leader, by CLOCK_BOOTTIME. Once it has seen one it waits for ever,
+    /// since a member that lags far behind often loses touch with it.
     leader_by_us: u64,
     /// Whether a read is under way, whose end shows that it has caught up.
-    pub(super) is_reading: bool,
+    is_reading: bool,
     /// Whether it was elected too early, and has passed the leadership on.
     has_yielded: bool,
 }
@@ -88,8 +89,8 @@ impl<M: Machine> Replica<M> {
         !self.is_replaying() && !self.is_newcomer() && !self.is_catching_up()
     }
 
-    /// Whether the state may lack what happened while this member was down. That stops only local
-    /// reads: the others go through the leader anyway.
+    /// Whether the state may lack what happened while this member was down. Of the replica's work,
+    /// that stops only local reads: the rest goes through the leader anyway.
     pub(super) fn is_catching_up(&self) -> bool {
         self.catch_up.is_some_and(|it| {
             self.consensus.leader().is_some() || self.now.boot_us < it.leader_by_us
@@ -98,18 +99,18 @@ impl<M: Machine> Replica<M> {
 
     /// Starts the read that ends the catch-up, once a leader can confirm it.
     pub(super) fn continue_catch_up(&mut self) {
-        let Some(catch_up) = self.catch_up.filter(|it| !it.is_reading) else {
+        let can_confirm = self.can_confirm();
+        self.catch_up.take_if(|_| planted!(ServeBeforeCatchingUp));
+        let Some(catch_up) = self.catch_up.as_mut().filter(|it| !it.is_reading) else {
             return;
         };
-        if planted!(ServeBeforeCatchingUp) {
-            self.catch_up = None;
-        } else if self.can_confirm() {
-            self.catch_up = Some(CatchUp {
-                is_reading: true,
-                ..catch_up
-            });
+        if self.consensus.leader().is_some() {
+            catch_up.leader_by_us = u64::MAX;
+        }
+        if can_confirm {
+            catch_up.is_reading = true;
             self.reads.add(PendingRead {
-                deadline_us: self.request_deadline_us(),
+                deadline_us: u64::MAX,
                 body: PendingReadBody::CatchUp,
             });
         }
@@ -123,6 +124,7 @@ impl<M: Machine> Replica<M> {
         let is_stuck = self.leadership.as_ref().is_some_and(|leadership| {
             leadership.term != self.state.term()
                 && self.consensus.has_committed_in_term()
+                && self.state.applied() + 1 < self.consensus.committed()
                 && self.now.boot_us >= leadership.since_us + patience_us
         });
         if !is_stuck || self.catch_up.is_none_or(|it| it.has_yielded) {

@@ -197,11 +197,8 @@ impl<M: Machine> Replica<M> {
                 | PendingReadBody::Command(Submission { number, .. }) => {
                     self.fail(number, Failure::NotLeader { leader });
                 }
-                PendingReadBody::CatchUp => {
-                    if let Some(catch_up) = &mut self.catch_up {
-                        catch_up.is_reading = false;
-                    }
-                }
+                // It has no deadline.
+                PendingReadBody::CatchUp => {}
                 PendingReadBody::Renewal(renewal) => {
                     if !renewal.request.only_asks
                         && let Some(leadership) = &mut self.leadership

@@ -38,8 +38,10 @@ pub(crate) struct Permissions {
     changes: BTreeMap<Index, Rules>,
     /// By node: the highest index that it has applied, or found as its commit index at a start.
     reached: BTreeMap<usize, Index>,
-    /// By node: the highest index that any node had applied at its last start.
+    /// By node: the highest index that any node had applied at its last start, until it has a leader.
     missed: BTreeMap<usize, Index>,
+    /// The same, once it has had one.
+    owed: BTreeMap<usize, Index>,
 }
 
 impl Permissions {
@@ -64,18 +66,20 @@ impl Permissions {
     /// A node starts while the cluster has applied this entry.
     pub(crate) fn starts(&mut self, node: usize, applied: Index) {
         self.missed.insert(node, applied);
+        self.owed.remove(&node);
     }
 
-    /// A node is ready to serve with the state at `applied`. One that has a leader must also know
-    /// the changes from while it was down.
-    pub(crate) fn serves(&self, node: usize, applied: Index, has_leader: bool) -> Verdict {
-        let missed = self.missed.get(&node).filter(|_| has_leader);
-        let reached = self
-            .reached
-            .get(&node)
-            .max(missed)
-            .copied()
-            .unwrap_or_default();
+    /// A node has a leader. From now on, it must also know the changes from while it was down.
+    pub(crate) fn has_leader(&mut self, node: usize) {
+        if let Some(missed) = self.missed.remove(&node) {
+            self.owed.insert(node, missed);
+        }
+    }
+
+    /// A node is ready to serve with the state at `applied`.
+    pub(crate) fn serves(&self, node: usize, applied: Index) -> Verdict {
+        let reached = self.reached.get(&node).max(self.owed.get(&node));
+        let reached = reached.copied().unwrap_or_default();
         match self.changes.range(..=reached).next_back() {
             Some((changed, _)) if applied < *changed => broken(
                 CURRENT_USERS,
@@ -135,10 +139,10 @@ mod tests {
     fn a_node_must_not_serve_without_a_change_that_it_had_reached() {
         let mut permissions = history();
         permissions.reaches(0, 25);
-        assert_eq!(permissions.serves(0, 20, true), Ok(()));
-        assert_eq!(permissions.serves(1, 0, true), Ok(()));
+        assert_eq!(permissions.serves(0, 20), Ok(()));
+        assert_eq!(permissions.serves(1, 0), Ok(()));
         assert_eq!(
-            permissions.serves(0, 19, false).unwrap_err().checker,
+            permissions.serves(0, 19).unwrap_err().checker,
             CURRENT_USERS
         );
     }
@@ -147,7 +151,8 @@ mod tests {
     fn a_node_with_a_leader_must_know_the_changes_that_it_missed() {
         let mut permissions = history();
         permissions.starts(0, 35);
-        assert_eq!(permissions.serves(0, 25, false), Ok(()));
-        assert!(permissions.serves(0, 25, true).is_err());
+        assert_eq!(permissions.serves(0, 25), Ok(()));
+        permissions.has_leader(0);
+        assert!(permissions.serves(0, 25).is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! Holds calls while this member is starting.
 //!
 //! Every call passes here before its caller is identified, so no service ever sees the users of a
-//! member that still replays its log.
+//! member that still replays its log or catches up with the leader.
 
 use std::time::Duration;
 

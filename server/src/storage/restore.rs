@@ -122,7 +122,7 @@ pub fn from_snapshot_with(
 
 /// Whether a restore cannot keep this apply version, even if a member holds the upgrade.
 #[doc(hidden)]
-pub fn upgrades(apply_version: u32) -> bool {
+pub fn must_upgrade(apply_version: u32) -> bool {
     apply_version != 0 && FirstCheckpoint::apply_version(apply_version) != apply_version
 }
 
@@ -152,7 +152,7 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
     }
     let mut state = replay(path, state, &old.recovered.entries)?;
     let version = state.system().apply_version();
-    if settings.hold_upgrade && upgrades(version) {
+    if settings.hold_upgrade && must_upgrade(version) {
         let why = format!(
             "forcing a new cluster would finish the upgrade from apply version {version}; start \
              without --hold-upgrade, or go back to the old release first"

@@ -277,7 +277,7 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
         restore::from_snapshot_with(&snapshot, &options, revisions).map_err(failed)?;
     drop(progress);
     warn_of_losses(&snapshot, &contents);
-    if let Some(version) = version.filter(|it| restore::upgrades(*it)) {
+    if let Some(version) = version.filter(|it| restore::must_upgrade(*it)) {
         output::report_line(&format!(
             "the restore upgrades this data from apply version {version}, even with --hold-upgrade; \
              to stay with the old release, restore with its program"

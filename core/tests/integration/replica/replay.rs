@@ -110,6 +110,28 @@ fn a_member_that_missed_a_change_of_users_catches_up_before_it_serves() {
 }
 
 #[test]
+fn a_member_that_loses_the_leader_while_it_catches_up_keeps_waiting() {
+    let mut cluster = Cluster::with_root();
+    let away = cluster.follower();
+    cluster.cut.push(away);
+    cluster.change_users(enable());
+    cluster.run_ms(200);
+    cluster.restart(away, 2);
+    (cluster.cut, cluster.delay_us) = (Vec::new(), 20_000);
+    while cluster.nodes[&away].replica.status().leader.is_none() {
+        cluster.run_ms(1);
+    }
+    cluster.cut.push(away);
+    cluster.run_ms(6 * ELECTION_MS);
+    let refused = cluster.read_locally(away);
+    assert!(refused.starts_with("Err(NotLeader"), "{refused}");
+    assert!(!cluster.nodes[&away].replica.owes_answers());
+    cluster.cut.clear();
+    cluster.run_ms(3 * ELECTION_MS);
+    assert_eq!(cluster.read_locally(away), DENIED);
+}
+
+#[test]
 fn a_member_that_is_elected_during_its_replay_hands_over() {
     let mut cluster = Cluster::ready(3);
     let (leader, slow) = (cluster.leader(), cluster.follower());

@@ -34,13 +34,11 @@ impl Checks {
     /// A node publishes its status, after a start or an event loop iteration.
     pub(crate) fn has_status(&mut self, node: usize, status: &Status) {
         self.replay.permissions.reaches(node, status.applied);
+        if status.leader.is_some() {
+            self.replay.permissions.has_leader(node);
+        }
         if !status.is_behind {
-            let has_leader = status.leader.is_some();
-            self.note(
-                self.replay
-                    .permissions
-                    .serves(node, status.applied, has_leader),
-            );
+            self.note(self.replay.permissions.serves(node, status.applied));
         }
     }
 

@@ -118,9 +118,10 @@ impl Check {
             Self::HasState if !context.handle.knows_users() => {
                 Err(ApiError::CatchingUp.to_string())
             }
-            Self::HasState if context.handle.status().is_behind => {
-                Err("this member is waiting for a checkpoint from another member".to_owned())
-            }
+            Self::HasState if context.handle.status().is_behind => Err(
+                "this member is waiting for a checkpoint from another member, or for entries"
+                    .to_owned(),
+            ),
             Self::Votes if !context.votes() => Err("this member is a learner".to_owned()),
             Self::HasState | Self::Votes => Ok(()),
             Self::Linearizable => is_ready(context)
