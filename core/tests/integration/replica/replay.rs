@@ -118,9 +118,11 @@ fn a_member_that_loses_the_leader_while_it_catches_up_keeps_waiting() {
     cluster.run_ms(200);
     cluster.restart(away, 2);
     (cluster.cut, cluster.delay_us) = (Vec::new(), 20_000);
-    while cluster.nodes[&away].replica.status().leader.is_none() {
-        cluster.run_ms(1);
-    }
+    let has_seen_leader = (0..100).any(|_| {
+        cluster.run_ms(10);
+        cluster.nodes[&away].replica.status().leader.is_some()
+    });
+    assert!(has_seen_leader);
     cluster.cut.push(away);
     cluster.run_ms(6 * ELECTION_MS);
     let refused = cluster.read_locally(away);
