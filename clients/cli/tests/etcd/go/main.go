@@ -140,6 +140,11 @@ func (r run) remains() {
 			kv.Key, kv.Value, kv.CreateRevision-r.start, kv.ModRevision-r.start, kv.Version)
 	}
 	leases, err := r.client.Leases(r.ctx)
+	// etcd lists leases from the member's own state, which may not have the last revoke yet.
+	for retry := 0; err == nil && len(leases.Leases) > 0 && retry < 20; retry++ {
+		time.Sleep(100 * time.Millisecond)
+		leases, err = r.client.Leases(r.ctx)
+	}
 	must(err)
 	fmt.Println("revisions:", got.Header.Revision-r.start, "leases:", len(leases.Leases))
 }
