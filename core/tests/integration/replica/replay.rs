@@ -90,8 +90,8 @@ fn a_member_that_crashes_right_after_enabling_authentication_still_requires_it()
     }
 }
 
-#[test]
-fn a_member_that_missed_a_change_of_users_catches_up_before_it_serves() {
+/// A follower that was away when authentication was enabled, and returns on a slow link.
+fn restarted_after_missing_a_change() -> (Cluster, NodeId) {
     let mut cluster = Cluster::with_root();
     let away = cluster.follower();
     cluster.cut.push(away);
@@ -99,6 +99,12 @@ fn a_member_that_missed_a_change_of_users_catches_up_before_it_serves() {
     cluster.run_ms(200);
     cluster.restart(away, 2);
     (cluster.cut, cluster.delay_us) = (Vec::new(), 20_000);
+    (cluster, away)
+}
+
+#[test]
+fn a_member_that_missed_a_change_of_users_catches_up_before_it_serves() {
+    let (mut cluster, away) = restarted_after_missing_a_change();
     for _ in 0..100 {
         cluster.run_ms(10);
         let outcome = cluster.read_locally(away);
@@ -111,13 +117,7 @@ fn a_member_that_missed_a_change_of_users_catches_up_before_it_serves() {
 
 #[test]
 fn a_member_that_loses_the_leader_while_it_catches_up_keeps_waiting() {
-    let mut cluster = Cluster::with_root();
-    let away = cluster.follower();
-    cluster.cut.push(away);
-    cluster.change_users(enable());
-    cluster.run_ms(200);
-    cluster.restart(away, 2);
-    (cluster.cut, cluster.delay_us) = (Vec::new(), 20_000);
+    let (mut cluster, away) = restarted_after_missing_a_change();
     let has_seen_leader = (0..100).any(|_| {
         cluster.run_ms(10);
         cluster.nodes[&away].replica.status().leader.is_some()
