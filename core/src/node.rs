@@ -548,9 +548,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             }
             *published = Arc::new(self.replica.status().clone());
         }
-        if !shared.knows_users.load(Ordering::Relaxed) && replica.knows_users() {
-            shared.knows_users.store(true, Ordering::Release);
-        }
+        (shared.knows_users).store(replica.knows_users(), Ordering::Release);
     }
 }
 

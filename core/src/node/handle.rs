@@ -134,7 +134,7 @@ impl<M: Machine> Handle<M> {
 
     /// Whether the users in [`Handle::status`] may authorize calls. Until a member has
     /// caught up after its start, they may lack changes, or be missing altogether.
-    /// Once true, it stays true.
+    /// A member that has waited in vain for a leader loses this again if it finds one later.
     pub fn knows_users(&self) -> bool {
         self.shared.knows_users.load(Ordering::Acquire)
     }

@@ -23,7 +23,7 @@ pub(super) struct Shared<M: Machine> {
     pub(super) peer_bytes_max: usize,
     pub(super) wake: Arc<dyn Fn() + Send + Sync>,
     pub(super) status: Mutex<Arc<Status>>,
-    /// Set after the first status with such users is published, and never cleared.
+    /// Set only while `status` has such users.
     pub(super) knows_users: AtomicBool,
     /// The highest apply version of each member in `Status::members`.
     pub(super) apply_versions: Mutex<BTreeMap<NodeId, u32>>,

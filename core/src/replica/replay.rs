@@ -124,6 +124,7 @@ impl<M: Machine> Replica<M> {
         let is_stuck = self.leadership.as_ref().is_some_and(|leadership| {
             leadership.term != self.state.term()
                 && self.consensus.has_committed_in_term()
+                // Its own first entry alone is no reason.
                 && self.state.applied() + 1 < self.consensus.committed()
                 && self.now.boot_us >= leadership.since_us + patience_us
         });

@@ -4,8 +4,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use conclave_client::{Access, KeyRange, Put, Resource};
 use conclave_proto::etcd::etcdserverpb::{
-    AuthenticateRequest, RangeRequest, SnapshotRequest, StatusRequest, WatchCreateRequest,
-    WatchRequest, auth_client::AuthClient, kv_client::KvClient,
+    AuthenticateRequest, HashKvRequest, RangeRequest, SnapshotRequest, StatusRequest,
+    WatchCreateRequest, WatchRequest, auth_client::AuthClient, kv_client::KvClient,
     maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
 };
 use futures_util::future::join_all;
@@ -188,4 +188,30 @@ async fn the_first_entries_after_an_outage_have_the_present_time() {
     // The replayed time would be at least three seconds early.
     let is_present = |it: &Value| u128::from(it["time_ms"].as_u64().unwrap()) > restarted_ms - 500;
     assert!(after.all(is_present), "{restarted_ms}: {history}");
+}
+
+#[tokio::test]
+async fn a_member_that_finds_a_leader_late_reveals_nothing_while_it_catches_up() {
+    let mut cluster = Cluster::start_with("restart-late", 3, FLAGS);
+    ready(cluster.ports(2).0).await;
+    assert_eq!(cluster.stop(2).await, 0);
+    with_revoked_user(&cluster).await;
+    (0..2).for_each(|node| cluster.kill(node));
+    cluster.spawn(2);
+    let member = MaintenanceClient::new(channel(&cluster, 2));
+    let hashed = async || {
+        let hash = member.clone().hash_kv(HashKvRequest::default()).await;
+        hash.map(|it| it.into_inner().hash_revision)
+    };
+    let own = eventually("its old state", || async { hashed().await.ok() }).await;
+    (0..2).for_each(|node| cluster.spawn(node));
+    eventually("a denial", || async {
+        match hashed().await {
+            Ok(revision) => assert_eq!(revision, own, "it hashed later keys for nobody"),
+            Err(status) if status.code() == Code::InvalidArgument => return Some(()),
+            Err(_) => {}
+        }
+        None
+    })
+    .await;
 }

@@ -253,3 +253,25 @@ fn a_new_leader_holds_commands_until_its_first_entry_is_applied() {
         assert!(outcome.starts_with(expected), "{outcome}");
     }
 }
+
+#[test]
+fn a_restarted_leader_that_loses_its_majority_waits_for_the_next_one() {
+    let mut cluster = Cluster::ready(3);
+    cluster.append_some(cluster.leader(), 1);
+    cluster.run_ms(200);
+    let members = [1, 2, 3].map(NodeId);
+    members.iter().for_each(|id| cluster.restart(*id, 2));
+    cluster.delay_us = 20_000;
+    let is_elected = (0..1_000).any(|_| {
+        cluster.run_ms(10);
+        (cluster.nodes.values()).any(|it| it.replica.status().role == Role::Leader)
+    });
+    assert!(is_elected);
+    let leader = cluster.leader();
+    cluster.cut.push(leader);
+    cluster.run_ms(20_000);
+    assert!(cluster.is_behind(leader));
+    cluster.cut.clear();
+    cluster.run_ms(2_000);
+    assert!(!members.iter().any(|id| cluster.is_behind(*id)));
+}
