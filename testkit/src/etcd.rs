@@ -22,6 +22,15 @@ impl Etcd {
         (!lacks("etcd")).then(|| Self::start(name, 1))
     }
 
+    /// The major, minor and patch version of the installed etcd.
+    pub fn version() -> Option<[u32; 3]> {
+        let printed = Command::new("etcd").arg("--version").output().ok()?.stdout;
+        let printed = String::from_utf8_lossy(&printed);
+        let version = printed.lines().next()?.strip_prefix("etcd Version: ")?;
+        let numbers = version.split(['.', '-']).map_while(|it| it.parse().ok());
+        Vec::from_iter(numbers).try_into().ok()
+    }
+
     /// Starts a cluster and does not wait for it.
     pub fn start(name: &str, size: usize) -> Self {
         Self::start_changed(name, size, |command| command)

@@ -13,11 +13,19 @@ use crate::support::{Cluster, Ended, eventually};
 
 /// Runs a scenario in a namespace: on etcd, if it is installed, and on Conclave.
 async fn on_both(name: &str, scenario: impl AsyncFn(Client)) {
+    on_etcd(name, &scenario).await;
+    on_conclave(name, &scenario).await;
+}
+
+async fn on_etcd(name: &str, scenario: impl AsyncFn(Client)) {
     if let Some(etcd) = Etcd::single(name) {
         let client = Client::connect(etcd.endpoints()).unwrap();
         eventually("etcd", || async { client.kv().get("k").await.ok() }).await;
         scenario(client.namespace("ns/")).await;
     }
+}
+
+async fn on_conclave(name: &str, scenario: impl AsyncFn(Client)) {
     let cluster = Cluster::ready(name, 1).await;
     scenario(cluster.client().namespace("ns/")).await;
 }
@@ -59,41 +67,59 @@ async fn history(kv: &Kv, revision: Option<i64>, limit: usize) -> (Vec<i64>, His
 
 #[tokio::test]
 async fn history_spans_deletions_and_ends_at_the_compaction() {
-    on_both("history", async |client| {
-        let kv = client.kv();
-        assert_eq!(history(&kv, None, 9).await, (vec![], HistoryEnd::Complete));
-        let mut all = Vec::new();
-        for _ in 0..2 {
-            put(&kv, "k2", "").await;
-            all.extend([put(&kv, "k", "1").await, put(&kv, "k", "2").await]);
-            put(&kv, "k2", "").await;
-            all.push(-delete(&kv, "k").await);
-        }
-        let latest = put(&kv, "k2", "").await;
-        all.reverse();
-        assert_eq!(
-            history(&kv, None, 9).await,
-            (all.clone(), HistoryEnd::Complete)
-        );
-        assert_eq!(
-            history(&kv, None, 4).await,
-            (all[..4].to_vec(), HistoryEnd::Limit)
-        );
-        assert_eq!(history(&kv, Some(all[2] - 1), 9).await.0, all[3..]);
-        // At a write, at a deletion, between lives, after a write, and after everything.
-        for (oldest, kept) in [
-            (all[4], 5),
-            (-all[3], 4),
-            (all[2] - 1, 3),
-            (all[1] + 1, 2),
-            (latest, 0),
-        ] {
-            kv.compact(oldest, true).await.unwrap();
-            let expected = (all[..kept].to_vec(), HistoryEnd::Compacted { oldest });
-            assert_eq!(history(&kv, None, 9).await, expected);
-        }
-    })
-    .await;
+    on_conclave("history", whole_history).await;
+    match Etcd::version() {
+        Some([3, 4, ..=30] | [3, 5, ..=12]) => on_etcd("history", history_of_an_old_etcd).await,
+        _ => on_etcd("history", whole_history).await,
+    }
+}
+
+async fn history_of_an_old_etcd(client: Client) {
+    let kv = client.kv();
+    put(&kv, "k", "1").await;
+    delete(&kv, "k").await;
+    assert_eq!(history(&kv, None, 9).await, (vec![], HistoryEnd::Unknown));
+    let (older, newer) = (put(&kv, "k", "2").await, put(&kv, "k", "3").await);
+    let listed = (vec![newer, older], HistoryEnd::Unknown);
+    assert_eq!(history(&kv, None, 9).await, listed);
+    kv.compact(newer, true).await.unwrap();
+    let listed = (vec![newer], HistoryEnd::Compacted { oldest: newer });
+    assert_eq!(history(&kv, None, 9).await, listed);
+}
+
+async fn whole_history(client: Client) {
+    let kv = client.kv();
+    assert_eq!(history(&kv, None, 9).await, (vec![], HistoryEnd::Complete));
+    let mut all = Vec::new();
+    for _ in 0..2 {
+        put(&kv, "k2", "").await;
+        all.extend([put(&kv, "k", "1").await, put(&kv, "k", "2").await]);
+        put(&kv, "k2", "").await;
+        all.push(-delete(&kv, "k").await);
+    }
+    let latest = put(&kv, "k2", "").await;
+    all.reverse();
+    assert_eq!(
+        history(&kv, None, 9).await,
+        (all.clone(), HistoryEnd::Complete)
+    );
+    assert_eq!(
+        history(&kv, None, 4).await,
+        (all[..4].to_vec(), HistoryEnd::Limit)
+    );
+    assert_eq!(history(&kv, Some(all[2] - 1), 9).await.0, all[3..]);
+    // At a write, at a deletion, between lives, after a write, and after everything.
+    for (oldest, kept) in [
+        (all[4], 5),
+        (-all[3], 4),
+        (all[2] - 1, 3),
+        (all[1] + 1, 2),
+        (latest, 0),
+    ] {
+        kv.compact(oldest, true).await.unwrap();
+        let expected = (all[..kept].to_vec(), HistoryEnd::Compacted { oldest });
+        assert_eq!(history(&kv, None, 9).await, expected);
+    }
 }
 
 #[tokio::test]

@@ -17,7 +17,10 @@ use crate::{
     kv::{
         Get, Kv,
         keys::{Event, EventKind},
-        watch::{Watch, replay::replay},
+        watch::{
+            Watch,
+            replay::{can_replay, replay},
+        },
     },
 };
 
@@ -54,6 +57,9 @@ pub enum HistoryEnd {
         /// The lowest revision that can still be read.
         oldest: i64,
     },
+    /// The key was absent before this, and may have been deleted. The server cannot tell, because
+    /// it is etcd before 3.4.31 or 3.5.13.
+    Unknown,
 }
 
 impl Kv {
@@ -83,6 +89,7 @@ impl Kv {
         let mut walk = Walk {
             kv: self,
             key,
+            finds_deletions: can_replay(self).await?,
             deletions: VecDeque::new(),
             window: FIRST_WINDOW,
         };
@@ -99,7 +106,8 @@ impl Kv {
                     at = event.kv.mod_revision - 1;
                     events.push(event);
                 }
-                Ok(None) => break HistoryEnd::Complete,
+                Ok(None) if walk.finds_deletions => break HistoryEnd::Complete,
+                Ok(None) => break HistoryEnd::Unknown,
                 Err(Error::Compacted { compacted: oldest }) => {
                     break HistoryEnd::Compacted { oldest };
                 }
@@ -118,6 +126,7 @@ impl Kv {
 struct Walk<'a> {
     kv: &'a Kv,
     key: Bytes,
+    finds_deletions: bool,
     /// The newest deletions in the last window, oldest first.
     deletions: VecDeque<Event>,
     /// The number of revisions in the next window.
@@ -140,7 +149,8 @@ impl Walk<'_> {
                 kv,
                 previous: None,
             })),
-            None => self.last_deletion(at, wanted).await,
+            None if self.finds_deletions => self.last_deletion(at, wanted).await,
+            None => Ok(None),
         }
     }
 

@@ -9,7 +9,6 @@ use crate::{
         Get, Kv,
         keys::{KeyRange, KeyValue},
         pages::read_pages,
-        watch::{Watch, replay::replay},
     },
 };
 
@@ -59,14 +58,20 @@ pub(super) async fn no_such_revision(kv: &Kv, key: &Bytes, revision: i64) -> Con
     }
 }
 
-/// The lowest readable revision, given a `compacted` one. Only a watch reports it.
+/// The lowest readable revision, given a `compacted` one. Only a watch reports it, and an old etcd
+/// may claim that the watch is current first. So this searches with reads.
 pub(super) async fn oldest_revision(kv: &Kv, key: &Bytes, compacted: i64) -> Result<i64, Error> {
-    let watch = Watch::new(key).from_revision(compacted).no_puts();
-    match replay(kv, watch, compacted, drop).await {
-        Err(Error::Compacted { compacted }) => Ok(compacted),
-        // The watch went to a member that has not applied the compaction yet.
-        replayed => replayed.map(|()| compacted + 1),
+    let read = |revision| kv.get(Get::new(key).at_revision(revision).count_only());
+    let (mut compacted, mut readable) = (compacted, read(0).await?.revision);
+    while readable - compacted > 1 {
+        let middle = compacted.midpoint(readable);
+        match read(middle).await {
+            Ok(_) => readable = middle,
+            Err(Error::Compacted { .. }) => compacted = middle,
+            Err(error) => return Err(error),
+        }
     }
+    Ok(readable)
 }
 
 /// Whether a key belongs to a running program: it is bound to a lease, or is a lock-delay.

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use conclave_proto::etcd::etcdserverpb::{
-    WatchProgressRequest, WatchRequest, watch_request::RequestUnion,
+    self, StatusRequest, WatchProgressRequest, WatchRequest, maintenance_client::MaintenanceClient,
+    watch_request::RequestUnion,
 };
 use tokio::time::{Instant, timeout};
 
@@ -11,11 +12,34 @@ use super::{Watch, Watcher};
 use crate::{
     error::Error,
     kv::{Kv, keys::Event, watch_state::Step},
-    transport::CALL_TIMEOUT,
+    transport::{CALL_TIMEOUT, READ_TIMEOUT, impl_with_header},
 };
+
+impl_with_header!(Etcd, etcdserverpb: StatusResponse);
 
 /// How often to ask whether all past events were sent. A server responds only once they are.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Whether the server can tell when a watch has received all past events, which [`replay`] needs.
+/// One that hides its version from this user is trusted, since only later versions do that.
+pub(crate) async fn can_replay(kv: &Kv) -> Result<bool, Error> {
+    let call = |line| async move { MaintenanceClient::new(line).status(StatusRequest {}).await };
+    match kv.transport.read(CALL_TIMEOUT, READ_TIMEOUT, call).await {
+        Ok(status) => Ok(reports_progress_correctly(&status.version)),
+        Err(error @ Error::Unreachable { .. }) => Err(error),
+        Err(_) => Ok(true),
+    }
+}
+
+/// Older versions of etcd report progress ahead of the events (etcd-io/etcd#15220), or never to a
+/// watch without events (etcd-io/etcd#17557).
+fn reports_progress_correctly(version: &str) -> bool {
+    let numbers = version.split(['.', '-']).map_while(|it| it.parse().ok());
+    !matches!(
+        Vec::<u32>::from_iter(numbers)[..],
+        [3, ..=3, ..] | [3, 4, ..=30] | [3, 5, ..=12]
+    )
+}
 
 /// Passes the watch's events to `each`, in order, up to and including revision `last`, which the
 /// cluster must have reached. Unlike a live watch, this fails if no server is reachable.
@@ -56,4 +80,19 @@ async fn step(watcher: &mut Watcher) -> Result<Step, Error> {
         requests.try_send(WatchRequest { request_union }).ok();
         Ok(Step::Nothing)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_versions_of_etcd_are_distrusted() {
+        for version in ["3.3.27", "3.4.30", "3.5.0-alpha.0", "3.5.12"] {
+            assert!(!reports_progress_correctly(version), "{version}");
+        }
+        for version in ["3.4.31", "3.5.13", "3.6.0", "4.0.0", ""] {
+            assert!(reports_progress_correctly(version), "{version}");
+        }
+    }
 }

@@ -25,6 +25,7 @@ pub(super) fn history(history: &History, format: Format) -> io::Result<()> {
         let (end, oldest) = match history.end {
             HistoryEnd::Complete => ("complete", None),
             HistoryEnd::Compacted { oldest } => ("compacted", Some(oldest)),
+            HistoryEnd::Unknown => ("unknown", None),
             _ => ("limit", None),
         };
         return output::json(&json!({
@@ -63,6 +64,11 @@ pub(super) fn history_end(history: &History) -> Option<String> {
             "history before revision {oldest} has been compacted, so earlier changes may be \
              missing{RETENTION_HINT}"
         )),
+        HistoryEnd::Unknown => Some(
+            "deletions, and the changes before them, may be missing: listing them needs etcd \
+             3.4.31, 3.5.13 or later"
+                .to_owned(),
+        ),
         _ => Some(format!(
             "there may be earlier changes; raise --limit, or continue with --rev {next}"
         )),
