@@ -22,8 +22,8 @@ const MALFORMED: Invalid = Invalid::Argument("request: cannot be decoded for thi
 
 macro_rules! define_call {
     (
-        releases { $($Releasing:ident $releasing_label:literal => $release:path,)* }
-        requires { $($Unary:ident $unary_label:literal => $work:path,)* }
+        releases { $($Releasing:ident $releasing_label:literal $releasing:tt $release:path,)* }
+        requires { $($Unary:ident $unary_label:literal $unary:tt $work:path,)* }
         others $others:tt
     ) => {
         /// Runs the named method on an encoded request. `None` if it cannot be called by name.
