@@ -17,7 +17,7 @@ use bytes::Bytes;
 use conclave_proto::internal::{Guard, Request};
 
 use crate::{
-    apply_version::{HISTORY_SINCE, RESTORE_NUMBERING_SINCE},
+    apply_version::{APPLY_VERSION, HISTORY_SINCE, RESTORE_NUMBERING_SINCE},
     auth::{Denied, Permit},
     history::{self, Category, Recorder},
     ids::{LogTime, Revision, SessionId},
@@ -46,6 +46,12 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     type Query: fmt::Debug;
     /// The result of a query.
     type QueryResult: fmt::Debug + Clone + PartialEq;
+
+    /// The highest apply version that this machine supports, at most [`APPLY_VERSION`]. A cluster
+    /// with such a member goes no higher.
+    fn apply_version_max() -> u32 {
+        APPLY_VERSION
+    }
 
     /// Builds the index from keys and records. Must equal the incrementally maintained index.
     fn rebuild(keyspace: &Keyspace, records: &Records) -> Self;

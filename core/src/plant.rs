@@ -164,6 +164,13 @@ plants! {
     ChangeUsersBeforeSaving "change-users-before-saving" 8,
     ServeBeforeCatchingUp "serve-before-catching-up" 2,
     ProposeWhileReplaying "propose-while-replaying" 10,
+    AcceptTheGuardOfAWaiter "accept-the-guard-of-a-waiter" 1,
+    ServeAParkedWait "serve-a-parked-wait" 1,
+    IgnoreAnExtension "ignore-an-extension" 1,
+    ForgetTheTurnOfAGroup "forget-the-turn-of-a-group" 1,
+    PurgeNewerJobs "purge-newer-jobs" 1,
+    FreeAKeyEarly "free-a-key-early" 1,
+    LetAJobWaitTooLong "let-a-job-wait-too-long" 1,
 }
 
 /// The planted bugs that show only during membership changes.

@@ -34,7 +34,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     answer::{Answer, AnswerBody, Fatal, SessionEvent, SessionEventBody},
-    apply_version::{APPLY_VERSION, REVISION_HASH_SINCE, WRITE_ORDERS_SINCE},
+    apply_version::{REVISION_HASH_SINCE, WRITE_ORDERS_SINCE},
     auth::{Caller, Permit},
     frozen::InProgress,
     history::{self, Call, Category},
@@ -607,7 +607,7 @@ impl<M: Machine> State<M> {
                 AnswerBody::Done
             }
             command::Body::RaiseApplyVersion(raise) => {
-                if raise.version > APPLY_VERSION {
+                if raise.version > M::apply_version_max() {
                     return Err(unknown(&format!("apply version {}", raise.version)));
                 }
                 self.system.raise_apply_version(raise.version);

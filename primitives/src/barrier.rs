@@ -38,7 +38,7 @@ use crate::{
     described::{Described, END_REASONS, Kind, code, decoded, session_ended},
     name::{INVALID, validate_name},
     permissions::Kind as Resource,
-    primitive::Primitive,
+    primitive::{Primitive, Read},
     waits::{self, Wait, WaitChange, Waits},
 };
 
@@ -78,7 +78,7 @@ pub enum Rejection {
 }
 
 /// Why waits changed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Note {
     /// A party arrived.
     Arrived,
@@ -93,7 +93,7 @@ pub enum Note {
 pub enum Event {}
 
 /// Asks for a page of the barriers that have waiters, sorted by name.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Query {
     /// List the barriers after this name.
     pub after: String,
@@ -141,8 +141,6 @@ impl Primitive for Barriers {
     type Kept = BarrierAnswer;
     type Note = Note;
     type Event = Event;
-    type Query = Query;
-    type QueryResult = QueryResult;
 
     fn rebuild(_: &Keyspace, records: &Records) -> Self {
         Self {
@@ -167,11 +165,6 @@ impl Primitive for Barriers {
     fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
         let name = self.waits.name_of(&record.key)?;
         Some(Resource::Barrier.write(permit, &text(&name)))
-    }
-
-    fn permits_query(&self, _: &Permit<'_>, _: View<'_>, _: &Query) -> Result<(), Denied> {
-        // The list omits what the caller may not read.
-        Ok(())
     }
 
     fn known_since(command: &BarrierCommand) -> u32 {
@@ -299,6 +292,19 @@ impl Primitive for Barriers {
         self.waits.end(context, place);
     }
 
+    fn may_be_awaited(place: &WaiterId) -> bool {
+        place.key.starts_with(WAITS)
+    }
+}
+
+impl Read<Query> for Barriers {
+    type Result = QueryResult;
+
+    fn permits_query(&self, _: &Permit<'_>, _: View<'_>, _: &Query) -> Result<(), Denied> {
+        // The list omits what the caller may not read.
+        Ok(())
+    }
+
     fn query(&self, view: View<'_>, Query { after, limit }: Query) -> QueryResult {
         let limit = match limit {
             0 => limits::LIST_BARRIERS_MAX,
@@ -331,10 +337,6 @@ impl Primitive for Barriers {
     fn work(result: &QueryResult) -> usize {
         let listed = result.barriers.iter().map(|it| 1 + it.session_names.len());
         listed.sum::<usize>() * limits::READ_STEPS_LISTED + result.skipped
-    }
-
-    fn may_be_awaited(place: &WaiterId) -> bool {
-        place.key.starts_with(WAITS)
     }
 }
 

@@ -61,7 +61,7 @@ use crate::{
     Invalid,
     described::{Described, Kind, session_ended},
     name, permissions,
-    primitive::Primitive,
+    primitive::{Primitive, Read},
     sequence::is_sequence,
 };
 
@@ -154,7 +154,7 @@ pub enum Event {
 }
 
 /// A read-only request.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Query {
     /// One lock, or a list of locks.
     Locks {
@@ -245,6 +245,11 @@ impl Contenders {
         match rules::held_as(self, &lock, guard.token) {
             Some(mode) if mode.is_shared() && !guard.allow_shared => Err(Rejection::NotExclusive),
             Some(_) => Ok(()),
+            None if conclave_core::planted!(AcceptTheGuardOfAWaiter)
+                && self.find(&lock, guard.token).is_some() =>
+            {
+                Ok(())
+            }
             None => Err(rules::not_holder(context, &lock, guard.token)),
         }
     }
@@ -257,8 +262,6 @@ impl Primitive for Contenders {
     type Kept = kept_answer::Contention;
     type Note = Note;
     type Event = Event;
-    type Query = Query;
-    type QueryResult = QueryResult;
 
     fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
         Self::rebuild(keyspace, records)
@@ -275,24 +278,6 @@ impl Primitive for Contenders {
 
     fn sessions(command: &Command) -> NamedSessions {
         sender(command).map_or_else(NamedSessions::default, |(id, _)| NamedSessions::sender(id))
-    }
-
-    fn permits_query(&self, permit: &Permit<'_>, _: View<'_>, query: &Query) -> Result<(), Denied> {
-        match query {
-            Query::Locks {
-                name: Some(name), ..
-            }
-            | Query::Elections {
-                name: Some(name), ..
-            }
-            | Query::Leader { name }
-            | Query::Check { name, .. } => permissions::read_keys(permit, name),
-            // Lists omit what the caller may not read, and core checks the session.
-            Query::Locks { .. }
-            | Query::Elections { .. }
-            | Query::GrantsOf(_)
-            | Query::Deadlocks => Ok(()),
-        }
     }
 
     fn known_since(command: &Command) -> u32 {
@@ -389,6 +374,58 @@ impl Primitive for Contenders {
         rules::end_wait(self, context, place);
     }
 
+    fn reach(command: &Command) -> usize {
+        match command {
+            Command::LockAcquireSet(command) => command.locks.len(),
+            _ => 0,
+        }
+    }
+
+    fn can_wait(&self, view: View<'_>, command: &Command) -> bool {
+        let (name, session, owner, wait_ms) = match command {
+            Command::LockAcquire(it) => (&it.name, it.session_id, &it.owner, it.wait_ms),
+            Command::ElectCampaign(it) => (&it.name, it.session_id, &it.owner, it.wait_ms),
+            _ => return false,
+        };
+        let session = SessionId(session);
+        wait_ms != Some(0) && rules::waits_long(self, view.keyspace, name, session, owner)
+    }
+
+    fn may_be_awaited(place: &WaiterId) -> bool {
+        // The key of any contender of this API.
+        name::session_of(&place.key).is_some()
+    }
+
+    fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes> {
+        mutex::outlives(self, record, reason, now)
+    }
+
+    fn follow(&self, overlay: &mut Overlay<'_>) {
+        rules::follow(self, overlay);
+    }
+}
+
+impl Read<Query> for Contenders {
+    type Result = QueryResult;
+
+    fn permits_query(&self, permit: &Permit<'_>, _: View<'_>, query: &Query) -> Result<(), Denied> {
+        match query {
+            Query::Locks {
+                name: Some(name), ..
+            }
+            | Query::Elections {
+                name: Some(name), ..
+            }
+            | Query::Leader { name }
+            | Query::Check { name, .. } => permissions::read_keys(permit, name),
+            // Lists omit what the caller may not read, and core checks the session.
+            Query::Locks { .. }
+            | Query::Elections { .. }
+            | Query::GrantsOf(_)
+            | Query::Deadlocks => Ok(()),
+        }
+    }
+
     fn query(&self, view: View<'_>, query: Query) -> QueryResult {
         match query {
             Query::Locks { name, after, limit } => listing::locks(self, view, name, after, limit),
@@ -433,36 +470,6 @@ impl Primitive for Contenders {
             QueryResult::Deadlocks { examined, .. } => work(*examined, 0),
             QueryResult::Leader(_) | QueryResult::Checked(_) => 1,
         }
-    }
-
-    fn reach(command: &Command) -> usize {
-        match command {
-            Command::LockAcquireSet(command) => command.locks.len(),
-            _ => 0,
-        }
-    }
-
-    fn can_wait(&self, view: View<'_>, command: &Command) -> bool {
-        let (name, session, owner, wait_ms) = match command {
-            Command::LockAcquire(it) => (&it.name, it.session_id, &it.owner, it.wait_ms),
-            Command::ElectCampaign(it) => (&it.name, it.session_id, &it.owner, it.wait_ms),
-            _ => return false,
-        };
-        let session = SessionId(session);
-        wait_ms != Some(0) && rules::waits_long(self, view.keyspace, name, session, owner)
-    }
-
-    fn may_be_awaited(place: &WaiterId) -> bool {
-        // The key of any contender of this API.
-        name::session_of(&place.key).is_some()
-    }
-
-    fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes> {
-        mutex::outlives(self, record, reason, now)
-    }
-
-    fn follow(&self, overlay: &mut Overlay<'_>) {
-        rules::follow(self, overlay);
     }
 }
 

@@ -40,7 +40,7 @@ use crate::{
     described::{Described, END_REASONS, Kind, code, decoded, session_ended},
     name::{INVALID, validate_name},
     permissions::Kind as Resource,
-    primitive::Primitive,
+    primitive::{Primitive, Read},
     waits::{self, Wait, WaitChange, Waits},
 };
 
@@ -82,7 +82,7 @@ pub enum Rejection {
 }
 
 /// Why counter records changed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Note {
     /// A client's command.
     Asked,
@@ -97,7 +97,7 @@ pub enum Note {
 pub enum Event {}
 
 /// A read-only request.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Query {
     /// The value of one counter.
     Get {
@@ -150,8 +150,6 @@ impl Primitive for Counters {
     type Kept = CounterAnswer;
     type Note = Note;
     type Event = Event;
-    type Query = Query;
-    type QueryResult = QueryResult;
 
     fn rebuild(_: &Keyspace, records: &Records) -> Self {
         Self {
@@ -182,14 +180,6 @@ impl Primitive for Counters {
         }
         let is_counter = record.key.starts_with(COUNTERS);
         is_counter.then(|| Resource::Counter.write(permit, &name_of(record)))
-    }
-
-    fn permits_query(&self, permit: &Permit<'_>, _: View<'_>, query: &Query) -> Result<(), Denied> {
-        match query {
-            Query::Get { name } => Resource::Counter.read(permit, name),
-            // The list omits what the caller may not read.
-            Query::List { .. } => Ok(()),
-        }
     }
 
     fn known_since(command: &CounterCommand) -> u32 {
@@ -351,6 +341,22 @@ impl Primitive for Counters {
         self.waits.end(context, place);
     }
 
+    fn may_be_awaited(place: &WaiterId) -> bool {
+        place.key.starts_with(WAITS)
+    }
+}
+
+impl Read<Query> for Counters {
+    type Result = QueryResult;
+
+    fn permits_query(&self, permit: &Permit<'_>, _: View<'_>, query: &Query) -> Result<(), Denied> {
+        match query {
+            Query::Get { name } => Resource::Counter.read(permit, name),
+            // The list omits what the caller may not read.
+            Query::List { .. } => Ok(()),
+        }
+    }
+
     fn query(&self, view: View<'_>, query: Query) -> QueryResult {
         match query {
             Query::Get { name } => {
@@ -368,10 +374,6 @@ impl Primitive for Counters {
                 counters, skipped, ..
             } => counters.len() * limits::READ_STEPS_LISTED + skipped,
         }
-    }
-
-    fn may_be_awaited(place: &WaiterId) -> bool {
-        place.key.starts_with(WAITS)
     }
 }
 

@@ -31,6 +31,7 @@ mod claims;
 mod commands;
 mod conflict;
 mod entry;
+mod error;
 mod find;
 mod group;
 mod history;
@@ -77,8 +78,10 @@ pub use self::{
     calendar::{Calendar, Interval, more_dates, upcoming},
     commands::Numbers,
     conflict::Conflict,
-    find::{Found, Search},
+    error::Error,
+    find::{Found, Search, SearchStep},
     index::JobNumber,
+    progress::{BatchInfo, BatchQuery},
     queries::{JobInfo, Query, QueryResult, QueueInfo, Which},
     retries::TIMED_OUT,
     schedules::{cron_as_written, has_same_rule},
@@ -94,7 +97,7 @@ use crate::{
     Invalid,
     described::{Described, END_REASONS, Kind, code, decoded, session_ended},
     name::INVALID,
-    primitive::Primitive,
+    primitive::{Primitive, Read},
 };
 
 /// The index of all queues.
@@ -156,7 +159,7 @@ pub enum Rejection {
 }
 
 /// Why queue records changed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Note {
     /// A worker's report.
     Reported,
@@ -189,12 +192,10 @@ pub enum End {
 impl Primitive for Queues {
     type Command = QueueCommand;
     type Reply = Reply;
-    type Rejection = Rejection;
+    type Rejection = Error;
     type Kept = QueueAnswer;
     type Note = Note;
     type Event = Event;
-    type Query = Query;
-    type QueryResult = QueryResult;
 
     fn rebuild(_: &Keyspace, records: &Records) -> Self {
         Self(Index::rebuild(records))
@@ -215,15 +216,6 @@ impl Primitive for Queues {
 
     fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
         self.permits_claim_or_wait(permit, record)
-    }
-
-    fn permits_query(
-        &self,
-        permit: &Permit<'_>,
-        view: View<'_>,
-        query: &Query,
-    ) -> Result<(), Denied> {
-        self.permits_queue_query(permit, view, query)
     }
 
     fn known_since(command: &QueueCommand) -> u32 {
@@ -297,12 +289,12 @@ impl Primitive for Queues {
         Some((SessionId(command.session_id), request))
     }
 
-    fn keep(response: Result<&Reply, &Rejection>) -> QueueAnswer {
+    fn keep(response: Result<&Reply, &Error>) -> QueueAnswer {
         let kept = |kind: Kept| QueueAnswer {
             kind: kind.into(),
             ..QueueAnswer::default()
         };
-        match response {
+        match response.map_err(|error| Rejection::from(error.clone())) {
             Ok(Reply::Numbers(numbers)) => QueueAnswer {
                 numbers: numbers.all.clone(),
                 known: numbers.known.clone(),
@@ -328,11 +320,11 @@ impl Primitive for Queues {
                 ..kept(Kept::Stepped)
             },
             Err(Rejection::StaleClaims(stale)) => QueueAnswer {
-                stale: stale.clone(),
+                stale,
                 ..kept(Kept::StaleClaims)
             },
             Err(Rejection::Full(queue)) => QueueAnswer {
-                queue: queue.clone(),
+                queue,
                 ..kept(Kept::Full)
             },
             Err(Rejection::TooManyWaits) => kept(Kept::TooManyWaits),
@@ -340,24 +332,24 @@ impl Primitive for Queues {
             Err(Rejection::Withdrawn) => kept(Kept::Withdrawn),
             Err(Rejection::BackoffAboveMax) => kept(Kept::BackoffAboveMax),
             Err(Rejection::SessionEnded(end)) => QueueAnswer {
-                code: code(&END_REASONS, end),
+                code: code(&END_REASONS, &end),
                 ..kept(Kept::SessionEnded)
             },
             Err(Rejection::Invalid(invalid)) => QueueAnswer {
-                code: code(&INVALID, invalid),
+                code: code(&INVALID, &invalid),
                 ..kept(Kept::Invalid)
             },
         }
     }
 
-    fn recall(kept: QueueAnswer) -> Option<Result<Reply, Rejection>> {
+    fn recall(kept: QueueAnswer) -> Option<Result<Reply, Error>> {
         let again = |number| Taken {
             number,
             token: kept.token,
             attempt: 0,
             job: None,
         };
-        Some(match Kept::try_from(kept.kind).ok()? {
+        let response = match Kept::try_from(kept.kind).ok()? {
             Kept::Numbers => Ok(Reply::Numbers(Numbers {
                 all: kept.numbers,
                 known: kept.known,
@@ -377,14 +369,15 @@ impl Primitive for Queues {
             Kept::BackoffAboveMax => Err(Rejection::BackoffAboveMax),
             Kept::SessionEnded => Err(Rejection::SessionEnded(decoded(&END_REASONS, kept.code)?)),
             Kept::Invalid => Err(Rejection::Invalid(decoded(&INVALID, kept.code)?)),
-        })
+        };
+        Some(response.map_err(Error::from))
     }
 
     fn execute(
         &self,
         context: &mut Context<'_>,
         command: QueueCommand,
-    ) -> Result<Executed<Reply, Note>, Rejection> {
+    ) -> Result<Executed<Reply, Note>, Error> {
         let session = SessionId(command.session_id);
         if session.0 != 0 {
             context.session(session).map_err(Rejection::SessionEnded)?;
@@ -411,7 +404,7 @@ impl Primitive for Queues {
         changes: &Changes,
         cause: Cause<'_, Note>,
         mut recorder: Option<&mut Recorder<'_>>,
-    ) -> Settled<Reply, Rejection, Event> {
+    ) -> Settled<Reply, Error, Event> {
         let mut settled = Settled::default();
         for change in &changes.records {
             let Some(effect) = self.0.update(change) else {
@@ -422,7 +415,8 @@ impl Primitive for Queues {
             }
             let (number, end) = match effect {
                 Effect::WaitEnded(place) => {
-                    settled.resolved.push((place, wait_ended(&cause)));
+                    let response = wait_ended(&cause).map_err(Error::from);
+                    settled.resolved.push((place, response));
                     continue;
                 }
                 Effect::Changed(number) => (number, None),
@@ -516,6 +510,23 @@ impl Primitive for Queues {
         Some(prost::Message::encode_to_vec(&state).into())
     }
 
+    fn may_be_awaited(place: &WaiterId) -> bool {
+        place.key.starts_with(stored::WAITS)
+    }
+}
+
+impl Read<Query> for Queues {
+    type Result = QueryResult;
+
+    fn permits_query(
+        &self,
+        permit: &Permit<'_>,
+        view: View<'_>,
+        query: &Query,
+    ) -> Result<(), Denied> {
+        self.permits_queue_query(permit, view, query)
+    }
+
     fn query(&self, view: View<'_>, query: Query) -> QueryResult {
         queries::run(&self.0, view, query)
     }
@@ -531,10 +542,6 @@ impl Primitive for Queues {
             } => (schedules.len(), *skipped),
         };
         listed * limits::READ_STEPS_LISTED + skipped
-    }
-
-    fn may_be_awaited(place: &WaiterId) -> bool {
-        place.key.starts_with(stored::WAITS)
     }
 }
 
@@ -608,7 +615,7 @@ fn dispatch(
     commands: &mut Commands<'_, '_>,
     (session, request): (SessionId, u64),
     command: Option<Command>,
-) -> Result<Outcome<Reply>, Rejection> {
+) -> Result<Outcome<Reply>, Error> {
     let changed = |all| {
         Reply::Numbers(Numbers {
             all,

@@ -75,8 +75,6 @@ impl Primitive for Sequences {
     type Kept = SequenceAnswer;
     type Note = ();
     type Event = Nothing;
-    type Query = ();
-    type QueryResult = ();
 
     fn rebuild(_: &Keyspace, _: &Records) -> Self {
         Self
@@ -100,10 +98,6 @@ impl Primitive for Sequences {
             lease,
             ..NamedSessions::sender(command.session_id)
         }
-    }
-
-    fn permits_query(&self, _: &Permit<'_>, _: View<'_>, (): &()) -> Result<(), Denied> {
-        Ok(())
     }
 
     fn known_since(_: &SequenceCommand) -> u32 {
@@ -184,12 +178,6 @@ impl Primitive for Sequences {
     fn withdraw(&self, _: &mut Context<'_>, _: SessionId, _: &dyn Fn(u64) -> bool) {}
 
     fn end_wait(&self, _: &mut Context<'_>, _: &WaiterId) {}
-
-    fn query(&self, _: View<'_>, (): ()) {}
-
-    fn work((): &()) -> usize {
-        0
-    }
 
     fn may_be_awaited(_: &WaiterId) -> bool {
         false

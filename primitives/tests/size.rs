@@ -14,7 +14,7 @@ use conclave_core::{
     replica::{Answer, AnswerBody},
     state::State,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{
     Command, DeleteRange, Entry, LockAcquire, LockRelease, OpenSession, Operation, Origin, Put,
     Request, Stamp, Txn, command::Body, operation::Operation as Kind,
@@ -33,10 +33,10 @@ const UNDER_PERCENT_MAX: u64 = 65;
 /// Commands per entry.
 const BATCH_SIZE: usize = 256;
 
-type Done = Answer<Primitives>;
+type Done = Answer<Coordinator>;
 
 struct Fixture {
-    state: State<Primitives>,
+    state: State<Coordinator>,
 }
 
 impl Fixture {
@@ -96,7 +96,7 @@ fn secret(number: u64) -> Vec<u8> {
 }
 
 fn acquire(name: String, session_id: i64, number: u64) -> Body {
-    conclave_primitives::command(Primitive::LockAcquire(LockAcquire {
+    conclave_primitives::coordinator::command(Primitive::LockAcquire(LockAcquire {
         name,
         session_id,
         request: Some(Request {
@@ -198,7 +198,7 @@ fn released_locks() -> Fixture {
         });
         let tokens: Vec<_> = tokens.collect();
         made.run(tokens.into_iter().enumerate().map(|(at, token)| {
-            conclave_primitives::command(Primitive::LockRelease(LockRelease {
+            conclave_primitives::coordinator::command(Primitive::LockRelease(LockRelease {
                 name: name(at),
                 session_id: sessions[at],
                 token,

@@ -34,7 +34,7 @@ use std::{
 use conclave_core::{
     checkpoint::Sink, ids::NodeId, node::Handle, replica::Fetch, roster::Roster, state::State,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{PeerGreeting, PeerMessage};
 use tokio::sync::{SetOnce, watch};
 
@@ -202,7 +202,7 @@ impl Peers {
     /// Dials peers and serves their connections forever. The tasks end with the runtime.
     pub(crate) async fn run(
         self: Arc<Self>,
-        handle: Handle<Primitives>,
+        handle: Handle<Coordinator>,
         sender: Arc<CheckpointSender>,
         listeners: Vec<(StdListener, Arc<Acceptor>)>,
     ) {

@@ -33,7 +33,7 @@ use conclave_core::{
     log::{Evicted, Identity, Inspection, Layout, Log, LogEntry, LogError, Membership, Recovered},
     state::State,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use rustix::io::Errno;
 
 pub(crate) use self::start_checks::{
@@ -59,7 +59,7 @@ pub(crate) struct Storage {
     pub(crate) evicted: Evicted,
     pub(crate) recovered: Recovered,
     /// `None` if the state must come from another member.
-    pub(crate) state: Option<State<Primitives>>,
+    pub(crate) state: Option<State<Coordinator>>,
     pub(crate) checkpoints: FjallCheckpoints,
 }
 

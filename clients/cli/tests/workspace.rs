@@ -61,8 +61,8 @@ const LAYERS: [(&str, &str); 6] = [
     ),
     (
         "primitives/src",
-        "inspect > contention > barrier counter queue sequence > permissions waits > name \
-         > described invariant primitive wire",
+        "released > coordinator visibility > contention > barrier counter queue sequence > permissions waits > name \
+         > described invariant primitive",
     ),
     (
         "jepsen/src",

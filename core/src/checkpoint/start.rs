@@ -35,11 +35,14 @@ pub fn restore_with<M: Machine>(
 ) -> Result<Option<State<M>>, RestoreError> {
     let log = WholeLog { evicted, recovered };
     let list = store.list().map_err(RestoreError::Store)?;
-    let mut newest_first = list.into_iter().rev().map(|at| (at, read(store, at)));
+    let mut newest_first = list
+        .into_iter()
+        .rev()
+        .map(|at| (at, read_for::<M>(store, at.into())));
     let chosen = match first_valid(&mut newest_first, log) {
         Ok(chosen) => chosen,
         Err(RestoreError::NoCheckpoint { .. } | RestoreError::Gap { .. })
-            if let Some(frozen) = incoming(store, log) =>
+            if let Some(frozen) = incoming::<M>(store, log) =>
         {
             super::adopt(store, frozen.applied).map_err(RestoreError::Store)?;
             Some(frozen)
@@ -59,8 +62,8 @@ pub fn restore_with<M: Machine>(
 }
 
 /// The received checkpoint, if the log continues from it.
-fn incoming(store: &impl CheckpointStore, log: WholeLog<'_>) -> Option<FrozenState> {
-    let frozen = read(store, Slot::Incoming).ok()?;
+fn incoming<M: Machine>(store: &impl CheckpointStore, log: WholeLog<'_>) -> Option<FrozenState> {
+    let frozen = read_for::<M>(store, Slot::Incoming).ok()?;
     log.check(&frozen).is_ok().then_some(frozen)
 }
 
@@ -102,6 +105,18 @@ pub fn read(store: &impl CheckpointStore, slot: impl Into<Slot>) -> Result<Froze
     let frozen = reader.finish()?;
     match slot {
         Slot::At(at) if frozen.applied != at => Err(Invalid::Mismatch.into()),
+        _ => Ok(frozen),
+    }
+}
+
+/// Like [`read`], and checks that the machine supports the checkpoint's apply version.
+pub(super) fn read_for<M: Machine>(
+    store: &impl CheckpointStore,
+    slot: Slot,
+) -> Result<FrozenState, ReadError> {
+    let frozen = read(store, slot)?;
+    match frozen.system.apply_version() {
+        needed if needed > M::apply_version_max() => Err(Invalid::ApplyVersion { needed }.into()),
         _ => Ok(frozen),
     }
 }

@@ -16,7 +16,9 @@ use std::{
 use bytes::Bytes;
 use conclave_proto::internal::CheckpointManifest;
 
-use super::{CheckpointStore, Invalid, Part, ReadError, Slot, manifest, read, records, verify};
+use super::{
+    CheckpointStore, Invalid, Part, ReadError, Slot, manifest, records, start::read_for, verify,
+};
 use crate::{ids::Index, limits, machine::Machine, state::State};
 
 /// How often the thread checks for shutdown while waiting for records.
@@ -278,7 +280,7 @@ fn receive(
 }
 
 fn load<M: Machine>(store: &mut impl CheckpointStore) -> Result<Done<M>, WriteError> {
-    match read(store, Slot::Incoming) {
+    match read_for::<M>(store, Slot::Incoming) {
         Ok(frozen) => Ok(Done::Received(Ok(Box::new(State::restore(frozen))))),
         Err(error) => reject(store, error),
     }

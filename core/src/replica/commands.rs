@@ -12,7 +12,7 @@ use super::{
     Arrived, Failure, Replica, Role, leadership::Leadership, reads::LeaderRequest, waiting::Pending,
 };
 use crate::{
-    apply_version::{APPLY_VERSION, APPLY_VERSION_FIRST},
+    apply_version::APPLY_VERSION_FIRST,
     ids::{Index, NodeId, RequestNumber, SessionId},
     keyspace::reach,
     limits,
@@ -324,7 +324,7 @@ impl<M: Machine> Replica<M> {
     fn published_version(&self) -> u32 {
         match self.config.hold_upgrade {
             true => self.state.system().apply_version().max(APPLY_VERSION_FIRST),
-            false => APPLY_VERSION,
+            false => M::apply_version_max(),
         }
     }
 

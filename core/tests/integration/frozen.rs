@@ -23,9 +23,9 @@ use prost::Message as _;
 const TERM: u64 = 1;
 
 #[derive(Debug, PartialEq)]
-struct Notes;
+struct Notes<const VERSION_MAX: u32 = { conclave_core::APPLY_VERSION }>;
 
-impl Machine for Notes {
+impl<const VERSION_MAX: u32> Machine for Notes<VERSION_MAX> {
     /// A session's request. Even request IDs acknowledge all earlier ones.
     type Command = (SessionId, Request);
     type Reply = ();
@@ -34,6 +34,10 @@ impl Machine for Notes {
     type Event = ();
     type Query = ();
     type QueryResult = ();
+
+    fn apply_version_max() -> u32 {
+        VERSION_MAX
+    }
 
     fn rebuild(_: &Keyspace, _: &Records) -> Self {
         Self
@@ -302,4 +306,27 @@ proptest! {
         prop_assert_eq!(restored, then);
         prop_assert_eq!(state, undisturbed);
     }
+}
+
+#[test]
+fn a_machine_stops_at_an_apply_version_above_its_own() {
+    use conclave_proto::internal::{Command, Entry, RaiseApplyVersion, command::Body};
+    let raise = |version| {
+        let command = Command {
+            body: Some(Body::RaiseApplyVersion(RaiseApplyVersion { version })),
+            ..Command::default()
+        };
+        let commands = vec![command];
+        let entry = Entry {
+            stamp: None,
+            commands,
+        }
+        .encode_to_vec()
+        .into();
+        State::<Notes<5>>::new(7)
+            .apply(1, TERM, &entry, |_| true)
+            .map(drop)
+    };
+    assert!(raise(5).is_ok());
+    assert!(raise(6).is_err());
 }

@@ -10,7 +10,7 @@ use conclave_proto::internal::{JobBatch, NewJob};
 use prost::Message as _;
 
 use super::{
-    Rejection, batch_index::Batch, commands::Commands, conflict::Conflict, index::JobNumber, stored,
+    Error, batch_index::Batch, commands::Commands, conflict::Conflict, index::JobNumber, stored,
 };
 
 /// How the current command has changed batches so far.
@@ -53,7 +53,7 @@ impl Commands<'_, '_> {
     ///
     /// The last job of any cycle joins an awaited batch and awaits one that has a held member. That
     /// takes no search to test, at the price of rejecting some jobs that would close no cycle.
-    pub(super) fn hold(&mut self, job: &mut NewJob) -> Result<(), Rejection> {
+    pub(super) fn hold(&mut self, job: &mut NewJob) -> Result<(), Error> {
         job.after.sort_unstable();
         job.after.dedup();
         job.after.retain(|name| self.is_unfinished(name));

@@ -14,7 +14,7 @@ use conclave_proto::internal::{
 use prost::Message as _;
 
 use super::{
-    Rejection, Reply, Taken,
+    Error, Rejection, Reply, Taken,
     claim_order::{Pick, picks},
     commands::{Commands, after},
     group::Group,
@@ -38,12 +38,12 @@ impl Commands<'_, '_> {
         session: SessionId,
         request: u64,
         take: QueueTake,
-    ) -> Result<Outcome<Reply>, Rejection> {
+    ) -> Result<Outcome<Reply>, Error> {
         validate_name(&take.queue).map_err(Rejection::Invalid)?;
         // Allowed above the quota, since claiming jobs is what drains a queue.
         self.context.gives_back();
         if self.room(session) == 0 {
-            return Err(Rejection::TooManyJobs);
+            return Err(Rejection::TooManyJobs.into());
         }
         let index = self.index.queue(&take.queue);
         let is_try = take.wait_ms == Some(0);
@@ -56,7 +56,7 @@ impl Commands<'_, '_> {
             }
         }
         if index.is_some_and(QueueIndex::is_at_waiter_limit) {
-            return Err(Rejection::TooManyWaits);
+            return Err(Rejection::TooManyWaits.into());
         }
         let revision = self.context.records.revision();
         let key = stored::wait_key(revision);
@@ -227,7 +227,9 @@ impl Commands<'_, '_> {
             ..before
         };
         self.write(pick.number, &state, bound(session));
-        if let Some(successor) = pick.successor {
+        if let Some(successor) = pick.successor
+            && !conclave_core::planted!(ForgetTheTurnOfAGroup)
+        {
             let stamped = JobState {
                 turn: pick.turn,
                 ..self.state(successor)

@@ -16,7 +16,7 @@ use conclave_proto::internal::{
 use prost::Message as _;
 
 use super::{
-    Rejection,
+    Error, Rejection,
     batches::BatchChanges,
     conflict::check_job,
     entry::Entry,
@@ -117,7 +117,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         result
     }
 
-    pub(super) fn put(&mut self, put: QueuePut) -> Result<Numbers, Rejection> {
+    pub(super) fn put(&mut self, put: QueuePut) -> Result<Numbers, Error> {
         self.put_all(put.jobs, &mut Growth::default())
     }
 
@@ -126,7 +126,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         &mut self,
         jobs: Vec<NewJob>,
         growth: &mut Growth,
-    ) -> Result<Numbers, Rejection> {
+    ) -> Result<Numbers, Error> {
         // Even a snapshot without jobs may predate job numbers that the old cluster issued.
         let before = self
             .newest()
@@ -173,7 +173,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             && !growth.is_none()
             && let Some((queue, _)) = growth.by_queue.first_key_value()
         {
-            return Err(Rejection::Full(queue.clone()));
+            return Err(Rejection::Full(queue.clone()).into());
         }
         if newest > before {
             let value = Newest { newest }.encode_to_vec();
@@ -236,6 +236,7 @@ impl<'a, 'b> Commands<'a, 'b> {
     pub(super) fn expires(&self, queue: &str, delay_ms: u64, due_ms: u64) -> LogTime {
         match (self.index.settings(queue).waiting_ms_max(), due_ms) {
             (0, _) | (_, 1..) => 0,
+            (max, 0) if planted!(LetAJobWaitTooLong) => after(self.context.now(), 2 * max),
             (max, 0) => after(self.context.now(), delay_ms.saturating_add(max)),
         }
     }
@@ -262,7 +263,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         queue: &str,
         (added, bytes): (i64, i64),
         growth: &mut Growth,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Error> {
         let settings = self.index.settings(queue);
         let index = self.index.queue(queue);
         let jobs = index.map_or(0, QueueIndex::len) as u64;
@@ -273,7 +274,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         let is_over = |old: u64, more: i64, max| more > 0 && old.saturating_add_signed(more) > max;
         let is_full = is_over(jobs, more, jobs_max) || is_over(old_bytes, more_bytes, bytes_max);
         match is_full && !growth.is_unlimited {
-            true => Err(Rejection::Full(queue.to_owned())),
+            true => Err(Rejection::Full(queue.to_owned()).into()),
             false => Ok(()),
         }
     }

@@ -3,18 +3,17 @@
 use conclave_core::limits::JOB_AWAITED_MAX;
 use conclave_proto::internal::{NewJob, Queue};
 
-use super::Rejection;
+use super::{Error, Rejection};
 use crate::{
     described::{Described, Kind},
     name::validate_name,
 };
 
-/// [`Rejection`] is exhaustive and released, so it cannot gain a variant. A conflict travels as
-/// `Rejection::Full` of a reserved name, which no queue can have: this prefix, the conflict's index
-/// in [`ALL`], a slash and the subject.
+/// Stored responses and the exhaustive [`Rejection`] hold a conflict as `Full` of a name that no
+/// queue can have: this prefix, the conflict's index in [`ALL`], a slash and the subject.
 const PREFIX: &str = "_conclave/conflict/";
 
-/// Why an ordering command is rejected; see [`Rejection::conflict`].
+/// Why an ordering command is rejected; see [`Error::Conflict`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages describe the variants")]
@@ -60,10 +59,14 @@ const ALL: [Conflict; 10] = [
 
 impl Conflict {
     /// The rejection of a command. `subject` is the batch of a cycle, and otherwise the queue.
-    pub(super) fn about(self, subject: &str) -> Rejection {
+    pub(super) fn about(self, subject: &str) -> Error {
+        Error::Conflict(self, subject.to_owned())
+    }
+
+    pub(super) fn reserved_name(self, subject: &str) -> String {
         let code = ALL.iter().position(|it| *it == self);
         let code = code.expect("every conflict is in the table");
-        Rejection::Full(format!("{PREFIX}{code}/{subject}"))
+        format!("{PREFIX}{code}/{subject}")
     }
 
     pub(super) fn describe(self, subject: &str) -> Described {
@@ -87,7 +90,7 @@ impl Rejection {
     }
 }
 
-pub(super) fn check_settings(queue: &str, settings: &Queue) -> Result<(), Rejection> {
+pub(super) fn check_settings(queue: &str, settings: &Queue) -> Result<(), Error> {
     let ordering = settings.ordering.unwrap_or_default();
     let conflict = if !ordering.halt_on_dead() {
         return Ok(());
@@ -102,7 +105,7 @@ pub(super) fn check_settings(queue: &str, settings: &Queue) -> Result<(), Reject
 }
 
 /// Checks a job's names, and that its options fit together.
-pub(super) fn check_job(job: &NewJob) -> Result<(), Rejection> {
+pub(super) fn check_job(job: &NewJob) -> Result<(), Error> {
     let batch = Some(&job.batch).filter(|batch| !batch.is_empty());
     let mut names = [&job.queue].into_iter().chain(batch).chain(&job.after);
     names.try_for_each(|name| validate_name(name).map_err(Rejection::Invalid))?;

@@ -1,6 +1,10 @@
 //! Searches the jobs of a queue, in bounded steps.
 
-use conclave_core::{auth::Denied, limits, machine::View};
+use conclave_core::{
+    auth::{Denied, Permit},
+    limits,
+    machine::View,
+};
 use conclave_proto::internal::{Job, JobHeader};
 use memchr::memmem;
 use prost::Message as _;
@@ -11,7 +15,7 @@ use super::{
     queries::{at_most, job_info},
     stored,
 };
-use crate::permissions::Kind;
+use crate::{permissions::Kind, primitive::Read};
 
 /// The work of one step, which takes about a millisecond.
 const STEP_JOBS_MAX: usize = 1_024;
@@ -37,6 +41,21 @@ pub struct Search {
     pub body_bytes_max: usize,
 }
 
+/// A query for one bounded step of a search.
+#[derive(Clone, Debug)]
+pub struct SearchStep {
+    search: Search,
+    range: (JobNumber, JobNumber),
+}
+
+impl SearchStep {
+    /// Examines some jobs with numbers in `(after, up_to]`. An `up_to` of 0 means the newest job.
+    pub fn new(search: Search, (after, up_to): (JobNumber, JobNumber)) -> Self {
+        let range = (after, up_to);
+        Self { search, range }
+    }
+}
+
 /// The result of one step.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
@@ -53,15 +72,20 @@ pub struct Found {
     pub total: usize,
 }
 
-impl Queues {
-    /// Examines some jobs with numbers in `(after, up_to]`. An `up_to` of 0 means the newest job.
-    pub(crate) fn find(
+impl Read<SearchStep> for Queues {
+    type Result = Found;
+
+    fn permits_query(
         &self,
-        view: View<'_>,
-        search: &Search,
-        (after, up_to): (JobNumber, JobNumber),
-    ) -> Result<Found, Denied> {
-        Kind::Queue.read(&view.reader, &search.queue)?;
+        permit: &Permit<'_>,
+        _: View<'_>,
+        step: &SearchStep,
+    ) -> Result<(), Denied> {
+        Kind::Queue.read(permit, &step.search.queue)
+    }
+
+    fn query(&self, view: View<'_>, step: SearchStep) -> Found {
+        let (search, (after, up_to)) = (&step.search, step.range);
         let up_to = or(up_to, stored::newest(view.records.get(stored::NEWEST)));
         let mut found = Found {
             after: up_to,
@@ -69,7 +93,7 @@ impl Queues {
             ..Found::default()
         };
         let Some(queue) = self.0.queue(&search.queue) else {
-            return Ok(found);
+            return found;
         };
         let (stage, counts) = (search.dead_only.then_some(Stage::Dead), queue.counts());
         found.total = if search.dead_only {
@@ -98,7 +122,11 @@ impl Queues {
                 break;
             }
         }
-        Ok(found)
+        found
+    }
+
+    fn work(found: &Found) -> usize {
+        found.examined * limits::READ_STEPS_LISTED
     }
 }
 

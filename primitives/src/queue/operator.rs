@@ -6,7 +6,7 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    Rejection, Reply,
+    Error, Rejection, Reply,
     batches::Exit,
     commands::{Commands, Growth, after, or},
     index::JobNumber,
@@ -97,7 +97,7 @@ impl Commands<'_, '_> {
     }
 
     /// Requeues some dead jobs of a queue, in one bounded step.
-    pub(super) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Rejection> {
+    pub(super) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Error> {
         if redrive.up_to == 0 {
             self.record_redrive(&redrive.queue);
         }
@@ -154,11 +154,12 @@ impl Commands<'_, '_> {
 
     /// Deletes some unclaimed jobs of a queue, in one bounded step. `with_settings` also deletes
     /// claimed jobs and, after the last step, the queue itself.
-    pub(super) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Rejection> {
+    pub(super) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Error> {
         if purge.up_to == 0 {
             self.record_purge(purge);
         }
         let (after, up_to) = (purge.after, or(purge.up_to, self.newest()));
+        let up_to = planted!(PurgeNewerJobs, self.newest(), up_to);
         // Retaining so many jobs would evict the results of other queues.
         let cancel = |this: &mut Self, number| this.cancel(number, purge.with_settings, false);
         // Jobs run between steps. So delete them before the jobs that hold them back.
@@ -210,7 +211,7 @@ impl Commands<'_, '_> {
         (after, up_to, dead_only): (JobNumber, JobNumber, bool),
         order: Order,
         mut change: impl FnMut(&mut Self, JobNumber) -> bool,
-    ) -> Result<Reply, Rejection> {
+    ) -> Result<Reply, Error> {
         validate_name(queue).map_err(Rejection::Invalid)?;
         let up_to = or(up_to, self.newest());
         let stage = dead_only.then_some(Stage::Dead);

@@ -1,21 +1,69 @@
 //! Reports the progress of batches, and why jobs do not run.
-//!
-//! The query types are exhaustive and released, so they cannot gain variants or fields. A batch is
-//! therefore described as a queue with a reserved name, and obstacles are part of generated messages.
 
-use conclave_core::machine::View;
+use conclave_core::{
+    auth::{Denied, Permit},
+    limits,
+    machine::View,
+};
 use conclave_proto::internal::{JobObstacles, JobState, Queue, QueueObstacles};
 
 use super::{
-    Query, QueueInfo, Totals,
+    Counts, Query, QueueInfo, Queues, Totals,
     index::{Index, JobNumber},
     stored,
 };
+use crate::{permissions::Kind, primitive::Read};
 
+/// [`Query`] is exhaustive, so it names a batch as a queue with this reserved prefix.
 const PREFIX: &str = "_conclave/batch/";
 
+/// Queries the batch of this name. Finds nothing once it has finished and released all jobs.
+#[derive(Clone, Debug)]
+pub struct BatchQuery(pub String);
+
+/// The progress of a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BatchInfo {
+    /// Its unfinished jobs.
+    pub counts: Counts,
+    /// How many jobs have joined it.
+    pub added: u64,
+    /// How many of them are done.
+    pub done: u64,
+    /// How many of them were cancelled or purged.
+    pub cancelled: u64,
+    /// How many of them are held for other batches.
+    pub held: usize,
+    /// The lowest number of its dead jobs.
+    pub first_dead: Option<JobNumber>,
+    /// How many jobs are held for it.
+    pub awaited_by: usize,
+}
+
+impl Read<BatchQuery> for Queues {
+    type Result = Option<BatchInfo>;
+
+    fn permits_query(
+        &self,
+        permit: &Permit<'_>,
+        _: View<'_>,
+        query: &BatchQuery,
+    ) -> Result<(), Denied> {
+        Kind::Batch.read(permit, &query.0)
+    }
+
+    fn query(&self, view: View<'_>, query: BatchQuery) -> Option<BatchInfo> {
+        batch_info(&self.0, view, &query.0)
+    }
+
+    fn work(_: &Option<BatchInfo>) -> usize {
+        limits::READ_STEPS_LISTED
+    }
+}
+
 impl Query {
-    /// Queries a batch. The result has one [`QueueInfo`], or none if the batch has finished and
+    /// Like [`BatchQuery`]. The result has one [`QueueInfo`], or none if the batch has finished and
     /// released all jobs: `counts` are its unfinished jobs, `totals` has `put`, `done` and
     /// `cancelled`, and `waits` is the number of jobs that are held for it.
     pub fn batch(name: &str) -> Self {
@@ -28,25 +76,39 @@ pub(super) fn batch_of(queue: &str) -> Option<&str> {
     queue.strip_prefix(PREFIX)
 }
 
-pub(super) fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<QueueInfo> {
+fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<BatchInfo> {
     let batch = index.batches.get(name)?;
     let record = view.records.get(&stored::batch_key(name));
     let record = record.map(stored::batch).unwrap_or_default();
+    Some(BatchInfo {
+        counts: batch.counts,
+        added: record.added,
+        done: record.done,
+        cancelled: record.cancelled,
+        held: batch.held_members,
+        first_dead: batch.dead.first().copied(),
+        awaited_by: batch.waiters.len(),
+    })
+}
+
+/// The result of [`Query::batch`].
+pub(super) fn batch_as_queue(index: &Index, view: View<'_>, name: &str) -> Option<QueueInfo> {
+    let batch = batch_info(index, view, name)?;
     Some(QueueInfo {
         name: name.to_owned(),
         counts: batch.counts,
         totals: Totals {
-            put: record.added,
-            done: record.done,
-            cancelled: record.cancelled,
+            put: batch.added,
+            done: batch.done,
+            cancelled: batch.cancelled,
             ..Totals::default()
         },
-        waits: batch.waiters.len(),
+        waits: batch.awaited_by,
         settings: Queue {
             obstacles: Some(QueueObstacles {
-                held: batch.held_members as u64,
+                held: batch.held as u64,
                 halted_groups: 0,
-                first_dead: batch.dead.first().copied().unwrap_or(0),
+                first_dead: batch.first_dead.unwrap_or(0),
             }),
             ..Queue::default()
         },

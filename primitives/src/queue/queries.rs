@@ -15,7 +15,7 @@ use super::{
     access::see_jobs,
     claim_order::picks,
     index::{Index, JobNumber},
-    progress::{batch_info, batch_of, obstacles},
+    progress::{batch_as_queue, batch_of, obstacles},
     queue_index::QueueIndex,
     rate::Bucket,
     settings::{effective_settings, with_defaults},
@@ -26,7 +26,7 @@ use super::{
 use crate::permissions::Kind;
 
 /// A read-only request.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Query {
     /// One queue, if it exists.
     Queue(String),
@@ -171,7 +171,7 @@ pub(super) fn run(index: &Index, view: View<'_>, query: Query) -> QueryResult {
     match query {
         Query::Queue(name) => {
             let found = match batch_of(&name) {
-                Some(batch) => batch_info(index, view, batch),
+                Some(batch) => batch_as_queue(index, view, batch),
                 None => index.queue(&name).map(|it| queue_info(view, &name, it)),
             };
             QueryResult::Queues {

@@ -140,7 +140,7 @@ impl QueueIndex {
 
     pub(super) fn set_wait(&mut self, wait: Revision, is_parked: bool) {
         self.remove_wait(wait);
-        match is_parked {
+        match is_parked && !conclave_core::planted!(ServeAParkedWait) {
             true => self.parked.insert(wait),
             false => self.waits.insert(wait),
         };

@@ -12,7 +12,7 @@ use conclave_proto::internal::{
 use prost::Message as _;
 
 use super::{
-    Rejection,
+    Error,
     commands::{Commands, Growth, or},
     index::JobNumber,
     status::Status,
@@ -31,7 +31,7 @@ impl Commands<'_, '_> {
         number: JobNumber,
         new: Job,
         growth: &mut Growth,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), Error> {
         let key = stored::job_key(number);
         let record = self.context.records.get(&key);
         let record = record.expect("a job that holds a key has a record");

@@ -9,7 +9,7 @@ use conclave_proto::internal::{
 use prost::Message as _;
 
 use super::{
-    Rejection, Reply,
+    Error, Rejection, Reply,
     batches::Exit,
     commands::{Commands, Growth, after},
     index::JobNumber,
@@ -23,7 +23,7 @@ type Reported = Result<(), JobClaim>;
 impl Commands<'_, '_> {
     /// Ends and extends claims, and enqueues new jobs. If there are new jobs and any claim is
     /// stale, nothing is applied.
-    pub(super) fn finish(&mut self, finish: QueueFinish) -> Result<Reply, Rejection> {
+    pub(super) fn finish(&mut self, finish: QueueFinish) -> Result<Reply, Error> {
         let QueueFinish {
             acks,
             nacks,
@@ -65,7 +65,7 @@ impl Commands<'_, '_> {
         let reply = match jobs.is_empty() {
             true => Reply::Finished(stale),
             false if stale.is_empty() => Reply::Numbers(self.put_all(jobs, &mut growth)?),
-            false => return Err(Rejection::StaleClaims(stale)),
+            false => return Err(Rejection::StaleClaims(stale).into()),
         };
         if growth.is_none() {
             self.context.gives_back();
@@ -112,11 +112,9 @@ impl Commands<'_, '_> {
         if job.key.is_empty() || job.key_kept_ms == 0 {
             return false;
         }
+        let kept_ms = planted!(FreeAKeyEarly, job.key_kept_ms / 2, job.key_kept_ms);
         let state = JobState {
-            state: Some(State::DoneUntilMs(after(
-                self.context.now(),
-                job.key_kept_ms,
-            ))),
+            state: Some(State::DoneUntilMs(after(self.context.now(), kept_ms))),
             error: String::new(),
             ..state
         };
@@ -145,7 +143,9 @@ impl Commands<'_, '_> {
 
     fn extend(&mut self, extension: JobExtension) -> Reported {
         let (number, mut state, session) = self.claimed(extension.claim)?;
-        if let Some(State::Claimed(claimed)) = &mut state.state {
+        if let Some(State::Claimed(claimed)) = &mut state.state
+            && !planted!(IgnoreAnExtension)
+        {
             claimed.until_ms = after(self.context.now(), extension.timeout_ms);
             if planted!(ExtendTheAttempt) {
                 claimed.deadline_ms = 0;

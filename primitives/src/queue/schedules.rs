@@ -8,7 +8,7 @@ use conclave_proto::internal::{Horizon, JobSchedule, NewJob, QueueDates, QueueSc
 use prost::Message as _;
 
 use super::{
-    Rejection,
+    Error, Rejection,
     commands::{Commands, Growth, Numbers, or},
     conflict::{Conflict, check_job},
     history::Run,
@@ -21,7 +21,7 @@ use crate::name::validate_name;
 const RUN_TIMES_MAX: usize = 64;
 
 impl Commands<'_, '_> {
-    pub(super) fn schedule(&mut self, schedule: QueueSchedule) -> Result<(), Rejection> {
+    pub(super) fn schedule(&mut self, schedule: QueueSchedule) -> Result<(), Error> {
         validate_name(&schedule.name).map_err(Rejection::Invalid)?;
         let key = stored::schedule_key(&schedule.name);
         let name = schedule.name;
@@ -151,7 +151,7 @@ impl Commands<'_, '_> {
     }
 
     /// Enqueues a schedule's job now. Returns no number if there is no such schedule.
-    pub(super) fn run_schedule(&mut self, name: &str) -> Result<Numbers, Rejection> {
+    pub(super) fn run_schedule(&mut self, name: &str) -> Result<Numbers, Error> {
         let Some(record) = self.context.records.get(&stored::schedule_key(name)) else {
             return Ok(Numbers::default());
         };

@@ -5,7 +5,7 @@ use conclave_proto::internal::{Job, Queue, QueueConfigure, QueueOrdering, QueueP
 use prost::Message as _;
 
 use super::{
-    Rejection,
+    Error, Rejection,
     commands::{Commands, or},
     conflict::check_settings,
     rate::Bucket,
@@ -66,14 +66,14 @@ pub(super) fn with_defaults(job: Job, policy: QueuePolicy) -> Job {
 }
 
 impl Commands<'_, '_> {
-    pub(super) fn configure(&mut self, configure: QueueConfigure) -> Result<(), Rejection> {
+    pub(super) fn configure(&mut self, configure: QueueConfigure) -> Result<(), Error> {
         let queue = &configure.queue;
         validate_name(queue).map_err(Rejection::Invalid)?;
         let before = self.index.settings(queue);
         let settings = merged(configure.settings.unwrap_or_default(), before);
         let policy = settings.policy.unwrap_or_default();
         if (1..or(settings.backoff_ms(), BACKOFF_MS)).contains(&policy.backoff_ms_max()) {
-            return Err(Rejection::BackoffAboveMax);
+            return Err(Rejection::BackoffAboveMax.into());
         }
         check_settings(queue, &settings)?;
         if self.index.queue(queue).is_some() {

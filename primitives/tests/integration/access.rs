@@ -3,7 +3,10 @@
 
 use bytes::Bytes;
 use conclave_core::{machine::Outcome, replica::AnswerBody};
-use conclave_primitives::{Guarded, command, contention};
+use conclave_primitives::{
+    contention,
+    coordinator::{Guarded, command},
+};
 use conclave_proto::internal::{
     AddUser, AttachSession, Caller, ChangeAuth, CloseSession, CounterCommand, CounterWait,
     GrantLease, Guard, GuardedWrite, LockAcquire, LockAcquireSet, LockRelease, LockSpec,

@@ -10,8 +10,9 @@ use conclave_core::{
     state::Applied,
 };
 use conclave_primitives::{
-    self as primitives, Primitives,
+    Coordinator,
     barrier::{BarrierInfo, Opened, Query, Rejection},
+    coordinator,
 };
 use conclave_proto::internal::{
     AttachSession, BarrierCommand, Request, WithdrawRequest, command::Body,
@@ -116,8 +117,8 @@ impl World {
         self.end(|it| ends(it).then(|| Err(why.clone())))
     }
 
-    fn send(&mut self, command: &BarrierCommand, number: u64) -> (Response, Applied<Primitives>) {
-        let step = self.driver.run(primitives::command(BarrierCommand {
+    fn send(&mut self, command: &BarrierCommand, number: u64) -> (Response, Applied<Coordinator>) {
+        let step = self.driver.run(coordinator::command(BarrierCommand {
             request: self.request(command.session_id, number),
             ..command.clone()
         }));
@@ -129,7 +130,7 @@ impl World {
         (response, step.applied)
     }
 
-    fn arrive(&mut self, command: BarrierCommand) -> (Applied<Primitives>, Resolved) {
+    fn arrive(&mut self, command: BarrierCommand) -> (Applied<Coordinator>, Resolved) {
         let generation = self.driver.state.keyspace().revision() + 1;
         let (name, parties) = (command.name.clone(), command.parties);
         let is_last = self.waiting(&name).count() + 1 == parties as usize;
@@ -157,7 +158,7 @@ impl World {
         (applied, expected)
     }
 
-    fn run(&mut self, action: Action) -> (Applied<Primitives>, Resolved) {
+    fn run(&mut self, action: Action) -> (Applied<Coordinator>, Resolved) {
         match action {
             Action::Arrive(session, name, parties, wait_ms) => self.arrive(BarrierCommand {
                 name: name.to_owned(),
@@ -207,7 +208,7 @@ impl World {
         }
     }
 
-    fn attach(&mut self, session: usize) -> (Applied<Primitives>, Resolved) {
+    fn attach(&mut self, session: usize) -> (Applied<Coordinator>, Resolved) {
         let (id, secret, replaces) = self.sessions[session].clone();
         self.sessions[session].2 += 1;
         let attach = Body::AttachSession(AttachSession {
@@ -252,11 +253,11 @@ impl World {
             })
         };
         let expected: Vec<_> = NAMES.into_iter().filter_map(info).collect();
-        let query = primitives::Query::Barrier(Query {
+        let query = coordinator::Query::Barrier(Query {
             after: String::new(),
             limit: 0,
         });
-        let primitives::QueryResult::Barrier(page) = state.machine().query(state.view(), query)
+        let coordinator::QueryResult::Barrier(page) = state.machine().query(state.view(), query)
         else {
             panic!("not a list of barriers");
         };
@@ -267,11 +268,11 @@ impl World {
 }
 
 pub(crate) fn of_barrier(
-    result: Result<primitives::Reply, primitives::Rejection>,
+    result: Result<coordinator::Reply, coordinator::Rejection>,
 ) -> Result<Opened, Rejection> {
     match result {
-        Ok(primitives::Reply::Barrier(opened)) => Ok(opened),
-        Err(primitives::Rejection::Barrier(why)) => Err(why),
+        Ok(coordinator::Reply::Barrier(opened)) => Ok(opened),
+        Err(coordinator::Rejection::Barrier(why)) => Err(why),
         other => panic!("no answer of a barrier: {other:?}"),
     }
 }

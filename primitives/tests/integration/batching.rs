@@ -6,14 +6,14 @@ use conclave_core::{
     replica::AnswerBody,
     state::State,
 };
-use conclave_primitives::{Primitives, command};
+use conclave_primitives::{Coordinator, coordinator::command};
 use conclave_proto::internal::{
     Command, ElectCampaign, Entry, LockAcquire, LockRelease, OpenSession, Origin, Stamp,
     command::Body, primitive_command::Contention as Primitive,
 };
 use prost::Message as _;
 
-fn run(state: &mut State<Primitives>, body: Body) -> Outcome<AnswerBody<Primitives>> {
+fn run(state: &mut State<Coordinator>, body: Body) -> Outcome<AnswerBody<Coordinator>> {
     let entry = Entry {
         stamp: Some(Stamp::default()),
         commands: vec![Command {
@@ -32,7 +32,7 @@ fn run(state: &mut State<Primitives>, body: Body) -> Outcome<AnswerBody<Primitiv
     }
 }
 
-fn open(state: &mut State<Primitives>) -> SessionId {
+fn open(state: &mut State<Coordinator>) -> SessionId {
     match run(state, Body::OpenSession(OpenSession::default())) {
         Outcome::Done(AnswerBody::SessionOpened { session, .. }) => session,
         other => panic!("{other:?}"),
@@ -62,7 +62,7 @@ fn campaign(session: SessionId, wait_ms: Option<u64>) -> Primitive {
 fn only_an_acquire_that_joins_behind_another_waiter_may_be_delayed_for_batching() {
     let mut state = State::new(1);
     let [first, second, third] = [(); 3].map(|()| open(&mut state));
-    let can_wait = |state: &State<Primitives>, command: Primitive| {
+    let can_wait = |state: &State<Coordinator>, command: Primitive| {
         state.machine().can_wait(state.view(), &command.into())
     };
     assert!(!can_wait(&state, acquire(first, false, None)));
@@ -88,7 +88,7 @@ fn only_an_acquire_that_joins_behind_another_waiter_may_be_delayed_for_batching(
 #[test]
 fn only_keys_that_contain_a_session_can_have_waiters() {
     let may_be_awaited = |key: &'static str| {
-        Primitives::may_be_awaited(&WaiterId {
+        Coordinator::may_be_awaited(&WaiterId {
             revision: 7,
             key: key.into(),
         })

@@ -7,7 +7,11 @@ use conclave_core::{
     replica::{Answer, AnswerBody},
     state::{Applied, State},
 };
-use conclave_primitives::{Primitives, Rejection, command, contention::Rejection::TooManyLocks};
+use conclave_primitives::{
+    Coordinator,
+    contention::Rejection::TooManyLocks,
+    coordinator::{Rejection, command},
+};
 use conclave_proto::internal::{
     Command, DeleteRange, ElectCampaign, Entry, LockAcquire, LockRelease, OpenSession, Origin, Put,
     Stamp, command::Body, primitive_command::Contention as Primitive,
@@ -16,9 +20,9 @@ use prost::Message as _;
 
 /// Applies commands in one entry.
 pub(crate) fn apply(
-    state: &mut State<Primitives>,
+    state: &mut State<Coordinator>,
     bodies: impl IntoIterator<Item = Body>,
-) -> Applied<Primitives> {
+) -> Applied<Coordinator> {
     let command = |body| Command {
         address: String::new(),
         origin: Some(Origin::default()),
@@ -35,14 +39,14 @@ pub(crate) fn apply(
 }
 
 fn run(
-    state: &mut State<Primitives>,
+    state: &mut State<Coordinator>,
     bodies: impl Iterator<Item = Body>,
-) -> Vec<Outcome<Answer<Primitives>>> {
+) -> Vec<Outcome<Answer<Coordinator>>> {
     let outcomes = apply(state, bodies).outcomes.into_iter();
     outcomes.map(|(_, outcome)| outcome).collect()
 }
 
-pub(crate) fn open(state: &mut State<Primitives>) -> i64 {
+pub(crate) fn open(state: &mut State<Coordinator>) -> i64 {
     let open = Body::OpenSession(OpenSession::default());
     match run(state, std::iter::once(open)).pop() {
         Some(Outcome::Done(Answer {
@@ -55,7 +59,7 @@ pub(crate) fn open(state: &mut State<Primitives>) -> i64 {
 
 /// Requests the given locks. Returns the create revisions of the accepted contenders.
 fn acquire(
-    state: &mut State<Primitives>,
+    state: &mut State<Coordinator>,
     session_id: i64,
     numbers: std::ops::Range<usize>,
 ) -> Vec<u64> {
@@ -71,7 +75,7 @@ fn acquire(
 
 /// Like `acquire`, for elections.
 fn campaign(
-    state: &mut State<Primitives>,
+    state: &mut State<Coordinator>,
     session_id: i64,
     numbers: std::ops::Range<usize>,
 ) -> Vec<u64> {
@@ -85,7 +89,7 @@ fn campaign(
     places(run(state, numbers.map(campaign)))
 }
 
-fn places(outcomes: Vec<Outcome<Answer<Primitives>>>) -> Vec<u64> {
+fn places(outcomes: Vec<Outcome<Answer<Coordinator>>>) -> Vec<u64> {
     let places = outcomes.into_iter().filter_map(|outcome| match outcome {
         Outcome::Waiting(place) => Some(place.revision),
         Outcome::Done(Answer {

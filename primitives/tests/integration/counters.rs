@@ -10,7 +10,7 @@ use conclave_core::{
     session::EndReason,
     state::Applied,
 };
-use conclave_primitives::{self as primitives, Primitives, counter::Rejection};
+use conclave_primitives::{Coordinator, coordinator, counter::Rejection};
 use conclave_proto::internal::{
     CloseSession, CounterAdd, CounterCommand, CounterDelete, CounterSet, CounterWait, Request,
     WithdrawRequest, command::Body, counter_command::Command,
@@ -238,7 +238,7 @@ impl World {
         name: &str,
         id: SessionId,
         command: Command,
-    ) -> (Outcome<AnswerBody<Primitives>>, Applied<Primitives>) {
+    ) -> (Outcome<AnswerBody<Coordinator>>, Applied<Coordinator>) {
         self.number += 1;
         let command = CounterCommand {
             name: name.to_owned(),
@@ -251,28 +251,28 @@ impl World {
             }),
             command: Some(command),
         };
-        let step = self.driver.run(primitives::command(command));
+        let step = self.driver.run(coordinator::command(command));
         (step.outcome.map(|it| it.body), step.applied)
     }
 }
 
-fn done(outcome: Outcome<AnswerBody<Primitives>>) -> CounterResult {
+fn done(outcome: Outcome<AnswerBody<Coordinator>>) -> CounterResult {
     match outcome {
         Outcome::Done(AnswerBody::Machine(result)) => of_counter(result),
         other => panic!("{other:?}"),
     }
 }
 
-fn of_counter(result: Result<primitives::Reply, primitives::Rejection>) -> CounterResult {
+fn of_counter(result: Result<coordinator::Reply, coordinator::Rejection>) -> CounterResult {
     match result {
-        Ok(primitives::Reply::Counter(value)) => Ok(value),
-        Err(primitives::Rejection::Counter(why)) => Err(why),
+        Ok(coordinator::Reply::Counter(value)) => Ok(value),
+        Err(coordinator::Rejection::Counter(why)) => Err(why),
         other => panic!("no answer of a counter: {other:?}"),
     }
 }
 
 /// Ignores the order of waits that end together, which the model does not define.
-fn assert_same(applied: Applied<Primitives>, mut expected: Vec<(WaiterId, CounterResult)>) {
+fn assert_same(applied: Applied<Coordinator>, mut expected: Vec<(WaiterId, CounterResult)>) {
     let resolved = applied.resolved.into_iter();
     let mut resolved: Vec<_> = resolved
         .map(|end| (end.place, of_counter(end.result)))

@@ -7,10 +7,10 @@ use conclave_core::{
     state::{Applied, State},
 };
 use conclave_primitives::{
-    Primitives,
+    Coordinator,
     barrier::Opened,
-    command,
     contention::{Command, Query, QueryResult, Rejection, Reply},
+    coordinator::command,
 };
 use conclave_proto::internal::{
     BarrierCommand, CloseSession, DeleteRange, LockAcquireSet, LockSpec, command::Body,
@@ -43,14 +43,14 @@ fn close(session_id: i64) -> Body {
     })
 }
 
-fn rejection(state: &mut State<Primitives>, body: Body) -> Option<Rejection> {
+fn rejection(state: &mut State<Coordinator>, body: Body) -> Option<Rejection> {
     match apply(state, [body]).outcomes.remove(0).1.map(|it| it.body) {
         Outcome::Done(AnswerBody::Machine(result)) => lock_result(result).err(),
         _ => None,
     }
 }
 
-fn grants(applied: Applied<Primitives>) -> usize {
+fn grants(applied: Applied<Coordinator>) -> usize {
     let results = applied
         .resolved
         .into_iter()
@@ -60,8 +60,8 @@ fn grants(applied: Applied<Primitives>) -> usize {
         .count()
 }
 
-fn assert_rebuilds(state: &State<Primitives>) {
-    let rebuilt = Primitives::rebuild(state.keyspace(), state.records());
+fn assert_rebuilds(state: &State<Coordinator>) {
+    let rebuilt = Coordinator::rebuild(state.keyspace(), state.records());
     assert!(
         *state.machine() == rebuilt,
         "the index differs from a rebuilt one"

@@ -15,11 +15,11 @@ use conclave_core::{
     session::EndReason,
 };
 use conclave_primitives::{
-    self as primitives, command,
     contention::{
         Event, Leader, LossReason, Query, QueryResult, Rejection, Reply,
         observer::{Observation, Observer},
     },
+    coordinator::{self, command},
 };
 use conclave_proto::internal::{
     CloseSession, DeleteRange, ElectCampaign, ElectProclaim, ElectResign, LockAcquire, LockCancel,
@@ -700,7 +700,7 @@ impl World {
             revision: 0,
             term: 0,
             has_waited: false,
-            body: AnswerBody::Machine(Ok(primitives::Reply::Contention(Reply::Cancelled))),
+            body: AnswerBody::Machine(Ok(coordinator::Reply::Contention(Reply::Cancelled))),
         };
         let outcome = Outcome::Done(response);
         (Step { outcome, applied }, expected)

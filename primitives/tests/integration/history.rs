@@ -8,8 +8,8 @@ use conclave_core::{
     replica::AnswerBody,
 };
 use conclave_primitives::{
-    self as primitives,
     contention::{Command as Lock, Query, QueryResult},
+    coordinator,
     queue::Reply,
 };
 use conclave_proto::internal::{
@@ -44,7 +44,7 @@ fn open(driver: &mut Driver, name: &str) -> SessionId {
 }
 
 fn acquire(driver: &mut Driver, session: SessionId) {
-    driver.run(primitives::command(Lock::LockAcquire(LockAcquire {
+    driver.run(coordinator::command(Lock::LockAcquire(LockAcquire {
         name: "deploy".into(),
         session_id: session.0,
         ..LockAcquire::default()
@@ -59,7 +59,7 @@ fn close(driver: &mut Driver, session: SessionId) {
 }
 
 fn force(driver: &mut Driver) {
-    driver.run(primitives::command(Lock::LockForceRelease(
+    driver.run(coordinator::command(Lock::LockForceRelease(
         LockForceRelease {
             name: "deploy".into(),
             reason: "stuck".into(),
@@ -106,12 +106,12 @@ fn an_expiry_names_the_session_in_each_lock_of_a_set_and_in_its_term() {
         name: name.into(),
         ..LockSpec::default()
     };
-    driver.run(primitives::command(Lock::LockAcquireSet(LockAcquireSet {
+    driver.run(coordinator::command(Lock::LockAcquireSet(LockAcquireSet {
         locks: vec![spec("a"), spec("b")],
         session_id: ann.0,
         ..LockAcquireSet::default()
     })));
-    driver.run(primitives::command(Lock::ElectCampaign(ElectCampaign {
+    driver.run(coordinator::command(Lock::ElectCampaign(ElectCampaign {
         name: "primary".into(),
         session_id: ann.0,
         ..ElectCampaign::default()
@@ -183,14 +183,14 @@ fn quickly(driver: &mut Driver, command: Jobs) -> Reply {
         }),
         commands: vec![Command {
             origin: Some(conclave_proto::internal::Origin::default()),
-            body: Some(primitives::command(command)),
+            body: Some(coordinator::command(command)),
             ..Command::default()
         }],
     };
     let (index, data) = (driver.state.applied() + 1, entry.encode_to_vec().into());
     let mut applied = driver.state.apply(index, 1, &data, |_| true).unwrap();
     match applied.outcomes.remove(0).1.map(|it| it.body) {
-        Outcome::Done(AnswerBody::Machine(Ok(primitives::Reply::Queue(reply)))) => reply,
+        Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply)))) => reply,
         other => panic!("{other:?}"),
     }
 }

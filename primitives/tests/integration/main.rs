@@ -15,6 +15,7 @@ mod model;
 mod ordering;
 mod policies;
 mod queues;
+mod released;
 mod replay;
 mod schedules;
 mod scripts;

@@ -19,11 +19,12 @@ use conclave_core::{
     system::ForcedRelease,
 };
 use conclave_primitives::{
-    Primitives, command,
+    Coordinator,
     contention::{
         Contender, Event, Held, LockInfo, LossReason, Query, QueryResult as Found, Rejection,
         Reply, Waiting,
     },
+    coordinator::command,
     name::lock_of,
 };
 use conclave_proto::internal::{
@@ -730,7 +731,7 @@ impl World {
     }
 
     /// Runs an action on both. Returns the reasons for waiters and holders whose keys it deleted.
-    fn act(&mut self, action: &Action) -> (Rejection, Option<LossReason>, Applied<Primitives>) {
+    fn act(&mut self, action: &Action) -> (Rejection, Option<LossReason>, Applied<Coordinator>) {
         let deleted = (
             Rejection::PlaceLost(LossReason::KeyDeleted),
             Some(LossReason::KeyDeleted),
@@ -811,7 +812,7 @@ impl World {
         who: ContenderIndex,
         number: RequestSpec,
         how: AcquireOptions,
-    ) -> Applied<Primitives> {
+    ) -> Applied<Coordinator> {
         let request = self.model.request(who, number);
         let (name, session_id, owner) = self.names(who);
         let step = self.driver.run(command(Command::LockAcquire(LockAcquire {
@@ -835,7 +836,7 @@ impl World {
         number: RequestSpec,
         off: u64,
         back: Option<u64>,
-    ) -> Applied<Primitives> {
+    ) -> Applied<Coordinator> {
         let token = self.token_of(who) + off;
         let place = self.model.find(&self.model.key(who));
         let entries = place.map_or(&[][..], |place| &place.requests);
@@ -859,7 +860,7 @@ impl World {
         step.applied
     }
 
-    fn attach(&mut self, session: usize, wanted: u64) -> Applied<Primitives> {
+    fn attach(&mut self, session: usize, wanted: u64) -> Applied<Coordinator> {
         let id = self.model.sessions[session];
         let replaces = self
             .model
@@ -884,7 +885,7 @@ impl World {
         step.applied
     }
 
-    fn cancel(&mut self, who: ContenderIndex, entry: u64) -> Applied<Primitives> {
+    fn cancel(&mut self, who: ContenderIndex, entry: u64) -> Applied<Coordinator> {
         let (name, session_id, owner) = self.names(who);
         let cancel = LockCancel {
             name,
@@ -898,7 +899,7 @@ impl World {
         step.applied
     }
 
-    fn force(&mut self, lock: &str, off: Option<u64>, skip_delay: bool) -> Applied<Primitives> {
+    fn force(&mut self, lock: &str, off: Option<u64>, skip_delay: bool) -> Applied<Coordinator> {
         let holder = self.model.first(lock).map_or(1, |place| place.token);
         let token = off.map_or(0, |off| holder + off);
         let (name, reason) = (lock.to_owned(), REASON.to_owned());
@@ -919,7 +920,7 @@ impl World {
         step.applied
     }
 
-    fn txn(&mut self, writes: &[(Key, Option<Write>)]) -> Applied<Primitives> {
+    fn txn(&mut self, writes: &[(Key, Option<Write>)]) -> Applied<Coordinator> {
         let operation = |(key, write): &(Key, Option<Write>)| {
             let key = Bytes::from(self.model.name_of(key));
             let operation = match write {
@@ -970,7 +971,7 @@ impl World {
     }
 
     /// Checks that a lock's grants increase: by token, then by key within one transaction.
-    fn check_grants_increase(&mut self, applied: &Applied<Primitives>) {
+    fn check_grants_increase(&mut self, applied: &Applied<Coordinator>) {
         for resolved in &applied.resolved {
             if let Ok(Reply::Granted { key, token }) = &lock_result(resolved.result.clone()) {
                 let lock = lock_of(key).expect("only contenders are granted anything");
@@ -1132,7 +1133,7 @@ fn result_of(step: &Step) -> Result<Reply, Rejection> {
     }
 }
 
-fn seen(applied: Applied<Primitives>) -> Effects {
+fn seen(applied: Applied<Coordinator>) -> Effects {
     let resolved = applied
         .resolved
         .into_iter()

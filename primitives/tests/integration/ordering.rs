@@ -4,7 +4,7 @@ mod model;
 
 use conclave_core::{limits, machine::Machine as _};
 use conclave_primitives::{
-    self as primitives,
+    coordinator,
     queue::{Conflict, Rejection, Reply, Status, Taken},
 };
 use conclave_proto::internal::{
@@ -435,11 +435,11 @@ fn ordering_waits_for_the_upgrade() {
     let jobs = [staged("a", &[]), staged("", &["a"]), replacing(""), limited];
     let commands = jobs.map(|job| put([job])).into_iter();
     for command in commands.chain([configure(ordered(false, 0, true))]) {
-        let command = primitives::Command::from(QueueCommand {
+        let command = coordinator::Command::from(QueueCommand {
             command: Some(command),
             ..QueueCommand::default()
         });
 
-        assert_eq!(primitives::Primitives::known_since(&command.into()), 6);
+        assert_eq!(coordinator::Coordinator::known_since(&command.into()), 6);
     }
 }

@@ -13,7 +13,7 @@ use conclave_core::{
     state::Applied,
 };
 use conclave_primitives::{
-    self as primitives, Primitives,
+    Coordinator, coordinator,
     queue::{JobNumber, Rejection, Reply, Totals},
 };
 use conclave_proto::internal::{
@@ -532,9 +532,9 @@ impl World {
                 });
             }
             outcome => {
-                let Outcome::Done(AnswerBody::Machine(Ok(primitives::Reply::Queue(Reply::Taken(
-                    taken,
-                ))))) = outcome
+                let Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(
+                    Reply::Taken(taken),
+                )))) = outcome
                 else {
                     panic!("{outcome:?}");
                 };
@@ -791,7 +791,7 @@ impl World {
         ended
     }
 
-    fn assert_handed_over(&mut self, applied: Applied<Primitives>, mut ended: Ended) {
+    fn assert_handed_over(&mut self, applied: Applied<Coordinator>, mut ended: Ended) {
         ended.extend(self.hand_over(&tokens(&applied)));
         assert_eq!(reported(applied), sorted(ended));
     }
@@ -805,7 +805,7 @@ impl World {
         &mut self,
         session: usize,
         command: Command,
-    ) -> (Outcome<AnswerBody<Primitives>>, Applied<Primitives>) {
+    ) -> (Outcome<AnswerBody<Coordinator>>, Applied<Coordinator>) {
         self.requests += 1;
         let command = QueueCommand {
             session_id: self.sessions[session].0,
@@ -816,7 +816,7 @@ impl World {
             }),
             command: Some(command),
         };
-        let step = self.driver.run(primitives::command(command));
+        let step = self.driver.run(coordinator::command(command));
         (step.outcome.map(|it| it.body), step.applied)
     }
 }
@@ -861,22 +861,22 @@ fn schema(queue: &str, new: JobSpec, now: u64) -> NewJob {
     }
 }
 
-fn done(outcome: Outcome<AnswerBody<Primitives>>) -> QueueResult {
+fn done(outcome: Outcome<AnswerBody<Coordinator>>) -> QueueResult {
     match outcome {
         Outcome::Done(AnswerBody::Machine(result)) => numbers(result),
         other => panic!("{other:?}"),
     }
 }
 
-fn numbers(result: Result<primitives::Reply, primitives::Rejection>) -> QueueResult {
+fn numbers(result: Result<coordinator::Reply, coordinator::Rejection>) -> QueueResult {
     match result {
-        Ok(primitives::Reply::Queue(Reply::Numbers(numbers))) => {
+        Ok(coordinator::Reply::Queue(Reply::Numbers(numbers))) => {
             Ok([numbers.all, numbers.known].concat())
         }
-        Ok(primitives::Reply::Queue(Reply::Finished(stale))) => {
+        Ok(coordinator::Reply::Queue(Reply::Finished(stale))) => {
             Ok(stale.iter().map(|claim| claim.number).collect())
         }
-        Ok(primitives::Reply::Queue(Reply::Stepped {
+        Ok(coordinator::Reply::Queue(Reply::Stepped {
             changed,
             after,
             up_to,
@@ -884,17 +884,17 @@ fn numbers(result: Result<primitives::Reply, primitives::Rejection>) -> QueueRes
             assert_eq!(after, up_to);
             Ok(vec![changed as u64])
         }
-        Ok(primitives::Reply::Queue(Reply::Taken(taken))) => {
+        Ok(coordinator::Reply::Queue(Reply::Taken(taken))) => {
             Ok(taken.iter().map(|taken| taken.number).collect())
         }
-        Err(primitives::Rejection::Queue(why)) => Err(why),
+        Err(coordinator::Rejection::Queue(why)) => Err(why.into()),
         other => panic!("no answer of a queue: {other:?}"),
     }
 }
 
-fn tokens(applied: &Applied<Primitives>) -> BTreeMap<WaiterId, u64> {
-    let token = |end: &conclave_core::state::Resolved<Primitives>| match &end.result {
-        Ok(primitives::Reply::Queue(Reply::Taken(taken))) => {
+fn tokens(applied: &Applied<Coordinator>) -> BTreeMap<WaiterId, u64> {
+    let token = |end: &conclave_core::state::Resolved<Coordinator>| match &end.result {
+        Ok(coordinator::Reply::Queue(Reply::Taken(taken))) => {
             Some((end.place.clone(), taken.first()?.token))
         }
         _ => None,
@@ -902,7 +902,7 @@ fn tokens(applied: &Applied<Primitives>) -> BTreeMap<WaiterId, u64> {
     applied.resolved.iter().filter_map(token).collect()
 }
 
-fn reported(applied: Applied<Primitives>) -> Ended {
+fn reported(applied: Applied<Coordinator>) -> Ended {
     let resolved = applied.resolved.into_iter();
     sorted(
         resolved

@@ -13,9 +13,14 @@ use std::{env, fs, io, path::PathBuf};
 
 use bytes::{Buf as _, Bytes};
 use conclave_core::{
-    disk::FileDisk, ids::SessionId, log::Log, machine::Outcome, replica::AnswerBody, state::State,
+    disk::FileDisk,
+    ids::SessionId,
+    log::Log,
+    machine::{Machine, Outcome},
+    replica::AnswerBody,
+    state::State,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::{Coordinator, Primitives};
 use conclave_proto::internal::{
     AttachSession, CloseSession, Command, Compact, Compare, DeleteRange, Entry, ExpireSessions,
     LockAcquire, LockCancel, LockForceRelease, LockRelease, NoSpace, OpenSession, Operation,
@@ -35,7 +40,7 @@ const SIMULATED: [(&str, u64); 2] = [("users", 0xf6e4b69ee577d2e7), ("quota", 0x
 
 /// Applies and records entries.
 struct Recorder {
-    state: State<Primitives>,
+    state: State<Coordinator>,
     term: u64,
     now: u64,
     fixture: Vec<u8>,
@@ -51,7 +56,7 @@ impl Recorder {
         }
     }
 
-    fn entry(&mut self, data: &Bytes) -> Option<AnswerBody<Primitives>> {
+    fn entry(&mut self, data: &Bytes) -> Option<AnswerBody<Coordinator>> {
         self.fixture.extend(self.term.to_le_bytes());
         let length = u32::try_from(data.len()).unwrap();
         self.fixture.extend(length.to_le_bytes());
@@ -64,7 +69,7 @@ impl Recorder {
         }
     }
 
-    fn run(&mut self, body: command::Body) -> Option<AnswerBody<Primitives>> {
+    fn run(&mut self, body: command::Body) -> Option<AnswerBody<Coordinator>> {
         self.now += 100;
         let origin = Origin {
             node: 1,
@@ -133,7 +138,7 @@ impl Recorder {
     }
 
     fn lock(&mut self, command: Primitive) {
-        self.run(conclave_primitives::command(command));
+        self.run(conclave_primitives::coordinator::command(command));
     }
 
     fn txn(&mut self, compares: Vec<Compare>, success: Vec<Kind>) {
@@ -422,7 +427,7 @@ fn fixture(name: &str) -> PathBuf {
 }
 
 /// Applies a fixture's entries, and checks the digest of the resulting state.
-fn replay(version: u32, cluster: u64) -> State<Primitives> {
+fn replay(version: u32, cluster: u64) -> State<Coordinator> {
     let log = fs::read(fixture(&format!("log-v{version}.bin"))).unwrap();
     let state = applied(log.into(), cluster);
     let digest = fs::read_to_string(fixture(&format!("log-v{version}.digest"))).unwrap();
@@ -431,8 +436,16 @@ fn replay(version: u32, cluster: u64) -> State<Primitives> {
     state
 }
 
-fn applied(mut log: Bytes, cluster: u64) -> State<Primitives> {
-    let mut state = State::<Primitives>::new(cluster);
+/// Applies a log with the server's machine, and checks that the released one agrees.
+fn applied(log: Bytes, cluster: u64) -> State<Coordinator> {
+    let released = applied_by::<Primitives>(log.clone(), cluster);
+    let state = applied_by::<Coordinator>(log, cluster);
+    assert_eq!(released.digest(), state.digest());
+    state
+}
+
+fn applied_by<M: Machine>(mut log: Bytes, cluster: u64) -> State<M> {
+    let mut state = State::new(cluster);
     while log.has_remaining() {
         let term = log.get_u64_le();
         let length = log.get_u32_le();

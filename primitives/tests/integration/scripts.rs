@@ -47,11 +47,12 @@ use conclave_core::{
     state::Applied,
 };
 use conclave_primitives::{
-    self as primitives, Primitives, command,
+    Coordinator,
     contention::{
         Contender, Event, Held, Leader, LossReason, Query, QueryResult as Found, Rejection, Reply,
         Waiting,
     },
+    coordinator::{self, command},
 };
 use conclave_proto::internal::{
     AttachSession, CloseSession, DeleteRange, ElectCampaign, ElectProclaim, ElectResign,
@@ -126,9 +127,7 @@ fn a_waiter_can_be_cancelled_when_its_session_has_no_room_for_more_requests() {
         }))
     };
     let last = limits::REQUESTS_OPEN_MAX as u64;
-    for number in 1..last {
-        driver.run(cancel(number));
-    }
+    driver.run_all((1..last).map(cancel));
     driver.run(acquire(last));
     let rejected = driver.run(acquire(last + 1));
     let Outcome::Done(rejected) = rejected.outcome else {
@@ -638,7 +637,7 @@ impl Script {
                     holdings,
                     ..
                 } => {
-                    let primitives::QueryResult::Contention(holdings) = holdings else {
+                    let coordinator::QueryResult::Contention(holdings) = holdings else {
                         panic!("only locks are held: {holdings:?}");
                     };
                     let holdings = self.found(holdings);
@@ -652,11 +651,11 @@ impl Script {
         outcome + &self.follow_up(step.applied)
     }
 
-    fn follow_up(&self, applied: Applied<Primitives>) -> String {
+    fn follow_up(&self, applied: Applied<Coordinator>) -> String {
         let mut out = String::new();
         for resolved in applied.resolved {
             let WaiterId { revision, key } = resolved.place;
-            if let Ok(primitives::Reply::Contention(Reply::Granted {
+            if let Ok(coordinator::Reply::Contention(Reply::Granted {
                 key: granted,
                 token,
             })) = &resolved.result
@@ -693,22 +692,24 @@ impl Script {
         out
     }
 
-    fn result(&self, result: Result<primitives::Reply, primitives::Rejection>) -> String {
+    fn result(&self, result: Result<coordinator::Reply, coordinator::Rejection>) -> String {
         match result {
-            Ok(primitives::Reply::Counter(value)) => value.to_string(),
-            Err(primitives::Rejection::Counter(why)) => {
+            Ok(coordinator::Reply::Counter(value)) => value.to_string(),
+            Err(coordinator::Rejection::Counter(why)) => {
                 format!("refused: {}", counter::describe_rejection(&why))
             }
-            Ok(primitives::Reply::Queue(reply)) => queue::result(&reply),
-            Err(primitives::Rejection::Queue(why)) => {
-                format!("refused: {}", queue::describe_rejection(&why))
+            Ok(coordinator::Reply::Queue(reply)) => queue::result(&reply),
+            Err(coordinator::Rejection::Queue(why)) => {
+                format!("refused: {}", queue::describe_rejection(&why.into()))
             }
-            Ok(primitives::Reply::Sequence(reply)) => sequence::result(&reply),
-            Err(primitives::Rejection::Sequence(why)) => {
+            Ok(coordinator::Reply::Sequence(reply)) => sequence::result(&reply),
+            Err(coordinator::Rejection::Sequence(why)) => {
                 format!("refused: {}", sequence::describe_rejection(&why))
             }
-            Ok(primitives::Reply::Barrier(opened)) => barrier::result(opened),
-            Err(primitives::Rejection::Barrier(why)) => format!("refused: {}", why.describe().text),
+            Ok(coordinator::Reply::Barrier(opened)) => barrier::result(opened),
+            Err(coordinator::Rejection::Barrier(why)) => {
+                format!("refused: {}", why.describe().text)
+            }
             of_lock => self.result_of_lock(lock_result(of_lock)),
         }
     }

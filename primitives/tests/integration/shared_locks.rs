@@ -15,8 +15,9 @@ use conclave_core::{
     state::Applied,
 };
 use conclave_primitives::{
-    Primitives, command,
+    Coordinator,
     contention::{Command, Event, LossReason, Mode, Rejection, Reply},
+    coordinator::command,
 };
 use conclave_proto::internal::{
     AttachSession, CloseSession, DeleteRange, ElectCampaign, Guard, GuardedWrite, LockAcquire,
@@ -504,7 +505,7 @@ impl World {
         self.compare_effects(step.applied, effects);
     }
 
-    fn compare_effects(&mut self, applied: Applied<Primitives>, mut expected: Vec<Effect>) {
+    fn compare_effects(&mut self, applied: Applied<Coordinator>, mut expected: Vec<Effect>) {
         let mut effects = Vec::new();
         for it in applied.resolved {
             self.waits.retain(|(.., place)| *place != it.place);
@@ -548,7 +549,7 @@ fn spec((who, mode): &(Who, Mode)) -> LockSpec {
     }
 }
 
-fn response(outcome: Outcome<AnswerBody<Primitives>>) -> Response {
+fn response(outcome: Outcome<AnswerBody<Coordinator>>) -> Response {
     match outcome {
         Outcome::Waiting(place) => Ok(Accepted::Waits(place)),
         Outcome::Done(AnswerBody::Machine(result)) => match lock_result(result) {

@@ -35,7 +35,7 @@ use conclave_core::{
     node::ClientCommand,
     replica::{Failure, Query},
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::etcd::{
     etcdserverpb::{
         ResponseHeader, auth_server::AuthServer, cluster_server::ClusterServer,
@@ -125,7 +125,7 @@ impl Etcd {
         with_retries(is_not_accepted, || self.0.priority_command(command.clone())).await
     }
 
-    async fn read(&self, query: impl Fn() -> Query<Primitives>) -> Result<Answer, Error> {
+    async fn read(&self, query: impl Fn() -> Query<Coordinator>) -> Result<Answer, Error> {
         with_retries(has_no_response, || self.0.read(query())).await
     }
 

@@ -242,7 +242,7 @@ fn bytes(hex: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use conclave_core::state::State;
-    use conclave_primitives::Primitives;
+    use conclave_primitives::Coordinator;
     use conclave_proto::internal::{
         AddUser, ChangeAuth, Command, Entry, UserRole, change_auth::Change, command::Body,
     };
@@ -273,7 +273,7 @@ mod tests {
             stamp: None,
             commands: commands.into(),
         };
-        let mut state = State::<Primitives>::new(1);
+        let mut state = State::<Coordinator>::new(1);
         state
             .apply(1, 1, &entry.encode_to_vec().into(), |_| false)
             .unwrap();

@@ -17,7 +17,7 @@ use conclave_core::{
     replica::{self, AnswerBody, Failure, Query, Status},
     state::deletes_range,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::{internal::command::Body, v1};
 use tokio::{sync::oneshot, time};
 use tokio_util::task::TaskTracker;
@@ -44,7 +44,7 @@ use crate::{
 };
 
 /// A response from the replica.
-pub(crate) type Answer = replica::Answer<Primitives>;
+pub(crate) type Answer = replica::Answer<Coordinator>;
 
 /// A stream that needs a leader ends after this many election timeouts without one.
 const TIMEOUTS_WITHOUT_LEADER: u32 = 3;
@@ -56,7 +56,7 @@ const HELD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(crate) struct ServiceContext {
-    pub(crate) handle: Handle<Primitives>,
+    pub(crate) handle: Handle<Coordinator>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) hub: Arc<SessionHub>,
     readers: Arc<WatchStreams>,
@@ -79,7 +79,7 @@ pub(crate) struct ServiceContext {
 
 /// The components of a [`ServiceContext`].
 pub(crate) struct Parts {
-    pub(crate) handle: Handle<Primitives>,
+    pub(crate) handle: Handle<Coordinator>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) hub: Arc<SessionHub>,
     pub(crate) readers: Arc<WatchStreams>,
@@ -187,12 +187,12 @@ impl ServiceContext {
     }
 
     /// Runs a linearizable query.
-    pub(crate) async fn read(&self, query: Query<Primitives>) -> Result<Answer, ApiError> {
+    pub(crate) async fn read(&self, query: Query<Coordinator>) -> Result<Answer, ApiError> {
         self.ask(Request::Read(query)).await
     }
 
     /// Runs a query on this member's applied state.
-    pub(crate) async fn read_local(&self, query: Query<Primitives>) -> Result<Answer, ApiError> {
+    pub(crate) async fn read_local(&self, query: Query<Coordinator>) -> Result<Answer, ApiError> {
         self.ask(Request::LocalRead(query)).await
     }
 
@@ -224,7 +224,7 @@ impl ServiceContext {
     async fn submit_once_agreed<T: Clone>(
         &self,
         what: T,
-        request: fn(T) -> Request<Primitives>,
+        request: fn(T) -> Request<Coordinator>,
     ) -> Result<Answer, ApiError> {
         let mut tries = AGREED_WITHIN_TRIES;
         while tries > 0 && self.handle.status().apply_version == 0 {
@@ -240,7 +240,7 @@ impl ServiceContext {
 
     /// Submits a request and waits for the response. If the node thread exits without responding,
     /// the request may have been applied.
-    async fn ask(&self, request: Request<Primitives>) -> Result<Answer, ApiError> {
+    async fn ask(&self, request: Request<Coordinator>) -> Result<Answer, ApiError> {
         let (sender, receiver) = oneshot::channel();
         let mailbox = Arc::clone(&self.mailbox);
         let respond = Box::new(move |outcome, timing| mailbox.put(sender, (outcome, timing)));
@@ -472,7 +472,7 @@ fn leader_address(status: &Status) -> Option<String> {
 }
 
 /// Whether the history may record the request, so that it needs its client's address.
-fn needs_address(request: &Request<Primitives>) -> bool {
+fn needs_address(request: &Request<Coordinator>) -> bool {
     let (Request::Command(command) | Request::PriorityCommand(command)) = request else {
         return false;
     };

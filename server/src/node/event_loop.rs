@@ -15,7 +15,7 @@ use conclave_core::{
     node::{Node, Progress},
     replica::Fatal,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use tokio::{
     sync::Notify,
     task,
@@ -37,7 +37,7 @@ const YIELDS_AFTER_SEND: usize = 3;
 /// If no other input has arrived, this thread writes the log itself to save a context switch.
 /// Otherwise the WAL writer thread does, and the loop continues.
 pub(crate) async fn run(
-    mut node: Node<Primitives, FileDisk>,
+    mut node: Node<Coordinator, FileDisk>,
     arrived: Arc<Notify>,
     log_is_closed: Arc<AtomicBool>,
     metrics: Arc<Metrics>,

@@ -10,7 +10,10 @@ use conclave_core::{
     node::ClientCommand,
     replica::{AnswerBody, Failure, Query},
 };
-use conclave_primitives::{self as primitives, Guarded, Primitives, Reply};
+use conclave_primitives::{
+    Coordinator,
+    coordinator::{self, Guarded, Reply},
+};
 use conclave_proto::{
     internal::command::Body,
     internal::{LockCancel, primitive_command::Contention},
@@ -54,7 +57,7 @@ async fn run_renewing(
     renews: Option<SessionId>,
 ) -> Result<(Header, Reply), ApiError> {
     let frees = command.command.frees();
-    let body = primitives::command(command);
+    let body = coordinator::command(command);
     let command = ClientCommand { body, renews };
     let response = match frees {
         true => context.priority_command(command).await?,
@@ -122,7 +125,7 @@ pub(crate) async fn clean_up(context: &ServiceContext, body: Body) -> bool {
 }
 
 async fn withdraw(context: Arc<ServiceContext>, cancel: LockCancel) {
-    let body = primitives::command(Contention::LockCancel(cancel.clone()));
+    let body = coordinator::command(Contention::LockCancel(cancel.clone()));
     if clean_up(&context, body).await {
         return;
     }
@@ -132,8 +135,8 @@ async fn withdraw(context: Arc<ServiceContext>, cancel: LockCancel) {
 
 pub(crate) async fn query(
     context: &ServiceContext,
-    query: primitives::Query,
-) -> Result<(Header, primitives::QueryResult), ApiError> {
+    query: coordinator::Query,
+) -> Result<(Header, coordinator::QueryResult), ApiError> {
     let response = context.read(Query::Machine(query)).await?;
     let AnswerBody::Query(found) = response.body else {
         return Err(UNEXPECTED_RESPONSE);
@@ -145,7 +148,7 @@ pub(crate) async fn query(
 /// bounded, and it must check the permissions in its view.
 pub(crate) async fn inspect<T: Send + 'static>(
     context: &ServiceContext,
-    read: impl FnOnce(&Primitives, View<'_>) -> Result<T, Denied> + Send + 'static,
+    read: impl FnOnce(&Coordinator, View<'_>) -> Result<T, Denied> + Send + 'static,
 ) -> Result<(Header, T), ApiError> {
     let confirmed = context.read(Query::Barrier).await?;
     let header = context.header(confirmed.revision, confirmed.term);
@@ -155,7 +158,7 @@ pub(crate) async fn inspect<T: Send + 'static>(
 /// Like [`inspect`], on this member's applied state.
 pub(crate) async fn inspect_local<T: Send + 'static>(
     context: &ServiceContext,
-    read: impl FnOnce(&Primitives, View<'_>) -> Result<T, Denied> + Send + 'static,
+    read: impl FnOnce(&Coordinator, View<'_>) -> Result<T, Denied> + Send + 'static,
 ) -> Result<T, ApiError> {
     let (caller, (sender, receiver)) = (caller::current(), oneshot::channel());
     context.handle.inspect(Box::new(move |state| {

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use conclave_core::replica::{AnswerBody, Query as ReplicaQuery, Role};
 use conclave_primitives::{
-    self as primitives,
+    coordinator,
     queue::{Calendar, Interval, Query, QueryResult, more_dates},
 };
 use conclave_proto::internal::{JobSchedule, QueueCommand, queue_command::Command};
@@ -60,9 +60,9 @@ pub(crate) fn checked(mut schedule: JobSchedule, now_ms: u64) -> Result<JobSched
 
 /// Reads schedules from this member's applied state.
 pub(crate) async fn read(context: &ServiceContext, query: Query) -> Option<Page> {
-    let query = ReplicaQuery::Machine(primitives::Query::Queue(query));
+    let query = ReplicaQuery::Machine(coordinator::Query::Queue(query));
     match context.read_local(query).await.ok()?.body {
-        AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Schedules {
+        AnswerBody::Query(coordinator::QueryResult::Queue(QueryResult::Schedules {
             schedules,
             next,
             date_ms: wall_ms,
@@ -124,7 +124,7 @@ async fn extend(
         command: Some(Command::Dates(run_times)),
         ..QueueCommand::default()
     };
-    context.command(primitives::command(command)).await?;
+    context.command(coordinator::command(command)).await?;
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use conclave_core::{
     ids::{Revision, SessionId},
     replica::{Failure, SessionEvent, SessionEventBody},
 };
-use conclave_primitives::{self as primitives};
+use conclave_primitives::coordinator;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
@@ -35,13 +35,13 @@ struct Registry {
 
 impl SessionHub {
     /// Sends events to the streams that follow their sessions. Never blocks.
-    pub(crate) fn publish(&self, events: Vec<SessionEvent<primitives::Event>>) {
+    pub(crate) fn publish(&self, events: Vec<SessionEvent<coordinator::Event>>) {
         if events.is_empty() {
             return;
         }
         self.jobs
             .publish(events.iter().filter_map(|event| match event.body {
-                SessionEventBody::Machine(primitives::Event::Queue(event)) => Some(event),
+                SessionEventBody::Machine(coordinator::Event::Queue(event)) => Some(event),
                 _ => None,
             }));
         let mut registry = self.registry();
@@ -189,5 +189,5 @@ pub(crate) enum NoteBody {
     Grants(Result<Answer, Failure>),
     /// The response to a session liveness query.
     Liveness(Result<Answer, Failure>),
-    Happened(Revision, SessionEventBody<primitives::Event>),
+    Happened(Revision, SessionEventBody<coordinator::Event>),
 }

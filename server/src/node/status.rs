@@ -17,7 +17,7 @@ use conclave_core::{
     session::EndReason,
 };
 use conclave_primitives::{
-    Rejection,
+    coordinator::Rejection,
     described::{Kind, session_ended},
     name,
 };

@@ -17,7 +17,7 @@ use conclave_core::{
     replica::Failure,
     watch::{Notice, Request, StreamId, WatcherId},
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use tokio::sync::mpsc;
 
 use crate::node::mailbox::Mailbox;
@@ -65,7 +65,7 @@ impl WatchStreams {
 pub(crate) struct WatchStream {
     id: StreamId,
     all: Arc<WatchStreams>,
-    handle: Handle<Primitives>,
+    handle: Handle<Coordinator>,
     notices: mpsc::UnboundedReceiver<Notice>,
 }
 
@@ -73,7 +73,7 @@ impl WatchStream {
     /// Opens a stream served by the thread that owns `mailbox`.
     pub(crate) fn new(
         all: &Arc<WatchStreams>,
-        handle: Handle<Primitives>,
+        handle: Handle<Coordinator>,
         mailbox: &Arc<Mailbox>,
     ) -> Self {
         let (sender, notices) = mpsc::unbounded_channel();

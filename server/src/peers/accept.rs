@@ -7,7 +7,7 @@ use std::{
 
 use async_trait::async_trait;
 use conclave_core::{ids::NodeId, node::Handle};
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{
     FetchRequest, ForwardRefused, PeerFrame, PeerGreeting, PeerMessage,
     peer_message::Message,
@@ -39,7 +39,7 @@ const GREETING_WITHIN: Duration = Duration::from_secs(2);
 /// Serves peer connections forever.
 pub(super) async fn serve(
     peers: Arc<Peers>,
-    handle: Handle<Primitives>,
+    handle: Handle<Coordinator>,
     sender: Arc<Sender>,
     connections: ConnectionReceiver,
 ) {
@@ -63,7 +63,7 @@ pub(super) async fn serve(
 #[derive(Debug)]
 struct PeerService {
     peers: Arc<Peers>,
-    handle: Handle<Primitives>,
+    handle: Handle<Coordinator>,
     sender: Arc<Sender>,
     rejections: RejectionLog,
 }

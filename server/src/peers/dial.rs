@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use conclave_core::{ids::NodeId, node::Handle, roster::Roster};
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::PeerFrame;
 use conclave_tls::explain;
 use tokio::time::{self, Instant, MissedTickBehavior};
@@ -29,7 +29,7 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
 const PING_EVERY: Duration = Duration::from_secs(1);
 
 /// Maintains a link to every current and future peer.
-pub(super) async fn keep_links(peers: Arc<Peers>, handle: Handle<Primitives>) {
+pub(super) async fn keep_links(peers: Arc<Peers>, handle: Handle<Coordinator>) {
     let mut dialled = BTreeSet::new();
     loop {
         let members: BTreeSet<_> = peers.known.borrow().links.keys().copied().collect();
@@ -42,7 +42,7 @@ pub(super) async fn keep_links(peers: Arc<Peers>, handle: Handle<Primitives>) {
 }
 
 /// Reconnects to one peer until it is removed.
-async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Primitives>) {
+async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Coordinator>) {
     let mut reported = Reported::Nothing;
     let mut pause = PAUSE_MIN;
     while let Some(link) = peers.link(peer) {
@@ -103,7 +103,7 @@ async fn carry(link: &Link, wire: Wire, frames: Frames) -> io::Result<()> {
 async fn connect(
     link: &Link,
     peers: &Peers,
-    handle: &Handle<Primitives>,
+    handle: &Handle<Coordinator>,
 ) -> Result<(Wire, Frames), LinkError> {
     let mut wire = dial(&peers.dialler, &link.member.peer_url).await?;
     let mut frames = link.outbox.open(peers.greeting);

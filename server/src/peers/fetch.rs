@@ -14,7 +14,7 @@ use conclave_core::{
     node::{Handle, Sent},
     replica::Fetch,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{
     CheckpointChunk, FetchRequest, PeerGreeting, peer_client::PeerClient,
 };
@@ -179,7 +179,7 @@ async fn put(sink: &Sink, mut records: Vec<Bytes>) -> Result<(), FetchError> {
 #[derive(Debug)]
 pub(crate) struct Sender {
     store: FjallCheckpoints,
-    handle: Handle<Primitives>,
+    handle: Handle<Coordinator>,
     permits: Arc<Semaphore>,
     bytes_per_second: u64,
 }
@@ -189,7 +189,7 @@ pub(super) type Chunks = ReceiverStream<Result<CheckpointChunk, Status>>;
 impl Sender {
     pub(crate) fn new(
         store: FjallCheckpoints,
-        handle: Handle<Primitives>,
+        handle: Handle<Coordinator>,
         bytes_per_second: u64,
     ) -> Arc<Self> {
         Arc::new(Self {

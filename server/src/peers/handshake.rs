@@ -8,7 +8,7 @@ use std::{
 };
 
 use conclave_core::{ids::NodeId, node::Handle, replica::Role};
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{PeerFrame, PeerMessage, peer_message::Message};
 
 use super::{
@@ -34,7 +34,7 @@ impl Peers {
     /// Handles the first frame of a peer with this cluster's ID, or returns why it is rejected.
     pub(super) fn meet(
         &self,
-        handle: &Handle<Primitives>,
+        handle: &Handle<Coordinator>,
         from: NodeId,
         frame: &PeerFrame,
     ) -> Result<(), String> {
@@ -135,7 +135,7 @@ impl Peers {
     }
 }
 
-fn deliver_membership(handle: &Handle<Primitives>, from: NodeId, frame: &PeerFrame) {
+fn deliver_membership(handle: &Handle<Coordinator>, from: NodeId, frame: &PeerFrame) {
     let message = frame.roster.clone().map(Message::Roster);
     handle.peer(from, [PeerMessage { message }]);
 }

@@ -22,7 +22,7 @@ use conclave_core::{
     node::{self, Outlets, RosterOutlet, Stores},
     replica::{Config, Fatal},
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use std::{
     future::Future,
     panic,
@@ -128,7 +128,7 @@ fn outlets(
     hub: &Arc<SessionHub>,
     readers: &Arc<WatchStreams>,
     mailboxes: &[Arc<Mailbox>],
-) -> Outlets<Primitives> {
+) -> Outlets<Coordinator> {
     let post = {
         let mailboxes = mailboxes.to_vec();
         move || mailboxes.iter().for_each(|mailbox| mailbox.post())

@@ -22,7 +22,7 @@ use conclave_core::{
     replica::Fatal,
     state::{LARGE_REVISIONS_FROM, State},
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::checkpoint_record::Record;
 
 use crate::{
@@ -189,9 +189,9 @@ fn keep_earlier_files(data_dir: &Path) -> io::Result<()> {
 /// Applies the whole log, since the commit index on disk lags behind acknowledged writes.
 pub(crate) fn replay(
     data_dir: &Path,
-    mut state: State<Primitives>,
+    mut state: State<Coordinator>,
     log: &[LogEntry],
-) -> Result<State<Primitives>, RestoreError> {
+) -> Result<State<Coordinator>, RestoreError> {
     for entry in log {
         if entry.index > state.applied() {
             state.apply(entry.index, entry.term, &entry.data, |_| false)?;
@@ -207,12 +207,12 @@ pub(crate) fn replay(
 }
 
 /// Copies the state.
-pub(crate) fn parts(state: &mut State<Primitives>) -> impl Iterator<Item = Part> {
+pub(crate) fn parts(state: &mut State<Coordinator>) -> impl Iterator<Item = Part> {
     state.freeze();
     iter::from_fn(|| state.read_frozen_part(limits::DRAWN_PER_TURN_MAX))
 }
 
-fn read_state(state: &mut State<Primitives>, sink: Sink<'_>) -> io::Result<Revision> {
+fn read_state(state: &mut State<Coordinator>, sink: Sink<'_>) -> io::Result<Revision> {
     checkpoint::bodies(parts(state)).try_for_each(sink)?;
     Ok(state.keyspace().revision())
 }

@@ -10,9 +10,9 @@ use conclave_core::{
     state::{Applied, State},
 };
 use conclave_primitives::{
-    self as primitives, Primitives,
+    Coordinator,
     contention::{Event, Query, QueryResult as Found, Rejection, Reply},
-    queue,
+    coordinator, queue,
 };
 use conclave_proto::internal::{
     Caller, Command, Entry, ExpireSessions, OpenSession, Origin, QueueCommand, RaiseApplyVersion,
@@ -27,7 +27,7 @@ const TERM: u64 = 1;
 /// Applies commands. After each one, checks that the index equals one rebuilt from keys and records
 /// and that the state survives a checkpoint round trip, then continues from that checkpoint.
 pub(crate) struct Driver {
-    pub(crate) state: State<Primitives>,
+    pub(crate) state: State<Coordinator>,
     pub(crate) now: LogTime,
     /// The members' wall-clock time at log time 0.
     pub(crate) epoch_ms: u64,
@@ -36,8 +36,8 @@ pub(crate) struct Driver {
 
 /// The effects of one command.
 pub(crate) struct Step {
-    pub(crate) outcome: Outcome<Answer<Primitives>>,
-    pub(crate) applied: Applied<Primitives>,
+    pub(crate) outcome: Outcome<Answer<Coordinator>>,
+    pub(crate) applied: Applied<Coordinator>,
 }
 
 impl Driver {
@@ -68,20 +68,22 @@ impl Driver {
             ..QueueCommand::default()
         };
         match self
-            .run(primitives::command(command))
+            .run(coordinator::command(command))
             .outcome
             .map(|it| it.body)
         {
-            Outcome::Done(AnswerBody::Machine(Ok(primitives::Reply::Queue(reply)))) => Ok(reply),
-            Outcome::Done(AnswerBody::Machine(Err(primitives::Rejection::Queue(why)))) => Err(why),
+            Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply)))) => Ok(reply),
+            Outcome::Done(AnswerBody::Machine(Err(coordinator::Rejection::Queue(why)))) => {
+                Err(why.into())
+            }
             other => panic!("no answer of a queue: {other:?}"),
         }
     }
 
     pub(crate) fn ask_queues(&self, query: queue::Query) -> queue::QueryResult {
-        let query = primitives::Query::Queue(query);
+        let query = coordinator::Query::Queue(query);
         match self.state.machine().query(self.state.view(), query) {
-            primitives::QueryResult::Queue(found) => found,
+            coordinator::QueryResult::Queue(found) => found,
             other => panic!("no answer of a queue: {other:?}"),
         }
     }
@@ -121,8 +123,17 @@ impl Driver {
         Step { outcome, applied }
     }
 
+    /// Runs commands in one entry, so that the state is checked only once.
+    pub(crate) fn run_all(&mut self, bodies: impl IntoIterator<Item = command::Body>) {
+        let command = |body| Command {
+            body: Some(body),
+            ..Command::default()
+        };
+        self.apply(bodies.into_iter().map(command).collect());
+    }
+
     /// Advances log time.
-    pub(crate) fn pass(&mut self, ms: u64) -> Applied<Primitives> {
+    pub(crate) fn pass(&mut self, ms: u64) -> Applied<Coordinator> {
         self.now += ms;
         self.apply(Vec::new())
     }
@@ -159,7 +170,7 @@ impl Driver {
         }))
     }
 
-    fn apply(&mut self, commands: Vec<Command>) -> Applied<Primitives> {
+    fn apply(&mut self, commands: Vec<Command>) -> Applied<Coordinator> {
         let stamp = Stamp {
             log_time_ms: self.now,
             date_ms: self.epoch_ms + self.now,
@@ -181,7 +192,7 @@ impl Driver {
             .expect("this version knows all of its own commands");
         assert_eq!(
             *self.state.machine(),
-            Primitives::rebuild(self.state.keyspace(), self.state.records()),
+            Coordinator::rebuild(self.state.keyspace(), self.state.records()),
             "the index must follow from keys and records alone"
         );
         self.assert_no_start_leaks();
@@ -217,28 +228,28 @@ impl Driver {
 
 /// Unwraps a lock or election response.
 pub(crate) fn lock_result(
-    result: Result<primitives::Reply, primitives::Rejection>,
+    result: Result<coordinator::Reply, coordinator::Rejection>,
 ) -> Result<Reply, Rejection> {
     match result {
-        Ok(primitives::Reply::Contention(reply)) => Ok(reply),
-        Err(primitives::Rejection::Contention(rejection)) => Err(rejection),
+        Ok(coordinator::Reply::Contention(reply)) => Ok(reply),
+        Err(coordinator::Rejection::Contention(rejection)) => Err(rejection),
         other => panic!("no answer of a lock: {other:?}"),
     }
 }
 
 /// Unwraps a lock or election event.
-pub(crate) fn lock_event(event: primitives::Event) -> Event {
+pub(crate) fn lock_event(event: coordinator::Event) -> Event {
     match event {
-        primitives::Event::Contention(event) => event,
+        coordinator::Event::Contention(event) => event,
         other => panic!("no event of a lock: {other:?}"),
     }
 }
 
 /// Runs a lock or election query.
-pub(crate) fn ask(state: &State<Primitives>, question: Query) -> Found {
-    let question = primitives::Query::Contention(question);
+pub(crate) fn ask(state: &State<Coordinator>, question: Query) -> Found {
+    let question = coordinator::Query::Contention(question);
     match state.machine().query(state.view(), question) {
-        primitives::QueryResult::Contention(result) => result,
+        coordinator::QueryResult::Contention(result) => result,
         other => panic!("no answer of a lock: {other:?}"),
     }
 }

@@ -6,7 +6,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use bytes::Bytes;
 use conclave_core::{ids::SessionId, machine::Outcome, replica::AnswerBody};
 use conclave_primitives::{
-    self as primitives,
+    coordinator,
     queue::{Conflict, JobNumber, Query, QueryResult, Reply, Taken, Which},
 };
 use conclave_proto::internal::{
@@ -328,9 +328,9 @@ impl World {
             request: None,
             command: Some(try_take(max)),
         };
-        let outcome = self.driver.run(primitives::command(command)).outcome;
+        let outcome = self.driver.run(coordinator::command(command)).outcome;
         match outcome.map(|it| it.body) {
-            Outcome::Done(AnswerBody::Machine(Ok(primitives::Reply::Queue(Reply::Taken(it))))) => {
+            Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(Reply::Taken(it))))) => {
                 it
             }
             other => panic!("{other:?}"),

@@ -7,8 +7,8 @@
 
 use conclave_core::machine::Machine as _;
 use conclave_primitives::{
-    self as primitives,
     barrier::{BarrierInfo, Opened, Query},
+    coordinator,
 };
 use conclave_proto::internal::BarrierCommand;
 
@@ -16,7 +16,7 @@ use super::{Args, Script};
 
 impl Script {
     pub(super) fn arrive(&mut self, rest: &[&str], words: &Args<'_>) -> String {
-        let step = self.driver.run(primitives::command(BarrierCommand {
+        let step = self.driver.run(coordinator::command(BarrierCommand {
             name: rest[1].to_owned(),
             session_id: self.session(rest[0]).0,
             request: Some(words.request()),
@@ -28,13 +28,13 @@ impl Script {
     }
 
     pub(super) fn barriers(&self, words: &Args<'_>) -> String {
-        let query = primitives::Query::Barrier(Query {
+        let query = coordinator::Query::Barrier(Query {
             after: words.text("after"),
             limit: usize::try_from(words.number("limit").unwrap_or_default()).unwrap(),
         });
         let state = &self.driver.state;
         let found = state.machine().query(state.view(), query);
-        let primitives::QueryResult::Barrier(page) = found else {
+        let coordinator::QueryResult::Barrier(page) = found else {
             panic!("no list of barriers: {found:?}");
         };
         let line = |it: &BarrierInfo| {

@@ -13,7 +13,7 @@ use std::fmt::Write as _;
 
 use conclave_core::machine::Machine as _;
 use conclave_primitives::{
-    self as primitives, Guarded,
+    coordinator::{self, Guarded},
     counter::{Query, QueryResult, Rejection},
 };
 use conclave_proto::internal::{
@@ -25,7 +25,7 @@ use super::{Args, Script, ended};
 
 impl Script {
     pub(super) fn count(&mut self, rest: &[&str], words: &Args<'_>) -> String {
-        let body = primitives::command(self.counter_command(rest, words));
+        let body = coordinator::command(self.counter_command(rest, words));
         let step = self.driver.run(body);
         self.report(step)
     }
@@ -72,13 +72,13 @@ impl Script {
     }
 
     pub(super) fn counters(&self, words: &Args<'_>) -> String {
-        let query = primitives::Query::Counter(Query::List {
+        let query = coordinator::Query::Counter(Query::List {
             after: words.text("after"),
             limit: usize::try_from(words.number("limit").unwrap_or_default()).unwrap(),
         });
         let state = &self.driver.state;
         let found = state.machine().query(state.view(), query);
-        let primitives::QueryResult::Counter(QueryResult::Counters { counters, next, .. }) = found
+        let coordinator::QueryResult::Counter(QueryResult::Counters { counters, next, .. }) = found
         else {
             panic!("no list of counters: {found:?}");
         };

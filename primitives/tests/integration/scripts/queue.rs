@@ -22,7 +22,7 @@
 use std::fmt::Write as _;
 
 use conclave_primitives::{
-    self as primitives,
+    coordinator,
     queue::{JobInfo, Query, QueryResult, Rejection, Reply, Status},
 };
 use conclave_proto::internal::{
@@ -60,7 +60,7 @@ impl Script {
             "schedules" => self.schedules(),
             "show" => self.show_job(rest[0]),
             _ => {
-                let body = primitives::command(self.queue_command(verb, rest, words));
+                let body = coordinator::command(self.queue_command(verb, rest, words));
                 let step = self.driver.run(body);
                 self.report(step)
             }

@@ -6,7 +6,7 @@
 //! ```
 
 use conclave_primitives::{
-    self as primitives,
+    coordinator,
     sequence::{Rejection, Reply},
 };
 use conclave_proto::internal::{SequenceCommand, SequenceNext, sequence_command::Command};
@@ -23,7 +23,7 @@ impl Script {
             }),
             _ => Command::Forget(true),
         };
-        let body = primitives::command(SequenceCommand {
+        let body = coordinator::command(SequenceCommand {
             session_id: self.session(rest[0]).0,
             request: Some(words.request()),
             name: rest[1].to_owned(),

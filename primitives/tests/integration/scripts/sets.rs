@@ -9,8 +9,8 @@
 //! ```
 
 use conclave_primitives::{
-    command,
     contention::{Command, Contender, DeadlockWait, Mode, Standing},
+    coordinator::command,
 };
 use conclave_proto::internal::{LockAcquireSet, LockDowngrade, LockSpec};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use conclave_core::{keyspace::KeyRange, state::State};
 use conclave_primitives::{
-    Primitives,
+    Coordinator,
     contention::{Contender, Grant, Query, QueryResult, Standing},
 };
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::harness::ask;
 
-pub(super) fn all(state: &State<Primitives>, model: &Model) {
+pub(super) fn all(state: &State<Coordinator>, model: &Model) {
     for lock in LOCKS {
         listing(state, model, lock);
     }
@@ -23,7 +23,7 @@ pub(super) fn all(state: &State<Primitives>, model: &Model) {
     deadlocks(state, model);
 }
 
-fn listing(state: &State<Primitives>, model: &Model, lock: &str) {
+fn listing(state: &State<Coordinator>, model: &Model, lock: &str) {
     let query = Query::Locks {
         name: Some(lock.to_owned()),
         after: String::new(),
@@ -68,7 +68,7 @@ fn listing(state: &State<Primitives>, model: &Model, lock: &str) {
 }
 
 /// A session learns of each request once, and not of a lost one.
-fn grants(state: &State<Primitives>, model: &Model) {
+fn grants(state: &State<Coordinator>, model: &Model) {
     let mut listed = BTreeSet::new();
     for (session, _) in state.sessions().iter() {
         let QueryResult::Grants {
@@ -91,7 +91,7 @@ fn grants(state: &State<Primitives>, model: &Model) {
     assert_eq!(listed, expected.collect());
 }
 
-fn nothing_leaks(state: &State<Primitives>, model: &Model) {
+fn nothing_leaks(state: &State<Coordinator>, model: &Model) {
     let companions = model
         .keys
         .iter()
@@ -117,7 +117,7 @@ fn nothing_leaks(state: &State<Primitives>, model: &Model) {
 }
 
 /// A cycle is reported exactly if a party is stuck, and has only parties that are.
-fn deadlocks(state: &State<Primitives>, model: &Model) {
+fn deadlocks(state: &State<Coordinator>, model: &Model) {
     let QueryResult::Deadlocks {
         deadlocks,
         is_truncated: false,

@@ -10,8 +10,8 @@ use conclave_core::{
     replica::AnswerBody,
 };
 use conclave_primitives::{
-    Rejection as AnyRejection, Reply as AnyReply,
     contention::{Rejection, Reply},
+    coordinator::{Rejection as AnyRejection, Reply as AnyReply},
     name::{self, Invalid},
 };
 use conclave_proto::{

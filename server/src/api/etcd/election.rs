@@ -7,8 +7,8 @@
 use async_trait::async_trait;
 use conclave_core::replica::{AnswerBody, Query};
 use conclave_primitives::{
-    self as primitives,
     contention::{self, Leader, observer::Observation},
+    coordinator,
 };
 use conclave_proto::{
     etcd::{
@@ -163,10 +163,10 @@ async fn leader(etcd: &Etcd, request: LeaderRequest) -> Result<LeaderResponse, E
     let name = name_of(&request.name)?;
     let query = || {
         let query = contention::Query::Leader { name: name.clone() };
-        Query::Machine(primitives::Query::Contention(query))
+        Query::Machine(coordinator::Query::Contention(query))
     };
     let response = etcd.read(query).await?;
-    let AnswerBody::Query(primitives::QueryResult::Contention(contention::QueryResult::Leader(
+    let AnswerBody::Query(coordinator::QueryResult::Contention(contention::QueryResult::Leader(
         leader,
     ))) = response.body
     else {

@@ -273,7 +273,9 @@ impl StreamState {
         match notice {
             Notice::Created { watcher, revision } => {
                 let first = self.creating.pop_front();
-                debug_assert!(matches!(first, Some(Creating::Requested(id)) if id == watcher));
+                if !matches!(first, Some(Creating::Requested(id)) if id == watcher) {
+                    return Err(Status::internal("watches were created out of order"));
+                }
                 if let Some(watched) = self.watchers.get(&watcher) {
                     let response = WatchResponse {
                         created: true,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use conclave_primitives::{
-    self as primitives, QueryResult, Reply,
     barrier::{BarrierInfo, Opened, Query, validate_parties},
+    coordinator::{self, QueryResult, Reply},
 };
 use conclave_proto::{
     internal::BarrierCommand,
@@ -64,7 +64,7 @@ async fn list(
     // The primitive caps the limit and treats 0 as its maximum.
     let limit = limit as usize;
     let read = async |after| {
-        let question = primitives::Query::Barrier(Query { after, limit });
+        let question = coordinator::Query::Barrier(Query { after, limit });
         let (header, QueryResult::Barrier(page)) = query(context, question).await? else {
             return Err(ApiError::Internal("barrier"));
         };

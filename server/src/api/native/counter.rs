@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use conclave_primitives::{
-    self as primitives, Guarded, Reply,
+    coordinator::{self, Guarded, Reply},
     counter::{CounterInfo, Query, QueryResult, needs_session},
 };
 use conclave_proto::{
@@ -185,8 +185,8 @@ async fn execute(
 }
 
 async fn ask(context: &ServiceContext, question: Query) -> Result<(Header, QueryResult), ApiError> {
-    match query(context, primitives::Query::Counter(question)).await? {
-        (header, primitives::QueryResult::Counter(found)) => Ok((header, found)),
+    match query(context, coordinator::Query::Counter(question)).await? {
+        (header, coordinator::QueryResult::Counter(found)) => Ok((header, found)),
         _ => Err(UNEXPECTED_RESPONSE),
     }
 }

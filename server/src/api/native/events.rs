@@ -17,8 +17,8 @@ use conclave_core::{
     session::EndReason,
 };
 use conclave_primitives::{
-    self as primitives,
     contention::{self, QueryResult as Found},
+    coordinator, see_grants,
 };
 use conclave_proto::v1::{self, session_event};
 use tokio::sync::mpsc::{self};
@@ -115,7 +115,7 @@ impl Attachments {
         if let AnswerBody::Denied(why) = response.body {
             return Err(ApiError::Denied(why));
         }
-        let AnswerBody::Query(primitives::QueryResult::Contention(Found::Grants {
+        let AnswerBody::Query(coordinator::QueryResult::Contention(Found::Grants {
             grants,
             waiting,
             forced,
@@ -173,15 +173,20 @@ impl Attachments {
         &self,
         session: SessionId,
         revision: Revision,
-        happened: primitives::Event,
+        happened: coordinator::Event,
     ) -> Option<v1::SessionEvent> {
         let since = self.sessions.get(&session)?.since?;
+        #[deny(clippy::wildcard_enum_match_arm, reason = "a new event needs an arm")]
         let lost = match happened {
-            primitives::Event::Contention(contention::Event::GrantLost { grant, reason }) => {
+            coordinator::Event::Contention(event) => {
+                let contention::Event::GrantLost { grant, reason } = event;
                 session_event::Event::GrantLost(convert::grant_lost(grant, reason))
             }
-            primitives::Event::Counter(never) => match never {},
-            primitives::Event::Queue(_) => return None,
+            coordinator::Event::Counter(never) => match never {},
+            coordinator::Event::Sequence(never) => match never {},
+            coordinator::Event::Barrier(never) => match never {},
+            coordinator::Event::Queue(_) => return None,
+            _ => return None,
         };
         (revision > since).then(|| event(session, revision, lost))
     }
@@ -315,13 +320,13 @@ impl Follower {
             return Ok(());
         };
         let lock = match event {
-            primitives::Event::Contention(contention::Event::GrantLost { grant, .. }) => {
+            coordinator::Event::Contention(contention::Event::GrantLost { grant, .. }) => {
                 &grant.lock
             }
             _ => return Ok(()),
         };
         let (status, caller) = (self.context.handle.status(), caller::current());
-        Ok(primitives::see_grants(&status.auth.permit(&caller)?, lock)?)
+        Ok(see_grants(&status.auth.permit(&caller)?, lock)?)
     }
 
     /// Registers before querying, so no event is missed in between.
@@ -338,7 +343,7 @@ impl Follower {
         // Query liveness first, or an ended session would look like one without locks.
         self.ask(session, Query::Session(session), NoteBody::Liveness);
         let grants = contention::Query::GrantsOf(session);
-        let grants = Query::Machine(primitives::Query::Contention(grants));
+        let grants = Query::Machine(coordinator::Query::Contention(grants));
         self.ask(session, grants, NoteBody::Grants);
         None
     }
@@ -346,7 +351,7 @@ impl Follower {
     fn ask(
         &self,
         session: SessionId,
-        query: Query<primitives::Primitives>,
+        query: Query<coordinator::Coordinator>,
         body: fn(Result<Answer, Failure>) -> NoteBody,
     ) {
         let note = move |outcome| Note {
@@ -391,11 +396,11 @@ mod tests {
         }
     }
 
-    fn lost(revision: Revision) -> SessionEvent<primitives::Event> {
+    fn lost(revision: Revision) -> SessionEvent<coordinator::Event> {
         let reason = contention::LossReason::KeyDeleted;
         let grant = grant(2);
         let lost = contention::Event::GrantLost { grant, reason };
-        let body = SessionEventBody::Machine(primitives::Event::Contention(lost));
+        let body = SessionEventBody::Machine(coordinator::Event::Contention(lost));
         SessionEvent {
             session: SESSION,
             revision,
@@ -403,7 +408,7 @@ mod tests {
         }
     }
 
-    fn session_ended(revision: Revision) -> SessionEvent<primitives::Event> {
+    fn session_ended(revision: Revision) -> SessionEvent<coordinator::Event> {
         SessionEvent {
             session: SESSION,
             revision,
@@ -424,7 +429,7 @@ mod tests {
             revision,
             term: 1,
             has_waited: false,
-            body: AnswerBody::Query(primitives::QueryResult::Contention(grants)),
+            body: AnswerBody::Query(coordinator::QueryResult::Contention(grants)),
         };
         Note {
             session: SESSION,

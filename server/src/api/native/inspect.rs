@@ -13,7 +13,7 @@ use conclave_core::{
     limits,
     replica::{AnswerBody, Query},
 };
-use conclave_primitives::{self as primitives, contention, name};
+use conclave_primitives::{contention, coordinator, name};
 use conclave_proto::v1::{self, inspect_server::Inspect};
 
 use super::{
@@ -226,10 +226,10 @@ async fn add_holdings(
     id: SessionId,
     response: &mut v1::InspectSessionResponse,
 ) -> Result<(), ApiError> {
-    let grants = primitives::Query::Contention(contention::Query::GrantsOf(id));
+    let grants = coordinator::Query::Contention(contention::Query::GrantsOf(id));
     let (
         _,
-        primitives::QueryResult::Contention(contention::QueryResult::Grants {
+        coordinator::QueryResult::Contention(contention::QueryResult::Grants {
             mut grants,
             mut waiting,
             ..

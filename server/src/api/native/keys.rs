@@ -7,7 +7,10 @@ use conclave_core::{
     keyspace::txn::{self, OperationReply, TxnError},
     replica::AnswerBody,
 };
-use conclave_primitives::{Guarded, Rejection, Reply, sequence};
+use conclave_primitives::{
+    coordinator::{Guarded, Rejection, Reply},
+    sequence,
+};
 use conclave_proto::{
     etcd::etcdserverpb::PutResponse,
     internal::{

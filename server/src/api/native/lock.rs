@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use conclave_core::{apply_version::PARTIES_SINCE, ids::SessionId, limits};
 use conclave_primitives::{
-    self as primitives,
     contention::{Query, QueryResult, Reply},
+    coordinator,
     name::contender_key,
 };
 use conclave_proto::{
@@ -330,10 +330,10 @@ pub(crate) async fn run(
 }
 
 pub(crate) fn of_contention(
-    (header, reply): (Header, primitives::Reply),
+    (header, reply): (Header, coordinator::Reply),
 ) -> Result<(Header, Reply), ApiError> {
     match reply {
-        primitives::Reply::Contention(reply) => Ok((header, reply)),
+        coordinator::Reply::Contention(reply) => Ok((header, reply)),
         _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
@@ -343,8 +343,8 @@ pub(crate) async fn query(
     context: &ServiceContext,
     query: Query,
 ) -> Result<(Header, QueryResult), ApiError> {
-    match replicated::query(context, primitives::Query::Contention(query)).await? {
-        (header, primitives::QueryResult::Contention(found)) => Ok((header, found)),
+    match replicated::query(context, coordinator::Query::Contention(query)).await? {
+        (header, coordinator::QueryResult::Contention(found)) => Ok((header, found)),
         _ => Err(UNEXPECTED_RESPONSE),
     }
 }

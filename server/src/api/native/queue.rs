@@ -13,7 +13,7 @@ mod work;
 use std::sync::Arc;
 
 use conclave_primitives::{
-    self as primitives, Guarded, Reply,
+    coordinator::{self, Guarded, Reply},
     queue::{JobInfo, Numbers, Query, QueryResult, Reply as QueueReply, Taken},
 };
 use conclave_proto::{
@@ -276,8 +276,8 @@ async fn execute(
 }
 
 async fn ask(context: &ServiceContext, question: Query) -> Result<(Header, QueryResult), ApiError> {
-    match query(context, primitives::Query::Queue(question)).await? {
-        (header, primitives::QueryResult::Queue(found)) => Ok((header, found)),
+    match query(context, coordinator::Query::Queue(question)).await? {
+        (header, coordinator::QueryResult::Queue(found)) => Ok((header, found)),
         _ => Err(UNEXPECTED_RESPONSE),
     }
 }

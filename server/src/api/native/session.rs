@@ -9,7 +9,7 @@ use conclave_core::{
     replica::{AnswerBody, Query},
     session::ADDRESS_KEY,
 };
-use conclave_primitives::{self as primitives, contention::QueryResult};
+use conclave_primitives::{contention::QueryResult, coordinator};
 use conclave_proto::{
     internal::{AttachSession, CloseSession, OpenSession, WithdrawRequest, command::Body},
     v1::{self, session_server::Session},
@@ -121,7 +121,7 @@ pub(crate) async fn attach(
         last_request,
         ttl_ms,
         holdings:
-            primitives::QueryResult::Contention(QueryResult::Grants {
+            coordinator::QueryResult::Contention(QueryResult::Grants {
                 grants, waiting, ..
             }),
     } = response.body

@@ -7,7 +7,7 @@ use conclave_core::{
     checkpoint::{self, FirstCheckpoint},
     state::State,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::{
     etcd::mvccpb::KeyValue,
     internal::{Command, Entry, FinishRestore, Stamp, checkpoint_record::Record, command::Body},
@@ -83,7 +83,7 @@ pub(super) fn simulate_restore(snapshot: &Snapshot) -> io::Result<Contents> {
         reader.take(&record).map_err(invalid)?;
     }
     ensure(bound_to.is_subset(&sessions))?;
-    let mut state = State::<Primitives>::restore(reader.finish().map_err(invalid)?);
+    let mut state = State::<Coordinator>::restore(reader.finish().map_err(invalid)?);
     // There are fewer if corruption has made two names equal.
     ensure(state.keyspace().len() + state.records().len() == keys)?;
     let (index, term) = FirstCheckpoint::AT;

@@ -7,7 +7,7 @@ use conclave_core::{
     keyspace::{Filter, KeyRange, Piece},
     replica::{AnswerBody, Query},
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::{etcd::etcdserverpb::RangeRequest, internal};
 
 use super::{
@@ -36,7 +36,7 @@ impl Consistency {
     pub(super) async fn ask(
         self,
         etcd: &Etcd,
-        query: impl Fn() -> Query<Primitives>,
+        query: impl Fn() -> Query<Coordinator>,
     ) -> Result<Answer, Error> {
         Ok(match self {
             Self::Linearizable => etcd.read(query).await?,

@@ -4,7 +4,7 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use conclave_core::replica::Failure;
-use conclave_primitives::{Reply, queue::Reply::Taken};
+use conclave_primitives::{coordinator::Reply, queue::Reply::Taken};
 use conclave_proto::internal::{
     JobClaim, QueueFinish, QueueGone, QueueTake, queue_command::Command,
 };

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use conclave_core::limits;
-use conclave_primitives::queue::{JobInfo, QueueInfo, Status, cron_as_written};
+use conclave_primitives::queue::{BatchInfo, JobInfo, QueueInfo, Status, cron_as_written};
 use conclave_proto::{
     internal::{self, JobHeader, JobSchedule},
     v1,
@@ -273,20 +273,19 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
     }
 }
 
-/// Converts the result of [`Query::batch`](conclave_primitives::queue::Query::batch).
-pub(super) fn batch_progress(batch: QueueInfo) -> v1::ShowBatchResponse {
-    let (counts, totals) = (batch.counts, batch.totals);
+pub(super) fn batch_progress(batch: BatchInfo) -> v1::ShowBatchResponse {
+    let counts = batch.counts;
     v1::ShowBatchResponse {
         header: None,
         finished: counts.sum() == 0,
-        total: totals.put,
-        done: totals.done,
-        cancelled: totals.cancelled,
+        total: batch.added,
+        done: batch.done,
+        cancelled: batch.cancelled,
         waiting: (counts.sum() - counts.claimed - counts.dead) as u64,
         claimed: counts.claimed as u64,
         dead: counts.dead as u64,
-        first_dead: batch.settings.obstacles.unwrap_or_default().first_dead,
-        awaited_by: batch.waits as u64,
+        first_dead: batch.first_dead.unwrap_or(0),
+        awaited_by: batch.awaited_by as u64,
     }
 }
 

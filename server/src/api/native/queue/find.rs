@@ -1,15 +1,18 @@
 //! The call that searches a queue.
 
 use conclave_core::limits;
-use conclave_primitives::queue::Search;
+use conclave_primitives::{
+    coordinator::{Query, QueryResult},
+    queue::{Search, SearchStep},
+};
 use conclave_proto::{internal::JobHeader, v1};
 
-use super::convert::job_info;
+use super::{UNEXPECTED_RESPONSE, convert::job_info};
 use crate::{
     api::native::validate,
     node::{
         context::ServiceContext,
-        replicated::inspect,
+        replicated::query,
         status::{ApiError, Invalid},
     },
 };
@@ -21,11 +24,10 @@ pub(crate) async fn find(
     request: v1::FindJobsRequest,
 ) -> Result<v1::FindJobsResponse, ApiError> {
     let range = (request.after, request.up_to);
-    let search = search(request)?;
-    let (header, found) = inspect(context, move |machine, view| {
-        machine.find_jobs(view, &search, range)
-    })
-    .await?;
+    let step = Query::Search(SearchStep::new(search(request)?, range));
+    let (header, QueryResult::Search(found)) = query(context, step).await? else {
+        return Err(UNEXPECTED_RESPONSE);
+    };
     Ok(v1::FindJobsResponse {
         header,
         after: found.after,

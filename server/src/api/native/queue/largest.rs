@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use conclave_core::replica::{AnswerBody, Query as ReplicaQuery};
 use conclave_primitives::{
-    self as primitives,
+    coordinator,
     queue::{Query, QueryResult, QueueInfo},
 };
 
@@ -21,11 +21,11 @@ pub(crate) async fn largest(context: &ServiceContext) -> Vec<QueueInfo> {
     let mut largest: Vec<QueueInfo> = Vec::new();
     let mut after = String::new();
     for _ in 0..PAGES_MAX {
-        let query = primitives::Query::Queue(Query::Queues { after, limit: 0 });
+        let query = coordinator::Query::Queue(Query::Queues { after, limit: 0 });
         let Ok(response) = context.read_local(ReplicaQuery::Machine(query)).await else {
             break;
         };
-        let AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Queues {
+        let AnswerBody::Query(coordinator::QueryResult::Queue(QueryResult::Queues {
             queues,
             next,
             ..

@@ -2,8 +2,8 @@
 
 use conclave_core::{ids::SessionId, limits};
 use conclave_primitives::{
-    Reply,
-    queue::{Query, QueryResult, Reply as QueueReply, Stage, Which},
+    coordinator::{self, Reply},
+    queue::{BatchQuery, Query, QueryResult, Reply as QueueReply, Stage, Which},
 };
 use conclave_proto::{
     internal::{
@@ -22,7 +22,7 @@ use crate::{
     api::native::validate,
     node::{
         context::ServiceContext,
-        replicated::{Header, filled_page},
+        replicated::{Header, filled_page, query},
         status::{ApiError, Invalid},
     },
 };
@@ -246,15 +246,15 @@ pub(crate) async fn show_batch(
     request: v1::ShowBatchRequest,
 ) -> Result<v1::ShowBatchResponse, ApiError> {
     validate::lock_name(&request.name)?;
-    let (header, found) = ask(context, Query::batch(&request.name)).await?;
-    let QueryResult::Queues { mut queues, .. } = found else {
+    let batch = coordinator::Query::Batch(BatchQuery(request.name));
+    let (header, coordinator::QueryResult::Batch(found)) = query(context, batch).await? else {
         return Err(UNEXPECTED_RESPONSE);
     };
     let finished = v1::ShowBatchResponse {
         finished: true,
         ..v1::ShowBatchResponse::default()
     };
-    let progress = queues.pop().map_or(finished, batch_progress);
+    let progress = found.map_or(finished, batch_progress);
     Ok(v1::ShowBatchResponse { header, ..progress })
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use conclave_core::{apply_version::PARKED_WAITS_SINCE, replica::Failure};
-use conclave_primitives::{self as primitives, Reply};
+use conclave_primitives::coordinator::{self, Reply};
 use conclave_proto::internal::{QueueCommand, QueuePark, QueueTake, queue_command::Command};
 
 use super::{Caller, execute};
@@ -49,7 +49,7 @@ impl Drop for OpenCall<'_> {
         let Some(park) = self.park.filter(|_| is_known()) else {
             return;
         };
-        let body = primitives::command(QueueCommand {
+        let body = coordinator::command(QueueCommand {
             command: Some(Command::Park(park)),
             ..QueueCommand::default()
         });

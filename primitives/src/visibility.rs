@@ -1,37 +1,11 @@
-//! Reads for people on call. They run through `Handle::inspect`, and check permissions themselves.
+//! What a user may see of the history.
 
-use bytes::Bytes;
 use conclave_core::{
-    auth::{Denied, Permit},
+    auth::Permit,
     history::{Event, Subject},
-    machine::View,
 };
 
-use crate::{
-    Primitives,
-    permissions::{Kind, read_keys},
-    queue::{Found, JobNumber, Search},
-};
-
-impl Primitives {
-    /// Up to `limit` current grants of a lock or election, as events without a number or an end.
-    pub fn held(&self, view: View<'_>, name: &str, limit: usize) -> Result<Vec<Event>, Denied> {
-        read_keys(&view.reader, name)?;
-        let name = Bytes::copy_from_slice(name.as_bytes());
-        Ok(self.contenders.held(view, &name).take(limit).collect())
-    }
-
-    /// One bounded step of a search through the jobs with numbers in `(after, up_to]`. An `up_to`
-    /// of 0 means the newest job.
-    pub fn find_jobs(
-        &self,
-        view: View<'_>,
-        search: &Search,
-        (after, up_to): (JobNumber, JobNumber),
-    ) -> Result<Found, Denied> {
-        self.queues.find(view, search, (after, up_to))
-    }
-}
+use crate::permissions::{Kind, read_keys};
 
 /// What `user`, who has this permit, may see of an event.
 pub fn visible_part(permit: &Permit<'_>, user: Option<&str>, event: Event) -> Option<Event> {

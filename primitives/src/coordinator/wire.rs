@@ -4,7 +4,7 @@ use bytes::Bytes;
 use conclave_proto::internal::{KeptAnswer, PrimitiveCommand, command::Body};
 use prost::Message as _;
 
-use crate::{Guarded, Rejection, Reply};
+use super::{Command, Guarded, Rejection, Reply};
 
 /// Encodes a command for the log.
 pub fn command(command: impl Into<Guarded>) -> Body {
@@ -17,7 +17,7 @@ pub fn command(command: impl Into<Guarded>) -> Body {
 }
 
 /// Decodes a command; `None` if it has parts that this version does not know.
-pub(crate) fn decode(bytes: Bytes) -> Option<Guarded> {
+pub(super) fn decode(bytes: Bytes) -> Option<Guarded> {
     let length = bytes.len();
     let mut whole = PrimitiveCommand::decode(bytes).ok()?;
     // Decoding drops unknown fields. The length shows whether there were any.
@@ -25,19 +25,19 @@ pub(crate) fn decode(bytes: Bytes) -> Option<Guarded> {
         return None;
     }
     let guard = whole.guard.take();
-    let command = crate::Command::from_schema(whole)?;
+    let command = Command::from_schema(whole)?;
     Some(Guarded { guard, command })
 }
 
 /// Encodes a response for deduplication, compactly: every node stores those of all sessions.
-pub(crate) fn keep(response: &Result<Reply, Rejection>) -> Bytes {
-    crate::keep(response).encode_to_vec().into()
+pub(super) fn keep(response: &Result<Reply, Rejection>) -> Bytes {
+    super::keep(response).encode_to_vec().into()
 }
 
 /// Decodes a stored response. Panics unless [`keep`] produced it.
-pub(crate) fn recall(kept: &Bytes) -> Result<Reply, Rejection> {
+pub(super) fn recall(kept: &Bytes) -> Result<Reply, Rejection> {
     let kept = KeptAnswer::decode(kept.clone());
-    let response = kept.ok().and_then(crate::recall);
+    let response = kept.ok().and_then(super::recall);
     response.expect("the cached response was encoded by this state machine")
 }
 
@@ -98,14 +98,13 @@ macro_rules! schema {
         }
     };
 }
-pub(crate) use schema;
+pub(super) use schema;
 
 #[cfg(test)]
 mod tests {
     use conclave_proto::internal::{Guard, LockRelease, primitive_command::Contention};
 
     use super::*;
-    use crate::Command;
 
     fn release() -> Guarded {
         let release = LockRelease {

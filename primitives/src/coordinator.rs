@@ -1,0 +1,98 @@
+//! The machine that the server runs: all primitives, with types that can grow.
+//!
+//! This is the one place to register a primitive or a query. A primitive's own enums are released
+//! and exhaustive. To add a reply, rejection, note or event to one, wrap its enum in a
+//! non-exhaustive one, as [`queue::Error`] does.
+
+mod combine;
+mod wire;
+
+use bytes::Bytes;
+use conclave_core::{
+    apply_version::{GUARDS_SINCE, LOCK_SETS_SINCE},
+    auth::{Denied, Permit},
+    history::{self, Recorder},
+    ids::{LogTime, SessionId},
+    keyspace::{Keyspace, Overlay, Record},
+    machine::{Cause, Changes, Context, Executed, Machine, NamedSessions, Settled, View, WaiterId},
+    records::Records,
+    session::EndReason,
+};
+use conclave_proto::internal::{self, Guard, Request};
+pub use wire::command;
+
+use crate::{
+    barrier, contention, counter,
+    described::Described,
+    permissions::{read_keys, see_grants},
+    primitive::{Primitive, Read},
+    queue, sequence,
+};
+
+combine::combine! {
+    primitives {
+        Contention(contenders: contention::Contenders),
+        Counter(counters: counter::Counters),
+        Queue(queues: queue::Queues),
+        Sequence(sequences: sequence::Sequences),
+        Barrier(barriers: barrier::Barriers),
+    }
+    queries {
+        Contention(contention::Query) in contenders: contention::Contenders,
+        Counter(counter::Query) in counters: counter::Counters,
+        Queue(queue::Query) in queues: queue::Queues,
+        Barrier(barrier::Query) in barriers: barrier::Barriers,
+        Batch(queue::BatchQuery) in queues: queue::Queues,
+        Search(queue::SearchStep) in queues: queue::Queues,
+    }
+}
+wire::schema! {
+    Counter: counter::Counters,
+    Queue: queue::Queues,
+    Sequence: sequence::Sequences,
+    Barrier: barrier::Barriers,
+}
+
+impl Coordinator {
+    /// Up to `limit` current grants of a lock or election, as events without a number or an end.
+    /// It is no query, so that it can be read together with the history. It checks permissions.
+    pub fn held(
+        &self,
+        view: View<'_>,
+        name: &str,
+        limit: usize,
+    ) -> Result<Vec<history::Event>, Denied> {
+        read_keys(&view.reader, name)?;
+        let name = Bytes::copy_from_slice(name.as_bytes());
+        Ok(self.contenders.held(view, &name).take(limit).collect())
+    }
+}
+
+/// A command with an optional guard.
+#[derive(Debug, PartialEq)]
+pub struct Guarded {
+    /// The command does nothing unless this grant is held.
+    pub guard: Option<Guard>,
+    /// The command itself.
+    pub command: Command,
+}
+
+impl Guarded {
+    fn known_since(&self) -> u32 {
+        let guarded = match &self.guard {
+            Some(guard) if guard.allow_shared => LOCK_SETS_SINCE,
+            Some(_) => GUARDS_SINCE,
+            None => 0,
+        };
+        guarded.max(self.command.known_since())
+    }
+}
+
+impl<C: Into<Command>> From<C> for Guarded {
+    fn from(command: C) -> Self {
+        Self {
+            guard: None,
+            command: command.into(),
+        }
+    }
+}

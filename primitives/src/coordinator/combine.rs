@@ -1,0 +1,361 @@
+//! The macro that dispatches each method of the machine to the primitives.
+
+/// Combines primitives into one machine. `Contention` must be one of them: it checks guards,
+/// reports a session's grants, and responds to requests that were withdrawn before they arrived.
+macro_rules! combine {
+    (
+        primitives { $($Name:ident($field:ident: $Family:ty),)* }
+        queries { $($Read:ident($Query:ty) in $index:ident: $Index:ty,)* }
+    ) => {
+        /// All primitives as one machine.
+        #[derive(Debug, PartialEq)]
+        pub struct Coordinator {
+            $($field: $Family,)*
+        }
+
+        /// A command of a primitive.
+        #[derive(Debug, PartialEq)]
+        #[non_exhaustive]
+        #[expect(missing_docs, reason = "one variant per primitive")]
+        #[expect(clippy::large_enum_variant, reason = "a command is decoded, run and dropped")]
+        pub enum Command {
+            $($Name(<$Family as Primitive>::Command),)*
+        }
+
+        /// The result of a successful command.
+        #[derive(Clone, Debug, PartialEq)]
+        #[non_exhaustive]
+        #[expect(missing_docs, reason = "one variant per primitive")]
+        pub enum Reply {
+            $($Name(<$Family as Primitive>::Reply),)*
+        }
+
+        /// The result of a command that changed nothing, or of a wait that failed.
+        #[derive(Clone, Debug, PartialEq)]
+        #[non_exhaustive]
+        #[expect(missing_docs, reason = "one variant per primitive")]
+        pub enum Rejection {
+            $($Name(<$Family as Primitive>::Rejection),)*
+        }
+
+        /// Why a command changed something.
+        #[derive(Debug)]
+        #[non_exhaustive]
+        #[expect(missing_docs, reason = "one variant per primitive")]
+        pub enum Note {
+            $($Name(<$Family as Primitive>::Note),)*
+        }
+
+        /// An event for a session.
+        #[derive(Clone, Debug, PartialEq)]
+        #[non_exhaustive]
+        #[expect(missing_docs, reason = "one variant per primitive")]
+        pub enum Event {
+            $($Name(<$Family as Primitive>::Event),)*
+        }
+
+        /// A read-only request.
+        #[derive(Debug)]
+        #[non_exhaustive]
+        #[expect(missing_docs, reason = "each variant wraps a documented type")]
+        pub enum Query {
+            $($Read($Query),)*
+        }
+
+        /// The response to a [`Query`].
+        #[derive(Clone, Debug, PartialEq)]
+        #[non_exhaustive]
+        #[expect(missing_docs, reason = "the variants mirror `Query`")]
+        pub enum QueryResult {
+            $($Read(<$Index as Read<$Query>>::Result),)*
+        }
+
+        impl Command {
+            /// Whether the command frees resources, like a release. Such commands take priority,
+            /// and an overloaded server does not reject them.
+            pub fn frees(&self) -> bool {
+                match self {
+                    $(Self::$Name(command) => <$Family as Primitive>::frees(command),)*
+                }
+            }
+
+            fn known_since(&self) -> u32 {
+                match self {
+                    $(Self::$Name(command) => <$Family as Primitive>::known_since(command),)*
+                }
+            }
+
+            fn reach(&self) -> usize {
+                match self {
+                    $(Self::$Name(command) => <$Family as Primitive>::reach(command),)*
+                }
+            }
+
+            fn request(&self) -> Option<(SessionId, &Request)> {
+                match self {
+                    $(Self::$Name(command) => <$Family as Primitive>::request(command),)*
+                }
+            }
+        }
+
+        $(impl From<<$Family as Primitive>::Command> for Command {
+            fn from(command: <$Family as Primitive>::Command) -> Self {
+                Self::$Name(command)
+            }
+        })*
+
+        impl Rejection {
+            /// Describes the rejection for clients.
+            pub fn describe(&self) -> Described {
+                match self {
+                    $(Self::$Name(rejection) => rejection.describe(),)*
+                }
+            }
+        }
+
+        impl Coordinator {
+            fn settle_all(
+                &mut self,
+                changes: &Changes,
+                cause: Cause<'_, Note>,
+                mut recorder: Option<&mut Recorder<'_>>,
+            ) -> Settled<Reply, Rejection, Event> {
+                let mut all = Settled::default();
+                $({
+                    // A primitive treats another primitive's writes like those of any client.
+                    let cause = match &cause {
+                        Cause::Machine(Note::$Name(note)) => Cause::Machine(note),
+                        Cause::Machine(_) | Cause::Txn => Cause::Txn,
+                        Cause::SessionEnded(reason) => Cause::SessionEnded(*reason),
+                        Cause::Unwanted => Cause::Unwanted,
+                    };
+                    let Settled { resolved, events } = self.$field.settle(changes, cause, recorder.as_deref_mut());
+                    let resolved = resolved.into_iter().map(|(place, result)| {
+                        (place, result.map(Reply::$Name).map_err(Rejection::$Name))
+                    });
+                    all.resolved.extend(resolved);
+                    let events = events.into_iter();
+                    all.events.extend(events.map(|(session, event)| (session, Event::$Name(event))));
+                })*
+                all
+            }
+
+            fn run(
+                &self,
+                context: &mut Context<'_>,
+                command: Command,
+            ) -> Result<Executed<Reply, Note>, Rejection> {
+                match command {
+                    $(Command::$Name(command) => {
+                        let executed = self.$field.execute(context, command);
+                        let Executed { outcome, note } = executed.map_err(Rejection::$Name)?;
+                        Ok(Executed {
+                            outcome: outcome.map(Reply::$Name),
+                            note: Note::$Name(note),
+                        })
+                    })*
+                }
+            }
+        }
+
+        impl Machine for Coordinator {
+            type Command = Guarded;
+            type Reply = Reply;
+            type Rejection = Rejection;
+            type Note = Note;
+            type Event = Event;
+            type Query = Query;
+            type QueryResult = QueryResult;
+
+            fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
+                Self {
+                    $($field: Primitive::rebuild(keyspace, records),)*
+                }
+            }
+
+            fn decode(bytes: Bytes) -> Option<Guarded> {
+                wire::decode(bytes)
+            }
+
+            fn known_since(command: &Guarded) -> u32 {
+                command.known_since()
+            }
+
+            fn permits(
+                &self,
+                permit: &Permit<'_>,
+                view: View<'_>,
+                command: &Guarded,
+            ) -> Result<(), Denied> {
+                match &command.command {
+                    $(Command::$Name(command) => self.$field.permits(permit, view, command),)*
+                }
+            }
+
+            fn sessions(command: &Guarded) -> NamedSessions {
+                match &command.command {
+                    $(Command::$Name(command) => <$Family as Primitive>::sessions(command),)*
+                }
+            }
+
+            fn queried_session(query: &Query) -> Option<SessionId> {
+                match query {
+                    Query::Contention(contention::Query::GrantsOf(session)) => Some(*session),
+                    _ => None,
+                }
+            }
+
+            fn guard(command: &Guarded) -> Option<&Guard> {
+                command.guard.as_ref()
+            }
+
+            fn permits_guard(permit: &Permit<'_>, guard: &Guard) -> Result<(), Denied> {
+                see_grants(permit, &guard.name)
+            }
+
+            fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Result<(), Denied> {
+                None $(.or_else(|| self.$field.permits_record(permit, record)))*
+                    .unwrap_or_else(|| permit.administer())
+            }
+
+            fn permits_query(
+                &self,
+                permit: &Permit<'_>,
+                view: View<'_>,
+                query: &Query,
+            ) -> Result<(), Denied> {
+                match query {
+                    $(Query::$Read(query) => self.$index.permits_query(permit, view, query),)*
+                }
+            }
+
+            fn reach(command: &Guarded) -> usize {
+                command.command.reach()
+            }
+
+            fn request(command: &Guarded) -> Option<(SessionId, &Request)> {
+                command.command.request()
+            }
+
+            fn keep(response: &Result<Reply, Rejection>) -> Bytes {
+                wire::keep(response)
+            }
+
+            fn recall(kept: &Bytes) -> Result<Reply, Rejection> {
+                wire::recall(kept)
+            }
+
+            fn withdrawn() -> Rejection {
+                Rejection::Contention(contention::Rejection::Cancelled)
+            }
+
+            fn execute(
+                &self,
+                context: &mut Context<'_>,
+                Guarded { guard, command }: Guarded,
+            ) -> Result<Executed<Reply, Note>, Rejection> {
+                if let Some(guard) = guard {
+                    self.check_guard(context, guard)?;
+                }
+                self.run(context, command)
+            }
+
+            fn retried(&self, context: &mut Context<'_>, command: &Guarded, place: &WaiterId) {
+                match &command.command {
+                    $(Command::$Name(command) => self.$field.retried(context, command, place),)*
+                }
+            }
+
+            fn check_guard(&self, context: &Context<'_>, guard: Guard) -> Result<(), Rejection> {
+                let held = self.contenders.check_guard(context, guard);
+                held.map_err(Rejection::Contention)
+            }
+
+            fn next_date(&self) -> Option<u64> {
+                [$(self.$field.next_date()),*].into_iter().flatten().min()
+            }
+
+            fn can_wait(&self, view: View<'_>, command: &Guarded) -> bool {
+                match &command.command {
+                    $(Command::$Name(command) => self.$field.can_wait(view, command),)*
+                }
+            }
+
+            fn may_be_awaited(place: &WaiterId) -> bool {
+                false $(|| <$Family as Primitive>::may_be_awaited(place))*
+            }
+
+            fn next_due(&self) -> Option<LogTime> {
+                [$(self.$field.next_due()),*].into_iter().flatten().min()
+            }
+
+            fn fire(&self, context: &mut Context<'_>) -> Note {
+                let due = self.next_due().filter(|due| *due <= context.now());
+                $(if due.is_some() && self.$field.next_due() == due {
+                    return Note::$Name(self.$field.fire(context));
+                })*
+                let due_ms = self.next_date();
+                $(if self.$field.next_date() == due_ms {
+                    return Note::$Name(self.$field.fire(context));
+                })*
+                unreachable!("one primitive has the earliest timer")
+            }
+
+            fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes> {
+                None $(.or_else(|| self.$field.outlives(record, reason, now)))*
+            }
+
+            fn record_outlives(&self, record: &Record, system: &conclave_core::system::System) -> Option<Bytes> {
+                None $(.or_else(|| self.$field.record_outlives(record, system)))*
+            }
+
+            fn withdraw(
+                &self,
+                context: &mut Context<'_>,
+                session: SessionId,
+                ends: &dyn Fn(u64) -> bool,
+            ) {
+                $(self.$field.withdraw(context, session, ends);)*
+            }
+
+            fn end_wait(&self, context: &mut Context<'_>, place: &WaiterId) {
+                $(self.$field.end_wait(context, place);)*
+            }
+
+            fn holdings(&self, view: View<'_>, session: SessionId) -> QueryResult {
+                let query = contention::Query::GrantsOf(session);
+                self.query(view, Query::Contention(query))
+            }
+
+            fn follow(&self, overlay: &mut Overlay<'_>) {
+                $(self.$field.follow(overlay);)*
+            }
+
+            fn settle(&mut self, changes: &Changes, cause: Cause<'_, Note>) -> Settled<Reply, Rejection, Event> {
+                self.settle_all(changes, cause, None)
+            }
+
+            fn settle_and_record(
+                &mut self,
+                changes: &Changes,
+                cause: Cause<'_, Note>,
+                recorder: &mut Recorder<'_>,
+            ) -> Settled<Reply, Rejection, Event> {
+                self.settle_all(changes, cause, Some(recorder))
+            }
+
+            fn query(&self, view: View<'_>, query: Query) -> QueryResult {
+                match query {
+                    $(Query::$Read(query) => QueryResult::$Read(self.$index.query(view, query)),)*
+                }
+            }
+
+            fn work(result: &QueryResult) -> usize {
+                match result {
+                    $(QueryResult::$Read(result) => <$Index as Read<$Query>>::work(result),)*
+                }
+            }
+        }
+    };
+}
+pub(super) use combine;
