@@ -6,12 +6,16 @@
 
 pub(crate) mod acknowledged;
 pub(crate) mod alarms;
+pub(crate) mod assignment;
 pub(crate) mod barriers;
+pub(crate) mod claim_timeouts;
 pub(crate) mod counted;
 pub(crate) mod early_expiry;
 pub(crate) mod equal_state;
+pub(crate) mod fairness;
 pub(crate) mod fenced;
 pub(crate) mod fifo;
+pub(crate) mod guarded;
 pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod linearizable;
@@ -25,8 +29,10 @@ pub(crate) mod one_holder;
 pub(crate) mod ordering;
 pub(crate) mod permissions;
 pub(crate) mod policies;
+pub(crate) mod queue_facts;
 pub(crate) mod read_back;
 pub(crate) mod reentrancy;
+pub(crate) mod retention;
 pub(crate) mod scheduled;
 pub(crate) mod serializable;
 pub(crate) mod shared_locks;

@@ -50,12 +50,6 @@ pub(crate) fn plant(name: &str) -> Result<(), String> {
     }
 }
 
-/// Whether the search for a bug needs the workloads for shared locks and barriers. Other searches
-/// run without them, so that they are faster and keep their seeds when those workloads change.
-pub(crate) fn needs_sharing(name: &str) -> bool {
-    OF_SHARING.contains(&name)
-}
-
 fn is_known(name: &str) -> bool {
     PLANTED.iter().any(|(known, _)| *known == name)
 }
@@ -138,9 +132,14 @@ fn simulate(
     let mut command = Command::new(myself);
     command
         .args(arguments)
-        .args(OF_MEMBERS.contains(&name).then_some("--members"))
-        .args(OF_ORDERING.contains(&name).then_some("--ordering"))
-        .args(OF_USERS.contains(&name).then_some("--users"))
+        .args(OF_MEMBERS.contains(&name).then_some("--with=members"))
+        .args(OF_ORDERING.contains(&name).then_some("--with=ordering"))
+        .args(
+            OF_SHARING
+                .contains(&name)
+                .then_some("--with=sharing,barriers"),
+        )
+        .args(OF_USERS.contains(&name).then_some("--with=users"))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit());
     warn(&format!("searching for {name}\n"));

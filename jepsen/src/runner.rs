@@ -2,13 +2,15 @@
 
 use std::{
     cell::Cell,
-    fs, io,
+    fs, io, iter,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Arc,
+        atomic::{AtomicU64, Ordering},
+        mpsc,
     },
+    thread,
     time::{Duration, Instant},
 };
 
@@ -18,11 +20,11 @@ use crate::{
     checkers::STAYS_UP,
     output::{say, warn},
     plants,
-    sim::{Outcome, Tally, World},
+    sim::{Mix, Outcome, Tally, Workload, World},
 };
 
 /// With this many seeds or more, every fault and operation must occur.
-const COMPLETE_FROM_SEEDS: u64 = 20;
+const COMPLETE_FROM_SEEDS: u64 = 500;
 /// Interval between progress messages.
 const PROGRESS: Duration = Duration::from_secs(10);
 
@@ -37,6 +39,9 @@ pub(crate) struct Options {
     /// Number of seeds.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) seeds: u64,
+    /// Start seeds for this many seconds of real time, instead of a number of them.
+    #[arg(long, value_name = "SECONDS", conflicts_with = "seeds", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) real_seconds: Option<u64>,
     /// First seed.
     #[arg(long, default_value_t = 1)]
     pub(crate) start: u64,
@@ -46,15 +51,15 @@ pub(crate) struct Options {
     /// Number of threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) jobs: u64,
-    /// Add users, change their permissions, and call without them.
-    #[arg(long)]
-    pub(crate) users: bool,
-    /// Add, promote and remove members during the other faults.
-    #[arg(long)]
-    pub(crate) members: bool,
-    /// Add clients of ordered queues.
-    #[arg(long)]
-    pub(crate) ordering: bool,
+    /// Run these workloads in every seed, in addition to those that it draws.
+    #[arg(long, value_name = "WORKLOAD", value_delimiter = ',')]
+    pub(crate) with: Vec<Workload>,
+    #[arg(long, hide = true)]
+    users: bool,
+    #[arg(long, hide = true)]
+    members: bool,
+    #[arg(long, hide = true)]
+    ordering: bool,
     /// Activate a planted bug; needs the feature `plants`.
     #[arg(long, value_name = "NAME")]
     pub(crate) plant: Option<String>,
@@ -64,6 +69,27 @@ pub(crate) struct Options {
     /// Write the committed log of each seed to DIR/SEED.bin, as a golden log.
     #[arg(long, value_name = "DIR")]
     pub(crate) record: Option<PathBuf>,
+}
+
+impl Options {
+    /// The workloads of `--with`, and of its three older spellings.
+    fn required(&self) -> Mix {
+        let flags = [
+            self.users.then_some(Workload::Users),
+            self.members.then_some(Workload::Members),
+            self.ordering.then_some(Workload::Ordering),
+        ];
+        let with = self.with.iter().copied();
+        with.chain(flags.into_iter().flatten()).collect()
+    }
+
+    /// Whether to start another seed after `seeds` have started.
+    fn wants_more(&self, seeds: u64, started: Instant) -> bool {
+        match self.real_seconds {
+            Some(seconds) => started.elapsed() < Duration::from_secs(seconds),
+            None => seeds < self.seeds,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -83,63 +109,52 @@ pub(crate) fn run(options: &Options) -> ExitCode {
     }
     report_panics(options.clone());
     let started = Instant::now();
-    let next = AtomicU64::new(0);
-    let stop = AtomicBool::new(false);
-    let report = Mutex::new(Report::default());
-    std::thread::scope(|scope| {
-        for _ in 0..options.jobs.min(options.seeds) {
-            scope.spawn(|| simulate(options, &next, &stop, &report));
+    let (next, (sender, outcomes)) = (Arc::new(AtomicU64::new(0)), mpsc::channel());
+    // The threads are not joined, so that a violation ends the run at once.
+    for _ in 0..options.jobs {
+        let (options, next, sender) = (options.clone(), Arc::clone(&next), sender.clone());
+        thread::spawn(move || {
+            let places = iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let places = places.take_while(|place| options.wants_more(*place, started));
+            let mut seeds = places.map(|place| options.start.wrapping_add(place));
+            seeds.try_for_each(|seed| sender.send((seed, simulate(&options, seed))).ok())
+        });
+    }
+    drop(sender);
+    let (mut report, mut reported) = (Report::default(), started);
+    for (seed, outcome) in outcomes {
+        report.seeds += 1;
+        report.tally.add(&outcome.tally);
+        say(&outcome.trace);
+        if outcome.violation.is_some() {
+            report.violations += 1;
+            say(&found(options, seed, &outcome));
+            break;
         }
-        scope.spawn(|| report_progress(options, &stop, &report, started));
-    });
-    let report = report.into_inner().unwrap_or_else(PoisonError::into_inner);
+        if reported.elapsed() >= PROGRESS {
+            reported = Instant::now();
+            let speed = speed(report.seeds * options.sim_seconds, options, started);
+            warn(&format!("{} seeds, {speed}\n", report.seeds));
+        }
+    }
     conclude(options, &report, started)
 }
 
-fn simulate(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &Mutex<Report>) {
-    while !stop.load(Ordering::Relaxed) {
-        let place = next.fetch_add(1, Ordering::Relaxed);
-        if place >= options.seeds {
-            break;
-        }
-        let seed = options.start + place;
-        SEED.set(Some(seed));
-        let mut world = World::new(seed, options.sim_seconds, options.members, options.trace);
-        if options.users {
-            world = world.with_users();
-        }
-        if options.plant.as_deref().is_none_or(plants::needs_sharing) {
-            world = world.with_sharing();
-        }
-        if options.ordering {
-            world = world.with_ordering();
-        }
-        if options.record.is_some() {
-            world = world.with_recording();
-        }
-        let outcome = world.run();
-        SEED.set(None);
-        if let Some((directory, log)) = options.record.as_ref().zip(outcome.log.as_ref())
-            && let Err(error) = record(&directory.join(format!("{seed}.bin")), log)
-        {
-            say(&format!("{}: {error}\n", directory.display()));
-            std::process::exit(2);
-        }
-        let mut report = report.lock().unwrap_or_else(PoisonError::into_inner);
-        report.seeds += 1;
-        report.tally.add(&outcome.tally);
-        if !outcome.trace.is_empty() {
-            say(&outcome.trace);
-        }
-        if outcome.violation.is_some() {
-            report.violations += 1;
-            stop.store(true, Ordering::Relaxed);
-            say(&found(options, seed, &outcome));
-        }
-        if report.seeds == options.seeds {
-            stop.store(true, Ordering::Relaxed);
-        }
+fn simulate(options: &Options, seed: u64) -> Outcome {
+    SEED.set(Some(seed));
+    let mut world = World::new(seed, options.sim_seconds, options.required(), options.trace);
+    if options.record.is_some() {
+        world = world.with_recording();
     }
+    let outcome = world.run();
+    SEED.set(None);
+    if let Some((directory, log)) = options.record.as_ref().zip(outcome.log.as_ref())
+        && let Err(error) = record(&directory.join(format!("{seed}.bin")), log)
+    {
+        say(&format!("{}: {error}\n", directory.display()));
+        std::process::exit(2);
+    }
+    outcome
 }
 
 /// Writes a log in the format of `primitives/tests/integration/replay.rs`.
@@ -168,18 +183,20 @@ fn found(options: &Options, seed: u64, outcome: &Outcome) -> String {
     )
 }
 
+/// The command that repeats a seed. It uses the build of the tests, which has the same assertions.
 fn replay(options: &Options, seed: u64) -> String {
-    let plant = options
-        .plant
-        .as_ref()
-        .map(|name| format!(" --plant {name}"))
-        .unwrap_or_default();
-    let members = if options.members { " --members" } else { "" };
-    let ordering = if options.ordering { " --ordering" } else { "" };
-    let users = if options.users { " --users" } else { "" };
+    let (features, plant) = match &options.plant {
+        Some(name) => (
+            " --features conclave-jepsen/plants",
+            format!(" --plant {name}"),
+        ),
+        None => ("", String::new()),
+    };
+    let required = options.required().workloads();
+    let with = String::from_iter(required.map(|it| format!(" --with {it:?}").to_lowercase()));
     format!(
-        "replay: cargo run --release -p conclave-jepsen -- sim --seeds 1 --start {seed} \
-         --sim-seconds {}{plant}{users}{members}{ordering} --trace\n",
+        "replay: cargo run -p conclave-jepsen{features} -- sim --seeds 1 --start {seed} \
+         --sim-seconds {}{plant}{with} --trace\n",
         options.sim_seconds
     )
 }
@@ -200,33 +217,10 @@ fn report_panics(options: Options) {
     }));
 }
 
-fn report_progress(options: &Options, stop: &AtomicBool, report: &Mutex<Report>, started: Instant) {
-    let mut reported = started;
-    while !stop.load(Ordering::Relaxed) {
-        std::thread::sleep(Duration::from_millis(20));
-        if reported.elapsed() >= PROGRESS {
-            reported = Instant::now();
-            let seeds = report.lock().unwrap_or_else(PoisonError::into_inner).seeds;
-            let speed = speed(seeds * options.sim_seconds, options, started);
-            warn(&format!("{seeds} of {} seeds, {speed}\n", options.seeds));
-        }
-    }
-}
-
 fn speed(sim_s: u64, options: &Options, started: Instant) -> String {
     let real_s = started.elapsed().as_secs_f64();
     let per_core = sim_s as f64 / real_s / options.jobs as f64;
     format!("{real_s:.0} s, {per_core:.0} simulated seconds per second per core")
-}
-
-/// Whether a run with these options includes this fault or operation.
-fn can_occur(word: &str, options: &Options) -> bool {
-    match word {
-        "slow_leader_disk" => !options.members,
-        _ if word.starts_with("member_") => options.members,
-        _ if word.starts_with("users_") => options.users,
-        _ => true,
-    }
 }
 
 fn conclude(options: &Options, report: &Report, started: Instant) -> ExitCode {
@@ -234,8 +228,9 @@ fn conclude(options: &Options, report: &Report, started: Instant) -> ExitCode {
     warn(&format!("{}\n", speed(sim_s, options, started)));
     say(&format!("occurred{}\n", report.tally));
     let mut missing = report.tally.missing();
-    missing.retain(|word| can_occur(word, options));
-    let incomplete = options.seeds >= COMPLETE_FROM_SEEDS && !missing.is_empty();
+    missing
+        .retain(|word| *word != "slow_leader_disk" || !options.required().has(Workload::Members));
+    let incomplete = report.seeds >= COMPLETE_FROM_SEEDS && !missing.is_empty();
     if incomplete && report.violations == 0 {
         say(&format!("never occurred: {}\n", missing.join(" ")));
     }

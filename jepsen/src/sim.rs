@@ -1,7 +1,7 @@
 //! The deterministic simulator.
 //!
 //! In reading order: [`world`] runs the events, and [`node`] is a server. [`workloads`] has the
-//! clients, which may run as [`users`]. [`faults`] injects faults, [`members`] adds and removes
+//! clients, of which each seed draws a [`mix`], and which may run as [`users`]. [`faults`] injects faults, [`members`] adds and removes
 //! servers, and [`context`] is the shared state.
 //! [`checks`] feeds the checkers, using [`replay`] for committed entries.
 
@@ -12,6 +12,7 @@ mod context;
 mod faults;
 mod link;
 mod members;
+mod mix;
 mod network;
 mod node;
 mod queue;
@@ -25,6 +26,7 @@ mod workloads;
 mod world;
 
 pub(crate) use self::{
+    mix::{Mix, Workload},
     tally::Tally,
     world::{Outcome, World},
 };

@@ -14,9 +14,9 @@ use conclave_core::{
     state::State,
 };
 use conclave_primitives::{
-    self as primitives, Primitives,
+    Coordinator,
     contention::{Event as LockEvent, Leader, LossReason, Reply as LockReply, observer::Observer},
-    queue,
+    coordinator, queue,
 };
 use conclave_proto::internal::{Campaign, LockContender};
 use prost::Message as _;
@@ -135,7 +135,7 @@ impl Checks {
     }
 
     /// A node restores its state from a checkpoint.
-    pub(crate) fn restored(&mut self, node: usize, state: &State<Primitives>) {
+    pub(crate) fn restored(&mut self, node: usize, state: &State<Coordinator>) {
         let verdict = self.replay.restored(node, state.keyspace());
         self.note(verdict);
     }
@@ -179,11 +179,10 @@ impl Checks {
     /// A node publishes a session event.
     pub(crate) fn published(
         &mut self,
-        event: &SessionEvent<primitives::Event>,
+        event: &SessionEvent<coordinator::Event>,
         at: Moment,
         led_since: impl Fn(u64) -> [bool; NODES_MAX],
     ) {
-        // Match by value, so that primitives without events need no arm.
         match event.body.clone() {
             SessionEventBody::SessionEnded(EndReason::Expired) => {
                 let session = event.session.0;
@@ -191,10 +190,7 @@ impl Checks {
                 let verdict = self.early_expiry.expired(session, at, led_since(since));
                 self.note(verdict);
             }
-            SessionEventBody::SessionEnded(_)
-            | SessionEventBody::SessionAttached { .. }
-            | SessionEventBody::Machine(primitives::Event::Queue(_)) => {}
-            SessionEventBody::Machine(primitives::Event::Contention(LockEvent::GrantLost {
+            SessionEventBody::Machine(coordinator::Event::Contention(LockEvent::GrantLost {
                 grant,
                 reason,
             })) => {
@@ -202,6 +198,7 @@ impl Checks {
                     self.forced(grant.token);
                 }
             }
+            _ => {}
         }
     }
 
@@ -216,9 +213,9 @@ impl Checks {
         &mut self,
         about: CallInfo,
         sent: Moment,
-        response: &Answer<Primitives>,
+        response: &Answer<Coordinator>,
         now_us: u64,
-        state: &State<Primitives>,
+        state: &State<Coordinator>,
     ) -> bool {
         let is_again = self.responded_once(about, response, state);
         let verdict = match (about, &response.body) {
@@ -236,7 +233,7 @@ impl Checks {
             (
                 CallInfo::Acquire { lock, session, .. }
                 | CallInfo::PlainLock(Plain { lock, session, .. }),
-                AnswerBody::Machine(Ok(primitives::Reply::Contention(LockReply::Granted {
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
                     token,
                     ..
                 }))),
@@ -253,7 +250,7 @@ impl Checks {
             }
             (
                 about,
-                AnswerBody::Machine(Ok(primitives::Reply::Contention(
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(
                     LockReply::Released | LockReply::Resigned,
                 ))),
             ) => self.released(about, response.revision, state),
@@ -267,8 +264,8 @@ impl Checks {
     fn responded_once(
         &mut self,
         about: CallInfo,
-        response: &Answer<Primitives>,
-        state: &State<Primitives>,
+        response: &Answer<Coordinator>,
+        state: &State<Coordinator>,
     ) -> bool {
         let (session, number) = match about {
             CallInfo::Acquire {
@@ -323,7 +320,7 @@ impl Checks {
 
     /// `reentrancy` skips lost holders: their key stays during the lock delay, and any release
     /// removes it.
-    fn released(&mut self, about: CallInfo, revision: u64, state: &State<Primitives>) -> Verdict {
+    fn released(&mut self, about: CallInfo, revision: u64, state: &State<Coordinator>) -> Verdict {
         let is_lost = |token, session| {
             let is_forced = state.system().forced_release(token).is_some();
             is_forced || state.sessions().get(SessionId(session)).is_none()
@@ -356,7 +353,7 @@ impl Checks {
     }
 
     /// A node applied entries in an event loop iteration.
-    pub(crate) fn applied(&mut self, node: usize, locks: usize, replica: &Replica<Primitives>) {
+    pub(crate) fn applied(&mut self, node: usize, locks: usize, replica: &Replica<Coordinator>) {
         let state = replica.state();
         let verdict = self
             .equal_state
@@ -417,9 +414,9 @@ impl Checks {
     }
 
     /// Compares a node's index with one rebuilt from its state.
-    pub(crate) fn rebuilt(&mut self, replica: &Replica<Primitives>) {
+    pub(crate) fn rebuilt(&mut self, replica: &Replica<Coordinator>) {
         let state = replica.state();
-        let anew = Primitives::rebuild(state.keyspace(), state.records());
+        let anew = Coordinator::rebuild(state.keyspace(), state.records());
         self.note(equal_state::same(
             "the index and its rebuilt copy",
             state.machine(),
@@ -433,7 +430,7 @@ impl Checks {
         now_us: u64,
         locks: usize,
         upto: u64,
-        replicas: &[(NodeId, Option<&Replica<Primitives>>)],
+        replicas: &[(NodeId, Option<&Replica<Coordinator>>)],
     ) {
         let applied: Vec<Option<u64>> = replicas
             .iter()
@@ -449,7 +446,7 @@ impl Checks {
             .collect();
         let verdict = self.liveness.drained(&contenders, &applied, upto);
         self.note(verdict);
-        let running: Vec<&Replica<Primitives>> = replicas
+        let running: Vec<&Replica<Coordinator>> = replicas
             .iter()
             .filter_map(|(_, replica)| *replica)
             .collect();
@@ -489,7 +486,7 @@ impl Checks {
         }
     }
 
-    fn nothing_is_forgotten(&mut self, now_us: u64, locks: usize, replica: &Replica<Primitives>) {
+    fn nothing_is_forgotten(&mut self, now_us: u64, locks: usize, replica: &Replica<Coordinator>) {
         let state = replica.state();
         let known = |session| {
             let session = SessionId(session);
@@ -530,7 +527,7 @@ impl Checks {
 }
 
 /// The bodies of all jobs, by job number.
-fn jobs_of(state: &State<Primitives>) -> BTreeMap<u64, u64> {
+fn jobs_of(state: &State<Coordinator>) -> BTreeMap<u64, u64> {
     let mut jobs = BTreeMap::new();
     for queue in QUEUES {
         let mut after = 0;
@@ -541,9 +538,9 @@ fn jobs_of(state: &State<Primitives>) -> BTreeMap<u64, u64> {
                 limit: 0,
                 body_bytes_max: 0,
             };
-            let query = primitives::Query::Queue(query);
+            let query = coordinator::Query::Queue(query);
             let found = state.machine().query(state.view(), query);
-            let primitives::QueryResult::Queue(queue::QueryResult::Jobs { jobs: found, .. }) =
+            let coordinator::QueryResult::Queue(queue::QueryResult::Jobs { jobs: found, .. }) =
                 found
             else {
                 unreachable!("a jobs query returns jobs");

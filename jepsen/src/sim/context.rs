@@ -8,7 +8,7 @@ use conclave_core::{
     replica::{Answer, Failure, Query, SessionEventBody},
     watch::{Notice, Request, StreamId},
 };
-use conclave_primitives::{Event as PrimitiveEvent, Primitives};
+use conclave_primitives::{Coordinator, coordinator::Event as PrimitiveEvent};
 use conclave_proto::internal::{PeerMessage, command};
 
 use super::{
@@ -167,8 +167,8 @@ pub(crate) enum CallBody {
     /// A command that also renews this session.
     CommandOf(SessionId, command::Body),
     Renew(Attachment),
-    Read(Query<Primitives>),
-    LocalRead(Query<Primitives>),
+    Read(Query<Coordinator>),
+    LocalRead(Query<Coordinator>),
     TimeLeft(SessionId),
     Timestamps(u64),
 }
@@ -219,7 +219,7 @@ pub(crate) enum CallInfo {
     PlainUnlock,
     /// A server withdraws an etcd lock call whose client is gone.
     Withdrawal(Plain),
-    /// An operator's call that concerns shared locks or their keys.
+    /// An operator's call that concerns shared locks or their keys, or a member's own call.
     Meddling,
     /// A call that may lack the permission.
     Outsider(Outsider),
@@ -232,7 +232,7 @@ pub(crate) enum CallInfo {
 /// What a client receives.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    Answer(Box<Answer<Primitives>>),
+    Answer(Box<Answer<Coordinator>>),
     /// The node could not serve the call.
     Failure(Failure),
     /// There was no connection; the call did not arrive.

@@ -10,7 +10,7 @@ use conclave_core::{
     replica::{Answer, AnswerBody, Failure},
     requests::NotRun,
 };
-use conclave_primitives::{self as primitives, Primitives, contention::Rejection};
+use conclave_primitives::{Coordinator, contention::Rejection, coordinator};
 use conclave_proto::internal::command;
 
 /// A client's connection to the cluster.
@@ -146,13 +146,13 @@ impl Link {
 }
 
 /// The outcome of a call: a response, a final rejection, or whether it may have been applied.
-pub(crate) type CallOutcome = Outcome<Answer<Primitives>, FinalRejection>;
+pub(crate) type CallOutcome = Outcome<Answer<Coordinator>, FinalRejection>;
 
 /// A final rejection: a retry would be rejected too.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum FinalRejection {
     /// By the primitives.
-    Rejected(primitives::Rejection),
+    Rejected(coordinator::Rejection),
     /// Because of the session's record of its requests.
     NotRun(NotRun),
 }
@@ -173,16 +173,16 @@ pub(crate) fn outcome(reply: Reply) -> (CallOutcome, Option<usize>) {
         // overload.
         AnswerBody::NoSpace => Outcome::NotApplied,
         AnswerBody::NotRun(NotRun::TooMany)
-        | AnswerBody::Machine(Err(primitives::Rejection::Contention(Rejection::TooManyRequests))) => {
-            Outcome::NotApplied
-        }
+        | AnswerBody::Machine(Err(coordinator::Rejection::Contention(
+            Rejection::TooManyRequests,
+        ))) => Outcome::NotApplied,
         AnswerBody::Denied(why) => panic!("a client with full access was denied: {why}"),
         AnswerBody::NotRun(why) => Outcome::Refused(FinalRejection::NotRun(why)),
         AnswerBody::Machine(Err(rejection)) => {
             Outcome::Refused(FinalRejection::Rejected(rejection))
         }
         AnswerBody::SessionEnded(reason) => Outcome::Refused(FinalRejection::Rejected(
-            primitives::Rejection::Contention(Rejection::SessionEnded(reason)),
+            coordinator::Rejection::Contention(Rejection::SessionEnded(reason)),
         )),
         _ => Outcome::Answered(response),
     };

@@ -28,7 +28,7 @@ use conclave_core::{
     replica::{Input, Now, Replica, Role},
     roster::Roster,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 
 use self::{install::Receiving, log_reads::SlowReplay};
 pub(crate) use self::{
@@ -83,7 +83,7 @@ pub(crate) struct Node {
 
 #[derive(Debug)]
 struct Running {
-    replica: Replica<Primitives>,
+    replica: Replica<Coordinator>,
     /// Identifies this start of the process.
     process: u64,
     log: Log<SimDisk>,
@@ -103,7 +103,7 @@ struct Running {
     /// Checkpoints sent to other nodes: the receiver, the index, and until when the log after it is
     /// retained.
     sent: Vec<(NodeId, Index, u64)>,
-    inbox: Vec<Input<Primitives>>,
+    inbox: Vec<Input<Coordinator>>,
     sync: Option<Sync>,
     /// Batches that are not written to the log yet.
     unsaved: Vec<Batch>,
@@ -160,7 +160,7 @@ impl Node {
             .is_some_and(|replica| replica.status().role == Role::Leader)
     }
 
-    pub(crate) fn replica(&self) -> Option<&Replica<Primitives>> {
+    pub(crate) fn replica(&self) -> Option<&Replica<Coordinator>> {
         self.running.as_ref().map(|running| &running.replica)
     }
 

@@ -5,6 +5,8 @@
 //! execute those writes. They are distinguished by prefix, since plain keys are all under
 //! [`PLAIN`].
 
+mod guards;
+mod queues;
 mod sharing;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -18,11 +20,12 @@ use conclave_core::{
     machine::Outcome,
     replica::{Answer, AnswerBody},
     roster::Roster,
-    state::State,
+    state::{Applied, State},
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{
-    Command, Entry, ExpireSessions, GrantLease, NoSpace, command::Body,
+    Command, Entry, ExpireSessions, GrantLease, NoSpace, PrimitiveCommand, command::Body,
+    primitive_command::Other,
 };
 use prost::Message as _;
 
@@ -34,6 +37,7 @@ use crate::checkers::{
     broken,
     early_expiry::Moment,
     equal_state::same,
+    guarded::Contender,
     leases::{self, Leases, NAME as LEASES},
     majority::Majority,
     permissions::Permissions,
@@ -57,12 +61,13 @@ pub(crate) struct Histories<'a> {
 
 #[derive(Debug)]
 pub(crate) struct Replay {
-    state: State<Primitives>,
+    state: State<Coordinator>,
     /// Entries in each node's log that no node has applied, durable or not.
     logs: BTreeMap<usize, BTreeMap<Index, LogEntry>>,
     pub(crate) majority: Majority,
     pub(crate) permissions: Permissions,
     pub(crate) justified: Alarms,
+    queues: queues::Queues,
     /// The last entry after which the no-space alarm was due, or 0.
     pub(crate) last_shortage: Index,
     log_time: u64,
@@ -86,6 +91,7 @@ impl Default for Replay {
             majority: Majority::default(),
             permissions: Permissions::default(),
             justified: Alarms::default(),
+            queues: queues::Queues::default(),
             last_shortage: 0,
             log_time: 0,
             opened_at: BTreeMap::new(),
@@ -148,6 +154,11 @@ impl Replay {
         self.state.system().roster()
     }
 
+    /// The current keys of an exclusive lock.
+    pub(crate) fn contenders(&self, lock: &str) -> Vec<Contender> {
+        guards::contenders(self.state.keyspace(), lock, None)
+    }
+
     pub(crate) fn leases_expired(&self) -> u64 {
         self.leases_expired
     }
@@ -207,6 +218,7 @@ impl Replay {
         self.log_time = self.log_time.max(stamp.log_time_ms);
         let checkers = (&mut *histories.sharing, &mut *histories.barriers);
         sharing::check(checkers, &self.state, before, &decoded.commands, &applied)?;
+        self.check_guards_and_queues(&decoded.commands, &applied)?;
         let mut outcomes = applied.outcomes.into_iter();
         for command in decoded.commands {
             let outcome = command.origin.and_then(|_| outcomes.next());
@@ -234,11 +246,36 @@ impl Replay {
         }
     }
 
+    fn check_guards_and_queues(
+        &mut self,
+        commands: &[Command],
+        applied: &Applied<Coordinator>,
+    ) -> Verdict {
+        let commands = commands.iter().filter(|command| command.origin.is_some());
+        for (command, (_, outcome)) in commands.zip(&applied.outcomes) {
+            let guard = match &command.body {
+                Some(Body::GuardedWrite(write)) => write.guard.clone(),
+                Some(Body::Machine(bytes)) => {
+                    let whole = PrimitiveCommand::decode(bytes.clone()).expect("it was applied");
+                    if let Some(Other::Queue(command)) = &whole.other {
+                        self.queues.command(command, outcome);
+                    }
+                    whole.guard
+                }
+                _ => None,
+            };
+            if let (Some(guard), Outcome::Done(response)) = (guard, outcome) {
+                guards::check(self.state.keyspace(), &guard, response)?;
+            }
+        }
+        self.queues.check(&self.state, applied)
+    }
+
     fn command(
         &mut self,
         term: u64,
         command: Command,
-        response: Option<Answer<Primitives>>,
+        response: Option<Answer<Coordinator>>,
         histories: &mut Histories<'_>,
     ) -> Verdict {
         let Some(body) = command.body else {
@@ -324,7 +361,7 @@ impl Replay {
         &mut self,
         origin: Option<Origin>,
         grant: &GrantLease,
-        body: Option<AnswerBody<Primitives>>,
+        body: Option<AnswerBody<Coordinator>>,
         histories: &mut Histories<'_>,
     ) -> Verdict {
         let model = &mut histories.keys.model;

@@ -3,6 +3,7 @@
 
 use conclave_core::{limits, replica::Retention};
 
+use super::mix::{Mix, Workload};
 use crate::{
     checkers::liveness::{DRAIN_US, RECOVERY_US},
     rng::Rng,
@@ -52,15 +53,7 @@ impl NetworkConditions {
 pub(crate) struct Settings {
     /// The number of nodes, including removed ones.
     pub(crate) nodes: usize,
-    pub(crate) lock_clients: usize,
-    pub(crate) register_clients: usize,
-    pub(crate) kv_clients: usize,
-    pub(crate) watch_clients: usize,
-    pub(crate) lease_clients: usize,
-    pub(crate) plain_clients: usize,
-    pub(crate) counter_clients: usize,
-    pub(crate) job_clients: usize,
-    pub(crate) timestamp_clients: usize,
+    pub(crate) mix: Mix,
     pub(crate) locks: usize,
     pub(crate) registers: u64,
     pub(crate) network: NetworkConditions,
@@ -80,9 +73,9 @@ pub(crate) struct Settings {
     pub(crate) watch_queue_bytes: u64,
     /// Members stay at the apply version of the first release.
     pub(crate) hold_upgrade: bool,
-    /// Authentication is enabled at times. Not random, so that seeds without users stay the same.
+    /// Authentication is enabled at times.
     pub(crate) users: bool,
-    /// Members are added and removed. Not random either.
+    /// Members are added and removed.
     pub(crate) members: bool,
     /// The typical interval between faults.
     pub(crate) fault_gap_us: u64,
@@ -102,22 +95,15 @@ impl Settings {
     }
 
     /// Generates the settings for a seed.
-    pub(crate) fn draw(rng: &mut Rng, sim_seconds: u64) -> Self {
+    pub(crate) fn draw(rng: &mut Rng, sim_seconds: u64, required: Mix) -> Self {
+        let mix = Mix::draw(rng, required);
         let end_us = sim_seconds * 1_000_000;
         // Recovery and draining get the times that `liveness` allows.
         let drain_us = end_us.saturating_sub(DRAIN_US);
         let heal_us = drain_us.saturating_sub(RECOVERY_US);
         Self {
             nodes: if rng.chance(700_000) { 3 } else { 5 },
-            lock_clients: rng.between(4, 10) as usize,
-            register_clients: rng.between(2, 4) as usize,
-            kv_clients: rng.between(2, 4) as usize,
-            watch_clients: rng.between(1, 3) as usize,
-            lease_clients: rng.between(1, 3) as usize,
-            plain_clients: rng.between(0, 3) as usize,
-            counter_clients: rng.between(1, 3) as usize,
-            job_clients: rng.between(1, 3) as usize,
-            timestamp_clients: rng.between(1, 3) as usize,
+            mix,
             locks: rng.between(1, 4) as usize,
             registers: rng.between(1, 3),
             network: NetworkConditions {
@@ -137,8 +123,8 @@ impl Settings {
             },
             watch_queue_bytes: *pick(rng, &[1 << 10, 4 << 10, limits::WATCH_QUEUE_BYTES_MAX]),
             hold_upgrade: rng.chance(150_000),
-            users: false,
-            members: false,
+            users: mix.has(Workload::Users),
+            members: mix.has(Workload::Members),
             fault_gap_us: *pick(rng, &[500_000, 1_000_000, 2_000_000]),
             left_out: if rng.chance(500_000) {
                 0

@@ -3,6 +3,8 @@
 pub(super) mod barrier;
 pub(super) mod client;
 pub(super) mod counter;
+pub(super) mod dispatch;
+pub(super) mod guarded;
 pub(super) mod jobs;
 pub(super) mod kv;
 pub(super) mod lease;
@@ -14,6 +16,7 @@ pub(super) mod outsider;
 pub(super) mod pace;
 pub(super) mod plain;
 pub(super) mod register;
+pub(super) mod retention;
 pub(super) mod scheduler;
 pub(super) mod sets;
 pub(super) mod timestamps;

@@ -13,16 +13,18 @@ use super::{
     context::{Event, Reply, SimContext},
     faults,
     members::{self, Resizer},
+    mix::{Mix, Workload},
     node::{self, Node, id},
     settings::Settings,
     slow_leader,
     tally::Tally,
     workloads::{
-        barrier::BarrierClient, client::LockClient, counter::CounterClient, jobs::JobClient,
-        kv::KvClient, lease::LeaseClient, limited::LimitedClient, meddler::Meddler,
-        operator::Operator, ordered::OrderedClient, outsider::OutsiderClient, pace::Paced,
-        plain::PlainClient, register::RegisterClient, scheduler::Scheduler, sets::SetClient,
-        timestamps::TimestampClient, watch::WatchClient,
+        barrier::BarrierClient, client::LockClient, counter::CounterClient,
+        dispatch::DispatchClient, guarded::GuardedClient, jobs::JobClient, kv::KvClient,
+        lease::LeaseClient, limited::LimitedClient, meddler::Meddler, operator::Operator,
+        ordered::OrderedClient, outsider::OutsiderClient, pace::Paced, plain::PlainClient,
+        register::RegisterClient, retention::RetentionClient, scheduler::Scheduler,
+        sets::SetClient, timestamps::TimestampClient, watch::WatchClient,
     },
 };
 use crate::{
@@ -100,55 +102,46 @@ impl Actor for WatchClient {
     }
 }
 
-/// The size of a group of actors, and their constructor.
-type Group = (usize, fn(usize, &mut SimContext) -> Box<dyn Actor>);
+/// The lowest and highest number of a kind of actor, and their constructor.
+type Group = (u64, u64, fn(usize, &mut SimContext) -> Box<dyn Actor>);
 
-fn add_actors(actors: &mut Vec<Box<dyn Actor>>, groups: &[Group], context: &mut SimContext) {
-    for (count, new) in groups {
-        for _ in 0..*count {
-            actors.push(new(actors.len(), context));
-        }
+macro_rules! groups {
+    ($($least:literal..=$most:literal $Actor:ident$(($option:expr))?),+) => {
+        &[$(($least, $most, |at, context| Box::new($Actor::new(at, $($option,)? context)))),+]
+    };
+}
+
+fn groups_of(workload: Workload) -> &'static [Group] {
+    match workload {
+        Workload::Locks => groups![4..=10 LockClient, 0..=3 PlainClient],
+        Workload::Guards => groups![1..=1 GuardedClient],
+        Workload::Sharing => groups![5..=5 SetClient(false), 1..=1 SetClient(true), 1..=1 Meddler],
+        Workload::Barriers => groups![4..=4 BarrierClient],
+        Workload::Registers => groups![2..=4 RegisterClient],
+        Workload::Keys => groups![2..=4 KvClient],
+        Workload::Watches => groups![1..=3 WatchClient],
+        Workload::Leases => groups![1..=3 LeaseClient],
+        Workload::Counters => groups![1..=3 CounterClient],
+        Workload::Timestamps => groups![1..=3 TimestampClient],
+        Workload::Jobs => groups![1..=3 JobClient],
+        Workload::Policies => groups![2..=2 LimitedClient],
+        Workload::Schedules => groups![1..=1 Scheduler],
+        Workload::Ordering => groups![1..=1 OrderedClient(true), 1..=1 OrderedClient(false)],
+        Workload::Dispatch => groups![3..=3 DispatchClient],
+        Workload::Retention => groups![1..=2 RetentionClient],
+        Workload::Users => groups![2..=2 OutsiderClient],
+        Workload::Members => groups![2..=2 Resizer],
     }
 }
 
-/// Creates the operator and the clients of every run.
+/// Creates the operator, and the clients of the seed's workloads.
 fn actors(context: &mut SimContext) -> Vec<Box<dyn Actor>> {
-    let settings = &context.settings;
-    let groups: [Group; 13] = [
-        (settings.lock_clients, |at, c| {
-            Box::new(LockClient::new(at, c))
-        }),
-        (settings.register_clients, |at, c| {
-            Box::new(RegisterClient::new(at, c))
-        }),
-        (settings.kv_clients, |at, c| Box::new(KvClient::new(at, c))),
-        (settings.watch_clients, |at, c| {
-            Box::new(WatchClient::new(at, c))
-        }),
-        (settings.lease_clients, |at, c| {
-            Box::new(LeaseClient::new(at, c))
-        }),
-        (settings.plain_clients, |at, c| {
-            Box::new(PlainClient::new(at, c))
-        }),
-        (settings.counter_clients, |at, c| {
-            Box::new(CounterClient::new(at, c))
-        }),
-        (settings.job_clients, |at, c| {
-            Box::new(JobClient::new(at, c))
-        }),
-        (2, |at, c| Box::new(LimitedClient::new(at, c))),
-        (1, |at, c| Box::new(Scheduler::new(at, c))),
-        (settings.timestamp_clients, |at, c| {
-            Box::new(TimestampClient::new(at, c))
-        }),
-        (1, |at, c| Box::new(Operator::new(at, c))),
-        (2 * usize::from(settings.members), |at, c| {
-            Box::new(Resizer::new(at, c))
-        }),
-    ];
-    let mut actors = Vec::new();
-    add_actors(&mut actors, &groups, context);
+    let mut actors: Vec<Box<dyn Actor>> = vec![Box::new(Operator::new(0, context))];
+    for (least, most, new) in context.settings.mix.workloads().flat_map(groups_of) {
+        for _ in 0..context.rng.between(*least, *most) {
+            actors.push(new(actors.len(), context));
+        }
+    }
     actors
 }
 
@@ -165,12 +158,11 @@ pub(crate) struct Outcome {
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, sim_seconds: u64, members: bool, trace: bool) -> Self {
+    /// A seed's world, with the `required` workloads in addition to those that it draws.
+    pub(crate) fn new(seed: u64, sim_seconds: u64, required: Mix, trace: bool) -> Self {
         let mut rng = Rng::new(seed);
-        let settings = Settings {
-            members,
-            ..Settings::draw(&mut rng, sim_seconds)
-        };
+        let settings = Settings::draw(&mut rng, sim_seconds, required);
+        let members = settings.members;
         let mut context = SimContext::new(rng, settings, trace);
         let settings = context.settings.clone();
         context.trace(format_args!("seed {seed}: {settings:?}"));
@@ -195,36 +187,6 @@ impl World {
             actors,
             end: None,
         }
-    }
-
-    /// Enables the authentication workload.
-    pub(crate) fn with_users(mut self) -> Self {
-        self.context.settings.users = true;
-        let outsiders: Group = (2, |at, c| Box::new(OutsiderClient::new(at, c)));
-        add_actors(&mut self.actors, &[outsiders], &mut self.context);
-        self
-    }
-
-    /// Adds the workloads for shared locks, semaphores, sets and barriers.
-    pub(crate) fn with_sharing(mut self) -> Self {
-        let groups: [Group; 4] = [
-            (5, |at, c| Box::new(SetClient::new(at, false, c))),
-            (1, |at, c| Box::new(SetClient::new(at, true, c))),
-            (1, |at, c| Box::new(Meddler::new(at, c))),
-            (4, |at, c| Box::new(BarrierClient::new(at, c))),
-        ];
-        add_actors(&mut self.actors, &groups, &mut self.context);
-        self
-    }
-
-    /// Adds the workloads for ordered queues.
-    pub(crate) fn with_ordering(mut self) -> Self {
-        let groups: [Group; 2] = [
-            (1, |at, c| Box::new(OrderedClient::new(at, true, c))),
-            (1, |at, c| Box::new(OrderedClient::new(at, false, c))),
-        ];
-        add_actors(&mut self.actors, &groups, &mut self.context);
-        self
     }
 
     /// Keeps the committed log for the outcome.
@@ -396,22 +358,22 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        let run = || World::new(3, 26, false, true).with_sharing().run();
-        let (one, other) = (run(), run());
+        let run = |seed| World::new(seed, 26, Mix::all().collect(), true).run();
+        let (one, other) = (run(3), run(3));
         assert!(
             one.trace.len() > 100_000,
             "trace is too short: {} bytes",
             one.trace.len()
         );
         assert!(one.trace == other.trace, "two runs of one seed differ");
-        assert!(World::new(4, 26, false, true).with_sharing().run().trace != one.trace);
+        assert!(run(4).trace != one.trace);
     }
 
     #[test]
     fn only_outsiders_are_denied_while_authentication_is_toggled() {
         // In some seeds, faults prevent the operator from getting that far.
         let turned_on_and_off = (1..=12).filter(|&seed| {
-            let outcome = World::new(seed, 40, false, true).with_users().run();
+            let outcome = World::new(seed, 40, Mix::from_iter([Workload::Users]), true).run();
             assert_eq!(outcome.violation, None, "seed {seed}");
             ["Enable(", "Disable(", "Denied("]
                 .iter()
@@ -424,7 +386,7 @@ mod tests {
     fn a_few_simulated_seeds_find_no_violation() {
         let mut operations = 0;
         for seed in 1..=6 {
-            let outcome = World::new(seed, 40, false, false).run();
+            let outcome = World::new(seed, 40, Mix::default(), false).run();
             assert_eq!(outcome.violation, None, "seed {seed}");
             operations += outcome.tally.operations();
         }

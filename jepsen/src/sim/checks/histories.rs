@@ -8,7 +8,7 @@ use conclave_core::{
     replica::{Answer, AnswerBody, Failure, LogRead, Status},
     roster::Roster,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 
 use super::Checks;
 use crate::{
@@ -47,7 +47,7 @@ impl Checks {
         &mut self,
         about: CallInfo,
         within: RangeInclusive<Index>,
-        result: &Result<Answer<Primitives>, Failure>,
+        result: &Result<Answer<Coordinator>, Failure>,
     ) {
         if let (CallInfo::Outsider(who), Ok(response)) = (about, result) {
             let is_allowed = !matches!(response.body, AnswerBody::Denied(_));
@@ -128,7 +128,7 @@ impl Checks {
         call: leases::Call,
         times: (Moment, Moment),
         leader: leases::Leader,
-        body: &AnswerBody<Primitives>,
+        body: &AnswerBody<Coordinator>,
     ) {
         let reported = match *body {
             AnswerBody::Renewed { ttl_ms } => Reported::Renewed { ttl_ms },
@@ -148,7 +148,7 @@ impl Checks {
         &mut self,
         origin: Origin,
         (sent, at): (Moment, Moment),
-        body: &AnswerBody<Primitives>,
+        body: &AnswerBody<Coordinator>,
     ) {
         let reported = match *body {
             AnswerBody::SessionOpened { session, ttl_ms } => Some((session.0, ttl_ms)),
@@ -162,7 +162,7 @@ impl Checks {
     pub(crate) fn command_responded(
         &mut self,
         origin: Origin,
-        result: &Result<Answer<Primitives>, Failure>,
+        result: &Result<Answer<Coordinator>, Failure>,
     ) {
         let verdict = match result {
             Ok(response) => {

@@ -11,7 +11,7 @@ use conclave_core::{
     replica::{Fetch, Input, Role},
     state::State,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 
 use super::{Node, Running, index};
 use crate::sim::{
@@ -309,7 +309,7 @@ impl Node {
         }
     }
 
-    fn hand_over(&mut self, state: Option<State<Primitives>>, context: &mut SimContext) {
+    fn hand_over(&mut self, state: Option<State<Coordinator>>, context: &mut SimContext) {
         if let Some(running) = &mut self.running {
             running.has_received = true;
             running.received = running.receiving.take();

@@ -11,7 +11,7 @@ use conclave_core::{
     roster::Roster,
     session::EndReason,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::PeerMessage;
 
 use super::{Caller, Node, Running, Sync, id, index};
@@ -219,12 +219,12 @@ impl Node {
 
 impl Running {
     /// Whether the event loop can take this input now. A fetched checkpoint waits for the sync.
-    fn can_take(&self, input: &Input<Primitives>) -> bool {
+    fn can_take(&self, input: &Input<Coordinator>) -> bool {
         self.sync.is_none() || !matches!(input, Input::Fetched(_))
     }
 
     /// Takes the inputs for this iteration.
-    fn take_inbox(&mut self) -> Vec<Input<Primitives>> {
+    fn take_inbox(&mut self) -> Vec<Input<Coordinator>> {
         let arrived = mem::take(&mut self.inbox);
         let (now, later) = arrived.into_iter().partition(|input| self.can_take(input));
         self.inbox = later;
@@ -270,7 +270,7 @@ impl Running {
         node: usize,
         number: u64,
         caller: &Caller,
-        result: &Result<Answer<Primitives>, Failure>,
+        result: &Result<Answer<Coordinator>, Failure>,
         context: &mut SimContext,
     ) {
         if caller.is_command {
@@ -283,7 +283,7 @@ impl Running {
 
     /// The checkers get events before responses: they must learn of a forced release before they
     /// see the next grant.
-    fn deliver(&mut self, node: usize, finished: Finished<Primitives>, context: &mut SimContext) {
+    fn deliver(&mut self, node: usize, finished: Finished<Coordinator>, context: &mut SimContext) {
         send(node, self.replica.roster(), finished.messages, context);
         // A discarded state has applied nothing.
         let applied = self.replica.state().applied().max(self.applied);

@@ -1,7 +1,7 @@
 //! Reports a node's activity to the lease checker.
 
 use conclave_core::{ids::Index, replica::AnswerBody};
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 
 use super::{Caller, Running, id};
 use crate::sim::{
@@ -26,7 +26,7 @@ impl Running {
         node: usize,
         number: u64,
         caller: &Caller,
-        body: &AnswerBody<Primitives>,
+        body: &AnswerBody<Coordinator>,
         context: &mut SimContext,
     ) {
         match caller.about {

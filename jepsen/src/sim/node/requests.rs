@@ -1,7 +1,7 @@
 //! Queues a node's incoming messages and calls for its next event loop iteration.
 
 use conclave_core::{auth, replica::Input};
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{PeerMessage, command};
 
 use super::{Caller, Node, id};
@@ -30,7 +30,7 @@ impl Node {
         self.enqueue_input(Input::PeerDied { peer: id(peer) }, context);
     }
 
-    pub(super) fn enqueue_input(&mut self, input: Input<Primitives>, context: &mut SimContext) {
+    pub(super) fn enqueue_input(&mut self, input: Input<Coordinator>, context: &mut SimContext) {
         if let Some(running) = &mut self.running {
             running.inbox.push(input);
             let soon = context.now_us + context.rng.between(5, 50);

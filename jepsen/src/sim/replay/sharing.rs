@@ -12,8 +12,9 @@ use conclave_core::{
     state::{Applied, State},
 };
 use conclave_primitives::{
-    self as primitives, Primitives,
+    Coordinator,
     contention::{Event as LockEvent, Rejection, Reply},
+    coordinator,
 };
 use conclave_proto::internal::{
     Command, LockSpec, PrimitiveCommand, Request,
@@ -46,10 +47,10 @@ struct Excerpt {
 /// Checks an entry that took the state from revision `before` to its current one.
 pub(super) fn check(
     (sharing, barriers): (&mut SharedLocks, &mut Barriers),
-    state: &State<Primitives>,
+    state: &State<Coordinator>,
     before: Revision,
     commands: &[Command],
-    applied: &Applied<Primitives>,
+    applied: &Applied<Coordinator>,
 ) -> Verdict {
     let mut excerpt = Excerpt::new(state.system().log_time(), commands, applied);
     sharing.begin_entry(excerpt.now_ms, std::mem::take(&mut excerpt.causes));
@@ -75,7 +76,7 @@ pub(super) fn check(
 }
 
 impl Excerpt {
-    fn new(now_ms: u64, commands: &[Command], applied: &Applied<Primitives>) -> Self {
+    fn new(now_ms: u64, commands: &[Command], applied: &Applied<Coordinator>) -> Self {
         let mut excerpt = Self {
             now_ms,
             ..Self::default()
@@ -100,7 +101,7 @@ impl Excerpt {
         excerpt
     }
 
-    fn command(&mut self, body: &Body, outcome: &Outcome<Answer<Primitives>>) {
+    fn command(&mut self, body: &Body, outcome: &Outcome<Answer<Coordinator>>) {
         match (body, outcome) {
             (Body::Machine(bytes), _) => {
                 let command = PrimitiveCommand::decode(bytes.clone()).expect("it was applied");
@@ -135,7 +136,7 @@ impl Excerpt {
         }
     }
 
-    fn lock_command(&mut self, command: Contention, outcome: &Outcome<Answer<Primitives>>) {
+    fn lock_command(&mut self, command: Contention, outcome: &Outcome<Answer<Coordinator>>) {
         let (revision, result) = match outcome {
             Outcome::Waiting(place) => {
                 let requested = acquire_of(&command).map(Fact::Requested);
@@ -149,8 +150,8 @@ impl Excerpt {
             Outcome::Done(_) => return,
         };
         let reply = match result {
-            Ok(primitives::Reply::Contention(reply)) => reply,
-            Err(primitives::Rejection::Contention(Rejection::Held)) => {
+            Ok(coordinator::Reply::Contention(reply)) => reply,
+            Err(coordinator::Rejection::Contention(Rejection::Held)) => {
                 let busy = acquire_of(&command).map(|it| Fact::Busy(it.locks));
                 return self.facts.extend(busy.map(|it| (revision, it)));
             }
@@ -183,7 +184,7 @@ impl Excerpt {
     fn check_barriers(
         &self,
         barriers: &mut Barriers,
-        applied: &Applied<Primitives>,
+        applied: &Applied<Coordinator>,
         revision: Revision,
     ) -> Verdict {
         if let Some(party) = self.arrivals.get(&revision) {
@@ -247,7 +248,7 @@ fn key_facts(event: Event) -> impl Iterator<Item = Fact> {
 }
 
 /// The ends of waits and the loss events at a revision.
-fn reported(applied: &Applied<Primitives>, revision: Revision) -> impl Iterator<Item = Fact> {
+fn reported(applied: &Applied<Coordinator>, revision: Revision) -> impl Iterator<Item = Fact> {
     let waits = applied.resolved.iter();
     let waits = waits.filter(move |it| it.revision == revision && lock_of(&it.place.key).is_some());
     let waits = waits.map(|wait| match wait.result {
@@ -257,7 +258,7 @@ fn reported(applied: &Applied<Primitives>, revision: Revision) -> impl Iterator<
     let events = applied.events.iter();
     let events = events.filter(move |event| event.revision == revision);
     waits.chain(events.filter_map(|event| match &event.body {
-        SessionEventBody::Machine(primitives::Event::Contention(LockEvent::GrantLost {
+        SessionEventBody::Machine(coordinator::Event::Contention(LockEvent::GrantLost {
             grant,
             ..
         })) => lock_of(&grant.key).map(|_| Fact::Failed(grant.token)),

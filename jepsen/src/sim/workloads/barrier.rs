@@ -3,7 +3,7 @@
 
 use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, replica::AnswerBody, requests::NotRun};
-use conclave_primitives::{self as primitives, barrier::Rejection};
+use conclave_primitives::{barrier::Rejection, coordinator};
 use conclave_proto::internal::{BarrierCommand, WithdrawRequest, command::Body};
 
 use crate::{
@@ -23,13 +23,13 @@ use crate::{
 const TTL_MS: u64 = 2_000;
 
 /// How a response ends a wait at a barrier, if it does.
-pub(crate) fn end_of(result: Result<&primitives::Reply, &primitives::Rejection>) -> Option<End> {
+pub(crate) fn end_of(result: Result<&coordinator::Reply, &coordinator::Rejection>) -> Option<End> {
     match result {
-        Ok(primitives::Reply::Barrier(opened)) => Some(End::Opened {
+        Ok(coordinator::Reply::Barrier(opened)) => Some(End::Opened {
             generation: opened.generation,
             index: opened.index,
         }),
-        Err(primitives::Rejection::Barrier(why)) => match why {
+        Err(coordinator::Rejection::Barrier(why)) => match why {
             Rejection::WaitTimedOut => Some(End::TimedOut),
             Rejection::Withdrawn => Some(End::Withdrawn),
             Rejection::SessionEnded(_) => Some(End::SessionEnded),
@@ -125,7 +125,7 @@ impl Paced for BarrierClient {
                 session_id,
                 request,
             }),
-            false => primitives::command(BarrierCommand { request, ..wait }),
+            false => coordinator::command(BarrierCommand { request, ..wait }),
         };
         if context.rng.chance(50_000) {
             let link = &mut self.pace.link;
@@ -138,7 +138,7 @@ impl Paced for BarrierClient {
     }
 
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {
-        use primitives::contention::Rejection::Cancelled;
+        use conclave_primitives::contention::Rejection::Cancelled;
         let mut idle_us = context.rng.skewed(40_000);
         if has_no_space(&reply) {
             // The server stores this rejection as the request's response, so start over.
@@ -155,9 +155,9 @@ impl Paced for BarrierClient {
                 _ => {}
             },
             (Outcome::Refused(FinalRejection::Rejected(why)), _) => match why {
-                primitives::Rejection::Barrier(_) => self.decided(end_of(Err(&why)), context),
+                coordinator::Rejection::Barrier(_) => self.decided(end_of(Err(&why)), context),
                 // It was withdrawn before it arrived.
-                primitives::Rejection::Contention(Cancelled) => {
+                coordinator::Rejection::Contention(Cancelled) => {
                     self.decided(Some(End::Withdrawn), context);
                 }
                 _ => self.session = None,

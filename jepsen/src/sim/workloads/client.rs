@@ -18,8 +18,8 @@ use conclave_core::{
     session::EndReason,
 };
 use conclave_primitives::{
-    self as primitives,
     contention::{Event as LockEvent, LossReason as GrantLoss, Rejection},
+    coordinator,
 };
 use conclave_proto::internal::{CloseSession, OpenSession, Request, command};
 use conclave_proto::v1::RequestNumber;
@@ -242,7 +242,7 @@ impl LockClient {
                 }
             }
             (
-                Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(
+                Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
                     Rejection::SessionEnded(reason),
                 ))),
                 _,
@@ -260,7 +260,7 @@ impl LockClient {
     fn reported(
         &mut self,
         of: i64,
-        body: SessionEventBody<primitives::Event>,
+        body: SessionEventBody<coordinator::Event>,
         context: &mut SimContext,
     ) {
         let now = self.clock.local(context.now_us);
@@ -272,7 +272,7 @@ impl LockClient {
                     session.state.ended(now, loss(reason));
                 }
             }
-            SessionEventBody::Machine(primitives::Event::Contention(LockEvent::GrantLost {
+            SessionEventBody::Machine(coordinator::Event::Contention(LockEvent::GrantLost {
                 grant,
                 reason,
             })) => {
@@ -282,8 +282,8 @@ impl LockClient {
                     context.checks.lock_delay.gives_up(lock, token);
                 }
             }
-            SessionEventBody::Machine(primitives::Event::Queue(_)) => {}
-            SessionEventBody::Machine(primitives::Event::Counter(never)) => match never {},
+            SessionEventBody::Machine(_) => {}
+            SessionEventBody::Machine(coordinator::Event::Counter(never)) => match never {},
         }
     }
 
@@ -379,7 +379,7 @@ impl LockClient {
         };
         let has_space = !has_no_space(&reply);
         let (outcome, hint) = outcome(reply);
-        if let Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(
+        if let Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
             Rejection::SessionEnded(reason),
         ))) = &outcome
             && let Some(session) = &mut self.session

@@ -3,7 +3,7 @@
 
 use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, replica::AnswerBody, requests::NotRun};
-use conclave_primitives::{self as primitives, counter::Rejection, sequence};
+use conclave_primitives::{coordinator, counter::Rejection, sequence};
 use conclave_proto::internal::{
     CounterAdd, CounterCommand, CounterWait, Request, SequenceCommand, SequenceNext, command,
     counter_command::Command, sequence_command,
@@ -85,7 +85,7 @@ impl RequestKind {
                 wait_ms: Some(wait_ms),
             }),
             Self::Next { is_bound, .. } => {
-                return primitives::command(SequenceCommand {
+                return coordinator::command(SequenceCommand {
                     name: "guests".to_owned(),
                     session_id,
                     request: Some(request),
@@ -96,7 +96,7 @@ impl RequestKind {
                 });
             }
         };
-        primitives::command(CounterCommand {
+        coordinator::command(CounterCommand {
             name: "all".to_owned(),
             session_id,
             request: Some(request),
@@ -216,16 +216,16 @@ impl Paced for CounterClient {
                 AnswerBody::SessionOpened { session, .. } => {
                     self.session = Some((session.0, Requests::default()));
                 }
-                AnswerBody::Machine(Ok(primitives::Reply::Counter(value))) => {
+                AnswerBody::Machine(Ok(coordinator::Reply::Counter(value))) => {
                     self.decided(Ok(value), context);
                 }
-                AnswerBody::Machine(Ok(primitives::Reply::Sequence(sequence::Reply::Next(
+                AnswerBody::Machine(Ok(coordinator::Reply::Sequence(sequence::Reply::Next(
                     number,
                 )))) => self.decided(Ok(number.cast_signed()), context),
                 other => unreachable!("unexpected response: {other:?}"),
             },
             (
-                Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Counter(why))),
+                Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Counter(why))),
                 _,
             ) => {
                 self.decided(Err(&why), context);

@@ -4,8 +4,8 @@
 use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, replica::AnswerBody, requests::NotRun};
 use conclave_primitives::{
-    self as primitives,
-    queue::{Rejection, Reply as QueueReply, Taken},
+    coordinator,
+    queue::{Error, Rejection, Reply as QueueReply, Taken},
 };
 use conclave_proto::internal::{
     JobClaim, JobNack, NewJob, Queue, QueueCommand, QueueConfigure, QueueFinish, QueuePut,
@@ -177,7 +177,7 @@ impl JobClient {
             return;
         };
         let number = requests.number(pending.number);
-        let body = primitives::command(QueueCommand {
+        let body = coordinator::command(QueueCommand {
             session_id: *session,
             request: Some(Request {
                 attachment: number.attachment,
@@ -452,14 +452,14 @@ impl Paced for JobClient {
                 AnswerBody::SessionOpened { session, .. } => {
                     self.session = Some((session.0, Requests::default()));
                 }
-                AnswerBody::Machine(Ok(primitives::Reply::Queue(reply))) => {
+                AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply))) => {
                     self.done(reply, response.revision, context);
                 }
                 other => unreachable!("unexpected response: {other:?}"),
             },
-            (Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Queue(why))), _) => {
+            (Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Queue(why))), _) => {
                 match why {
-                    Rejection::StaleClaims(_) => self.rejected(true, context),
+                    Error::Rejected(Rejection::StaleClaims(_)) => self.rejected(true, context),
                     _ => self.lost(),
                 }
             }

@@ -10,7 +10,7 @@ use conclave_core::{
     keyspace::{Piece, txn::TxnError},
     replica::{Answer, AnswerBody, Query},
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::Compare;
 
 use self::generate::{Drawn, draw};
@@ -130,7 +130,7 @@ impl Paced for KvClient {
     }
 }
 
-fn query_of(query: Query<Primitives>, is_local: bool) -> CallBody {
+fn query_of(query: Query<Coordinator>, is_local: bool) -> CallBody {
     match is_local {
         true => CallBody::LocalRead(query),
         false => CallBody::Read(query),
@@ -141,7 +141,7 @@ fn query_of(query: Query<Primitives>, is_local: bool) -> CallBody {
 fn judge(
     in_flight: &InFlight,
     pending: Pending,
-    response: &Answer<Primitives>,
+    response: &Answer<Coordinator>,
     context: &SimContext,
 ) -> Verdict {
     let checker = &context.checks.serializable;
@@ -172,7 +172,7 @@ fn judge(
     }
 }
 
-fn counted(in_flight: &InFlight, response: &Answer<Primitives>) -> Counted {
+fn counted(in_flight: &InFlight, response: &Answer<Coordinator>) -> Counted {
     match (in_flight, &response.body) {
         (_, AnswerBody::Txn(Err(TxnError::Revision(_))) | AnswerBody::Range(Err(_))) => {
             Counted::RevisionRejected

@@ -7,7 +7,7 @@ use conclave_core::{
     ids::{Attachment, SessionId},
     replica::{Answer, AnswerBody, Query},
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{
     Compare, GrantLease, Operation as TxnOperation, Put, RevokeLease, Txn, command,
     compare::{Result as Relation, Target},
@@ -141,7 +141,7 @@ impl LeaseClient {
         &mut self,
         in_flight: InFlight,
         pending: Pending,
-        response: &Answer<Primitives>,
+        response: &Answer<Coordinator>,
         context: &mut SimContext,
     ) {
         let checker = &context.checks.serializable;

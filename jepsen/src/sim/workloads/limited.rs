@@ -5,7 +5,7 @@ use bytes::Bytes;
 use conclave_client::requests::Outcome;
 use conclave_core::replica::{AnswerBody, Query as Read};
 use conclave_primitives::{
-    self as primitives,
+    coordinator,
     queue::{JobInfo, Query, QueryResult, Reply as QueueReply},
 };
 use conclave_proto::internal::{
@@ -222,14 +222,14 @@ fn set_up() -> Command {
 
 /// A queue command without a session.
 pub(crate) fn command(command: Command) -> CallBody {
-    CallBody::Command(primitives::command(QueueCommand {
+    CallBody::Command(coordinator::command(QueueCommand {
         command: Some(command),
         ..QueueCommand::default()
     }))
 }
 
 pub(crate) fn read(query: Query) -> CallBody {
-    CallBody::Read(Read::Machine(primitives::Query::Queue(query)))
+    CallBody::Read(Read::Machine(coordinator::Query::Queue(query)))
 }
 
 /// Returns the revision and body of a successful response. The client then idles in any case.
@@ -238,7 +238,7 @@ pub(crate) fn handle_response<C>(
     reply: Reply,
     idle_us: u64,
     context: &mut SimContext,
-) -> Option<(u64, AnswerBody<primitives::Primitives>)> {
+) -> Option<(u64, AnswerBody<coordinator::Coordinator>)> {
     let is_served = has_no_space(&reply);
     let response = match outcome(reply) {
         (Outcome::Answered(response), _) => Some((response.revision, response.body)),
@@ -273,14 +273,14 @@ impl Paced for LimitedClient {
             call.0,
             handle_response(&mut self.pace, reply, idle_us, context),
         ) {
-            (_, Some((revision, AnswerBody::Machine(Ok(primitives::Reply::Queue(reply)))))) => {
+            (_, Some((revision, AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply)))))) => {
                 self.done(call, reply, revision, context);
             }
             (
                 RequestKind::Show(claim, is_acked),
                 Some((
                     _,
-                    AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Jobs {
+                    AnswerBody::Query(coordinator::QueryResult::Queue(QueryResult::Jobs {
                         jobs,
                         ..
                     })),

@@ -7,7 +7,7 @@ use conclave_core::{
     keyspace::txn::OperationReply,
     replica::{Answer, AnswerBody, Query},
 };
-use conclave_primitives::{self as primitives, Primitives, contention};
+use conclave_primitives::{Coordinator, contention, coordinator};
 use conclave_proto::internal::{
     DeleteRange, LockForceRelease, Put, RevokeLease, command::Body, primitive_command::Contention,
 };
@@ -78,7 +78,7 @@ impl Meddler {
             }
             (3..5, _) => delete(key.name, Bytes::new()),
             (5, _) => delete(format!("{name}/").into(), format!("{name}0").into()),
-            _ => primitives::command(Contention::LockForceRelease(LockForceRelease {
+            _ => coordinator::command(Contention::LockForceRelease(LockForceRelease {
                 name,
                 reason: "taken by the operator".to_owned(),
                 token: [0, token, token][context.rng.index(3)],
@@ -87,12 +87,12 @@ impl Meddler {
         }
     }
 
-    fn handle_response(call: InFlight, response: Answer<Primitives>, context: &mut SimContext) {
+    fn handle_response(call: InFlight, response: Answer<Coordinator>, context: &mut SimContext) {
         use contention::QueryResult::Checked;
         match (call, response.body) {
             (
                 InFlight::Check(token),
-                AnswerBody::Query(primitives::QueryResult::Contention(Checked(is_held))),
+                AnswerBody::Query(coordinator::QueryResult::Contention(Checked(is_held))),
             ) => {
                 let sharing = &context.checks.sharing;
                 let verdict = sharing.checked(token, response.revision, is_held);
@@ -136,7 +136,8 @@ impl Paced for Meddler {
             }
             (None, Some(((lock, token), _))) => {
                 let name = name_of(lock);
-                let query = primitives::Query::Contention(contention::Query::Check { name, token });
+                let query =
+                    coordinator::Query::Contention(contention::Query::Check { name, token });
                 (
                     CallBody::Read(Query::Machine(query)),
                     InFlight::Check(token),

@@ -3,8 +3,8 @@
 use conclave_client::requests::Outcome;
 use conclave_core::replica::{Answer, AnswerBody, Query};
 use conclave_primitives::{
-    self as primitives,
     contention::{Query as LockQuery, QueryResult as LockResult, Rejection},
+    coordinator,
 };
 use conclave_proto::internal::{
     AcceptClocks, Compact, LockForceRelease, NoSpace, command, primitive_command,
@@ -76,7 +76,7 @@ impl Paced for Operator {
                 skip_delay: context.rng.chance(500_000),
             };
             let force = primitive_command::Contention::LockForceRelease(force);
-            CallBody::Command(conclave_primitives::command(force))
+            CallBody::Command(coordinator::command(force))
         } else if context.settings.has_small_quota()
             && (self.made_room || context.draining || context.rng.chance(600_000))
         {
@@ -97,7 +97,7 @@ impl Paced for Operator {
         } else if context.rng.chance(100_000) {
             CallBody::Command(command::Body::AcceptClocks(AcceptClocks::default()))
         } else {
-            let query = primitives::Query::Contention(LockQuery::Locks {
+            let query = coordinator::Query::Contention(LockQuery::Locks {
                 name: None,
                 after: String::new(),
                 limit: 0,
@@ -124,7 +124,7 @@ impl Paced for Operator {
             (
                 Outcome::Answered(Answer {
                     body:
-                        AnswerBody::Query(primitives::QueryResult::Contention(LockResult::Locks {
+                        AnswerBody::Query(coordinator::QueryResult::Contention(LockResult::Locks {
                             ..
                         })),
                     ..
@@ -163,7 +163,7 @@ impl Paced for Operator {
             ) => self.changes += 1,
             (
                 Outcome::Answered(_)
-                | Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(
+                | Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
                     Rejection::NotHeld,
                 ))),
                 _,

@@ -3,7 +3,7 @@
 
 use conclave_core::replica::AnswerBody;
 use conclave_primitives::{
-    self as primitives,
+    coordinator,
     queue::{JobInfo, Query, QueryResult, Reply as QueueReply, Status, Which},
 };
 use conclave_proto::internal::{
@@ -213,12 +213,12 @@ impl Paced for OrderedClient {
     fn ended(&mut self, kind: RequestKind, _: Pending, reply: Reply, context: &mut SimContext) {
         let idle_us = context.rng.between(5_000, 50_000);
         match handle_response(&mut self.pace, reply, idle_us, context) {
-            Some((revision, AnswerBody::Machine(Ok(primitives::Reply::Queue(reply))))) => {
+            Some((revision, AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply))))) => {
                 self.done(kind, reply, revision);
             }
             Some((
                 revision,
-                AnswerBody::Query(primitives::QueryResult::Queue(QueryResult::Jobs {
+                AnswerBody::Query(coordinator::QueryResult::Queue(QueryResult::Jobs {
                     jobs, ..
                 })),
             )) => {

@@ -11,7 +11,7 @@ use conclave_core::{
     limits,
     replica::{Answer, AnswerBody},
 };
-use conclave_primitives::{self as primitives, Primitives, contention::Reply as LockReply};
+use conclave_primitives::{Coordinator, contention::Reply as LockReply, coordinator};
 use conclave_proto::internal::{DeleteRange, LockAcquire, LockCancel, command, primitive_command};
 
 use crate::sim::{
@@ -47,7 +47,7 @@ impl Plain {
             plain: true,
             ..LockAcquire::default()
         };
-        conclave_primitives::command(primitive_command::Contention::LockAcquire(command))
+        coordinator::command(primitive_command::Contention::LockAcquire(command))
     }
 
     /// The command that a server sends when the client is gone.
@@ -58,7 +58,7 @@ impl Plain {
             hold: self.tag,
             ..LockCancel::default()
         };
-        conclave_primitives::command(primitive_command::Contention::LockCancel(command))
+        coordinator::command(primitive_command::Contention::LockCancel(command))
     }
 }
 
@@ -156,7 +156,7 @@ impl PlainClient {
         &mut self,
         in_flight: InFlight,
         pending: Pending,
-        response: Answer<Primitives>,
+        response: Answer<Coordinator>,
         context: &mut SimContext,
     ) {
         match (in_flight, response.body, &mut self.lease) {
@@ -176,7 +176,7 @@ impl PlainClient {
             }
             (
                 InFlight::Lock(lock),
-                AnswerBody::Machine(Ok(primitives::Reply::Contention(LockReply::Granted {
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
                     key,
                     token,
                 }))),

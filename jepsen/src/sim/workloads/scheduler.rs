@@ -3,7 +3,7 @@
 
 use conclave_core::{APPLY_VERSION, replica::AnswerBody};
 use conclave_primitives::{
-    self as primitives,
+    coordinator,
     queue::{Interval, Query, QueryResult, Which, more_dates},
 };
 use conclave_proto::internal::{
@@ -121,7 +121,7 @@ impl Paced for Scheduler {
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {
         let idle_us = context.rng.between(100_000, 700_000);
         let response = handle_response(&mut self.pace, reply, idle_us, context);
-        if let Some((_, AnswerBody::Query(primitives::QueryResult::Queue(found)))) = response {
+        if let Some((_, AnswerBody::Query(coordinator::QueryResult::Queue(found)))) = response {
             self.next = follow_up(found, context);
         }
     }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, limits, replica::AnswerBody, requests::NotRun};
 use conclave_primitives::{
-    self as primitives,
     contention::{Rejection, Reply as LockReply},
+    coordinator,
 };
 use conclave_proto::internal::{
     CloseSession, DeleteRange, LockAcquire, LockAcquireSet, LockCancel, LockDowngrade, LockRelease,
@@ -264,11 +264,11 @@ impl SetClient {
 
     fn handle_response(
         &mut self,
-        body: AnswerBody<primitives::Primitives>,
+        body: AnswerBody<coordinator::Coordinator>,
         context: &mut SimContext,
     ) {
         let reply = match body {
-            AnswerBody::Machine(Ok(primitives::Reply::Contention(reply))) => Some(reply),
+            AnswerBody::Machine(Ok(coordinator::Reply::Contention(reply))) => Some(reply),
             AnswerBody::SessionOpened { session, .. } => {
                 (self.session, self.requests) = (session.0, Requests::default());
                 self.step = Step::Idle;
@@ -349,7 +349,7 @@ impl Paced for SetClient {
                 (Body::DeleteRange(delete), CallInfo::PlainUnlock)
             }
             _ => {
-                let body = primitives::command(self.lock_command(context));
+                let body = coordinator::command(self.lock_command(context));
                 if context.faults_active() && context.rng.chance(50_000) {
                     let link = &mut self.pace.link;
                     link.send_copy(body.clone(), CallInfo::Other, context);
@@ -371,7 +371,7 @@ impl Paced for SetClient {
         }
         match outcome(reply) {
             (Outcome::Answered(response), _) => match response.body {
-                AnswerBody::Machine(Ok(primitives::Reply::Contention(LockReply::Granted {
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
                     key,
                     token,
                 }))) => {
@@ -386,7 +386,7 @@ impl Paced for SetClient {
                 body => self.handle_response(body, context),
             },
             (
-                Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(why))),
+                Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(why))),
                 _,
             ) => self.rejected(&why, context),
             (Outcome::Refused(FinalRejection::NotRun(NotRun::UpgradeUnfinished)), _) => {

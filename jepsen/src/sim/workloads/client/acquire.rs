@@ -3,8 +3,8 @@
 use conclave_client::requests::{Acquire, Granted, Message, Next, Outcome};
 use conclave_core::replica::{Answer, AnswerBody};
 use conclave_primitives::{
-    self as primitives,
     contention::{Rejection, Reply as LockReply},
+    coordinator,
 };
 use conclave_proto::internal::{LockAcquire, LockCancel, Request, primitive_command};
 
@@ -140,7 +140,7 @@ impl LockClient {
                 context.rng.between(200_000, 1_000_000),
             ),
         };
-        let body = conclave_primitives::command(command);
+        let body = coordinator::command(command);
         if is_copied {
             self.link.send_copy(body.clone(), about, context);
         }
@@ -169,7 +169,7 @@ impl LockClient {
         let outcome = match outcome {
             Outcome::Answered(Answer {
                 body:
-                    AnswerBody::Machine(Ok(primitives::Reply::Contention(LockReply::Granted {
+                    AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
                         key,
                         token,
                     }))),
@@ -187,7 +187,7 @@ impl LockClient {
         match acquiring.acquire.acquire_ended(outcome) {
             Next::Repeat | Next::Done(Err(FinalRejection::NotRun(_))) => {}
             Next::Done(Ok(granted)) => self.granted(granted.token, context),
-            Next::Done(Err(FinalRejection::Rejected(primitives::Rejection::Contention(
+            Next::Done(Err(FinalRejection::Rejected(coordinator::Rejection::Contention(
                 rejection,
             )))) => {
                 self.rejected(&rejection, context);

@@ -11,8 +11,8 @@ use conclave_core::{
     replica::{Answer, AnswerBody},
 };
 use conclave_primitives::{
-    self as primitives,
     contention::{Held, QueryResult as LockResult, Waiting},
+    coordinator,
 };
 use conclave_proto::internal::{AttachSession, command};
 
@@ -137,7 +137,7 @@ impl LockClient {
                 AnswerBody::SessionAttached {
                     attachment,
                     holdings:
-                        primitives::QueryResult::Contention(LockResult::Grants { waiting, .. }),
+                        coordinator::QueryResult::Contention(LockResult::Grants { waiting, .. }),
                     ..
                 },
             ) => {
@@ -156,7 +156,7 @@ impl LockClient {
                     last_request,
                     ttl_ms,
                     holdings:
-                        primitives::QueryResult::Contention(LockResult::Grants {
+                        coordinator::QueryResult::Contention(LockResult::Grants {
                             grants, waiting, ..
                         }),
                 },

@@ -49,7 +49,7 @@ impl LockClient {
             token,
             request: Some(internal(session.requests.number(request))),
         });
-        Some(conclave_primitives::command(resign))
+        Some(conclave_primitives::coordinator::command(resign))
     }
 
     /// Proclaims a value as the leader, without waiting for the response.
@@ -66,7 +66,7 @@ impl LockClient {
             value: word(value),
             request: Some(internal(session.requests.number(0))),
         });
-        let body = CallBody::Command(conclave_primitives::command(proclaim));
+        let body = CallBody::Command(conclave_primitives::coordinator::command(proclaim));
         let about = CallInfo::Proclaim { lock, token, value };
         let call = self.link.send(body, about, context);
         self.extra_call = Some((call, ExtraCall::Proclaim { token }));

@@ -3,8 +3,8 @@
 use conclave_client::requests::{Next, Outcome};
 use conclave_core::replica::{Answer, AnswerBody, Query};
 use conclave_primitives::{
-    self as primitives,
     contention::{Query as LockQuery, QueryResult as LockResult, Rejection},
+    coordinator,
 };
 use conclave_proto::internal::{LockRelease, command, primitive_command};
 
@@ -139,7 +139,7 @@ impl LockClient {
         if is_election(lock) && context.rng.chance(400_000) {
             self.proclaim(lock, token, context);
         } else if context.rng.chance(50_000) {
-            let query = primitives::Query::Contention(LockQuery::Check {
+            let query = coordinator::Query::Contention(LockQuery::Check {
                 name: lock_name(lock),
                 token,
             });
@@ -182,7 +182,7 @@ impl LockClient {
                 ExtraCall::Check { token },
                 Outcome::Answered(Answer {
                     body:
-                        AnswerBody::Query(primitives::QueryResult::Contention(LockResult::Checked(
+                        AnswerBody::Query(coordinator::QueryResult::Contention(LockResult::Checked(
                             held,
                         ))),
                     ..
@@ -205,7 +205,7 @@ impl LockClient {
             }
             (
                 extra_call,
-                Outcome::Refused(FinalRejection::Rejected(primitives::Rejection::Contention(
+                Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
                     Rejection::NotHolder { .. },
                 ))),
             ) => match extra_call {
@@ -280,7 +280,7 @@ impl LockClient {
             hold: entry,
             request: session.map(|session| internal(session.requests.number(request))),
         };
-        conclave_primitives::command(primitive_command::Contention::LockRelease(command))
+        coordinator::command(primitive_command::Contention::LockRelease(command))
     }
 
     pub(super) fn release(&mut self, context: &mut SimContext) {
@@ -320,7 +320,7 @@ impl LockClient {
             }
             Next::Done(Ok(())) => context.did(Operation::ReleasedOneOfSeveral),
             Next::Done(Err(rejection)) => {
-                if let FinalRejection::Rejected(primitives::Rejection::Contention(
+                if let FinalRejection::Rejected(coordinator::Rejection::Contention(
                     Rejection::NotHolder { .. },
                 )) = rejection
                 {

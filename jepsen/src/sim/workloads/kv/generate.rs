@@ -6,7 +6,7 @@ use conclave_core::{
     keyspace::{Filter, KeyRange},
     replica::Query,
 };
-use conclave_primitives::Primitives;
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{
     Compact, Compare, DeleteRange, Operation, Put, Range, Txn, command,
     compare::{Result as Relation, Target},
@@ -84,7 +84,7 @@ pub(super) fn draw(rng: &mut Rng, value: u64, newest: Revision) -> Drawn {
     }
 }
 
-pub(super) fn query(read: &RangeRead) -> Query<Primitives> {
+pub(super) fn query(read: &RangeRead) -> Query<Coordinator> {
     Query::Range {
         range: KeyRange::new(read.start.clone(), read.end.clone()),
         revision: read.at,

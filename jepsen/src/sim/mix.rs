@@ -1,0 +1,115 @@
+//! Which workloads run together in a seed.
+//!
+//! Most seeds have only a few. They take less CPU time, and each workload reaches states that the
+//! others would disturb, such as an idle cluster. One seed in ten has all of them.
+
+use std::fmt;
+
+use clap::ValueEnum;
+
+use crate::rng::Rng;
+
+/// A group of clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Workload {
+    /// Locks and elections, also through etcd's API.
+    Locks,
+    /// Calls that are guarded by those locks.
+    Guards,
+    /// Shared locks, semaphores and sets of locks.
+    Sharing,
+    Barriers,
+    /// Linearizable reads and writes of a few keys.
+    Registers,
+    /// Transactions and ranges.
+    Keys,
+    /// Watchers of those keys.
+    Watches,
+    Leases,
+    /// Counters and sequences.
+    Counters,
+    Timestamps,
+    Jobs,
+    /// A queue with limits, timeouts and results.
+    Policies,
+    Schedules,
+    /// Queues with halting groups, batches and replaced jobs.
+    Ordering,
+    /// A fair queue whose workers wait, disconnect and extend their claims.
+    Dispatch,
+    /// A queue with retained keys, maximum waits and purges.
+    Retention,
+    /// The operator changes users, and outsiders call without permission.
+    Users,
+    /// Two operators add, promote and remove members.
+    Members,
+}
+
+/// Per million seeds.
+const FULL_MIX: u64 = 100_000;
+const EACH: u64 = 250_000;
+
+/// A set of workloads.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Mix(u32);
+
+impl Mix {
+    /// Draws workloads in addition to the `required` ones.
+    pub(crate) fn draw(rng: &mut Rng, required: Self) -> Self {
+        let is_full = rng.chance(FULL_MIX);
+        let mut mix = Self::default();
+        while mix == Self::default() {
+            // Changing members rules out some faults, so the full mix does not imply it.
+            let is_drawn = |it: &Workload| rng.chance(EACH) || is_full && *it != Workload::Members;
+            mix = Self::all().filter(is_drawn).collect();
+        }
+        mix.0 |= required.0;
+        let needed = [
+            (Workload::Guards, Workload::Locks),
+            (Workload::Watches, Workload::Keys),
+        ];
+        let needed = needed.into_iter().filter(|(it, _)| mix.has(*it));
+        Self(mix.0 | needed.map(|(_, it)| it).collect::<Self>().0)
+    }
+
+    pub(crate) fn has(self, workload: Workload) -> bool {
+        self.0 >> workload as u32 & 1 == 1
+    }
+
+    pub(crate) fn workloads(self) -> impl Iterator<Item = Workload> {
+        Self::all().filter(move |it| self.has(*it))
+    }
+
+    pub(crate) fn all() -> impl Iterator<Item = Workload> {
+        Workload::value_variants().iter().copied()
+    }
+}
+
+impl FromIterator<Workload> for Mix {
+    fn from_iter<T: IntoIterator<Item = Workload>>(workloads: T) -> Self {
+        Self((workloads.into_iter()).fold(0, |bits, it| bits | 1 << it as u32))
+    }
+}
+
+impl fmt::Debug for Mix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.workloads()).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_two_workloads_meet_and_each_is_sometimes_absent() {
+        let draw = |seed| Mix::draw(&mut Rng::new(seed), Mix::default());
+        let mixes = Vec::from_iter((0..200).map(draw));
+        for one in Mix::all() {
+            assert!(mixes.iter().any(|mix| !mix.has(one)), "{one:?}");
+            for other in Mix::all() {
+                assert!(mixes.iter().any(|mix| mix.has(one) && mix.has(other)));
+            }
+        }
+    }
+}

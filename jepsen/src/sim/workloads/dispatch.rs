@@ -1,0 +1,237 @@
+//! The dispatch workload: workers of a fair queue wait for jobs, and extend their claims as a stream
+//! does. A worker whose call ends without a response also plays the member's part, and reports
+//! that, which parks the wait. It retries later. The replay checks the effects.
+
+use conclave_core::{ids::SessionId, replica::AnswerBody};
+use conclave_primitives::{
+    coordinator,
+    queue::{Reply as QueueReply, Taken},
+};
+use conclave_proto::internal::{
+    JobClaim, JobExtension, JobNack, NewJob, Queue, QueueCommand, QueueConfigure, QueueFinish,
+    QueueOrdering, QueuePark, QueuePut, QueueTake, Request, queue_command::Command,
+};
+
+use crate::{
+    checkers::queue_facts::{CLAIM_MS, Report},
+    sim::{
+        context::{CallBody, CallInfo, Reply, SimContext},
+        link::Pending,
+        tally::Operation,
+        workloads::{
+            limited::{command, handle_response},
+            pace::{Pace, Paced},
+        },
+    },
+};
+
+pub(crate) const QUEUE: &str = "dispatch";
+/// The session is renewed only by its takes.
+const TTL_MS: u64 = 4_000;
+const WAIT_MS: u64 = 1_000;
+
+#[derive(Debug)]
+pub(crate) struct DispatchClient {
+    pace: Pace<RequestKind>,
+    is_set_up: bool,
+    session: Option<i64>,
+    /// The ID of the current take.
+    request: u64,
+    /// The call whose end has yet to be reported.
+    closed: Option<QueuePark>,
+    claims: Vec<JobClaim>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RequestKind {
+    SetUp,
+    Take(QueuePark),
+    /// With the operation that it counts as.
+    Other(Operation),
+}
+
+impl DispatchClient {
+    pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
+        Self {
+            pace: Pace::new(actor, context),
+            is_set_up: false,
+            session: None,
+            request: 1,
+            closed: None,
+            claims: Vec::new(),
+        }
+    }
+
+    /// A command other than a take, or `None` for a take.
+    fn choose(&mut self, context: &mut SimContext) -> Option<(Operation, Command)> {
+        // Phases with a backlog alternate with those in which workers wait.
+        let puts = if context.now_us % 6_000_000 < 3_000_000 {
+            6
+        } else {
+            1
+        };
+        if context.rng.below(12) < puts {
+            let job = NewJob {
+                queue: QUEUE.to_owned(),
+                group: context.rng.below(6).min(4).to_string(),
+                ..NewJob::default()
+            };
+            return Some((
+                Operation::JobPut,
+                Command::Put(QueuePut { jobs: vec![job] }),
+            ));
+        }
+        let claim = *self.claims.first()?;
+        if context.rng.chance(400_000) {
+            return Some((Operation::JobExtended, report(claim, Report::Extended)));
+        }
+        self.claims.remove(0);
+        let outcome = match context.rng.below(10) {
+            0 => return None,
+            1 => Report::Failed,
+            _ => Report::Done,
+        };
+        Some((Operation::JobFinished, report(claim, outcome)))
+    }
+
+    /// Starts the current take, or retries it. The call often ends before the wait does.
+    fn wait(&mut self, session_id: i64, context: &mut SimContext) {
+        let call = QueuePark {
+            session_id,
+            request: self.request,
+            tag: self.pace.fresh_value() | 1 << 63,
+        };
+        let take = QueueTake {
+            tag: call.tag,
+            ..take(QUEUE, WAIT_MS, context.rng.between(1, 2) as u32)
+        };
+        let body = coordinator::command(QueueCommand {
+            session_id,
+            request: Some(Request {
+                number: self.request,
+                acknowledged: self.request - 1,
+                ..Request::default()
+            }),
+            command: Some(Command::Take(take)),
+        });
+        let body = CallBody::CommandOf(SessionId(session_id), body);
+        let (timeout_us, kind) = (
+            context.rng.between(50_000, 600_000),
+            RequestKind::Take(call),
+        );
+        (self.pace).call_for(timeout_us, body, CallInfo::Other, kind, context);
+    }
+
+    fn took(&mut self, call: QueuePark, reply: &Reply) {
+        let Reply::Answer(response) = reply else {
+            self.closed = Some(call);
+            return;
+        };
+        self.request += 1;
+        match &response.body {
+            AnswerBody::Machine(Ok(coordinator::Reply::Queue(QueueReply::Taken(taken)))) => {
+                self.claims.extend(taken.iter().map(claim_of));
+            }
+            _ => (self.session, self.request) = (None, 1),
+        }
+    }
+}
+
+/// A take whose claims time out.
+pub(crate) fn take(queue: &str, wait_ms: u64, max: u32) -> QueueTake {
+    QueueTake {
+        queue: queue.to_owned(),
+        max,
+        wait_ms: Some(wait_ms),
+        timeout_ms: CLAIM_MS,
+        tag: 0,
+    }
+}
+
+pub(crate) fn claim_of(job: &Taken) -> JobClaim {
+    JobClaim {
+        number: job.number,
+        token: job.token,
+    }
+}
+
+pub(crate) fn report(claim: JobClaim, report: Report) -> Command {
+    let mut finish = QueueFinish::default();
+    match report {
+        Report::Done => finish.acks.push(claim),
+        Report::Failed => finish.nacks.push(JobNack {
+            claim: Some(claim),
+            ..JobNack::default()
+        }),
+        Report::Extended => finish.extensions.push(JobExtension {
+            claim: Some(claim),
+            timeout_ms: CLAIM_MS,
+        }),
+    }
+    Command::Finish(finish)
+}
+
+fn set_up() -> Command {
+    let ordering = QueueOrdering {
+        fair: Some(true),
+        ..QueueOrdering::default()
+    };
+    Command::Configure(QueueConfigure {
+        queue: QUEUE.to_owned(),
+        settings: Some(Queue {
+            attempts_max: Some(1_000),
+            backoff_ms: Some(10),
+            jobs_max: Some(12),
+            ordering: Some(ordering),
+            ..Queue::default()
+        }),
+    })
+}
+
+impl Paced for DispatchClient {
+    type Call = RequestKind;
+
+    fn pace(&mut self) -> &mut Pace<RequestKind> {
+        &mut self.pace
+    }
+
+    fn begin(&mut self, context: &mut SimContext) {
+        self.pace.maybe_switch_server(context);
+        let (kind, chosen, about) = if !self.is_set_up {
+            (RequestKind::SetUp, set_up(), CallInfo::Other)
+        } else if let Some(call) = self.closed.take() {
+            let kind = RequestKind::Other(Operation::WaitParked);
+            (kind, Command::Park(call), CallInfo::Meddling)
+        } else if let Some((operation, chosen)) = self.choose(context) {
+            (RequestKind::Other(operation), chosen, CallInfo::Other)
+        } else {
+            let opening = RequestKind::Other(Operation::SessionOpened);
+            return match self.session {
+                Some(session) => self.wait(session, context),
+                None => self.pace.open_session(TTL_MS, opening, context),
+            };
+        };
+        self.pace.call(command(chosen), about, kind, context);
+    }
+
+    fn ended(&mut self, kind: RequestKind, _: Pending, reply: Reply, context: &mut SimContext) {
+        let idle_us = match kind {
+            RequestKind::Other(Operation::WaitParked) => context.rng.between(10_000, 400_000),
+            _ => context.rng.between(5_000, 60_000),
+        };
+        if let RequestKind::Take(call) = kind {
+            self.took(call, &reply);
+        }
+        match (
+            kind,
+            handle_response(&mut self.pace, reply, idle_us, context),
+        ) {
+            (_, Some((_, AnswerBody::SessionOpened { session, .. }))) => {
+                self.session = Some(session.0);
+            }
+            (RequestKind::SetUp, Some(_)) => self.is_set_up = true,
+            (RequestKind::Other(operation), Some(_)) => context.did(operation),
+            _ => {}
+        }
+    }
+}
