@@ -69,7 +69,7 @@ type retries struct {
 }
 
 func (c *Client) retries(timeout time.Duration) retries {
-	return retries{started: time.Now(), timeout: timeout, limit: attemptTimeout, members: len(c.members.all)}
+	return retries{started: time.Now(), timeout: timeout, limit: c.attemptTimeout, members: len(c.members.all)}
 }
 
 // giveUp records the temporary failure of an attempt, and reports whether it was the last one.

@@ -22,7 +22,9 @@ type Client struct {
 	login   *login
 	life    context.Context
 	end     context.CancelCauseFunc
-	close   func() error // runs once
+	// Only tests change it.
+	attemptTimeout time.Duration
+	close          func() error // runs once
 	// trouble is the last temporary failure of an attempt; nil after a success.
 	trouble atomic.Pointer[Error]
 	// isInOutage: the last attempt that ran its course failed through its member's fault.
@@ -71,10 +73,11 @@ func Connect(config Config) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{
-		config:   config,
-		members:  members,
-		login:    &login{user: config.User, password: config.Password, token: config.Token},
-		sessions: map[*Session]struct{}{},
+		config:         config,
+		attemptTimeout: attemptTimeout,
+		members:        members,
+		login:          &login{user: config.User, password: config.Password, token: config.Token},
+		sessions:       map[*Session]struct{}{},
 	}
 	c.middleware.Store(&middleware{})
 	c.scope, c.close = scope{client: c}, sync.OnceValue(c.shutDown)

@@ -170,15 +170,13 @@ func TestCloseReleasesEverythingAndEndsWaits(t *testing.T) {
 func TestBadInputIsRejected(t *testing.T) {
 	ctx, name := begin(t)
 	client := shared.Client(t)
-	started := time.Now()
+	// A retry would leave the first attempt in doubt.
+	client.SetAttemptTimeout(testTimeout)
 	rejected := func(err error) {
 		t.Helper()
-		// After a second without a response, a call is retried, and its first attempt stays in doubt.
-		isWrong := conclave.MayHaveApplied(err) && time.Since(started) < time.Second
-		if !errors.Is(err, conclave.ErrInvalid) || isWrong {
+		if !errors.Is(err, conclave.ErrInvalid) || conclave.MayHaveApplied(err) {
 			t.Error(err)
 		}
-		started = time.Now()
 	}
 	rejected(errOf(client.Lock(ctx, "")))
 	rejected(errOf(client.Lock(ctx, "\xff")))

@@ -193,11 +193,11 @@ func TestStoppedWorkerClaimsNothing(t *testing.T) {
 func TestSchedule(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
-	next := must(q.Schedule(ctx, conclave.Schedule{Name: name, Every: time.Second, RunMissed: true}))(t)
+	// A retry of the call comes before the first run, and so returns the same times.
+	next := must(q.Schedule(ctx, conclave.Schedule{Name: name, Every: 4 * time.Second, RunMissed: true}))(t)
 	runs := make(chan time.Time, 100)
 	work(t, ctx, q, func(_ context.Context, job *conclave.Job) error { runs <- job.ScheduledFor; return nil })
-	// If the call was retried, earlier runs may have happened.
-	equal(t, next[0].Sub(receive(t, runs))%time.Second, 0)
+	equal(t, next[0].Sub(receive(t, runs)), 0)
 	ok(t, q.Unschedule(ctx, name))
 }
 

@@ -1,5 +1,6 @@
 //! What the tests of several crates share. Functions panic where a test cannot continue.
 
+mod admission;
 mod etcd;
 
 use std::{
@@ -15,13 +16,19 @@ use std::{
 pub use etcd::Etcd;
 use tempfile::TempDir;
 
+/// The election timeout of servers in tests, so that a busy machine changes no leader and times out
+/// no request. A leader that is killed or stopped is still replaced at once.
+pub const ELECTION_TIMEOUT_MS: u64 = 1_500;
+
 /// A temporary directory. It is removed when dropped, unless the test has failed.
 #[derive(Debug)]
 pub struct Scratch(TempDir);
 
 impl Scratch {
-    /// Creates a directory with `name` in its name.
+    /// Creates a directory with `name` in its name. Every test with a server needs one, so a test's
+    /// first also waits until the machine has CPU time for it.
     pub fn new(name: &str) -> Self {
+        admission::admit();
         Self(TempDir::with_prefix(format!("conclave-{name}-")).expect("a temporary directory"))
     }
 }

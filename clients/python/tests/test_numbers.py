@@ -41,10 +41,8 @@ def test_a_job_has_the_run_time_of_its_schedule(client: Client, name: str) -> No
     queue = client.queue(name)
     queue.put("x")
     assert queue.take()[0].scheduled_for is None
-    times = queue.schedule(name, "x", every=1, run_missed=True)
+    # A retry of the call comes before the first run, and so returns the same times.
+    times = queue.schedule(name, "x", every=4, run_missed=True)
     [job] = queue.take(wait=WAIT)
     queue.unschedule(name)
-    # If the call was retried, earlier runs may have happened.
-    assert job.scheduled_for is not None
-    assert job.scheduled_for.microsecond == times[0].microsecond
-    assert job.scheduled_for <= times[0]
+    assert job.scheduled_for == times[0]

@@ -186,10 +186,10 @@ test("a result that is too large is logged", async (t) => {
 
 test("a schedule enqueues jobs until it is deleted", async (t) => {
   const [client, jobs] = [cluster.connect(t), [] as Job[]];
-  const [next] = await client.schedule("tick", { queue: "ticks", body: "" }, { everyMs: 1000 });
+  // A retry of the call comes before the first run, and so returns the same times.
+  const [next] = await client.schedule("tick", { queue: "ticks", body: "" }, { everyMs: 4000 });
   await using _worker = client.queue("ticks").work((job) => jobs.push(job));
-  // If the call was retried, earlier runs may have happened.
-  assert.equal(Number(await eventually("a run", () => jobs[0]?.scheduledFor)) % 1000, Number(next) % 1000);
+  assert.equal(Number(await eventually("a run", () => jobs[0]?.scheduledFor)), Number(next));
   await client.unschedule("tick");
   assert.deepEqual((await cluster.post<{ schedules: [] }>("/v1/queue/list_schedules", {})).schedules, []);
 });

@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use tokio::{task::JoinSet, time::sleep};
 use tonic::transport::Endpoint;
 
-use crate::support::{Cluster, Process, eventually, ready};
+use crate::support::{Cluster, Process, QUICK_ELECTIONS, eventually, ready};
 
 const LOCKS: [&str; 2] = ["left", "right"];
 const CLIENTS: usize = 6;
@@ -156,7 +156,7 @@ async fn killing_servers_loses_no_acknowledged_operation_and_tokens_keep_growing
     );
     let load = Load::start(&cluster);
     for kill_leader in [true, false, true, false] {
-        sleep(Duration::from_millis(500)).await;
+        load.wait_for_progress(20).await;
         let leader = cluster.leader().await;
         let victim = if kill_leader {
             leader
@@ -174,7 +174,7 @@ async fn killing_servers_loses_no_acknowledged_operation_and_tokens_keep_growing
 #[tokio::test]
 async fn no_lock_or_lease_is_lost_while_one_server_of_three_hangs() {
     const TTL: Duration = Duration::from_secs(8);
-    let cluster = Cluster::start("hangs", 3);
+    let cluster = Cluster::start_with("hangs", 3, QUICK_ELECTIONS);
     let client = cluster.client();
     cluster.session(&client, TTL).await.close().await.unwrap();
     for is_leader in [true, false] {
@@ -370,9 +370,7 @@ async fn a_restarted_client_can_resume_its_session() {
 /// etcd clients do not retry writes, so the member must find out what became of them.
 #[tokio::test]
 async fn writes_at_a_surviving_member_neither_fail_nor_repeat_when_the_leader_is_killed() {
-    // A loaded machine needs time for an election, within which the writes must not time out.
-    const FLAGS: &[&str] = &["--election-timeout=2000"];
-    let mut cluster = Cluster::start_with("survivor", 3, FLAGS);
+    let mut cluster = Cluster::start("survivor", 3);
     for round in 0..3 {
         let leader = cluster.leader().await;
         let port = cluster.ports((leader + 1) % 3).0;

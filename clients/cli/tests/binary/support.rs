@@ -17,7 +17,7 @@ use std::{
 };
 
 use conclave_client::{Client, Session, SessionOptions};
-use conclave_testkit::{Scratch, free_ports};
+use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, free_ports};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{
@@ -27,6 +27,8 @@ use tokio::{
 
 /// The timeout of all waits. No successful operation takes this long.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+/// The server's default, for tests in which a hung leader must be replaced within a TTL.
+pub const QUICK_ELECTIONS: &[&str] = &["--election-timeout=500"];
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -389,6 +391,10 @@ impl Cluster {
         }
         (self.environment)(node, &mut command);
         command.args(flags);
+        let is_timeout = |it: &OsStr| it.to_string_lossy().starts_with("--election-timeout");
+        if !command.get_args().any(is_timeout) {
+            command.arg(format!("--election-timeout={ELECTION_TIMEOUT_MS}"));
+        }
         command
     }
 

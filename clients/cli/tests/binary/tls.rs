@@ -175,7 +175,7 @@ async fn members_migrate_to_tls_without_downtime() {
         (is_logged(1) && is_logged(2)).then_some(())
     })
     .await;
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    load.wait_for_progress(10).await;
     load.stop_and_check(&cluster).await;
 }
 

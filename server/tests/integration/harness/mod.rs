@@ -4,8 +4,7 @@
 
 use std::{
     io::{Read as _, Write as _},
-    net::{SocketAddr, TcpListener, TcpStream},
-    sync::atomic::{AtomicU32, Ordering},
+    net::{SocketAddr, TcpStream},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -16,7 +15,7 @@ use conclave_proto::v1::{
     queue_client::QueueClient, session_client::SessionClient,
 };
 use conclave_server::{Options, Server, ServerError, Shutdown, Stopper, server::Addresses};
-use conclave_testkit::Scratch;
+use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, free_ports};
 use tonic::{Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
@@ -125,7 +124,7 @@ pub(crate) fn alone(directory: &Scratch) -> Options {
         listen_metrics_urls: anywhere(),
         initial_advertise_peer_urls: vec!["http://127.0.0.1:1".to_owned()],
         heartbeat_interval_ms: 20,
-        election_timeout_ms: 100,
+        election_timeout_ms: ELECTION_TIMEOUT_MS,
         io_threads: Some(2),
         ..Options::default()
     }
@@ -133,7 +132,7 @@ pub(crate) fn alone(directory: &Scratch) -> Options {
 
 /// Options for each member of a three-member cluster.
 pub(crate) fn three(directory: &Scratch) -> Vec<Options> {
-    let ports: Vec<(u16, u16)> = (0..3).map(|_| (free_port(), free_port())).collect();
+    let ports = Vec::from_iter(free_ports(3).into_iter().zip(free_ports(3)));
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let initial_cluster: Vec<String> = ports
         .iter()
@@ -147,25 +146,12 @@ pub(crate) fn three(directory: &Scratch) -> Vec<Options> {
         listen_peer_urls: vec![url(*peer)],
         initial_cluster: initial_cluster.clone(),
         heartbeat_interval_ms: 50,
-        election_timeout_ms: 250,
+        election_timeout_ms: ELECTION_TIMEOUT_MS,
         // Cover both ways of serving clients: on the node's thread and on an I/O thread.
         io_threads: Some(usize::from(name == 'b')),
         ..Options::default()
     };
     ports.iter().zip("abc".chars()).map(member).collect()
-}
-
-/// Picks a port below the ephemeral range, so that no other test or outgoing connection takes it.
-fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let first = std::process::id() * 61;
-    loop {
-        let next = first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = u16::try_from(10_000 + next % 20_000).unwrap();
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 /// Creates service clients that share one connection.
@@ -206,16 +192,8 @@ impl Client {
             name: name.to_owned(),
             ..Default::default()
         };
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.sessions().open(request.clone()).await {
-                // The election timeout is short, so a loaded machine can cost a leader its term.
-                Err(status) if reason(&status) == "NOT_LEADER" && Instant::now() < deadline => {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                opened => return opened.unwrap().into_inner().session_id,
-            }
-        }
+        let opened = self.sessions().open(request).await;
+        opened.unwrap().into_inner().session_id
     }
 
     /// Acquires a lock and returns its token.

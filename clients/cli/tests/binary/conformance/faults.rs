@@ -9,7 +9,7 @@ use super::{
     proxy::Link,
     scene::{LONG, MEDIUM, SHORT, Scene, Subject, contenders, jobs},
 };
-use crate::support::Cluster;
+use crate::support::{Cluster, QUICK_ELECTIONS};
 
 const CONTESTS: [&str; 2] = ["lock", "campaign"];
 
@@ -32,7 +32,7 @@ pub async fn member_hung(subject: &Subject) {
 /// Signals the first member of a holder, a waiter, an idle worker and a client with calls in flight.
 async fn survive(subject: &Subject, is_leader: bool, signal: Signal) {
     const ADDITIONS: u64 = 60;
-    let cluster = Cluster::ready("conformance", 3).await;
+    let cluster = Cluster::start_with("conformance", 3, QUICK_ELECTIONS);
     let victim = (cluster.leader().await + usize::from(!is_leader)) % 3;
     let mut endpoints = cluster.endpoints();
     endpoints.rotate_left(victim);

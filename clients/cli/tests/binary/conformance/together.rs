@@ -156,7 +156,8 @@ async fn all_languages_lose_no_job_and_make_no_stale_write() {
     };
     let jobs =
         env::var("CONCLAVE_TOGETHER_JOBS").map_or(programs.len() * BATCH, |it| it.parse().unwrap());
-    let mut cluster = Cluster::ready("together", 3).await;
+    let mut cluster = Cluster::start_with("together", 3, crate::support::QUICK_ELECTIONS);
+    cluster.leader().await;
     let run = Run {
         client: cluster.client(),
         endpoints: cluster.endpoints(),
