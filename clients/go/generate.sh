@@ -9,13 +9,12 @@ module=$(go list -m)
 out=${1:-.}
 
 if [ -z "${PROTOC:-}" ]; then
+    "$root/.ci/tools" protoc
     PROTOC=$tools/protoc/usr/bin/protoc
     LD_LIBRARY_PATH=$(echo "$tools"/protoc/usr/lib/*-linux-gnu)
     export LD_LIBRARY_PATH
 fi
-export GOBIN=$tools/protoc-go
-[ -x "$GOBIN/protoc-gen-go" ] || go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11
-[ -x "$GOBIN/protoc-gen-go-grpc" ] || go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.5.1
+"$root/.ci/tools" protoc-go
 
 # etcd's messages come from etcd's own module: a second copy would make a program that also links
 # etcd's client panic at start.
@@ -29,5 +28,5 @@ for name in barrier channel cluster counter election history inspect keys lock o
 done
 
 rm -f "$out"/conclavepb/*.pb.go
-PATH=$GOBIN:$PATH "$PROTOC" -I "$root/proto" --go_out="$options:$out" \
+PATH=$tools/protoc-go:$PATH "$PROTOC" -I "$root/proto" --go_out="$options:$out" \
     --go-grpc_out="$options:$out" "${schemas[@]}"
