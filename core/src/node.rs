@@ -211,7 +211,6 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         last_append_us: now.boot_us,
         is_more_left: false,
         give_up_us: None,
-        last_commit: None,
     };
     node.publish_status();
     (handle, node)
@@ -264,8 +263,6 @@ pub struct Node<M: Machine, D: Disk> {
     is_more_left: bool,
     /// The shutdown deadline, once a stop was requested.
     give_up_us: Option<u64>,
-    /// The commit index that is saved before the node stops.
-    last_commit: Option<Index>,
 }
 
 /// Whether the event loop continues.
@@ -453,8 +450,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         if leads || self.replica.owes_answers() || is_any_waiting {
             return false;
         }
-        let commit = (self.last_commit).get_or_insert_with(|| self.replica.save_commit());
-        self.replica.has_saved_commit(*commit)
+        self.replica.save_last_commit()
     }
 
     fn inputs(&mut self, mut inbox: Inbox<M>) -> Vec<Input<M>> {
@@ -539,6 +535,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         (shared.log_cache_bytes).store(replica.log_cache_bytes(), Ordering::Relaxed);
         (shared.is_disk_slow).store(replica.is_disk_slow(), Ordering::Relaxed);
         *unpoisoned(shared.watch_buffer.lock()) = replica.watch_buffer();
+        // Cleared before the status is published, and set after it.
+        let knows_users = replica.knows_users();
+        shared.knows_users.fetch_and(knows_users, Ordering::Release);
         let mut published = unpoisoned(self.shared.status.lock());
         if **published != *self.replica.status() {
             if !Arc::ptr_eq(&published.members, &self.replica.status().members) {
@@ -548,7 +547,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             }
             *published = Arc::new(self.replica.status().clone());
         }
-        (shared.knows_users).store(replica.knows_users(), Ordering::Release);
+        shared.knows_users.store(knows_users, Ordering::Release);
     }
 }
 

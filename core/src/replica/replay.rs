@@ -86,7 +86,9 @@ impl<M: Machine> Replica<M> {
     /// Whether the users and roles in the state are fit to authorize calls. They may still lag
     /// behind the leader's, like the rest of the state.
     pub(crate) fn knows_users(&self) -> bool {
-        !self.is_replaying() && !self.is_newcomer() && !self.is_catching_up()
+        let removed = &self.state.system().roster().removed;
+        let is_new = self.is_newcomer() && !removed.contains(&self.config.node);
+        !self.is_replaying() && !is_new && !self.is_catching_up()
     }
 
     /// Whether the state may lack what happened while this member was down. Of the replica's work,

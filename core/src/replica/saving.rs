@@ -42,6 +42,8 @@ pub(super) struct Saving {
     durable_commit: Index,
     /// Nothing is applied until `durable_commit` reaches this.
     awaited_commit: Index,
+    /// Whether the member is about to stop, and so applies nothing beyond that commit index either.
+    is_last_commit: bool,
 }
 
 /// The work that waits until a batch and all earlier ones are durable.
@@ -93,7 +95,7 @@ impl Saving {
 
     /// Whether applying waits for [`Replica::save_commit`].
     pub(super) fn awaits_commit(&self) -> bool {
-        self.awaited_commit > self.durable_commit
+        self.is_last_commit || self.awaited_commit > self.durable_commit
     }
 
     /// Whether all batches are durable.
@@ -134,10 +136,17 @@ impl<M: Machine> Replica<M> {
         self.saving.bound.iter().map(|bound| bound.due_us).min()
     }
 
-    /// Saves the current commit index without delay, and applies nothing meanwhile. Returns it.
-    pub(crate) fn save_commit(&mut self) -> Index {
+    /// Saves the current commit index without delay, and applies nothing meanwhile.
+    pub(super) fn save_commit(&mut self) {
         self.saving.awaited_commit = self.consensus.committed();
-        self.saving.awaited_commit
+    }
+
+    /// Stops applying for good, and saves the commit index. Returns whether that is durable yet.
+    pub(crate) fn save_last_commit(&mut self) -> bool {
+        if !mem::replace(&mut self.saving.is_last_commit, true) {
+            self.save_commit();
+        }
+        self.has_saved_commit(self.saving.awaited_commit)
     }
 
     /// Whether a restart would know that this entry is committed.
