@@ -290,11 +290,7 @@ impl Primitive for Queues {
     }
 
     fn keep(response: Result<&Reply, &Error>) -> QueueAnswer {
-        let kept = |kind: Kept| QueueAnswer {
-            kind: kind.into(),
-            ..QueueAnswer::default()
-        };
-        match response.map_err(|error| Rejection::from(error.clone())) {
+        match response {
             Ok(Reply::Numbers(numbers)) => QueueAnswer {
                 numbers: numbers.all.clone(),
                 known: numbers.known.clone(),
@@ -319,25 +315,10 @@ impl Primitive for Queues {
                 up_to: *up_to,
                 ..kept(Kept::Stepped)
             },
-            Err(Rejection::StaleClaims(stale)) => QueueAnswer {
-                stale,
-                ..kept(Kept::StaleClaims)
-            },
-            Err(Rejection::Full(queue)) => QueueAnswer {
-                queue,
+            Err(Error::Rejected(rejection)) => rejection.kept(),
+            Err(Error::Conflict(conflict, subject)) => QueueAnswer {
+                queue: conflict.reserved_name(subject),
                 ..kept(Kept::Full)
-            },
-            Err(Rejection::TooManyWaits) => kept(Kept::TooManyWaits),
-            Err(Rejection::TooManyJobs) => kept(Kept::TooManyJobs),
-            Err(Rejection::Withdrawn) => kept(Kept::Withdrawn),
-            Err(Rejection::BackoffAboveMax) => kept(Kept::BackoffAboveMax),
-            Err(Rejection::SessionEnded(end)) => QueueAnswer {
-                code: code(&END_REASONS, &end),
-                ..kept(Kept::SessionEnded)
-            },
-            Err(Rejection::Invalid(invalid)) => QueueAnswer {
-                code: code(&INVALID, &invalid),
-                ..kept(Kept::Invalid)
             },
         }
     }
@@ -545,7 +526,40 @@ impl Read<Query> for Queues {
     }
 }
 
+/// A stored response without details.
+fn kept(kind: Kept) -> QueueAnswer {
+    QueueAnswer {
+        kind: kind.into(),
+        ..QueueAnswer::default()
+    }
+}
+
 impl Rejection {
+    fn kept(&self) -> QueueAnswer {
+        match self {
+            Self::StaleClaims(stale) => QueueAnswer {
+                stale: stale.clone(),
+                ..kept(Kept::StaleClaims)
+            },
+            Self::Full(queue) => QueueAnswer {
+                queue: queue.clone(),
+                ..kept(Kept::Full)
+            },
+            Self::TooManyWaits => kept(Kept::TooManyWaits),
+            Self::TooManyJobs => kept(Kept::TooManyJobs),
+            Self::Withdrawn => kept(Kept::Withdrawn),
+            Self::BackoffAboveMax => kept(Kept::BackoffAboveMax),
+            Self::SessionEnded(end) => QueueAnswer {
+                code: code(&END_REASONS, end),
+                ..kept(Kept::SessionEnded)
+            },
+            Self::Invalid(invalid) => QueueAnswer {
+                code: code(&INVALID, invalid),
+                ..kept(Kept::Invalid)
+            },
+        }
+    }
+
     /// Describes the rejection for clients.
     pub fn describe(&self) -> Described {
         if let Some((conflict, subject)) = self.conflict() {

@@ -32,7 +32,8 @@ impl From<Rejection> for Error {
     }
 }
 
-/// The form that apply version 6 stores, and that [`Primitives`](crate::Primitives) returns.
+/// The form that [`Primitives`](crate::Primitives) returns. It stays at apply version 6, so the arm
+/// for a later variant is unreachable.
 impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
         match error {
