@@ -52,7 +52,7 @@ macro_rules! plants {
             $(#[doc = $old_name] $Old,)*
         }
 
-        /// The name of each [`Bug`], and a seed with which the simulator finds it in a minute.
+        /// The name of each [`Bug`], and the seed that the search for it tries first.
         pub const PLANTED: &[(&str, u64)] =
             &[$(($old_name, $old_seed),)* $(($new_name, $new_seed),)*];
     };
@@ -164,13 +164,13 @@ plants! {
     ChangeUsersBeforeSaving "change-users-before-saving" 8,
     ServeBeforeCatchingUp "serve-before-catching-up" 2,
     ProposeWhileReplaying "propose-while-replaying" 10,
-    AcceptTheGuardOfAWaiter "accept-the-guard-of-a-waiter" 1,
-    ServeAParkedWait "serve-a-parked-wait" 1,
-    IgnoreAnExtension "ignore-an-extension" 1,
-    ForgetTheTurnOfAGroup "forget-the-turn-of-a-group" 1,
-    PurgeNewerJobs "purge-newer-jobs" 1,
-    FreeAKeyEarly "free-a-key-early" 1,
-    LetAJobWaitTooLong "let-a-job-wait-too-long" 1,
+    AcceptTheGuardOfAWaiter "accept-the-guard-of-a-waiter" 7,
+    ServeAParkedWait "serve-a-parked-wait" 2,
+    IgnoreAnExtension "ignore-an-extension" 2,
+    ForgetTheTurnOfAGroup "forget-the-turn-of-a-group" 2,
+    PurgeNewerJobs "purge-newer-jobs" 7,
+    FreeAKeyEarly "free-a-key-early" 7,
+    LetAJobWaitTooLong "let-a-job-wait-too-long" 7,
 }
 
 /// The planted bugs that show only during membership changes.

@@ -1,5 +1,5 @@
 //! A claim with a timeout, as a worker's stream has them, lasts for as long as it is extended, and
-//! ends with the first entry after that.
+//! no longer. The queue is compared whenever an entry has a call for it.
 
 use std::collections::BTreeMap;
 

@@ -221,6 +221,8 @@ pub(crate) enum CallInfo {
     Withdrawal(Plain),
     /// An operator's call that concerns shared locks or their keys, or a member's own call.
     Meddling,
+    /// A guarded write, which the model of the plain keys does not follow.
+    Guarded,
     /// A call that may lack the permission.
     Outsider(Outsider),
     /// Grants a lease.

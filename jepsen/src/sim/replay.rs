@@ -218,7 +218,10 @@ impl Replay {
         self.log_time = self.log_time.max(stamp.log_time_ms);
         let checkers = (&mut *histories.sharing, &mut *histories.barriers);
         sharing::check(checkers, &self.state, before, &decoded.commands, &applied)?;
-        self.check_guards_and_queues(&decoded.commands, &applied)?;
+        // A new leader's empty entry fires no timers.
+        if !data.is_empty() {
+            self.check_guards_and_queues(&decoded.commands, &applied)?;
+        }
         let mut outcomes = applied.outcomes.into_iter();
         for command in decoded.commands {
             let outcome = command.origin.and_then(|_| outcomes.next());

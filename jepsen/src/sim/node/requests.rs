@@ -57,7 +57,10 @@ impl Node {
             is_command: matches!(call.body, CallBody::Command(_) | CallBody::CommandOf(..))
                 && !matches!(
                     call.about,
-                    CallInfo::PlainUnlock | CallInfo::Meddling | CallInfo::Outsider(_)
+                    CallInfo::PlainUnlock
+                        | CallInfo::Meddling
+                        | CallInfo::Guarded
+                        | CallInfo::Outsider(_)
                 ),
             oldest: match call.body {
                 CallBody::LocalRead(_) => running.applied.max(running.saved_commit),

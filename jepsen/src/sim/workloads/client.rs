@@ -283,7 +283,6 @@ impl LockClient {
                 }
             }
             SessionEventBody::Machine(_) => {}
-            SessionEventBody::Machine(coordinator::Event::Counter(never)) => match never {},
         }
     }
 
