@@ -123,13 +123,13 @@ async fn a_member_without_a_majority_rejects_requests_instead_of_hanging() {
         Code::Unavailable
     );
     assert_eq!(get(left.client(), "/livez").0, 200);
-    let (code, report) = get(left.client(), "/readyz");
-    assert_eq!(code, 503);
-    assert!(report.contains("[+]serializable_read ok\n"), "{report}");
-    assert!(
-        report.contains("[-]linearizable_read failed: no leader"),
-        "{report}"
-    );
+    // If it was the leader, it steps down only after an election timeout.
+    eventually("it says that it has no leader", || {
+        let (code, report) = get(left.client(), "/readyz");
+        assert_eq!(code, 503);
+        assert!(report.contains("[+]serializable_read ok\n"), "{report}");
+        report.contains("[-]linearizable_read failed: no leader")
+    });
     assert_eq!(
         get(left.client(), "/readyz?exclude=linearizable_read").0,
         200
