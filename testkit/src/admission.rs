@@ -55,11 +55,12 @@ fn wait_for_room() -> Admitted {
 }
 
 fn is_busy(cores: usize) -> bool {
+    let limit = cores * RUNNABLE_PER_CORE_MAX;
     let sample = |_| {
         thread::sleep(SAMPLE_INTERVAL);
-        other_runnable_threads().unwrap_or(usize::from(u16::MAX))
+        other_runnable_threads().unwrap_or(limit)
     };
-    (0..SAMPLES).map(sample).sum::<usize>() >= SAMPLES * cores * RUNNABLE_PER_CORE_MAX
+    (0..SAMPLES).map(sample).sum::<usize>() >= SAMPLES * limit
 }
 
 /// The fourth field of `/proc/loadavg` is `RUNNABLE/ALL`, at this moment.
