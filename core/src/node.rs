@@ -447,10 +447,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     fn wind_down(&mut self) -> bool {
         let leads = self.replica.status().role == Role::Leader;
         let is_any_waiting = self.window.is_waiting() || self.scans.is_waiting();
-        if leads || self.replica.owes_answers() || is_any_waiting {
-            return false;
-        }
-        self.replica.save_last_commit()
+        let has_work = leads || self.replica.owes_answers() || is_any_waiting || self.is_more_left;
+        // A member that applies nothing more could never finish new work, such as leading.
+        (!has_work || self.replica.has_stopped_applying()) && self.replica.save_last_commit()
     }
 
     fn inputs(&mut self, mut inbox: Inbox<M>) -> Vec<Input<M>> {

@@ -149,6 +149,11 @@ impl<M: Machine> Replica<M> {
         self.has_saved_commit(self.saving.awaited_commit)
     }
 
+    /// Whether [`Replica::save_last_commit`] was called.
+    pub(crate) fn has_stopped_applying(&self) -> bool {
+        self.saving.is_last_commit
+    }
+
     /// Whether a restart would know that this entry is committed.
     pub(crate) fn has_saved_commit(&self, entry: Index) -> bool {
         entry <= self.saving.durable_commit
