@@ -105,7 +105,11 @@ async fn the_cluster_survives_the_loss_of_its_leader_which_catches_up_later() {
 #[tokio::test]
 async fn a_member_without_a_majority_rejects_requests_instead_of_hanging() {
     let directory = Scratch::new("server");
-    let options = three(&directory);
+    let mut options = three(&directory);
+    // A read must give up on a leader before the health check gives up on the read.
+    for member in &mut options {
+        member.election_timeout_ms = 250;
+    }
     let mut nodes = Node::start_all(&options);
     let left = nodes.pop().unwrap();
     let client = left.connect().await;
@@ -123,13 +127,13 @@ async fn a_member_without_a_majority_rejects_requests_instead_of_hanging() {
         Code::Unavailable
     );
     assert_eq!(get(left.client(), "/livez").0, 200);
-    // If it was the leader, it steps down only after an election timeout.
-    eventually("it says that it has no leader", || {
-        let (code, report) = get(left.client(), "/readyz");
-        assert_eq!(code, 503);
-        assert!(report.contains("[+]serializable_read ok\n"), "{report}");
-        report.contains("[-]linearizable_read failed: no leader")
-    });
+    let (code, report) = get(left.client(), "/readyz");
+    assert_eq!(code, 503);
+    assert!(report.contains("[+]serializable_read ok\n"), "{report}");
+    assert!(
+        report.contains("[-]linearizable_read failed: no leader"),
+        "{report}"
+    );
     assert_eq!(
         get(left.client(), "/readyz?exclude=linearizable_read").0,
         200
