@@ -95,11 +95,13 @@ def test_revoke_waits_for_the_cluster(cluster: Cluster, tmp_path: Path) -> None:
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
 def test_a_warm_shutdown_uses_no_attempts(cluster: Cluster, tmp_path: Path, pool: str) -> None:
     with Project(cluster.endpoints, tmp_path, task_acks_late=True) as project:
-        project.task("block", "go").delay()
-        for number in range(11):
-            project.task("note", number, 0.5).delay()
-        worker = project.worker(pool)
-        until(lambda: project.runs() and project.queue.stats().claimed >= 4)
+        running = 1 if pool == "solo" else 2
+        for number in range(12):
+            project.task(*(("block", "go") if number < running else ("note", number))).delay()
+        worker = project.worker(pool, log_level="DEBUG")
+        # At a shutdown, Celery forgets a task whose start its pool has not reported yet.
+        until(lambda: project.log().count("Task accepted") == running)
+        until(lambda: project.queue.stats().claimed >= 4)
         worker.terminate()
         until(lambda: "Warm shutdown" in project.log())
         (tmp_path / "go").touch()
