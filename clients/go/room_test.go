@@ -28,7 +28,7 @@ func withManyWaiters(t *testing.T) (client *conclave.Client, gather func(func(in
 }
 
 func TestWaitersForOneLockDoNotBlockItsRelease(t *testing.T) {
-	ctx, name := begin(t)
+	ctx, name := beginAlone(t)
 	client, gather := withManyWaiters(t)
 	lock, granted := must(client.Lock(ctx, name))(t), make(chan error, waiterCount)
 	gather(func(int) { granted <- errOf(client.Lock(ctx, name)) })
@@ -41,7 +41,7 @@ func TestWaitersForOneLockDoNotBlockItsRelease(t *testing.T) {
 }
 
 func TestWaitersForManyNamesBlockNothingThatCouldEnd(t *testing.T) {
-	ctx, name := begin(t)
+	ctx, name := beginAlone(t)
 	client, gather := withManyWaiters(t)
 	lock := must(client.Lock(ctx, name))(t)
 	gather(func(i int) { _, _ = client.Counter(fmt.Sprint("never-", i)).Wait(ctx, 1) })

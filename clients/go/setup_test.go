@@ -44,6 +44,11 @@ var names atomic.Int64
 // begin returns a parallel test's context, and a name that no other test uses.
 func begin(t *testing.T) (context.Context, string) {
 	t.Parallel()
+	return beginAlone(t)
+}
+
+// beginAlone is begin for a test whose load would stall the heartbeats of others.
+func beginAlone(t *testing.T) (context.Context, string) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx, fmt.Sprintf("%s-%d", t.Name(), names.Add(1))
