@@ -89,7 +89,7 @@ impl Kv {
         let mut walk = Walk {
             kv: self,
             key,
-            finds_deletions: can_replay(self).await?,
+            finds_deletions: None,
             deletions: VecDeque::new(),
             window: FIRST_WINDOW,
         };
@@ -106,7 +106,7 @@ impl Kv {
                     at = event.kv.mod_revision - 1;
                     events.push(event);
                 }
-                Ok(None) if walk.finds_deletions => break HistoryEnd::Complete,
+                Ok(None) if walk.finds_deletions().await? => break HistoryEnd::Complete,
                 Ok(None) => break HistoryEnd::Unknown,
                 Err(Error::Compacted { compacted: oldest }) => {
                     break HistoryEnd::Compacted { oldest };
@@ -126,7 +126,8 @@ impl Kv {
 struct Walk<'a> {
     kv: &'a Kv,
     key: Bytes,
-    finds_deletions: bool,
+    /// `None` until the server has been asked.
+    finds_deletions: Option<bool>,
     /// The newest deletions in the last window, oldest first.
     deletions: VecDeque<Event>,
     /// The number of revisions in the next window.
@@ -149,9 +150,16 @@ impl Walk<'_> {
                 kv,
                 previous: None,
             })),
-            None if self.finds_deletions => self.last_deletion(at, wanted).await,
+            None if self.finds_deletions().await? => self.last_deletion(at, wanted).await,
             None => Ok(None),
         }
+    }
+
+    async fn finds_deletions(&mut self) -> Result<bool, Error> {
+        Ok(match self.finds_deletions {
+            Some(known) => known,
+            None => *self.finds_deletions.insert(can_replay(self.kv).await?),
+        })
     }
 
     async fn last_deletion(&mut self, at: i64, wanted: usize) -> Result<Option<Event>, Error> {
