@@ -2,6 +2,7 @@
 
 mod admission;
 mod etcd;
+mod proxy;
 
 use std::{
     env,
@@ -14,10 +15,11 @@ use std::{
 };
 
 pub use etcd::Etcd;
+pub use proxy::{Link, Proxy};
 use tempfile::TempDir;
 
 /// The election timeout of servers in tests, so that a busy machine changes no leader and times out
-/// no request. A leader that is killed or stopped is still replaced at once.
+/// no request. A leader that exits or is killed is still replaced at once; one that hangs is not.
 pub const ELECTION_TIMEOUT_MS: u64 = 1_500;
 
 /// A temporary directory. It is removed when dropped, unless the test has failed.

@@ -4,7 +4,6 @@
 
 pub mod driver;
 mod faults;
-mod proxy;
 mod rules;
 mod rust_driver;
 mod scene;

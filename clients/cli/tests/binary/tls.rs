@@ -4,18 +4,11 @@ use std::{
     fs,
     path::Path,
     process::Command,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex},
 };
 
 use conclave_client::{Client, Error};
-use conclave_testkit::free_ports;
-use tokio::{
-    io::copy,
-    net::{TcpListener, TcpStream},
-};
+use conclave_testkit::{Proxy, free_ports};
 
 use crate::{
     certificates::{certs, secure, with_certificates},
@@ -290,21 +283,8 @@ async fn a_restriction_that_cannot_be_enforced_stops_the_start() {
 async fn a_rejected_certificate_is_not_retried() {
     let (cluster, files) = secure("tls-rejected", 1).await;
     cluster.leader().await;
-    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let endpoint = format!("--endpoints=https://{}", relay.local_addr().unwrap());
-    let (server, dialled) = (cluster.ports(0).0, Arc::new(AtomicUsize::new(0)));
-    let count = Arc::clone(&dialled);
-    tokio::spawn(async move {
-        while let Ok((from, _)) = relay.accept().await {
-            count.fetch_add(1, Ordering::Relaxed);
-            let to = TcpStream::connect(("127.0.0.1", server)).await.unwrap();
-            // Independently, or a failed write to the server would discard its TLS alert.
-            let (mut requests, mut to_client) = from.into_split();
-            let (mut responses, mut to_server) = to.into_split();
-            tokio::spawn(async move { copy(&mut requests, &mut to_server).await });
-            tokio::spawn(async move { copy(&mut responses, &mut to_client).await });
-        }
-    });
+    let proxy = Proxy::start(format!("127.0.0.1:{}", cluster.ports(0).0)).await;
+    let endpoint = format!("--endpoints=https://{}", proxy.endpoints[0]);
     // With the first CA file the server rejects the client; with the second, the reverse.
     for ca in ["ca.pem", "client.pem"] {
         for command in [
@@ -316,11 +296,12 @@ async fn a_rejected_certificate_is_not_retried() {
             "locks",
         ] {
             let line = format!("{command} {endpoint} --cacert={}", files.join(ca).display());
+            let before = proxy.accepted();
             let ended = cluster.own_directory().run(&line).await;
             assert_eq!(ended.code, 69, "{line}: {ended:?}");
             assert!(ended.error_message().contains("certificate"), "{ended:?}");
             // Retries until the timeout would be dozens.
-            assert!(dialled.swap(0, Ordering::Relaxed) <= 5, "{line}");
+            assert!((1..=5).contains(&(proxy.accepted() - before)), "{line}");
         }
     }
     let client = Client::builder(cluster.endpoints()).ca_file(files.join("client.pem"));

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use conclave_client::{Client, Get, KeyRange, Put, Watch};
-use conclave_testkit::Etcd;
+use conclave_testkit::{Etcd, Link, Proxy};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
     time::{Instant, sleep, timeout},
 };
-
-use crate::slow;
 
 /// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);
@@ -82,8 +80,9 @@ async fn a_large_etcd_response_arrives_over_a_slow_connection() {
         let value = vec![b'.'; 100 << 10];
         kv.put(Put::new(format!("k{number}"), value)).await.unwrap();
     }
-    let address = slow::relay(&etcd.endpoints()[0], 100 << 10).await;
-    let slow = Client::connect([address]).unwrap().kv();
+    let proxy = Proxy::start(etcd.endpoints()[0].clone()).await;
+    proxy.set(Link::Slow(100 << 10));
+    let slow = Client::connect(&proxy.endpoints).unwrap().kv();
     let read = slow.get(Get::new(KeyRange::prefix("k")));
     assert_eq!(timeout(LONG, read).await.unwrap().unwrap().kvs.len(), 7);
 }

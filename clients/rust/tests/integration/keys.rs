@@ -3,12 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use conclave_client::{Client, Error, Event, Get, KeyRange, LossReason, Put, Status, Watch};
+use conclave_testkit::{Link, Proxy};
 use tokio::time::timeout;
 
-use crate::{
-    fake_etcd::{Fault, Servers},
-    slow,
-};
+use crate::fake_etcd::{Fault, Servers};
 
 /// A timeout that only a hang exceeds.
 const LONG: Duration = Duration::from_secs(20);
@@ -189,8 +187,13 @@ async fn a_slow_response_does_not_time_out_while_data_keeps_arriving() {
     servers.state().value = vec![b'.'; 700 << 10];
     let read = async |read: Get| {
         // This takes 7 s, which exceeds the client's silence timeout.
-        let address = slow::relay(&servers.addresses[0], 100 << 10).await;
-        let found = Client::connect([address]).unwrap().kv().get(read).await;
+        let proxy = Proxy::start(servers.addresses[0].clone()).await;
+        proxy.set(Link::Slow(100 << 10));
+        let found = Client::connect(&proxy.endpoints)
+            .unwrap()
+            .kv()
+            .get(read)
+            .await;
         assert_eq!(found.unwrap().kvs[0].value.len(), 700 << 10);
     };
     let reads = async { tokio::join!(read(Get::new("a")), read(KeyRange::prefix("a").into())) };

@@ -8,4 +8,3 @@ mod etcd;
 mod fake;
 mod fake_etcd;
 mod keys;
-mod slow;

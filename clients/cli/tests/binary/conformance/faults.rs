@@ -1,12 +1,12 @@
 //! The faults that every client must handle.
 
 use conclave_client::{Access, Client, Resource};
+use conclave_testkit::Link;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::{
     driver::{Driver, Grant},
-    proxy::Link,
     scene::{LONG, MEDIUM, SHORT, Scene, Subject, contenders, jobs},
 };
 use crate::support::{Cluster, QUICK_ELECTIONS};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use conclave_client::{JobOutcome, NewJob, QueueSettings};
+use conclave_testkit::{Link, Proxy};
 use rustix::process::Signal;
 use tokio::{
     task::JoinSet,
@@ -11,7 +12,6 @@ use tokio::{
 
 use super::{
     driver::{Call, Driver},
-    proxy::{Link, Proxy},
     scene::{
         LONG, MEDIUM, SHORT, Scene, Subject, connected, contenders, count_contenders,
         counter_above, jobs, takes_above,

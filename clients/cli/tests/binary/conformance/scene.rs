@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use conclave_client::{Client, Get, JobOutcome, KeyRange, NewJob, Session};
+use conclave_testkit::Proxy;
 use tokio::time::timeout;
 
 use super::{
     driver::{Driver, Program},
-    proxy::Proxy,
     way::{Front, Way},
 };
 use crate::support::{Cluster, TIMEOUT, eventually};
