@@ -61,7 +61,8 @@
 //! acknowledged and is dropped.
 //!
 //! No record attests the newest batch, so its corruption looks like a torn write. An idle node
-//! therefore writes a mark, which is an empty batch ([`Log::mark`]), or one with only a new commit index.
+//! therefore writes a mark, which is an empty batch ([`Log::mark`]), or one with only a new commit
+//! index. If the mark itself is corrupted, the log opens with the previous commit index.
 //!
 //! # The last included entry
 //!
@@ -165,7 +166,8 @@ pub struct Inspection {
     pub segments: Vec<(String, u64)>,
     /// The end offset of the last record in the last segment.
     pub end: u64,
-    /// Trailing bytes that no later record attests. Recovery cannot detect their corruption.
+    /// Trailing bytes that no later record attests. Recovery cannot detect their corruption. A
+    /// final mark does not count, since it holds at most a commit index, which Raft can lose.
     pub unattested_bytes: u64,
 }
 

@@ -39,6 +39,7 @@ use super::{
     alarm::Alarm,
     clock::Clock,
     context::{CallInfo, SimContext},
+    slow_leader::SlowDisk,
 };
 use crate::checkers::early_expiry::Moment;
 
@@ -73,7 +74,7 @@ pub(crate) struct Node {
     /// Syncs take this many times longer than usual.
     slowness: u64,
     /// And this much longer.
-    sync_delay_us: u64,
+    pub(super) slow_disk: SlowDisk,
     /// Whether its replica has ever found the disk slow.
     had_slow_disk: bool,
     fails_next_sync: bool,

@@ -1,5 +1,7 @@
 //! Slows down the leader's disk once all other faults have stopped, and expects a new leader.
 
+use std::mem;
+
 use super::{
     context::{Event, SimContext},
     node::Node,
@@ -10,6 +12,30 @@ use super::{
 pub(crate) const BEGINS_US: u64 = 1_500_000;
 /// How long the leader may take to hand over.
 const LASTS_US: u64 = 8_000_000;
+/// A member judges its disk by four windows of a second with syncs, and a handover takes a moment.
+const WINDOWS_MIN: u32 = 6;
+/// Syncs that begin this far apart fall into different windows.
+const WINDOW_US: u64 = 1_050_000;
+
+/// A disk whose syncs take longer.
+#[derive(Debug, Default)]
+pub(crate) struct SlowDisk {
+    delay_us: u64,
+    /// The number of windows with a sync.
+    windows: u32,
+    next_window_us: u64,
+}
+
+impl SlowDisk {
+    /// Notes a sync, and returns its delay.
+    pub(crate) fn sync(&mut self, now_us: u64) -> u64 {
+        if now_us >= self.next_window_us {
+            self.windows += 1;
+            self.next_window_us = now_us + WINDOW_US;
+        }
+        self.delay_us
+    }
+}
 
 pub(crate) fn begin(nodes: &mut [Node], context: &mut SimContext) {
     // A member that has left a slow disk before may still be in its cooldown.
@@ -19,7 +45,10 @@ pub(crate) fn begin(nodes: &mut [Node], context: &mut SimContext) {
     };
     context.tally.fault(Fault::SlowLeaderDisk);
     // Below the election timeout, so that only a transfer changes the leader.
-    leader.delay_syncs(context.rng.between(60_000, 200_000));
+    leader.slow_disk = SlowDisk {
+        delay_us: context.rng.between(60_000, 200_000),
+        ..SlowDisk::default()
+    };
     let (node, term) = (leader.index(), context.term);
     context.schedule(
         context.now_us + LASTS_US,
@@ -28,8 +57,9 @@ pub(crate) fn begin(nodes: &mut [Node], context: &mut SimContext) {
 }
 
 pub(crate) fn end(node: &mut Node, term: u64, context: &mut SimContext) {
-    node.delay_syncs(0);
-    if node.is_leader() && context.term == term {
+    // A leader that rarely writes has not noticed yet.
+    let was_busy = mem::take(&mut node.slow_disk).windows >= WINDOWS_MIN;
+    if was_busy && node.is_leader() && context.term == term {
         context.checks.leads_on_slow_disk(node.index());
     }
 }

@@ -3,7 +3,7 @@
 use conclave_core::{
     checkpoint::{self, CheckpointStore as _, Slot},
     ids::Index,
-    log::{Log, LogError},
+    log::{Log, LogError, Recovered},
 };
 
 use super::{LAYOUT, Node};
@@ -15,6 +15,8 @@ const LOG_DAMAGES: u64 = 200_000;
 const DAMAGES: u64 = 50_000;
 /// The probability that a start finds all checkpoints corrupt, per million.
 const LOSSES: u64 = 50_000;
+/// The size of a log record with only a hard state.
+const COMMIT_MARK_BYTES: u64 = 88;
 
 impl Node {
     /// Whether the others remain a majority if a node loses its state, even during a removal.
@@ -56,7 +58,7 @@ impl Node {
     }
 
     /// Opens a corrupted copy of the log. Opening must fail or recover the same contents, unless no
-    /// later record attests the corrupted bytes.
+    /// later record attests the corrupted bytes. A corrupted final mark may lose its commit index.
     pub(super) fn damage_log(&mut self, context: &mut SimContext) {
         let Ok(Some(whole)) = Log::inspect(&self.disk) else {
             return;
@@ -76,16 +78,29 @@ impl Node {
             damaged.damage(name, |bytes| bytes[at as usize] ^= 1 << (at % 8));
             !is_newest || at < whole.end - whole.unattested_bytes
         };
-        match Log::open_with(damaged, LAYOUT) {
+        let is_in_mark = is_newest && at + COMMIT_MARK_BYTES >= whole.end;
+        let is_same = |mut found: Recovered| {
+            if is_in_mark && found.hard_state.commit < whole.recovered.hard_state.commit {
+                found.hard_state.commit = whole.recovered.hard_state.commit;
+            }
+            found == whole.recovered
+        };
+        let opened = Log::open_with(damaged, LAYOUT);
+        match opened.map(|it| it.map(|(_, found)| is_same(found))) {
             Err(LogError::Damaged { .. } | LogError::Corrupt { .. }) => {
                 context.tally.fault(Fault::LogDamaged);
             }
-            Ok(Some((_, found))) if found == whole.recovered || !is_attested => {}
+            Ok(Some(is_same)) if is_same || !is_attested => {}
             // With one segment, no other log file reveals the corruption. The server detects it
             // from the checkpoint directory.
             Ok(None) if whole.segments.len() == 1 => {}
             found => {
-                let what = format!("{name} was corrupted at {at}, but recovery returned {found:?}");
+                let found = match found {
+                    Ok(Some(_)) => "other contents".to_owned(),
+                    Ok(None) => "no log".to_owned(),
+                    Err(error) => format!("this error: {error}"),
+                };
+                let what = format!("{name} was corrupted at {at}, but recovery returned {found}");
                 context.checks.node_failed(self.index, &what);
             }
         }

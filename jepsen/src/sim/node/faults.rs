@@ -125,10 +125,6 @@ impl Node {
         self.slowness = slowness;
     }
 
-    pub(crate) fn delay_syncs(&mut self, delay_us: u64) {
-        self.sync_delay_us = delay_us;
-    }
-
     pub(crate) fn fail_next_sync(&mut self) {
         self.fails_next_sync = true;
     }

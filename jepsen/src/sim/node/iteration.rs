@@ -116,7 +116,7 @@ impl Node {
             is_unnoticed: false,
         });
         let takes = (10 + context.rng.skewed(context.settings.sync_us)) * self.slowness;
-        let at_us = context.now_us + takes + self.sync_delay_us;
+        let at_us = context.now_us + takes + self.slow_disk.sync(context.now_us);
         let (node, boot) = (self.index, self.boot);
         context.schedule(at_us, Event::Synced { node, boot });
     }

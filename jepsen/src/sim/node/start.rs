@@ -21,6 +21,7 @@ use crate::sim::{
     clock::{self, Clock},
     context::{Event, SimContext, StallFree},
     settings::{ELECTION_MS, HEARTBEAT_MS, RETENTION},
+    slow_leader::SlowDisk,
     tally::{Fault, Operation},
 };
 
@@ -73,7 +74,7 @@ impl Node {
             paused: false,
             paused_us: 0,
             slowness: 1,
-            sync_delay_us: 0,
+            slow_disk: SlowDisk::default(),
             had_slow_disk: false,
             fails_next_sync: false,
             alarm: Alarm::new(Owner::Node(index)),
