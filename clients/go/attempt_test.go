@@ -133,7 +133,7 @@ func TestAbortedWorkerReturnsWithoutACluster(t *testing.T) {
 	q, contexts := connect(t, p.config).Queue(name), make(chan context.Context, 1)
 	aborted, abort := context.WithCancel(context.Background())
 	done := spawn(func() error { return q.Work(ctx, blocked(contexts), conclave.AbortOn(aborted)) })
-	put(t, ctx, q, "")
+	put(t, ctx, shared.Client(t).Queue(name), "")
 	running := receive(t, contexts)
 	p.disconnect()
 	abort()

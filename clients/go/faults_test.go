@@ -15,6 +15,7 @@ func TestRequestsApplyOnceWhenResponsesAreLost(t *testing.T) {
 	p, direct := startProxy(t), shared.Client(t)
 	p.config.Session.TTL = testTimeout
 	client := connect(t, p.config)
+	client.SetAttemptTimeout(testTimeout) // A new connection would get no handshake while mute.
 	guard := must(client.Lock(ctx, name+"-guard"))(t).Guard()
 	must(client.Timestamp(ctx))(t) // Calls outside the session have a connection of their own.
 	p.isMute.Store(true)

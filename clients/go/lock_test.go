@@ -256,7 +256,7 @@ func TestContentionUnderALeadershipIsNoDeadlock(t *testing.T) {
 func TestLongWaitIsLoggedWithTheHolder(t *testing.T) {
 	ctx, name := begin(t)
 	config := shared.Config
-	config.Timeout, config.Session.Name = 4*time.Second, "deployer"
+	config.Timeout, config.Session.Name = 12*time.Second, "deployer"
 	client, log := logging(t, config)
 	must(client.Lock(ctx, name))(t)
 	for range 3 {

@@ -273,7 +273,8 @@ func TestStaleClaimDoesNotAffectTheAcksMergedWithIt(t *testing.T) {
 	s.proxy.isMute.Store(true)
 	for i, number := range numbers {
 		close(proceed[number])
-		eventually(t, func() bool { return int(s.info().Totals.Done)+conclave.UnsentAcks(s.session) == i+1 })
+		sent := min(i+1, conclave.MergedCallsMax)
+		eventually(t, func() bool { return int(s.info().Totals.Done) == sent && conclave.UnsentAcks(s.session) == i+1-sent })
 	}
 	equal(t, conclave.UnsentAcks(s.session), merged)
 	stale := numbers[count-2]

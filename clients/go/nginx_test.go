@@ -128,6 +128,6 @@ func TestLoopsOutlastAProxys404(t *testing.T) {
 
 	ok(t, os.Remove(flag))
 	ok(t, receive(t, led))
-	put(t, ctx, q, "")
+	put(t, ctx, shared.Client(t).Queue(name), "")
 	receive(t, started)
 }

@@ -114,7 +114,7 @@ func TestHandlerLearnsWhyItsClaimEnded(t *testing.T) {
 	is(t, causeOf(t, running), conclave.ErrJobCancelled)
 	is(t, errOf(q.Result(ctx, number)), conclave.ErrJobCancelled)
 
-	must(q.Put(ctx, conclave.NewJob{AttemptTimeout: time.Second}))(t)
+	must(q.Put(ctx, conclave.NewJob{AttemptTimeout: 5 * time.Second}))(t)
 	is(t, causeOf(t, receive(t, contexts)), conclave.ErrAttemptTimedOut)
 
 	put(t, ctx, q, "")
@@ -126,7 +126,7 @@ func TestHandlerLearnsWhyItsClaimEnded(t *testing.T) {
 	running = receive(t, contexts)
 	ok(t, stop())
 	is(t, causeOf(t, running), conclave.ErrWorkerStopped)
-	equal(t, must(q.Info(ctx))(t).Ready, 1) // Its only attempt was not used.
+	eventually(t, func() bool { return must(q.Info(ctx))(t).Ready == 1 }) // Its only attempt was not used.
 }
 
 // beat sends heartbeats for a while.

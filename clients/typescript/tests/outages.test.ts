@@ -168,8 +168,13 @@ test("a worker takes a bounded number of jobs while completions are unconfirmed,
     return eventually("retries", () => rejected >= 10);
   };
   const client = cluster.connect(t, { endpoints });
-  await client.putJobs(Array.from({ length: 6 }, () => ({ queue: "ahead", body: "" })));
   const worker = client.queue("ahead").work(() => {}, { concurrency: 2 });
+  // One per take, since a stalled worker gives the rest back over the missing route.
+  for (const claimed of [1, 2, 3]) {
+    await client.queue("ahead").put("");
+    await cluster.jobs("ahead", { claimed });
+  }
+  await client.putJobs(Array.from({ length: 3 }, () => ({ queue: "ahead", body: "" })));
   await cluster.jobs("ahead", { claimed: 4, ready: 2 });
   await retries();
   const stopping = worker.stop();
