@@ -49,7 +49,7 @@ struct Arguments {
 enum Command {
     /// Simulates a range of seeds. Each draws its workloads and faults.
     ///
-    /// Exits with 0 if no invariant was violated and (with 500 seeds or more) every fault and
+    /// Exits with 0 if no invariant was violated and (with --seeds 500 or more) every fault and
     /// operation occurred, 1 on a violation, 2 on a usage error, 3 if the harness failed or a fault
     /// or operation never occurred.
     Sim(runner::Options),

@@ -230,7 +230,9 @@ fn conclude(options: &Options, report: &Report, started: Instant) -> ExitCode {
     let mut missing = report.tally.missing();
     missing
         .retain(|word| *word != "slow_leader_disk" || !options.required().has(Workload::Members));
-    let incomplete = report.seeds >= COMPLETE_FROM_SEEDS && !missing.is_empty();
+    // The result of a timed run must not depend on the speed of the machine.
+    let is_long = options.real_seconds.is_none() && report.seeds >= COMPLETE_FROM_SEEDS;
+    let incomplete = is_long && !missing.is_empty();
     if incomplete && report.violations == 0 {
         say(&format!("never occurred: {}\n", missing.join(" ")));
     }

@@ -14,8 +14,9 @@ pub(crate) const BEGINS_US: u64 = 1_500_000;
 const LASTS_US: u64 = 8_000_000;
 /// A member judges its disk by four windows of a second with syncs, and a handover takes a moment.
 const WINDOWS_MIN: u32 = 6;
-/// Syncs that begin this far apart fall into different windows.
-const WINDOW_US: u64 = 1_050_000;
+/// Syncs that begin this far apart fall into different windows, although a window opens late and
+/// closes only on a tick.
+const WINDOW_US: u64 = 1_300_000;
 
 /// A disk whose syncs take longer.
 #[derive(Debug, Default)]
@@ -43,7 +44,6 @@ pub(crate) fn begin(nodes: &mut [Node], context: &mut SimContext) {
     let Some(leader) = nodes.iter_mut().find(is_fit) else {
         return;
     };
-    context.tally.fault(Fault::SlowLeaderDisk);
     // Below the election timeout, so that only a transfer changes the leader.
     leader.slow_disk = SlowDisk {
         delay_us: context.rng.between(60_000, 200_000),
@@ -59,7 +59,11 @@ pub(crate) fn begin(nodes: &mut [Node], context: &mut SimContext) {
 pub(crate) fn end(node: &mut Node, term: u64, context: &mut SimContext) {
     // A leader that rarely writes has not noticed yet.
     let was_busy = mem::take(&mut node.slow_disk).windows >= WINDOWS_MIN;
-    if was_busy && node.is_leader() && context.term == term {
+    if !was_busy {
+        return;
+    }
+    context.tally.fault(Fault::SlowLeaderDisk);
+    if node.is_leader() && context.term == term {
         context.checks.leads_on_slow_disk(node.index());
     }
 }

@@ -71,14 +71,16 @@ impl Node {
         let (name, length) = &whole.segments[place];
         let is_newest = place + 1 == whole.segments.len();
         let at = context.rng.below(*length);
-        let is_attested = if is_newest && context.rng.chance(100_000) {
+        let is_zeroed = is_newest && context.rng.chance(100_000);
+        let is_attested = if is_zeroed {
             damaged.damage(name, |bytes| bytes.fill(0));
             whole.unattested_bytes < whole.end
         } else {
             damaged.damage(name, |bytes| bytes[at as usize] ^= 1 << (at % 8));
             !is_newest || at < whole.end - whole.unattested_bytes
         };
-        let is_in_mark = is_newest && at + COMMIT_MARK_BYTES >= whole.end;
+        let mark = whole.end.saturating_sub(COMMIT_MARK_BYTES)..whole.end;
+        let is_in_mark = is_newest && !is_zeroed && mark.contains(&at);
         let is_same = |mut found: Recovered| {
             if is_in_mark && found.hard_state.commit < whole.recovered.hard_state.commit {
                 found.hard_state.commit = whole.recovered.hard_state.commit;
