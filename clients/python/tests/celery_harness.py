@@ -71,13 +71,11 @@ class Project:
         self._processes.append(process)
         return process
 
-    def worker(
-        self, pool: str = "solo", *options: str, mingle: bool = False, log_level: str = "INFO"
-    ) -> Process:
+    def worker(self, pool: str = "solo", *options: str, mingle: bool = False) -> Process:
         """Returns once it is ready."""
         node = f"w{len(self._processes)}@test"
         options = (*options, *([] if mingle else ["--without-mingle"]))
-        process = self.start("worker", "-P", pool, "-c2", "-n", node, "-l", log_level, *options)
+        process = self.start("worker", "-P", pool, "-c2", "-n", node, "-l", "INFO", *options)
         until(lambda: f"{node} ready" in self.log() or process.poll() is not None)
         assert f"{node} ready" in self.log()
         return process

@@ -98,10 +98,12 @@ def test_a_warm_shutdown_uses_no_attempts(cluster: Cluster, tmp_path: Path, pool
         running = 1 if pool == "solo" else 2
         for number in range(12):
             project.task(*(("block", "go") if number < running else ("note", number))).delay()
-        worker = project.worker(pool, log_level="DEBUG")
-        # At a shutdown, Celery forgets a task whose start its pool has not reported yet.
-        until(lambda: project.log().count("Task accepted") == running)
-        until(lambda: project.queue.stats().claimed >= 4)
+        worker = project.worker(pool)
+        until(lambda: len(project.runs()) == running and project.queue.stats().claimed >= 4)
+        if pool == "prefork":
+            # At a shutdown, Celery forgets a task whose start a child has not reported yet.
+            inspect = project.app.control.inspect(["w0@test"], timeout=WAIT)
+            until(lambda: len(inspect.active()["w0@test"]) == running)
         worker.terminate()
         until(lambda: "Warm shutdown" in project.log())
         (tmp_path / "go").touch()
