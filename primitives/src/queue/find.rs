@@ -20,6 +20,8 @@ use crate::{permissions::Kind, primitive::Read};
 /// The work of one step, which takes about a millisecond.
 const STEP_JOBS_MAX: usize = 1_024;
 const STEP_BYTES_MAX: usize = 1 << 20;
+/// Scanning this much takes about as long as looking up a key.
+const BYTES_PER_LOOKUP: usize = 64;
 
 /// What to search for. All conditions must hold. Start from [`Search::default`] and set fields.
 #[derive(Clone, Debug, Default)]
@@ -70,6 +72,8 @@ pub struct Found {
     pub examined: usize,
     /// The jobs of the queue, or its dead ones.
     pub total: usize,
+    /// The size of the examined jobs.
+    pub(crate) bytes: usize,
 }
 
 impl Read<SearchStep> for Queues {
@@ -103,20 +107,19 @@ impl Read<SearchStep> for Queues {
         };
         let matcher = Matcher::new(search);
         let limit = at_most(search.limit, limits::JOBS_TAKEN_MAX);
-        let mut bytes = 0;
         for number in queue.jobs_between(after, up_to, stage) {
             let Some(mut info) = job_info(&self.0, view, number) else {
                 continue;
             };
             found.examined += 1;
-            bytes += info.job.encoded_len() + info.error.len();
+            found.bytes += info.job.encoded_len() + info.error.len();
             if matcher.matches(&info.job, &info.error) {
                 info.job
                     .body
                     .truncate(or(search.body_bytes_max, usize::MAX));
                 found.jobs.push(info);
             }
-            let is_spent = found.examined == STEP_JOBS_MAX || bytes >= STEP_BYTES_MAX;
+            let is_spent = found.examined == STEP_JOBS_MAX || found.bytes >= STEP_BYTES_MAX;
             if is_spent || found.jobs.len() == limit {
                 found.after = number;
                 break;
@@ -126,7 +129,7 @@ impl Read<SearchStep> for Queues {
     }
 
     fn work(found: &Found) -> usize {
-        found.examined * limits::READ_STEPS_LISTED
+        found.examined * limits::READ_STEPS_LISTED + found.bytes / BYTES_PER_LOOKUP
     }
 }
 

@@ -1,12 +1,13 @@
 //! The machine of release 0.1.3 still returns its own types, with their reserved names.
 
 use conclave_core::{
+    limits,
     machine::{Machine as _, Outcome},
     replica::AnswerBody,
     state::State,
 };
 use conclave_primitives::{
-    Primitives, Query, QueryResult, Rejection, command,
+    Coordinator, Primitives, Query, QueryResult, Rejection, command, coordinator,
     queue::{self, Conflict, Search},
 };
 use conclave_proto::internal::{
@@ -42,6 +43,7 @@ fn put(key: &str) -> Body {
         queue: "q".to_owned(),
         batch: "b".to_owned(),
         key: key.to_owned(),
+        body: vec![0; 1_000_000].into(),
         ..NewJob::default()
     };
     command(QueueCommand {
@@ -79,4 +81,7 @@ fn conflicts_batches_and_searches_keep_their_released_forms() {
     search.queue = "q".to_owned();
     let found = machine.find_jobs(state.view(), &search, (0, 0)).unwrap();
     assert_eq!(found.jobs.len(), 1);
+    // Only a few searches of such large jobs fit into one iteration of the event loop.
+    let work = Coordinator::work(&coordinator::QueryResult::Search(found));
+    assert!(work >= limits::READ_STEPS_PER_TURN_MAX / 5, "{work}");
 }
