@@ -408,6 +408,13 @@ impl Primitive for Contenders {
 impl Read<Query> for Contenders {
     type Result = QueryResult;
 
+    fn session(query: &Query) -> Option<SessionId> {
+        match query {
+            Query::GrantsOf(session) => Some(*session),
+            _ => None,
+        }
+    }
+
     fn permits_query(&self, permit: &Permit<'_>, _: View<'_>, query: &Query) -> Result<(), Denied> {
         match query {
             Query::Locks {

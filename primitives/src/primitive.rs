@@ -144,6 +144,11 @@ pub trait Read<Query> {
         query: &Query,
     ) -> Result<(), Denied>;
 
+    /// The session that the query is about. Core checks that the caller may use it.
+    fn session(_query: &Query) -> Option<SessionId> {
+        None
+    }
+
     /// Runs a query in bounded time.
     fn query(&self, view: View<'_>, query: Query) -> Self::Result;
 

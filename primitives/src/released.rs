@@ -27,7 +27,7 @@ use crate::{
     sequence::Sequences,
 };
 
-const APPLY_VERSION: u32 = 6;
+const RELEASED_APPLY_VERSION: u32 = 6;
 
 /// All primitives of apply version 6 as one machine. New programs use the [`Coordinator`], which is
 /// faster and has every feature.
@@ -108,7 +108,7 @@ impl Machine for Primitives {
     type QueryResult = QueryResult;
 
     fn apply_version_max() -> u32 {
-        APPLY_VERSION
+        RELEASED_APPLY_VERSION
     }
 
     fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
@@ -117,7 +117,7 @@ impl Machine for Primitives {
 
     fn decode(bytes: Bytes) -> Option<Guarded> {
         let whole = Coordinator::decode(bytes)?;
-        (Coordinator::known_since(&whole) <= APPLY_VERSION).then(|| Guarded {
+        (Coordinator::known_since(&whole) <= RELEASED_APPLY_VERSION).then(|| Guarded {
             guard: whole.guard,
             command: Command::of(whole.command),
         })

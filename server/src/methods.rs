@@ -198,7 +198,8 @@ mod tests {
     fn the_columns_of_each_row_agree() {
         for method in Method::ALL.iter().copied() {
             let is_release = releases_resource(method.label());
-            assert!(method.releases() || !is_release, "{method:?}");
+            let is_exempt = is_release || method == Method::QueueWork;
+            assert_eq!(method.releases(), is_exempt, "{method:?}");
             let is_roots = method.needs() == AccessLevel::Root;
             assert!(method.needs_address() || !is_roots, "{method:?}");
         }

@@ -57,7 +57,7 @@ pub enum Invalid {
         found: u32,
     },
     /// This binary does not support the cluster's apply version.
-    #[error("it requires apply version {needed}, but this binary supports {APPLY_VERSION}")]
+    #[error("it requires apply version {needed}, which this program does not support")]
     ApplyVersion {
         /// The cluster's apply version.
         needed: u32,

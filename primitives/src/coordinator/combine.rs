@@ -200,8 +200,7 @@ macro_rules! combine {
 
             fn queried_session(query: &Query) -> Option<SessionId> {
                 match query {
-                    Query::Contention(contention::Query::GrantsOf(session)) => Some(*session),
-                    _ => None,
+                    $(Query::$Read(query) => <$Index as Read<$Query>>::session(query),)*
                 }
             }
 

@@ -17,9 +17,16 @@ use crate::{permissions::Kind, primitive::Read};
 /// [`Query`] is exhaustive, so it names a batch as a queue with this reserved prefix.
 const PREFIX: &str = "_conclave/batch/";
 
-/// Queries the batch of this name. Finds nothing once it has finished and released all jobs.
+/// Queries a batch. Finds nothing once it has finished and released all jobs.
 #[derive(Clone, Debug)]
-pub struct BatchQuery(pub String);
+pub struct BatchQuery(String);
+
+impl BatchQuery {
+    /// Asks for the batch of this name.
+    pub fn new(name: String) -> Self {
+        Self(name)
+    }
+}
 
 /// The progress of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -319,10 +319,20 @@ impl Follower {
         let NoteBody::Happened(_, SessionEventBody::Machine(event)) = &note.body else {
             return Ok(());
         };
+        #[deny(
+            clippy::wildcard_enum_match_arm,
+            reason = "a new event needs a permission"
+        )]
         let lock = match event {
-            coordinator::Event::Contention(contention::Event::GrantLost { grant, .. }) => {
+            coordinator::Event::Contention(event) => {
+                let contention::Event::GrantLost { grant, .. } = event;
                 &grant.lock
             }
+            coordinator::Event::Counter(never) => match *never {},
+            coordinator::Event::Sequence(never) => match *never {},
+            coordinator::Event::Barrier(never) => match *never {},
+            // These are not sent on this stream.
+            coordinator::Event::Queue(_) => return Ok(()),
             _ => return Ok(()),
         };
         let (status, caller) = (self.context.handle.status(), caller::current());

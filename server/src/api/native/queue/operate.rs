@@ -246,7 +246,7 @@ pub(crate) async fn show_batch(
     request: v1::ShowBatchRequest,
 ) -> Result<v1::ShowBatchResponse, ApiError> {
     validate::lock_name(&request.name)?;
-    let batch = coordinator::Query::Batch(BatchQuery(request.name));
+    let batch = coordinator::Query::Batch(BatchQuery::new(request.name));
     let (header, coordinator::QueryResult::Batch(found)) = query(context, batch).await? else {
         return Err(UNEXPECTED_RESPONSE);
     };
