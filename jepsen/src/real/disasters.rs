@@ -119,9 +119,15 @@ impl Run {
             .await?;
         self.ledger.save();
         let listed = self.cluster.listed(founders.iter().copied());
+        // A founder that a stray has never met would join it, which is a documented limitation.
+        let mut have_all_started = true;
         for _ in 0..2 {
             self.exercise(&[]).await?;
             let strays = self.power_off(founders[0], strays)?;
+            if have_all_started {
+                self.start_some(&strays)?;
+            }
+            have_all_started = founders.iter().all(|it| !strays.contains(it));
             self.ledger.restore();
             for node in founders.iter().copied().filter(|it| !strays.contains(it)) {
                 self.wipe(node)?;
@@ -147,12 +153,13 @@ impl Run {
         self.cluster.start(survivor)?;
         self.serves(survivor).await?;
         let strays = self.power_off(survivor, self.cluster.size() / 2)?;
+        self.start_some(&strays)?;
         self.cluster
             .start_with(survivor, &["--force-new-cluster"])?;
         self.regrow(&[survivor], &strays).await
     }
 
-    /// Kills all servers and chooses the strays, which keep their data. Some restart immediately.
+    /// Kills all servers and chooses the strays, which keep their data.
     fn power_off(&mut self, founder: usize, strays: usize) -> io::Result<Vec<usize>> {
         for node in self.all_but(&[]) {
             self.cluster.kill(node)?;
@@ -160,12 +167,16 @@ impl Run {
         let mut chosen = self.all_but(&[founder]);
         chosen.sort_by_cached_key(|_| self.rng.next());
         chosen.truncate(strays);
-        for node in &chosen {
+        Ok(chosen)
+    }
+
+    fn start_some(&mut self, strays: &[usize]) -> io::Result<()> {
+        for node in strays {
             if self.rng.chance(500_000) {
                 self.cluster.start(*node)?;
             }
         }
-        Ok(chosen)
+        Ok(())
     }
 
     async fn regrow(&mut self, founders: &[usize], strays: &[usize]) -> Result<(), Stop> {
