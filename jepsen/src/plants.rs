@@ -12,6 +12,106 @@ use conclave_core::plant::{OF_MEMBERS, OF_ORDERING, OF_SHARING, OF_USERS, PLANTE
 
 use crate::output::{say, warn};
 
+/// Workloads, and the bugs that need them.
+const NEEDED: &[(&str, &[&str])] = &[
+    ("members", &OF_MEMBERS),
+    ("ordering", OF_ORDERING),
+    ("sharing,barriers", &OF_SHARING),
+    ("users", OF_USERS),
+    (
+        "locks",
+        &[
+            "grant-second",
+            "accept-stale-release",
+            "observe-last-only",
+            "accept-stale-term",
+            "forget-lock-at-recovery",
+            "skip-lock-delay",
+            "one-release-frees-all",
+            "acquire-counts-twice",
+            "late-withdrawal-takes-the-lock",
+        ],
+    ),
+    ("guards", &["accept-the-guard-of-a-waiter"]),
+    (
+        "registers,keys",
+        &[
+            "reuse-read-context",
+            "compare-after-own-writes",
+            "compare-against-stale-state",
+            "delete-range-misses-last",
+            "serializable-as-linearizable",
+        ],
+    ),
+    (
+        "watches",
+        &[
+            "resume-one-too-late",
+            "tell-a-revision-in-halves",
+            "progress-too-early",
+            "forget-the-order-of-writes",
+        ],
+    ),
+    ("leases", &["expiry-leaves-keys", "time-left-as-granted"]),
+    (
+        "counters",
+        &[
+            "count-one-too-early",
+            "forget-who-waits-for-a-count",
+            "forget-the-newest-number",
+        ],
+    ),
+    (
+        "timestamps",
+        &[
+            "give-out-a-window-again",
+            "give-timestamps-unconfirmed",
+            "keep-timestamps-over-terms",
+        ],
+    ),
+    (
+        "jobs",
+        &[
+            "put-only-the-first-job",
+            "accept-a-stale-claim",
+            "take-the-newest-job",
+            "pass-over-a-claimed-job",
+            "halve-the-delay",
+            "run-a-job-once-more",
+            "forget-the-keys-of-jobs",
+            "put-the-next-job-anyway",
+        ],
+    ),
+    (
+        "policies",
+        &[
+            "double-the-concurrency",
+            "ignore-the-rate",
+            "extend-the-attempt",
+            "let-a-cancelled-job-run",
+            "lose-the-result",
+            "wake-a-snoozed-job",
+        ],
+    ),
+    ("schedules", &["put-a-date-twice", "reset-the-schedule"]),
+    (
+        "dispatch",
+        &[
+            "serve-a-parked-wait",
+            "ignore-an-extension",
+            "forget-the-turn-of-a-group",
+        ],
+    ),
+    (
+        "retention",
+        &[
+            "purge-newer-jobs",
+            "free-a-key-early",
+            "let-a-job-wait-too-long",
+        ],
+    ),
+];
+
 /// Options of the `plants` command.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Options {
@@ -117,6 +217,12 @@ fn find(options: &Options, name: &str, seed: u64) -> Result<Option<String>, Stri
     simulate(options, name, options.start.unwrap_or(1), options.seeds)
 }
 
+/// The workloads without which a bug cannot show. Each seed draws others too.
+fn workloads_for(name: &str) -> Option<&'static str> {
+    let row = NEEDED.iter().find(|(_, bugs)| bugs.contains(&name));
+    row.map(|(workloads, _)| *workloads)
+}
+
 /// Runs the `sim` command with a planted bug, and returns the violation that it found.
 fn simulate(
     options: &Options,
@@ -132,14 +238,7 @@ fn simulate(
     let mut command = Command::new(myself);
     command
         .args(arguments)
-        .args(OF_MEMBERS.contains(&name).then_some("--with=members"))
-        .args(OF_ORDERING.contains(&name).then_some("--with=ordering"))
-        .args(
-            OF_SHARING
-                .contains(&name)
-                .then_some("--with=sharing,barriers"),
-        )
-        .args(OF_USERS.contains(&name).then_some("--with=users"))
+        .args(workloads_for(name).map(|it| format!("--with={it}")))
         .stdin(Stdio::null())
         .stderr(Stdio::inherit());
     warn(&format!("searching for {name}\n"));
@@ -155,5 +254,23 @@ fn simulate(
             Ok(violation.map(str::to_owned))
         }
         _ => Err(format!("{command:?} failed: {}", output.status)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::ValueEnum as _;
+
+    use super::*;
+    use crate::sim::Workload;
+
+    #[test]
+    fn the_table_names_known_workloads_and_bugs() {
+        for (workloads, bugs) in NEEDED {
+            for workload in workloads.split(',') {
+                Workload::from_str(workload, false).unwrap();
+            }
+            assert!(bugs.iter().all(|it| is_known(it)), "{bugs:?}");
+        }
     }
 }

@@ -183,7 +183,7 @@ fn found(options: &Options, seed: u64, outcome: &Outcome) -> String {
     )
 }
 
-/// The command that repeats a seed. It uses the build of the tests, which has the same assertions.
+/// The command that repeats a seed.
 fn replay(options: &Options, seed: u64) -> String {
     let (features, plant) = match &options.plant {
         Some(name) => (

@@ -383,6 +383,24 @@ mod tests {
     }
 
     #[test]
+    fn the_workloads_of_queue_checkers_and_guards_get_past_their_set_up() {
+        let mix = Mix::from_iter([Workload::Dispatch, Workload::Retention, Workload::Guards]);
+        let mut unseen = vec![
+            "job_extended",
+            "jobs_purged",
+            "job_key_known",
+            "wait_parked",
+            "guard_accepted",
+        ];
+        let are_all_seen = (1..=10).any(|seed| {
+            let missing = World::new(seed, 40, mix, false).run().tally.missing();
+            unseen.retain(|it| missing.contains(it));
+            unseen.is_empty()
+        });
+        assert!(are_all_seen, "{unseen:?}");
+    }
+
+    #[test]
     fn a_few_simulated_seeds_find_no_violation() {
         let mut operations = 0;
         for seed in 1..=6 {

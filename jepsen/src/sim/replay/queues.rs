@@ -99,9 +99,15 @@ impl Queues {
                 )
             }
             (Command::Purge(purge), Reply::Stepped { after, .. }) => {
+                // A step may end early, but must make progress.
+                let reached = if *after > purge.after {
+                    *after
+                } else {
+                    u64::MAX
+                };
                 let up_to = match purge.up_to {
-                    0 => *after,
-                    asked => asked.min(*after),
+                    0 => reached,
+                    asked => asked.min(reached),
                 };
                 let dead_only = purge.dead_only;
                 (
