@@ -87,21 +87,19 @@ async fn the_busiest_caller_and_its_sessions_are_named() {
         .session(named("mailer"))
         .await
         .unwrap();
-    for _ in 0..200 {
-        session.queue("mail").put("x").await.unwrap();
-    }
     // One endpoint is enough to ask every member.
     for endpoint in cluster.endpoints() {
-        let shown = run(
-            &cluster,
-            &format!("callers -o json --user root:pw --endpoints {endpoint}"),
-        )
+        // The anonymous calls of the set-up count too, and there are more on a slow machine.
+        let busiest = eventually("ann to be the busiest", || async {
+            for _ in 0..70 {
+                session.queue("mail").put("x").await.unwrap();
+            }
+            let line = format!("callers -o json --user root:pw --endpoints {endpoint}");
+            let busiest = run(&cluster, &line).await.json()["callers"][0].take();
+            (busiest["user"] == "ann").then_some(busiest)
+        })
         .await;
-        let busiest = &shown.json()["callers"][0];
-        assert_eq!(
-            (&busiest["user"], &busiest["address"]),
-            (&json!("ann"), &json!("127.0.0.1"))
-        );
+        assert_eq!(busiest["address"], "127.0.0.1");
         assert!(busiest["methods"]["Queue/Put"].as_f64().unwrap() > 0.0);
     }
     assert!(!ok(&cluster, "callers --user ann:pw").await.contains("root"));

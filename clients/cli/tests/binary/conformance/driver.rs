@@ -92,6 +92,8 @@ impl Program {
 
     pub fn java() -> Option<Self> {
         require(&in_repository("clients/java/target/classpath"))?;
+        // The class path points there, and outlasts `cargo clean`.
+        require(&in_repository("target/tools/maven"))?;
         Self::new(
             "java",
             Protocol::Json,
