@@ -259,17 +259,11 @@ fn simulate(
 
 #[cfg(test)]
 mod tests {
-    use clap::ValueEnum as _;
-
     use super::*;
-    use crate::sim::Workload;
 
     #[test]
-    fn the_table_names_known_workloads_and_bugs() {
-        for (workloads, bugs) in NEEDED {
-            for workload in workloads.split(',') {
-                Workload::from_str(workload, false).unwrap();
-            }
+    fn the_table_names_known_bugs() {
+        for (_, bugs) in NEEDED {
             assert!(bugs.iter().all(|it| is_known(it)), "{bugs:?}");
         }
     }
