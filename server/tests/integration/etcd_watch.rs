@@ -506,7 +506,9 @@ async fn rejection_of_watch(client: &Client) -> String {
 async fn a_watch_that_requires_a_leader_is_rejected_when_there_is_none() {
     let directory = Scratch::new("server");
     let mut nodes = Node::start_all(&crate::harness::three(&directory));
-    let left = nodes.pop().unwrap();
+    // The leader stays. If it stopped, its successor would report no leader while it campaigns,
+    // and then lead for a while with the votes of members that are gone.
+    let left = nodes.remove(nodes.iter().position(Node::leads).expect("one leads"));
     for node in nodes {
         node.stop().unwrap();
     }

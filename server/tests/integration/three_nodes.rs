@@ -18,12 +18,6 @@ use tokio::{
 };
 use tonic::Code;
 
-fn leads(node: &Node) -> bool {
-    get(node.client(), "/metrics")
-        .1
-        .contains("\nconclave_is_leader 1\n")
-}
-
 #[tokio::test]
 async fn any_member_grants_locks_to_clients_of_any_other_member() {
     let directory = Scratch::new("server");
@@ -78,10 +72,10 @@ async fn the_cluster_survives_the_loss_of_its_leader_which_catches_up_later() {
     let directory = Scratch::new("server");
     let options = three(&directory);
     let mut nodes = Node::start_all(&options);
-    let leader = nodes.iter().position(leads).unwrap();
+    let leader = nodes.iter().position(Node::leads).unwrap();
     let session = nodes[leader].connect().await.open("").await;
     nodes.remove(leader).stop().unwrap();
-    eventually("another leads", || nodes.iter().any(leads));
+    eventually("another leads", || nodes.iter().any(Node::leads));
     let client = nodes[0].connect().await;
     let token = client.acquire(acquire("l", session, None)).await.unwrap();
 

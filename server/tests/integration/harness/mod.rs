@@ -77,6 +77,11 @@ impl Node {
         });
     }
 
+    pub(crate) fn leads(&self) -> bool {
+        let (_, metrics) = get(self.client(), "/metrics");
+        metrics.contains("\nconclave_is_leader 1\n")
+    }
+
     pub(crate) async fn connect(&self) -> Client {
         let endpoint = Channel::from_shared(format!("http://{}", self.client())).unwrap();
         Client {
