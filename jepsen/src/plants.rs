@@ -12,7 +12,7 @@ use conclave_core::plant::{OF_MEMBERS, OF_ORDERING, OF_SHARING, OF_USERS, PLANTE
 
 use crate::output::{say, warn};
 
-/// Workloads, and the bugs that need them.
+/// Workloads, and the bugs that they reveal soonest.
 const NEEDED: &[(&str, &[&str])] = &[
     ("members", &OF_MEMBERS),
     ("ordering", OF_ORDERING),
