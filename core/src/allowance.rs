@@ -59,8 +59,8 @@ impl Allowance {
         self.log_cache_bytes
     }
 
-    /// The commands of this member's clients that are on their way through the log. Further ones
-    /// wait in the inbox; the last one admitted may exceed this.
+    /// The most that the commands of this member's clients take on their way through the log.
+    /// Further ones wait; the last one admitted may exceed this.
     pub fn pending_bytes(self) -> u64 {
         4 * MIB + self.quota_bytes / 512
     }

@@ -12,11 +12,16 @@
 //! | 4 | 0.1.1 | 4 | membership changes and restores |
 //! | 5 | 0.1.2 | 4 | shared locks, sets of locks, barriers, queue policies and large commands |
 //! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
+//! | 7 | 0.1.4 | 5 | queues, counters and sequences share the space below a ceiling |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
-/// The highest apply version that this binary supports.
+/// The highest apply version of a machine that names no other: that of release 0.1.3.
 pub const APPLY_VERSION: u32 = 6;
+
+/// The highest apply version that this binary supports.
+#[doc(hidden)]
+pub const APPLY_VERSION_LATEST: u32 = 7;
 
 /// The apply version of the first release, and the lowest that members accept.
 pub const APPLY_VERSION_FIRST: u32 = 1;
@@ -91,3 +96,8 @@ pub const QUEUE_ORDERING_SINCE: u32 = 6;
 pub const ON_DEMAND_RUNS_SINCE: u32 = 6;
 /// Changing a queue's rate limit keeps the spent tokens.
 pub const RATE_KEEPS_SPENT_TOKENS_SINCE: u32 = 6;
+
+/// Entries carry a ceiling, below which queues, counters and sequences share the space. Jobs can be
+/// redriven and rescheduled at the quota.
+#[doc(hidden)]
+pub const SHARED_SPACE_SINCE: u32 = 7;

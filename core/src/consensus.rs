@@ -5,6 +5,7 @@
 //! - a leader whose process has died is replaced before the election timeout (`failover`);
 //! - peer messages are validated first, since raft-rs panics on some invalid ones (`checks`);
 //! - appends to followers outside the fastest quorum are deferred (`deferral`);
+//! - a heartbeat response releases no more entries than the window allows (`probes`);
 //! - followers apply committed entries before persisting them (`prepare`);
 //! - old entries leave memory, and are read from disk when they are needed (`eviction`);
 //! - snapshot messages only offer checkpoints and carry no data (`offers`);
@@ -21,6 +22,7 @@ mod members;
 mod memory;
 mod offers;
 mod outgoing;
+mod probes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,6 +39,7 @@ use raft::{
 use slog::{Discard, Logger, o};
 
 pub use self::eviction::LogRead;
+pub(crate) use self::outgoing::carries_log;
 use self::{
     deferral::Deferral,
     failover::Failover,
@@ -116,6 +119,8 @@ pub(crate) struct Consensus {
     reading: BTreeSet<NodeId>,
     /// The members for which such a read has failed since the last tick.
     failed_reads: BTreeSet<NodeId>,
+    /// The followers that got a probe since the last tick.
+    probed: BTreeSet<u64>,
 }
 
 /// State that must be persisted.
@@ -206,6 +211,7 @@ impl Consensus {
             reported: Arc::default(),
             reading: BTreeSet::new(),
             failed_reads: BTreeSet::new(),
+            probed: BTreeSet::new(),
         };
         consensus.follow_log();
         consensus.draw_election_timeout();
@@ -327,12 +333,31 @@ impl Consensus {
             self.raw.campaign().ok();
         }
         self.failed_reads.clear();
+        self.probed.clear();
         self.ticks_to_offers -= 1;
         if self.ticks_to_offers == 0 {
             self.ticks_to_offers = self.raw.raft.election_timeout();
             self.repeat_offers();
         }
         self.draw_election_timeout();
+    }
+
+    /// Counts any sign of a peer as a heartbeat or its response, so that neither side gives up on
+    /// the other. It commits nothing and confirms no read.
+    pub(crate) fn hears_from(&mut self, peer: NodeId) {
+        if self.leads() {
+            if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer.0) {
+                progress.recent_active = true;
+            }
+        } else if self.leader() == Some(peer) {
+            self.step_quietly(Message {
+                msg_type: MessageType::MsgHeartbeat,
+                from: peer.0,
+                to: self.raw.raft.id,
+                term: self.term(),
+                ..Message::default()
+            });
+        }
     }
 
     /// Reports a broken connection to a peer: messages to it may have been lost.
@@ -362,15 +387,16 @@ impl Consensus {
             }
         }
         self.is_urgent |= message.msg_type == MessageType::MsgAppend && message.context.is_empty();
-        let message_type = message.msg_type;
-        if message_type == MessageType::MsgHeartbeatResponse {
-            self.allow_one_append(from);
-        }
-        if self.has_state() || message_type != MessageType::MsgTimeoutNow {
-            self.step_quietly(message);
-        }
-        if message_type == MessageType::MsgHeartbeatResponse && self.leads() {
-            self.resume_appends(from);
+        match message.msg_type {
+            MessageType::MsgHeartbeatResponse => {
+                self.step_heartbeat_response(message);
+                if self.leads() {
+                    self.resume_appends(from);
+                }
+            }
+            MessageType::MsgAppendResponse => self.step_append_response(message),
+            MessageType::MsgTimeoutNow if !self.has_state() => {}
+            _ => self.step_quietly(message),
         }
         self.draw_election_timeout();
         Ok(offered)

@@ -3,6 +3,7 @@
 //! In reading order:
 //! - [`ids`], [`limits`]: basic types and limits; [`page`]: pagination with bounded work;
 //!   [`dense`]: a compact ordered collection; [`allowance`]: how memory is divided;
+//!   `space`: how the quota is shared; `flow`: how the links are shared;
 //! - [`replica`]: one member as a step function with effects, built on `consensus` (raft-rs),
 //!   `clock` (elapsed time) and `wall_clock` (wall-clock time). The leader issues timestamps
 //!   from an `oracle`;
@@ -36,6 +37,8 @@ mod consensus;
 pub mod dense;
 mod deprecated;
 pub mod disk;
+#[doc(hidden)]
+pub mod flow;
 mod frozen;
 pub mod history;
 pub mod ids;
@@ -49,6 +52,8 @@ pub mod page;
 pub mod plant;
 pub mod replica;
 pub mod roster;
+#[doc(hidden)]
+pub mod space;
 pub mod state;
 mod wall_clock;
 pub mod watch;

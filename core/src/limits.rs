@@ -60,8 +60,9 @@ pub const FORCED_RELEASES_KEPT: usize = 1_024;
 
 /// Commands in one Raft entry.
 pub const ENTRY_COMMANDS_MAX: usize = 1_024;
-/// Bytes of commands in one Raft entry. A larger command gets an entry of its own.
-pub const ENTRY_BYTES_MAX: usize = 1 << 20;
+/// Bytes of commands in one Raft entry. A larger command gets an entry of its own. An entry is
+/// sent as a whole, so heartbeats wait for it.
+pub const ENTRY_BYTES_MAX: usize = 64 << 10;
 /// The memory that an entry takes beyond its data.
 pub const ENTRY_OVERHEAD_BYTES: usize = 192;
 /// The default limit on the size of a command, in bytes.
@@ -127,7 +128,8 @@ pub const RECORD_OVERHEAD_BYTES: u64 = 380;
 pub const SESSION_OVERHEAD_BYTES: u64 = 640;
 /// The default quota: above this state size, commands that would grow the state are rejected.
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
-/// The leader starts to drop history for space once less than 1/n of the quota is free.
+/// The leader starts to drop history for space once less than 1/n of the quota is free. Queues,
+/// counters and sequences leave that much to sessions, locks and elections.
 pub const QUOTA_PARTS_FREE: u64 = 16;
 /// Entries between comparisons of the members' states.
 pub const DIGEST_EVERY: u64 = 128;
@@ -160,6 +162,10 @@ pub const REQUESTS_PER_PLACE_MAX: usize = 8;
 pub const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 /// Bytes of entries in one append message.
 pub const APPEND_BYTES_MAX: u64 = 1 << 20;
+/// Bytes of messages that a peer connection sends at once; a heartbeat waits for one such frame.
+/// Appends are split to this size, but entries are not.
+#[doc(hidden)]
+pub const FRAME_BYTES: u64 = ENTRY_BYTES_MAX as u64;
 /// Appends in flight to one follower. Fewer if it lacks more than [`BACKLOG_BYTES_MAX`].
 pub const APPENDS_INFLIGHT_MAX: usize = 32;
 /// Bytes of entries that a follower may lack before fewer appends are in flight to it.
@@ -234,7 +240,7 @@ pub const JOB_LABEL_BYTES_MAX: usize = 1_024;
 pub const JOB_AWAITED_MAX: usize = 16;
 /// Bytes of a job's result. A longer one is dropped.
 pub const JOB_RESULT_BYTES_MAX: usize = 64 << 10;
-/// Retained jobs and results may use 1/n of the quota: a quarter of the share for all records.
+/// Retained jobs and results may use 1/n of the quota.
 pub const QUOTA_PARTS_RESULTS: u64 = 8;
 /// At the quota, sessions can still be opened while they use less than 1/n of it.
 pub const QUOTA_PARTS_SESSIONS: u64 = 16;

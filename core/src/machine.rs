@@ -25,6 +25,7 @@ use crate::{
     records::Records,
     requests::RequestStatus,
     session::{EndReason, Session, Sessions},
+    space::{Consumer, Footprint, Space},
     system::{ForcedRelease, System},
 };
 
@@ -47,10 +48,16 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     /// The result of a query.
     type QueryResult: fmt::Debug + Clone + PartialEq;
 
-    /// The highest apply version that this machine supports, at most [`APPLY_VERSION`]. A cluster
+    /// The highest apply version that this machine supports, by default [`APPLY_VERSION`]. A cluster
     /// with such a member goes no higher.
     fn apply_version_max() -> u32 {
         APPLY_VERSION
+    }
+
+    /// What the index knows about the machine's size.
+    #[doc(hidden)]
+    fn footprint(&self) -> Footprint {
+        Footprint::default()
     }
 
     /// Builds the index from keys and records. Must equal the incrementally maintained index.
@@ -336,6 +343,7 @@ pub struct Context<'a> {
     /// The records without history, with this command's writes on top.
     pub records: Overlay<'a>,
     state: View<'a>,
+    footprint: Footprint,
     staged: Staged,
 }
 
@@ -358,16 +366,18 @@ pub(crate) struct Staged {
     pub(crate) withdrawn: Option<(SessionId, u64)>,
     pub(crate) forced: Option<ForcedRelease>,
     pub(crate) gives_back: bool,
+    pub(crate) lacks_space: bool,
     pub(crate) events: Vec<(Category, history::Event)>,
 }
 
 impl<'a> Context<'a> {
-    pub(crate) fn new(state: View<'a>) -> Self {
+    pub(crate) fn new(state: View<'a>, footprint: Footprint) -> Self {
         let overlay = state.keyspace.overlay();
         Self {
             records: state.records.overlay(overlay.revision()),
             overlay,
             state,
+            footprint,
             staged: Staged::default(),
         }
     }
@@ -406,6 +416,21 @@ impl<'a> Context<'a> {
     /// Whether records without history should not grow.
     pub fn lacks_room(&self) -> bool {
         self.state.system.lacks_room
+    }
+
+    /// The use of the quota before this command; `None` if the entry predates apply version 7.
+    #[doc(hidden)]
+    pub fn space(&self) -> Option<Space> {
+        let system = self.state.system;
+        let (quota, ceiling) = (system.quota_bytes, system.ceiling_bytes);
+        (ceiling != 0).then(|| Space::new(self.state, self.footprint, quota, ceiling))
+    }
+
+    /// Declares that the command adds these bytes. Core rejects it if the consumer may not grow.
+    #[doc(hidden)]
+    pub fn needs_space(&mut self, consumer: Consumer, bytes: u64) {
+        let is_admitted = |space: Space| space.admits_other(consumer, bytes);
+        self.staged.lacks_space |= !self.space().is_none_or(is_admitted);
     }
 
     /// The quota of the leader that proposed this entry; 0 before apply version 5.

@@ -39,7 +39,6 @@ use self::{
     responders::Responders,
     scans::Scans,
     shared::Shared,
-    window::Window,
 };
 pub use self::{
     handle::{Handle, Sent},
@@ -51,6 +50,7 @@ use crate::{
     allowance::Allowance,
     checkpoint::{Part, Schedule, Sink, Writer},
     disk::{Disk, RangeReader},
+    flow::Window,
     ids::{Index, LogTime, NodeId, RequestNumber},
     log::{Batch, Evicted, Log, LogError, Recovered},
     machine::Machine,
@@ -189,6 +189,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         log: Some(log),
         log_reader: None,
         window: Window::new(allowance),
+        window_leader: None,
         scans: Scans::new(allowance.in_flight_bytes()),
         unsaved: Vec::new(),
         handed: 0,
@@ -223,7 +224,9 @@ pub struct Node<M: Machine, D: Disk> {
     log: Option<Log<D>>,
     /// `None` if the whole log stays in memory.
     log_reader: Option<LogReader>,
-    window: Window<M>,
+    window: Window<Queued<M>>,
+    /// The leader for which the window has adapted.
+    window_leader: Option<NodeId>,
     scans: Scans<M>,
     /// Batches for the next [`Save`].
     unsaved: Vec<Batch>,
@@ -403,6 +406,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.send(messages);
         let has_responses = !responses.is_empty();
         for (number, response) in responses {
+            if matches!(response, Err(Failure::OutcomeUnknown)) {
+                let until_us = self.iteration_us + 3 * self.election_us;
+                self.window.timed_out(number, until_us);
+            }
             self.responders.respond(number, response, applied);
         }
         for number in self.replica.newly_queued() {
@@ -432,8 +439,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.drive_checkpoints();
         self.start_log_reads();
         let is_pending = |number| self.replica.is_pending(number);
-        self.window.release(self.replica.now_us(), is_pending);
+        self.window.release(self.iteration_us, is_pending);
         self.scans.release(is_pending);
+        let leader = self.replica.status().leader;
+        if mem::replace(&mut self.window_leader, leader) != leader {
+            self.window.reset();
+        }
         let Some(give_up_us) = self.give_up_us else {
             return Ok(Progress::GoOn);
         };
@@ -454,13 +465,21 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     fn inputs(&mut self, mut inbox: Inbox<M>) -> Vec<Input<M>> {
         let mut inputs = mem::take(&mut inbox.peers);
+        let leader = self.window_leader;
+        if (inputs.iter()).any(|it| matches!(it, Input::PeerLost { peer } if leader == Some(*peer)))
+        {
+            self.window.reset();
+        }
+        for peer in mem::take(&mut inbox.sending) {
+            self.replica.peer_is_sending(peer);
+        }
         // First, or large commands would always have taken the room.
         if let Some(scan) = self.scans.next(self.window.has_room()) {
             inputs.push(self.start(scan));
             self.scans.start(self.last_number);
         }
-        while let Some(request) = self.window.next() {
-            inputs.push(self.start(request));
+        while let Some(decision) = self.window.pop(self.iteration_us) {
+            inputs.extend(self.carry_out(decision));
         }
         while let Some(request) = self.scans.next_uncounted() {
             inputs.extend(self.admit(request));
@@ -481,14 +500,18 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Starts a request, unless it has to wait or is rejected.
     fn admit(&mut self, request: Queued<M>) -> Option<Input<M>> {
         let decision = match self.scans.admit(request, self.replica.state().keyspace()) {
-            Decision::Start(request) => self.window.admit(request),
+            Decision::Start(request) => window::admit(&mut self.window, request, self.iteration_us),
             decision => decision,
         };
+        self.carry_out(decision)
+    }
+
+    fn carry_out(&mut self, decision: Decision<M>) -> Option<Input<M>> {
         match decision {
             Decision::Start(request) => return Some(self.start(request)),
             Decision::Queued => {}
-            Decision::Rejected(respond) => {
-                respond.fail(Failure::Overloaded);
+            Decision::Rejected(request) => {
+                request.respond.fail(Failure::Overloaded);
                 (self.responded)();
             }
         }
@@ -498,7 +521,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Numbers a request. The leader runs this member's commands only in the order of their numbers.
     fn start(&mut self, queued: Queued<M>) -> Input<M> {
         self.last_number += 1;
-        self.window.start(self.last_number, &queued);
+        if queued.flow.is_some() {
+            (self.window).start(self.last_number, queued.bytes as u64, self.iteration_us);
+        }
         (self.responders).start(self.last_number, queued.respond, self.iteration_us);
         if let Some(address) = queued.address {
             self.replica.attribute(self.last_number, address);
@@ -533,6 +558,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let (shared, replica) = (&self.shared, &self.replica);
         (shared.log_cache_bytes).store(replica.log_cache_bytes(), Ordering::Relaxed);
         (shared.is_disk_slow).store(replica.is_disk_slow(), Ordering::Relaxed);
+        let space = replica.space();
+        (shared.projected_bytes).store(space.projected_bytes(), Ordering::Relaxed);
+        (shared.is_short_of_space).store(space.is_short(), Ordering::Relaxed);
         *unpoisoned(shared.watch_buffer.lock()) = replica.watch_buffer();
         // Cleared before the status is published, and set after it.
         let knows_users = replica.knows_users();
@@ -553,8 +581,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 impl<M: Machine, D: Disk> Drop for Node<M, D> {
     fn drop(&mut self) {
         let mut inbox = self.shared.close();
-        let queued = inbox.take_requests().map(|queued| queued.respond);
-        for respond in self.window.close().chain(self.scans.close()).chain(queued) {
+        let queued = self.window.close().chain(inbox.take_requests());
+        for respond in queued.map(|it| it.respond).chain(self.scans.close()) {
             respond.fail(Failure::ShuttingDown);
         }
         // The replica has accepted these requests, so they may still be applied.

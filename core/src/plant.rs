@@ -171,6 +171,14 @@ plants! {
     PurgeNewerJobs "purge-newer-jobs" 1,
     FreeAKeyEarly "free-a-key-early" 1,
     LetAJobWaitTooLong "let-a-job-wait-too-long" 1,
+    FixTheWindow "fix-the-window" 1,
+    TakeNoTurns "take-no-turns" 1,
+    UseOneLane "use-one-lane" 1,
+    StopAllQueues "stop-all-queues" 1,
+    ReserveNothingForJobs "reserve-nothing-for-jobs" 4,
+    KeepWholeErrors "keep-whole-errors" 4,
+    LetAStuckStageGrow "let-a-stuck-stage-grow" 10,
+    LetSequencesFillTheQuota "let-sequences-fill-the-quota" 9,
 }
 
 /// The planted bugs that show only during membership changes.

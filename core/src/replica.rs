@@ -357,13 +357,9 @@ impl<M: Machine> Replica<M> {
             || !self.hashings.is_empty()
     }
 
-    /// When this iteration began, by CLOCK_BOOTTIME.
-    pub(crate) fn now_us(&self) -> u64 {
-        self.now.boot_us
-    }
-
     /// Whether this command was accepted, and has neither been applied nor failed.
-    pub(crate) fn is_pending(&self, command: RequestNumber) -> bool {
+    #[doc(hidden)]
+    pub fn is_pending(&self, command: RequestNumber) -> bool {
         self.clients.commands.contains_key(&command)
     }
 
@@ -402,7 +398,7 @@ impl<M: Machine> Replica<M> {
             || (has_reads && self.consensus.has_state())
             || !self.arrived.commands.is_empty()
             || self.consensus.has_ready()
-            || (self.reads.has_fresh() && self.can_confirm())
+            || (self.reads.needs_round(self.now.boot_us) && self.can_confirm())
         {
             return self.now.boot_us;
         }

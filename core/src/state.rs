@@ -400,6 +400,7 @@ impl<M: Machine> State<M> {
             self.system.lacks_room = false;
             self.system.is_busy = false;
             self.system.quota_bytes = 0;
+            self.system.ceiling_bytes = 0;
         }
         self.applied = index;
         self.term = term;
@@ -700,7 +701,7 @@ impl<M: Machine> State<M> {
         match self.machine.execute(&mut context, command) {
             Ok(executed) => {
                 let (written, staged) = context.into_parts();
-                if !staged.gives_back && self.lacks_space_for(&written) {
+                if staged.lacks_space || !staged.gives_back && self.lacks_space_for(&written) {
                     return Outcome::Done(AnswerBody::NoSpace);
                 }
                 let changes = self.keep(written);
@@ -738,7 +739,7 @@ impl<M: Machine> State<M> {
     }
 
     fn context(&self) -> Context<'_> {
-        Context::new(self.view())
+        Context::new(self.view(), self.machine.footprint())
     }
 
     fn keep_staged(&mut self, staged: Staged) {

@@ -2,6 +2,12 @@
 groups:
   - name: conclave
     rules:
+      - alert: ConclaveDown
+        # The first part names a cluster among several, for a day. The second never ends.
+        expr: (group by (job) (last_over_time(conclave_info[1d])) unless group by (job) (conclave_info)) or on () absent(conclave_info)
+        for: 15s
+        annotations:
+          summary: "no member of {{ or $labels.job \"any cluster\" }} responds"
       - alert: ConclaveNoLeader
         expr: conclave_has_leader == 0
         for: 15s
@@ -28,10 +34,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps {{ $value | humanize1024 }}B of log, for a member that is away"
       - alert: ConclaveQuota
-        # 80 % of the default of quota-backend-bytes.
-        expr: conclave_alarm_nospace == 1 or conclave_state_bytes > 0.8 * 2 ^ 31
+        expr: conclave_alarm_nospace == 1 or conclave_state_bytes > 0.8 * etcd_server_quota_backend_bytes
         annotations:
           summary: "the state of {{ $labels.instance }} is at its quota, or close to it"
+      - alert: ConclaveSpaceShort
+        expr: >-
+          topk by (job) (1, max by (job, queue) (conclave_queue_bytes{queue!="_conclave/other"}))
+          and on (job) max by (job) (conclave_space_short) == 1
+          or on (job) max by (job) (conclave_space_short) == 1
+        annotations:
+          summary: "space is short, so large queues reject jobs; the largest is {{ or $labels.queue \"unknown\" }}"
       - alert: ConclaveClock
         expr: abs(conclave_clock_ahead_seconds) > 1
         for: 10s
@@ -48,14 +60,14 @@ groups:
           summary: "queue {{ $labels.queue }}: a job has waited for {{ $value | humanizeDuration }}, and nobody takes it"
       - alert: ConclaveQueueStuck
         expr: >-
-          max by (job, queue) (conclave_queue_jobs{status=~"ready|claimed"}) > 0
+          max by (job, queue) (conclave_queue_jobs{status=~"ready|claimed",queue!="_conclave/other"}) > 0
           and max by (job, queue) (increase(conclave_queue_events_total{event="done"}[15m])) == 0
         for: 15m
         annotations:
           summary: "queue {{ $labels.queue }} has jobs, but has completed none for 15 minutes"
       - alert: ConclaveJobsFail
         expr: >-
-          max by (job, queue) (rate(conclave_queue_events_total{event="failed"}[10m]))
+          max by (job, queue) (rate(conclave_queue_events_total{event="failed",queue!="_conclave/other"}[10m]))
           > max by (job, queue) (rate(conclave_queue_events_total{event="done"}[10m]))
         for: 15m
         annotations:

@@ -7,9 +7,10 @@ use std::{env, io, io::Write as _, process::ExitCode};
 
 use bytes::Bytes;
 use conclave_core::{
-    APPLY_VERSION,
+    apply_version::APPLY_VERSION_LATEST,
     machine::Outcome,
     replica::{Answer, AnswerBody},
+    space::Space,
     state::State,
 };
 use conclave_primitives::{
@@ -52,7 +53,7 @@ impl Recorder {
             log: Vec::new(),
             sessions: Vec::new(),
         };
-        let version = APPLY_VERSION;
+        let version = APPLY_VERSION_LATEST;
         recorder.entry(vec![Body::RaiseApplyVersion(RaiseApplyVersion { version })]);
         let open = Body::OpenSession(OpenSession {
             ttl_ms: 10_000,
@@ -84,6 +85,7 @@ impl Recorder {
                 log_time_ms: index,
                 agreed_date_ms: 1_800_000_000_000 + index,
                 quota_bytes: 1 << 30,
+                ceiling_bytes: Space::ceiling(1 << 30, 0),
                 ..Stamp::default()
             }),
             commands: bodies.into_iter().zip(0..).map(command).collect(),

@@ -9,14 +9,16 @@ mod wire;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{GUARDS_SINCE, LOCK_SETS_SINCE},
+    apply_version::{APPLY_VERSION_LATEST, GUARDS_SINCE, LOCK_SETS_SINCE},
     auth::{Denied, Permit},
+    flow::Flow,
     history::{self, Recorder},
     ids::{LogTime, SessionId},
     keyspace::{Keyspace, Overlay, Record},
     machine::{Cause, Changes, Context, Executed, Machine, NamedSessions, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
+    space::Footprint,
 };
 use conclave_proto::internal::{self, Guard, Request};
 pub use wire::command;

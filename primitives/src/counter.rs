@@ -28,6 +28,7 @@ use conclave_core::{
     planted,
     records::Records,
     session::EndReason,
+    space::Consumer,
 };
 use conclave_proto::internal::{
     Counter, CounterAdd, CounterAnswer, CounterCommand, CounterSet, Request,
@@ -273,6 +274,8 @@ impl Primitive for Counters {
                 if wait.wait_ms == Some(0) {
                     return Err(Rejection::WaitTimedOut);
                 }
+                let bytes = limits::RECORD_OVERHEAD_BYTES + key.len() as u64;
+                context.needs_space(Consumer::Records, bytes);
                 let wait = Wait {
                     name: &command.name,
                     session,
@@ -502,7 +505,11 @@ fn write(
             context.gives_back();
             record.lease
         }
-        None => binds,
+        None => {
+            let bytes = limits::RECORD_OVERHEAD_BYTES + key.len() as u64;
+            context.needs_space(Consumer::Records, bytes);
+            binds
+        }
     };
     let value = Counter { value }.encode_to_vec();
     context.records.put(key, value.into(), session);

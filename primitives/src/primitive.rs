@@ -7,6 +7,7 @@ use std::fmt;
 use bytes::Bytes;
 use conclave_core::{
     auth::{Denied, Permit},
+    flow::Flow,
     history::Recorder,
     ids::{LogTime, SessionId},
     keyspace::{Keyspace, Overlay, Record},
@@ -41,6 +42,13 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     /// Whether the command frees resources, like a release. Such commands take priority, and an
     /// overloaded server does not reject them.
     fn frees(command: &Self::Command) -> bool;
+
+    /// The flow of a command that carries users' data, however little. Other commands are limited
+    /// only if they are large.
+    #[doc(hidden)]
+    fn flow(_command: &Self::Command) -> Option<Flow> {
+        None
+    }
 
     /// Checks that the caller may run this command.
     fn permits(

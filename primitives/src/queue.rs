@@ -18,6 +18,8 @@
 //!   gets none.
 //! - An attempt can have a timeout, which extensions do not move. Cancelling deletes a job even if
 //!   it is claimed. A completed or cancelled job can be retained for a while with its result.
+//! - When space is short, the largest queues stop growing first. Claims and reports always work,
+//!   since each job has reserved the space for its state.
 //!
 //! **Invariants.** A job has at most one claim and is never claimed before it is due. No worker
 //! waits while the limits allow a job to be claimed. A job stays until it is completed or deleted.
@@ -30,6 +32,7 @@ mod claim_order;
 mod claims;
 mod commands;
 mod conflict;
+mod cost;
 mod entry;
 mod error;
 mod find;
@@ -46,6 +49,7 @@ mod replace;
 mod reports;
 mod results;
 mod retries;
+mod room;
 mod schedules;
 mod settings;
 mod status;
@@ -59,6 +63,7 @@ use conclave_core::{
         QUEUES_SINCE,
     },
     auth::{Denied, Permit},
+    flow::Flow,
     history::Recorder,
     ids::{LogTime, Revision, SessionId},
     keyspace::{Keyspace, Record},
@@ -66,6 +71,7 @@ use conclave_core::{
     machine::{Cause, Changes, Context, Executed, NamedSessions, Outcome, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
+    space::Footprint,
     system::System,
 };
 use conclave_proto::internal::{
@@ -78,7 +84,7 @@ pub use self::{
     calendar::{Calendar, Interval, more_dates, upcoming},
     commands::Numbers,
     conflict::Conflict,
-    error::Error,
+    error::{Error, Shortage},
     find::{Found, Search, SearchStep},
     index::JobNumber,
     progress::{BatchInfo, BatchQuery},
@@ -148,7 +154,7 @@ pub enum Rejection {
     StaleClaims(Vec<JobClaim>),
     /// This queue is full, unless [`Rejection::conflict`] returns another reason.
     Full(String),
-    /// The queue already has `limits::QUEUE_WAITS_MAX` waiting requests.
+    /// The queue already has `limits::QUEUE_WAITS_MAX` waiting requests, or space is short.
     TooManyWaits,
     /// The session already has `limits::SESSION_JOBS_MAX` jobs.
     TooManyJobs,
@@ -187,6 +193,12 @@ pub enum End {
     Done,
     Dead,
     Cancelled,
+}
+
+impl Queues {
+    pub(crate) fn footprint(&self) -> Footprint {
+        self.0.footprint()
+    }
 }
 
 impl Primitive for Queues {
@@ -270,6 +282,15 @@ impl Primitive for Queues {
         }
     }
 
+    fn flow(command: &QueueCommand) -> Option<Flow> {
+        match command.command.as_ref()? {
+            Command::Put(put) => put.jobs.first().map(|job| Flow::queue(&job.queue)),
+            Command::Finish(finish) => reports::flow(finish),
+            Command::Schedule(it) => Some(Flow::queue(&it.schedule.as_ref()?.job.as_ref()?.queue)),
+            _ => None,
+        }
+    }
+
     fn reach(command: &QueueCommand) -> usize {
         match &command.command {
             Some(Command::Put(put)) => put.jobs.iter().map(records_of).sum(),
@@ -320,6 +341,13 @@ impl Primitive for Queues {
                 queue: conflict.reserved_name(subject),
                 ..kept(Kept::Full)
             },
+            Err(Error::Full(shortage, queue)) => QueueAnswer {
+                queue: queue.clone(),
+                ..kept(match shortage {
+                    Shortage::OwnLimit => Kept::AtOwnLimit,
+                    Shortage::SharedSpace => Kept::OutOfSharedSpace,
+                })
+            },
         }
     }
 
@@ -339,6 +367,10 @@ impl Primitive for Queues {
             Kept::Taken => Ok(Reply::Taken(kept.numbers.into_iter().map(again).collect())),
             Kept::StaleClaims => Err(Rejection::StaleClaims(kept.stale)),
             Kept::Full => Err(Rejection::Full(kept.queue)),
+            Kept::AtOwnLimit => return Some(Err(Error::Full(Shortage::OwnLimit, kept.queue))),
+            Kept::OutOfSharedSpace => {
+                return Some(Err(Error::Full(Shortage::SharedSpace, kept.queue)));
+            }
             Kept::Stepped => Ok(Reply::Stepped {
                 changed: *kept.numbers.first()? as usize,
                 after: kept.after,
@@ -587,7 +619,10 @@ impl Rejection {
             Self::TooManyWaits => Described::new(
                 Kind::ResourceExhausted,
                 "TOO_MANY_WAITS",
-                format!("the queue already has {} waiters", limits::QUEUE_WAITS_MAX),
+                format!(
+                    "the queue already has {} waiters, or the quota has no space for more",
+                    limits::QUEUE_WAITS_MAX
+                ),
             ),
             Self::TooManyJobs => Described::new(
                 Kind::ResourceExhausted,

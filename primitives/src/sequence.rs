@@ -11,6 +11,7 @@ use bytes::Bytes;
 use conclave_core::{
     apply_version::SEQUENCES_SINCE,
     auth::{Denied, Permit},
+    flow::Flow,
     history::Recorder,
     ids::{LogTime, SessionId},
     keyspace::{KeyRange, Keyspace, Record},
@@ -19,6 +20,7 @@ use conclave_core::{
     planted,
     records::Records,
     session::EndReason,
+    space::Consumer,
 };
 use conclave_proto::internal::{
     Request, Sequence, SequenceAnswer, SequenceCommand, SequenceNext, sequence_answer::Answer,
@@ -106,6 +108,10 @@ impl Primitive for Sequences {
 
     fn frees(command: &SequenceCommand) -> bool {
         matches!(command.command, Some(Command::Forget(_)))
+    }
+
+    fn flow(command: &SequenceCommand) -> Option<Flow> {
+        matches!(command.command, Some(Command::Next(_))).then(|| Flow::sequence(&command.name))
     }
 
     fn request(command: &SequenceCommand) -> Option<(SessionId, &Request)> {
@@ -208,6 +214,9 @@ fn put_next(context: &mut Context<'_>, name: &str, next: SequenceNext) -> Result
     let is_free = |number: &u64| context.overlay.get(&key(name, *number)).is_none();
     let number = (newest + 1..).find(is_free).expect("a free number exists");
     let value = Sequence { newest: number }.encode_to_vec();
+    // The key, and the record of a new sequence.
+    let bytes = 2 * (limits::RECORD_OVERHEAD_BYTES + name.len() as u64) + next.value.len() as u64;
+    context.needs_space(Consumer::Keys, bytes);
     context.records.put(record, value.into(), None);
     context.overlay.put(key(name, number), next.value, lease);
     Ok(Reply::Next(number))

@@ -10,15 +10,16 @@ use std::alloc::System;
 use bytes::Bytes;
 use cap::Cap;
 use conclave_core::{
-    machine::Outcome,
+    machine::{Machine as _, Outcome},
     replica::{Answer, AnswerBody},
     state::State,
 };
-use conclave_primitives::Coordinator;
+use conclave_primitives::{Coordinator, coordinator, queue};
 use conclave_proto::internal::{
-    Command, DeleteRange, Entry, LockAcquire, LockRelease, OpenSession, Operation, Origin, Put,
-    Request, Stamp, Txn, command::Body, operation::Operation as Kind,
-    primitive_command::Contention as Primitive,
+    Command, DeleteRange, Entry, JobClaim, JobNack, LockAcquire, LockRelease, NewJob, OpenSession,
+    Operation, Origin, Put, QueueCommand, QueueFinish, QueuePut, QueueTake, Request, Stamp, Txn,
+    command::Body, operation::Operation as Kind, primitive_command::Contention as Primitive,
+    queue_command,
 };
 use prost::Message as _;
 
@@ -96,7 +97,7 @@ fn secret(number: u64) -> Vec<u8> {
 }
 
 fn acquire(name: String, session_id: i64, number: u64) -> Body {
-    conclave_primitives::coordinator::command(Primitive::LockAcquire(LockAcquire {
+    coordinator::command(Primitive::LockAcquire(LockAcquire {
         name,
         session_id,
         request: Some(Request {
@@ -198,7 +199,7 @@ fn released_locks() -> Fixture {
         });
         let tokens: Vec<_> = tokens.collect();
         made.run(tokens.into_iter().enumerate().map(|(at, token)| {
-            conclave_primitives::coordinator::command(Primitive::LockRelease(LockRelease {
+            coordinator::command(Primitive::LockRelease(LockRelease {
                 name: name(at),
                 session_id: sessions[at],
                 token,
@@ -209,10 +210,63 @@ fn released_locks() -> Fixture {
     made
 }
 
+fn of_queue(command: queue_command::Command) -> Body {
+    coordinator::command(QueueCommand {
+        command: Some(command),
+        ..QueueCommand::default()
+    })
+}
+
+/// Jobs of 100 bytes, each with the given queue, and the given name as its group and key.
+fn jobs(place: fn(u32) -> (String, String)) -> Fixture {
+    let mut made = Fixture::new();
+    made.run((0..20_000).map(place).map(|(queue, group)| {
+        let job = NewJob {
+            queue,
+            key: group.clone(),
+            group,
+            body: vec![7; 100].into(),
+            ..NewJob::default()
+        };
+        of_queue(queue_command::Command::Put(QueuePut { jobs: vec![job] }))
+    }));
+    made
+}
+
+fn failed(mut made: Fixture) -> Fixture {
+    loop {
+        let take = queue_command::Command::Take(QueueTake {
+            queue: "q".to_owned(),
+            max: 1_000,
+            wait_ms: Some(0),
+            ..QueueTake::default()
+        });
+        let taken = match made.run([of_queue(take)]).remove(0).map(|it| it.body) {
+            Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(
+                queue::Reply::Taken(taken),
+            )))) if !taken.is_empty() => taken,
+            _ => return made,
+        };
+        let nacks = taken.iter().map(|it| JobNack {
+            claim: Some(JobClaim {
+                number: it.number,
+                token: it.token,
+            }),
+            error: "e".repeat(64),
+            ..JobNack::default()
+        });
+        made.run([of_queue(queue_command::Command::Finish(QueueFinish {
+            nacks: nacks.collect(),
+            ..QueueFinish::default()
+        }))]);
+    }
+}
+
 #[test]
+#[expect(clippy::print_stdout, reason = "the sizing page quotes these figures")]
 fn the_reported_state_size_is_close_to_the_allocated_memory() {
     type Make = fn() -> Fixture;
-    let mixes: [(&str, Make); 8] = [
+    let mixes: [(&str, Make); 12] = [
         ("plain keys", plain_keys),
         ("versions of few keys", versions_of_few_keys),
         ("deleted keys", deleted_keys),
@@ -221,16 +275,27 @@ fn the_reported_state_size_is_close_to_the_allocated_memory() {
         ("released locks", released_locks),
         ("sessions with a lock each", sessions_with_a_lock_each),
         ("waiters", waiters),
+        ("failed jobs", || {
+            failed(jobs(|_| ("q".into(), String::new())))
+        }),
+        ("failed groups", || {
+            failed(jobs(|at| ("q".into(), at.to_string())))
+        }),
+        ("queues", || jobs(|at| (at.to_string(), String::new()))),
+        ("queues with a group", || {
+            jobs(|at| (at.to_string(), "g".into()))
+        }),
     ];
     let (mut measured, mut is_off) = (Vec::new(), false);
     for (name, make) in mixes {
         let before = ALLOCATOR.allocated();
         let made = make();
         let takes = (ALLOCATOR.allocated() - before) as u64;
-        let counts = made.state.bytes();
+        let counts = made.state.bytes() + made.state.machine().footprint().uncounted_bytes;
         measured.push(format!("{name}: takes {takes} bytes, counts for {counts}"));
         is_off |= takes.saturating_sub(counts) * 100 > takes * OVER_PERCENT_MAX;
         is_off |= counts.saturating_sub(takes) * 100 > takes * UNDER_PERCENT_MAX;
     }
+    println!("{measured:#?}");
     assert!(!is_off, "{measured:#?}");
 }

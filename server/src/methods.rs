@@ -2,7 +2,7 @@
 
 mod table;
 
-use conclave_core::{APPLY_VERSION, limits};
+use conclave_core::{apply_version::APPLY_VERSION_LATEST, limits};
 pub(crate) use table::with_methods;
 
 macro_rules! row {
@@ -60,7 +60,13 @@ macro_rules! define_methods {
 /// fields of that apply version reject it. Returns the label if this binary knows them.
 pub(crate) fn label_of(name: &str) -> &str {
     match name.split_once('@') {
-        Some((label, version)) if version.parse().is_ok_and(|it: u32| it <= APPLY_VERSION) => label,
+        Some((label, version))
+            if version
+                .parse()
+                .is_ok_and(|it: u32| it <= APPLY_VERSION_LATEST) =>
+        {
+            label
+        }
         _ => name,
     }
 }
@@ -190,8 +196,8 @@ mod tests {
     #[test]
     fn a_name_may_ask_for_a_version_that_this_binary_knows() {
         let named = |version| Method::named(&format!("Barrier/Wait@{version}"));
-        assert_eq!(named(APPLY_VERSION), Some(Method::BarrierWait));
-        assert_eq!(named(APPLY_VERSION + 1), None);
+        assert_eq!(named(APPLY_VERSION_LATEST), Some(Method::BarrierWait));
+        assert_eq!(named(APPLY_VERSION_LATEST + 1), None);
     }
 
     #[test]

@@ -259,6 +259,10 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) watch_buffer: SharedBuffer,
     pub(crate) links: Vec<LinkReport>,
     pub(crate) queues: &'a [QueueInfo],
+    /// The size of each of `queues`.
+    pub(crate) queue_bytes: &'a [u64],
+    pub(crate) projected_bytes: u64,
+    pub(crate) is_short_of_space: bool,
     /// Certificate expiry times, in Unix seconds.
     pub(crate) certificates: Vec<(Port, i64)>,
 }
@@ -272,6 +276,7 @@ impl Metrics {
         render_status(&mut page, snapshot);
         render_budget(&mut page, &snapshot.budget, snapshot.watch_buffer);
         render_queues(&mut page, snapshot.queues);
+        render_space(&mut page, snapshot);
         page.one(CONNECTIONS, load(&self.connections));
         page.begin(PLAIN);
         for port in Port::ALL {
@@ -419,6 +424,15 @@ fn render_budget(page: &mut Page, budget: &budget::Report, watch: SharedBuffer) 
     page.one(BUDGET_EVICTIONS, budget.evictions);
 }
 
+fn render_space(page: &mut Page, snapshot: &Snapshot<'_>) {
+    page.one(PROJECTED_BYTES, snapshot.projected_bytes);
+    page.one(SPACE_SHORT, u8::from(snapshot.is_short_of_space));
+    page.begin(QUEUE_BYTES);
+    for (queue, bytes) in snapshot.queues.iter().zip(snapshot.queue_bytes) {
+        page.series(QUEUE_BYTES, &[("queue", &queue.name)], bytes);
+    }
+}
+
 fn render_queues(page: &mut Page, queues: &[QueueInfo]) {
     page.begin(QUEUE_JOBS);
     for queue in queues {
@@ -507,6 +521,9 @@ mod tests {
             budget: budget::Report::default(),
             watch_buffer: SharedBuffer::default(),
             queues: &[],
+            queue_bytes: &[],
+            projected_bytes: 0,
+            is_short_of_space: false,
             certificates: vec![(Port::Peers, 7)],
         })
     }

@@ -15,6 +15,7 @@ mod listeners;
 mod log;
 mod memory_limit;
 pub mod shutdown;
+mod space;
 mod startup;
 pub mod systemd;
 mod wiring;
@@ -272,6 +273,9 @@ impl Server {
         tokio::spawn(async move { mailbox.deliver().await });
         tokio::spawn(caller::as_member(schedules::keep(Arc::clone(&context))));
         tokio::spawn(caller::as_member(backups::keep_saving(Arc::clone(
+            &context,
+        ))));
+        tokio::spawn(caller::as_member(space::warn_while_short(Arc::clone(
             &context,
         ))));
         tokio::spawn(eviction::evict_stalled_readers(Arc::clone(&context)));

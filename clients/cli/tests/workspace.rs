@@ -55,8 +55,8 @@ const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "hyper", "async-trait", "fu
 const LAYERS: [(&str, &str); 6] = [
     (
         "core/src",
-        "deprecated > node > replica > checkpoint > state > answer > machine > browse system watch > history \
-         > auth records > keyspace liveness > consensus plant session wall_clock \
+        "deprecated > node > replica > checkpoint > state > answer > machine space > browse system watch > history \
+         > auth records > flow keyspace liveness > consensus plant session wall_clock \
          > allowance clock log page requests roster > apply_version dense disk frozen ids limits oracle",
     ),
     (

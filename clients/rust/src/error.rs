@@ -92,8 +92,9 @@ pub enum Error {
         /// The counter's current value.
         value: i64,
     },
-    /// The queue has reached its job or byte limit; nothing was enqueued.
-    #[error("the queue `{queue}` is full")]
+    /// The queue has reached its job or byte limit, or is too large for the space that is left in
+    /// the quota; nothing was enqueued.
+    #[error("the queue `{queue}` is full: it is at its own limit, or the quota is nearly used up")]
     QueueFull {
         /// The name of the queue.
         queue: String,

@@ -25,7 +25,7 @@ impl FirstCheckpoint {
 
     /// The apply version with which a cluster starts from data of version `old`, which is 0 for etcd's.
     /// It stays the same, so that the release that wrote the data can run the new cluster too. Older
-    /// data is upgraded, since a restore by its rules would repeat job numbers.
+    /// data is upgraded to version 6, since a restore by its rules would repeat job numbers.
     pub fn apply_version(old: u32) -> u32 {
         match old {
             0..RESTORE_NUMBERING_SINCE => APPLY_VERSION,

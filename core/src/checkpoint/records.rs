@@ -17,7 +17,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::{FrozenState, Part};
 use crate::{
     apply_version::{
-        APPLY_VERSION, HISTORY_SINCE, MEMBERSHIP_CHANGES_SINCE, RECORDS_SINCE, WRITE_ORDERS_SINCE,
+        APPLY_VERSION_LATEST, HISTORY_SINCE, MEMBERSHIP_CHANGES_SINCE, RECORDS_SINCE,
+        WRITE_ORDERS_SINCE,
     },
     ids::{NodeId, Revision, SessionId, WaiterId},
     keyspace::{FrozenKeys, Record, Versions, WriteOrder},
@@ -257,7 +258,7 @@ impl Reader {
     pub fn finish(self) -> Result<FrozenState, Invalid> {
         let manifest = self.verifier.finish()?;
         let needed = self.system.apply_version();
-        if needed > APPLY_VERSION {
+        if needed > APPLY_VERSION_LATEST {
             return Err(Invalid::ApplyVersion { needed });
         }
         let CheckpointManifest {
@@ -568,6 +569,7 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         log_time,
         wall_ms,
         lacks_room: _,
+        ceiling_bytes: _,
         quota_bytes: _,
         is_busy: _,
         sessions_opened,

@@ -60,22 +60,14 @@ impl Consensus {
         }
     }
 
-    /// Lets a heartbeat response trigger one append, which reveals if those in flight were lost.
-    /// raft-rs frees one slot for that, which is too few once the limit has been lowered.
-    pub(super) fn allow_one_append(&mut self, follower: NodeId) {
-        if let Some(progress) = self.raw.raft.mut_prs().get_mut(follower.0)
-            && progress.ins.full()
-        {
-            progress.ins.set_cap(progress.ins.count());
-        }
-    }
-
     /// Whether this is an empty append to an up-to-date follower, so that a response is redundant.
     fn has_only_commit(&self, message: &Message) -> bool {
         let receiver = self.raw.raft.prs().get(message.to);
         message.msg_type == MessageType::MsgAppend
             && message.entries.is_empty()
-            && receiver.is_some_and(|progress| progress.matched >= message.index)
+            && receiver.is_some_and(|progress| {
+                progress.state == ProgressState::Replicate && progress.matched >= message.index
+            })
     }
 
     /// Passes a peer's message to raft-rs. If no response is wanted, drops only the expected ack.
@@ -182,16 +174,22 @@ pub(super) fn encode(messages: Vec<Message>) -> Vec<(NodeId, Bytes)> {
         .collect()
 }
 
-/// Splits an oversized append. raft-rs merges an iteration's appends to a follower without a limit,
-/// so one that is far behind would get everything in one message.
+/// Whether an encoded message is an append or a checkpoint offer. Its type is its first field.
+pub(crate) fn carries_log(message: &[u8]) -> bool {
+    const TYPE_TAG: u8 = 1 << 3;
+    let kinds = [MessageType::MsgAppend, MessageType::MsgSnapshot];
+    matches!(message, [TYPE_TAG, kind, ..] if kinds.iter().any(|it| *it as u8 == *kind))
+}
+
+/// Splits a long append, so that heartbeats can pass between its parts.
 fn split(mut message: Message) -> Vec<Message> {
-    if fitting(message.entries.iter(), limits::APPEND_BYTES_MAX) == message.entries.len() {
+    if fitting(message.entries.iter(), limits::FRAME_BYTES) == message.entries.len() {
         return vec![message];
     }
     let mut entries: Vec<_> = message.take_entries().into();
     let mut parts = Vec::new();
     loop {
-        let rest = entries.split_off(fitting(entries.iter(), limits::APPEND_BYTES_MAX));
+        let rest = entries.split_off(fitting(entries.iter(), limits::FRAME_BYTES));
         let mut part = message.clone();
         if let Some(last) = entries.last() {
             (message.index, message.log_term) = (last.index, last.term);
@@ -211,9 +209,23 @@ mod tests {
     use crate::consensus::memory::tests::entries;
 
     #[test]
+    fn only_appends_and_offers_carry_the_log() {
+        use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgSnapshot};
+        let kinds = [MsgAppend, MsgSnapshot, MsgAppendResponse, MsgHeartbeat];
+        let messages = kinds.map(|msg_type| Message {
+            msg_type,
+            to: 3,
+            ..Message::default()
+        });
+        let encoded = encode(messages.into());
+        let found = Vec::from_iter(encoded.iter().map(|(_, bytes)| carries_log(bytes)));
+        assert_eq!(found, [true, true, false, false]);
+    }
+
+    #[test]
     fn a_long_append_is_split_into_consecutive_messages() {
-        let mib = 1 << 20;
-        let whole = entries(&[10, mib, 10, mib + 10, mib - 100, 20]);
+        let frame = limits::FRAME_BYTES as usize;
+        let whole = entries(&[10, frame, 10, frame + 10, frame - 100, 20]);
         let mut message = Message::default();
         message.set_entries(whole.clone().into());
         let parts = split(message);

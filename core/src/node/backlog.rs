@@ -3,15 +3,10 @@
 use std::collections::VecDeque;
 
 use super::{inbox::Queued, responders::Respond};
-use crate::{limits, machine::Machine};
+use crate::{flow::Admission, limits, machine::Machine};
 
 /// What happens to a new request.
-pub(super) enum Decision<M: Machine> {
-    Start(Queued<M>),
-    Queued,
-    /// Too many commands or bytes wait already.
-    Rejected(Respond<M>),
-}
+pub(super) type Decision<M> = Admission<Queued<M>>;
 
 /// A FIFO of commands, bounded by count and bytes.
 pub(super) struct Backlog<M: Machine> {
@@ -32,14 +27,9 @@ impl<M: Machine> Backlog<M> {
     pub(super) fn offer(&mut self, request: Queued<M>) -> Decision<M> {
         let is_full = self.bytes + request.bytes as u64 > self.bytes_max
             || self.waiting.len() >= limits::QUEUED_REQUESTS_MAX;
-        match is_full {
-            true => Decision::Rejected(request.respond),
-            false => self.force(request),
+        if is_full {
+            return Decision::Rejected(request);
         }
-    }
-
-    /// Queues a command even beyond the bounds.
-    pub(super) fn force(&mut self, request: Queued<M>) -> Decision<M> {
         self.bytes += request.bytes as u64;
         self.waiting.push_back(request);
         Decision::Queued

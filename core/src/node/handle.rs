@@ -14,6 +14,7 @@ use super::{
 use crate::{
     auth::Caller,
     checkpoint::Part,
+    flow::Flow,
     ids::{Index, NodeId},
     limits,
     machine::Machine,
@@ -62,7 +63,7 @@ impl<M: Machine> Handle<M> {
         respond: Responder<M>,
     ) -> Result<(), Failure> {
         self.shared
-            .request(request, (caller, None), Respond::Plain(respond))
+            .request((request, None), (caller, None), Respond::Plain(respond))
     }
 
     /// Like [`Handle::ask_as`], and reports where the request spent its time. A command takes the
@@ -78,8 +79,18 @@ impl<M: Machine> Handle<M> {
         request: Request<M>,
         respond: TimedResponder<M>,
     ) -> Result<(), Failure> {
-        self.shared
-            .request(request, (caller, address), Respond::Timed(respond))
+        self.ask_in_flow((caller, address), (request, None), respond)
+    }
+
+    /// Like [`Handle::ask_timed`]. A command with jobs names its flow, which saves decoding it.
+    #[doc(hidden)]
+    pub fn ask_in_flow(
+        &self,
+        from: (Caller, Option<Arc<str>>),
+        request: (Request<M>, Option<Flow>),
+        respond: TimedResponder<M>,
+    ) -> Result<(), Failure> {
+        self.shared.request(request, from, Respond::Timed(respond))
     }
 
     /// Runs a function on this member's applied state, between event loop iterations. It must check
@@ -115,6 +126,13 @@ impl<M: Machine> Handle<M> {
         let inputs = messages.into_iter();
         self.shared
             .peer(inputs.map(|message| Input::Peer { from, message }));
+    }
+
+    /// Reports that a large message from a peer is still arriving. Its heartbeats cannot pass it.
+    #[doc(hidden)]
+    pub fn peer_is_sending(&self, peer: NodeId) {
+        unpoisoned(self.shared.inbox.lock()).sending.insert(peer);
+        (self.shared.wake)();
     }
 
     /// Reports that the connection to a peer broke.
@@ -163,6 +181,18 @@ impl<M: Machine> Handle<M> {
     /// The memory of the log entries that are cached or not yet durable.
     pub fn log_cache_bytes(&self) -> u64 {
         self.shared.log_cache_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The state's [projected size](crate::space).
+    #[doc(hidden)]
+    pub fn projected_bytes(&self) -> u64 {
+        self.shared.projected_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether large queues may not grow, by this member's quota.
+    #[doc(hidden)]
+    pub fn is_short_of_space(&self) -> bool {
+        self.shared.is_short_of_space.load(Ordering::Relaxed)
     }
 
     /// Whether log syncs have been slow for several seconds of writing.

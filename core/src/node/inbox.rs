@@ -1,6 +1,7 @@
 //! The node's bounded input queues. On overflow, requests are rejected and peer messages dropped.
 
 use std::{
+    collections::BTreeSet,
     mem,
     sync::{Arc, mpsc::SyncSender},
 };
@@ -8,10 +9,11 @@ use std::{
 use conclave_proto::internal::command;
 use prost::Message as _;
 
-use super::{Inspector, Shared, responders::Respond, unpoisoned};
+use super::{Inspector, Shared, responders::Respond, unpoisoned, window};
 use crate::{
     auth::Caller,
     checkpoint::Part,
+    flow::Flow,
     ids::{Attachment, NodeId, RequestNumber, Revision, SessionId},
     limits,
     machine::Machine,
@@ -23,6 +25,8 @@ use crate::{
 pub(super) struct Inbox<M: Machine> {
     pub(super) peers: Vec<Input<M>>,
     peer_bytes: usize,
+    /// See [`Handle::peer_is_sending`](super::Handle::peer_is_sending).
+    pub(super) sending: BTreeSet<NodeId>,
     renewals: Queue<CallerRequest<M>, Respond<M>>,
     priority_commands: Queue<CallerRequest<M>, Respond<M>>,
     work: Queue<CallerRequest<M>, Respond<M>>,
@@ -33,8 +37,8 @@ pub(super) struct Inbox<M: Machine> {
     pub(super) stopping: bool,
 }
 
-/// A request, its caller and that caller's address.
-type CallerRequest<M> = (Request<M>, Caller, Option<Arc<str>>);
+/// A request, its caller, that caller's address, and the flow that the server has named.
+type CallerRequest<M> = (Request<M>, Caller, Option<Arc<str>>, Option<Flow>);
 
 /// A client's request, taken from the inbox.
 pub(super) struct Queued<M: Machine> {
@@ -44,6 +48,8 @@ pub(super) struct Queued<M: Machine> {
     pub(super) address: Option<Arc<str>>,
     /// The size of a command; 0 for other requests.
     pub(super) bytes: usize,
+    /// Set for commands with bulk data.
+    pub(super) flow: Option<Flow>,
     pub(super) respond: Respond<M>,
 }
 
@@ -130,6 +136,7 @@ impl<M: Machine> Default for Inbox<M> {
         Self {
             peers: Vec::new(),
             peer_bytes: 0,
+            sending: BTreeSet::new(),
             renewals: Queue::default(),
             priority_commands: Queue::default(),
             work: Queue::default(),
@@ -148,13 +155,16 @@ impl<M: Machine> Inbox<M> {
         let (renewals, commands) = (&mut self.renewals, &mut self.priority_commands);
         let queues = [renewals, commands, &mut self.work].map(mem::take);
         let waiting = queues.into_iter().flat_map(|queue| queue.waiting);
-        waiting.map(|((request, caller, address), bytes, respond)| Queued {
-            request,
-            caller,
-            address,
-            bytes,
-            respond,
-        })
+        waiting.map(
+            |((request, caller, address, flow), bytes, respond)| Queued {
+                flow: flow.or_else(|| window::flow_of(&request, bytes)),
+                request,
+                caller,
+                address,
+                bytes,
+                respond,
+            },
+        )
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -209,7 +219,7 @@ impl<T, R> Queue<T, R> {
 impl<M: Machine> Shared<M> {
     pub(super) fn request(
         &self,
-        request: Request<M>,
+        (request, flow): (Request<M>, Option<Flow>),
         (caller, address): (Caller, Option<Arc<str>>),
         respond: Respond<M>,
     ) -> Result<(), Failure> {
@@ -238,7 +248,7 @@ impl<M: Machine> Shared<M> {
             | Request::Timestamps(_)
             | Request::Hash(_) => (&mut inbox.work, limits::QUEUED_REQUESTS_MAX, 0),
         };
-        queue.put((request, caller, address), bytes, respond, max)?;
+        queue.put((request, caller, address, flow), bytes, respond, max)?;
         drop(inbox);
         self.wake_if(was_empty);
         Ok(())
@@ -311,6 +321,7 @@ impl<M: Machine> Shared<M> {
         let taken = Inbox {
             peers: mem::take(&mut inbox.peers),
             peer_bytes: mem::take(&mut inbox.peer_bytes),
+            sending: mem::take(&mut inbox.sending),
             renewals: inbox.renewals.take(limits::RENEWALS_PER_TURN_MAX),
             priority_commands: inbox.priority_commands.take(limits::REQUESTS_PER_TURN_MAX),
             work: inbox.work.take(limits::REQUESTS_PER_TURN_MAX),

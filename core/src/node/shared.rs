@@ -29,6 +29,8 @@ pub(super) struct Shared<M: Machine> {
     pub(super) apply_versions: Mutex<BTreeMap<NodeId, u32>>,
     pub(super) log_bytes: AtomicU64,
     pub(super) log_cache_bytes: AtomicU64,
+    pub(super) projected_bytes: AtomicU64,
+    pub(super) is_short_of_space: AtomicBool,
     pub(super) is_disk_slow: AtomicBool,
     pub(super) is_checkpoint_overdue: AtomicBool,
     /// The last entry in the newest durable checkpoint.
@@ -57,6 +59,8 @@ impl<M: Machine> Shared<M> {
             apply_versions: Mutex::default(),
             log_bytes: AtomicU64::new(log_bytes),
             log_cache_bytes: AtomicU64::new(0),
+            projected_bytes: AtomicU64::new(0),
+            is_short_of_space: AtomicBool::new(false),
             is_disk_slow: AtomicBool::new(false),
             is_checkpoint_overdue: AtomicBool::new(false),
             checkpoint: AtomicU64::new(checkpoint),

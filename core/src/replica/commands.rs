@@ -165,6 +165,7 @@ impl<M: Machine> Replica<M> {
             lacks_room: self.lacks_room(),
             agreed_date_ms: agreed_wall_ms,
             quota_bytes: self.stamped_quota(),
+            ceiling_bytes: self.stamped_ceiling(),
         };
         let entry = Entry {
             stamp: Some(stamp),

@@ -37,7 +37,7 @@ impl Default for Retention {
 
 impl Retention {
     /// Whether history may be dropped for space, however recent it is.
-    fn yields_to_space(&self) -> bool {
+    pub(super) fn yields_to_space(&self) -> bool {
         self.bytes < u64::MAX
     }
 }

@@ -85,6 +85,11 @@ impl<M: Machine> Replica<M> {
         }
     }
 
+    /// Notes that a large message from this peer is still arriving. Call it before an iteration.
+    pub(crate) fn peer_is_sending(&mut self, peer: NodeId) {
+        self.consensus.hears_from(peer);
+    }
+
     /// Handles a broken connection: requests to the peer and its responses may be lost.
     pub(super) fn lose_peer(&mut self, peer: NodeId) {
         self.consensus.unreachable(peer);

@@ -6,7 +6,11 @@
 use conclave_proto::internal::{NoSpace, command};
 
 use super::{Replica, commands::own};
-use crate::{apply_version::QUOTA_IN_ENTRIES_SINCE, machine::Machine};
+use crate::{
+    apply_version::{QUOTA_IN_ENTRIES_SINCE, SHARED_SPACE_SINCE},
+    machine::Machine,
+    space::Space,
+};
 
 impl<M: Machine> Replica<M> {
     /// The quota to stamp on an entry; 0 while older members would ignore it.
@@ -15,6 +19,28 @@ impl<M: Machine> Replica<M> {
             true => self.config.quota_bytes,
             false => 0,
         }
+    }
+
+    /// The ceiling to stamp on an entry; 0 while older members would stop at it.
+    pub(super) fn stamped_ceiling(&self) -> u64 {
+        match self.state.system().apply_version() >= SHARED_SPACE_SINCE {
+            true => self.ceiling(),
+            false => 0,
+        }
+    }
+
+    fn ceiling(&self) -> u64 {
+        let kept = match self.config.retention.is_some_and(|it| it.yields_to_space()) {
+            true => 0,
+            false => self.state.keyspace().history_bytes(),
+        };
+        Space::ceiling(self.config.quota_bytes, kept)
+    }
+
+    /// The use of the quota, by this member's settings.
+    pub(crate) fn space(&self) -> Space {
+        let (state, footprint) = (self.state.view(), self.state.machine().footprint());
+        Space::new(state, footprint, self.config.quota_bytes, self.ceiling())
     }
 
     /// Proposes the alarm if needed, unless dropping history will do. A cleared alarm is raised

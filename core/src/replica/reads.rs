@@ -1,7 +1,8 @@
 //! Reads, renewals and other requests that wait for a quorum to confirm the leader (ReadIndex).
 //!
 //! An iteration's requests share one confirmation, which has a unique sequence number. It is void
-//! if the leader or term changes, and its requests then need a new one.
+//! if the leader or term changes, and its requests then need a new one. A confirmation also serves
+//! the requests of earlier rounds, so a retry loses nothing if the first response is only late.
 
 use std::collections::VecDeque;
 
@@ -94,6 +95,8 @@ struct ConfirmationRound<M: Machine> {
     sequence: u64,
     of: (NodeId, Term),
     retry_us: u64,
+    /// When a round without requests of its own is given up.
+    deadline_us: u64,
     asks: Vec<PendingRead<M>>,
 }
 
@@ -121,12 +124,16 @@ impl<M: Machine> Reads<M> {
         all.any(|ask| !matches!(ask.body, PendingReadBody::CatchUp))
     }
 
-    pub(super) fn has_fresh(&self) -> bool {
+    /// Whether there are new requests, or the newest round is overdue.
+    pub(super) fn needs_round(&self, now_us: u64) -> bool {
+        let is_overdue = |round: &ConfirmationRound<M>| round.retry_us <= now_us;
         !self.fresh.is_empty()
+            || self.asked.back().is_some_and(is_overdue)
+                && self.asked.iter().any(|round| !round.asks.is_empty())
     }
 
-    /// Requests a confirmation for all fresh requests. Returns its sequence number.
-    pub(super) fn ask(&mut self, of: (NodeId, Term), retry_us: u64) -> u64 {
+    /// Begins a round for all requests so far. Returns its sequence number.
+    pub(super) fn ask(&mut self, of: (NodeId, Term), retry_us: u64, deadline_us: u64) -> u64 {
         self.sequence += 1;
         if planted!(ReuseReadContext) {
             self.sequence = 1;
@@ -136,6 +143,7 @@ impl<M: Machine> Reads<M> {
             sequence: self.sequence,
             of,
             retry_us,
+            deadline_us,
             asks,
         });
         self.sequence
@@ -143,34 +151,26 @@ impl<M: Machine> Reads<M> {
 
     /// Handles a confirmation, which counts only if the leader and term are unchanged.
     pub(super) fn confirm(&mut self, sequence: u64, index: Index, of: Option<(NodeId, Term)>) {
-        let Some(position) = self
-            .asked
-            .iter()
-            .position(|asked| asked.sequence == sequence)
-        else {
+        let Some(last) = self.asked.iter().rposition(|it| it.sequence == sequence) else {
             return;
         };
-        let asked = self
-            .asked
-            .remove(position)
-            .expect("the position was just found");
-        if Some(asked.of) == of {
-            self.confirmed.push_back((index, asked.asks));
-        } else {
-            self.fresh.extend(asked.asks);
+        for round in self.asked.drain(..=last) {
+            match Some(round.of) == of {
+                true => self.confirmed.push_back((index, round.asks)),
+                false => self.fresh.extend(round.asks),
+            }
         }
     }
 
-    /// Requeues requests whose confirmation is overdue or from another leader or term.
-    pub(super) fn renew_stale(&mut self, of: Option<(NodeId, Term)>, now_us: u64) {
-        for _ in 0..self.asked.len() {
-            let asked = self.asked.pop_front().expect("counted");
-            if Some(asked.of) == of && now_us < asked.retry_us {
-                self.asked.push_back(asked);
-            } else {
-                self.fresh.extend(asked.asks);
+    /// Requeues the requests of rounds from another leader or term, and drops useless rounds.
+    pub(super) fn drop_stale(&mut self, of: Option<(NodeId, Term)>, now_us: u64) {
+        self.asked.retain_mut(|round| {
+            let is_current = Some(round.of) == of;
+            if !is_current {
+                self.fresh.append(&mut round.asks);
             }
-        }
+            is_current && (!round.asks.is_empty() || now_us < round.deadline_us)
+        });
     }
 
     /// Takes the requests that the state at `applied` can serve.
@@ -221,12 +221,13 @@ impl<M: Machine> Replica<M> {
 
     pub(super) fn request_confirmation(&mut self) {
         let of = self.leader_and_term();
-        self.reads.renew_stale(of, self.now.boot_us);
+        self.reads.drop_stale(of, self.now.boot_us);
         if let Some(of) = of
-            && self.reads.has_fresh()
+            && self.reads.needs_round(self.now.boot_us)
             && self.can_confirm()
         {
-            let sequence = self.reads.ask(of, self.now.boot_us + self.election_us());
+            let retry_us = self.now.boot_us + self.election_us();
+            let sequence = self.reads.ask(of, retry_us, self.request_deadline_us());
             self.consensus.confirm(sequence);
         }
     }

@@ -152,7 +152,7 @@ impl<M: Machine> Replica<M> {
     fn is_known_to_all(&self, body: &Body) -> bool {
         let in_force = self.state.system().apply_version();
         // If the newest version is active, commands need not be decoded.
-        in_force >= APPLY_VERSION
+        in_force >= APPLY_VERSION.max(M::apply_version_max())
             || known_since::<M>(body) <= in_force.max(APPLY_VERSION_FIRST)
             || self.removes_the_last_old_member(body)
     }

@@ -63,6 +63,8 @@ pub struct System {
     pub(crate) is_busy: bool,
     /// The leader's quota. Valid only while an entry is applied, and 0 before apply version 5.
     pub(crate) quota_bytes: u64,
+    /// The same for its [ceiling](crate::space), and apply version 7.
+    pub(crate) ceiling_bytes: u64,
     /// The number of sessions opened so far, from which ids are derived.
     pub(crate) sessions_opened: u64,
     pub(crate) members: BTreeMap<NodeId, PublishedMember>,
@@ -176,6 +178,7 @@ impl System {
             lacks_room,
             agreed_date_ms,
             quota_bytes,
+            ceiling_bytes,
         } = stamp;
         self.log_time = self.log_time.max(log_time_ms);
         self.wall_ms = match self.apply_version >= WALL_CLOCK_SINCE {
@@ -185,6 +188,7 @@ impl System {
         };
         self.lacks_room = lacks_room;
         self.quota_bytes = quota_bytes;
+        self.ceiling_bytes = ceiling_bytes;
     }
 
     pub(crate) fn restore_counts(&mut self, counts: CheckpointSystem) {

@@ -5,6 +5,7 @@ mod driver;
 mod failover;
 mod install;
 mod leases;
+mod links;
 mod maintenance;
 mod members;
 mod peers;

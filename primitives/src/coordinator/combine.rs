@@ -2,6 +2,7 @@
 
 /// Combines primitives into one machine. `Contention` must be one of them: it checks guards,
 /// reports a session's grants, and responds to requests that were withdrawn before they arrived.
+/// So must `Queue`, which alone has a footprint.
 macro_rules! combine {
     (
         primitives { $($Name:ident($field:ident: $Family:ty),)* }
@@ -76,6 +77,14 @@ macro_rules! combine {
             pub fn frees(&self) -> bool {
                 match self {
                     $(Self::$Name(command) => <$Family as Primitive>::frees(command),)*
+                }
+            }
+
+            /// The flow in which the command waits for its turn, if it carries users' data.
+            #[doc(hidden)]
+            pub fn flow(&self) -> Option<Flow> {
+                match self {
+                    $(Self::$Name(command) => <$Family as Primitive>::flow(command),)*
                 }
             }
 
@@ -166,6 +175,14 @@ macro_rules! combine {
             type Event = Event;
             type Query = Query;
             type QueryResult = QueryResult;
+
+            fn apply_version_max() -> u32 {
+                APPLY_VERSION_LATEST
+            }
+
+            fn footprint(&self) -> Footprint {
+                self.queues.footprint()
+            }
 
             fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
                 Self {

@@ -45,6 +45,10 @@ impl Batches {
         self.by_name.get(name)
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.by_name.len()
+    }
+
     pub(super) fn set_since(&mut self, name: &str, since: Option<JobNumber>) {
         self.change(name, |batch| batch.since = since);
     }

@@ -55,7 +55,7 @@ impl Commands<'_, '_> {
                 return Ok(Outcome::Done(Reply::Taken(taken)));
             }
         }
-        if index.is_some_and(QueueIndex::is_at_waiter_limit) {
+        if index.is_some_and(QueueIndex::is_at_waiter_limit) || !self.has_space_for_wait() {
             return Err(Rejection::TooManyWaits.into());
         }
         let revision = self.context.records.revision();

@@ -1,12 +1,9 @@
 //! The context in which commands run, and the command that enqueues jobs.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use conclave_core::{
     apply_version::QUEUE_POLICIES_SINCE,
     ids::{LogTime, SessionId},
-    limits,
     machine::Context,
     planted,
 };
@@ -16,7 +13,7 @@ use conclave_proto::internal::{
 use prost::Message as _;
 
 use super::{
-    Error, Rejection,
+    Error,
     batches::BatchChanges,
     conflict::check_job,
     entry::Entry,
@@ -24,7 +21,8 @@ use super::{
     queue_index::QueueIndex,
     results::ResultChanges,
     retries::{Retries, TIMED_OUT},
-    settings::{JOBS_MAX, with_defaults},
+    room::{Gain, Growth},
+    settings::with_defaults,
     status::Status,
     stored,
     totals::TotalsDeltas,
@@ -46,55 +44,6 @@ pub struct Numbers {
     pub all: Vec<JobNumber>,
     /// The numbers of existing jobs that already had the same key, so no new job was enqueued.
     pub known: Vec<JobNumber>,
-}
-
-/// How a command changes the sizes of queues.
-#[derive(Default)]
-pub(super) struct Growth {
-    /// Whether to ignore the size limits of queues.
-    is_unlimited: bool,
-    /// The schedule that enqueues the jobs, and its run time.
-    schedule: String,
-    scheduled_ms: u64,
-    /// The jobs and bytes that each queue has gained.
-    by_queue: BTreeMap<String, (i64, i64)>,
-    /// The unique keys that jobs have taken, by queue.
-    pub(super) keys: BTreeMap<(String, String), JobNumber>,
-}
-
-impl Growth {
-    pub(super) fn unlimited() -> Self {
-        Self {
-            is_unlimited: true,
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn scheduled(schedule: &str, scheduled_ms: u64) -> Self {
-        Self {
-            schedule: schedule.to_owned(),
-            scheduled_ms,
-            ..Self::default()
-        }
-    }
-
-    /// Adds to a queue's gain, and returns its total so far.
-    fn add(&mut self, queue: &str, jobs: i64, bytes: i64) -> (i64, i64) {
-        if !self.by_queue.contains_key(queue) {
-            self.by_queue.insert(queue.to_owned(), (0, 0));
-        }
-        let gained = self.by_queue.get_mut(queue).expect("just inserted");
-        gained.0 += jobs;
-        gained.1 += bytes;
-        *gained
-    }
-
-    /// Whether the state does not grow.
-    pub(super) fn is_none(&self) -> bool {
-        let size =
-            |(jobs, bytes): &(i64, i64)| jobs * limits::RECORD_OVERHEAD_BYTES.cast_signed() + bytes;
-        self.by_queue.values().map(size).sum::<i64>() <= 0
-    }
 }
 
 impl<'a, 'b> Commands<'a, 'b> {
@@ -156,10 +105,14 @@ impl<'a, 'b> Commands<'a, 'b> {
             let value = job.encode_to_vec();
             // This comes first, since a schedule's timer must fail before it writes.
             let added = i64::from(superseded.is_none());
-            self.make_room(&job.queue, (added, value.len() as i64), growth)?;
+            self.make_room_for(&job, (added, value.len()), growth)?;
             if let Some(number) = superseded {
                 self.delete_one(number, growth);
-                growth.add(&job.queue, 1, 0);
+                let gain = Gain {
+                    jobs: 1,
+                    ..Gain::default()
+                };
+                growth.add(&job.queue, gain);
             }
             numbers.all.push(newest);
             if numbers.all.len() > 1 && planted!(PutOnlyTheFirstJob) {
@@ -168,13 +121,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             let key = stored::job_key(newest);
             self.context.records.put_slices(&key, &value, None);
         }
-        if self.context.lacks_room()
-            && !growth.is_unlimited
-            && !growth.is_none()
-            && let Some((queue, _)) = growth.by_queue.first_key_value()
-        {
-            return Err(Rejection::Full(queue.clone()).into());
-        }
+        self.check_half_of_quota(growth)?;
         if newest > before {
             let value = Newest { newest }.encode_to_vec();
             let key = Bytes::from_static(stored::NEWEST);
@@ -257,36 +204,19 @@ impl<'a, 'b> Commands<'a, 'b> {
         taken.copied().or_else(|| known().filter(has_it_still))
     }
 
-    /// Counts more jobs and bytes, if the queue has room for them.
-    pub(super) fn make_room(
-        &self,
-        queue: &str,
-        (added, bytes): (i64, i64),
-        growth: &mut Growth,
-    ) -> Result<(), Error> {
-        let settings = self.index.settings(queue);
-        let index = self.index.queue(queue);
-        let jobs = index.map_or(0, QueueIndex::len) as u64;
-        let old_bytes = index.map_or(0, |index| index.bytes);
-        let (more, more_bytes) = growth.add(queue, added, bytes);
-        let jobs_max = or(settings.jobs_max(), JOBS_MAX);
-        let bytes_max = or(settings.bytes_max(), u64::MAX);
-        let is_over = |old: u64, more: i64, max| more > 0 && old.saturating_add_signed(more) > max;
-        let is_full = is_over(jobs, more, jobs_max) || is_over(old_bytes, more_bytes, bytes_max);
-        match is_full && !growth.is_unlimited {
-            true => Err(Rejection::Full(queue.to_owned()).into()),
-            false => Ok(()),
-        }
-    }
-
     pub(super) fn delete_one(&mut self, number: JobNumber, growth: &mut Growth) {
         self.context.records.delete(&stored::state_key(number));
         let job = self.context.records.remove(&stored::job_key(number));
         let bytes = job.map_or(0, |job| job.value.len());
-        if let Some((queue, _)) = self.index.find(number) {
-            growth.add(queue, -1, -(bytes as i64));
-            let (failures, deaths) = self.index.failures_and_deaths(number);
-            let totals = self.totals.entry(queue).or_default();
+        if let Some(entry) = self.index.entry(number) {
+            let gain = Gain {
+                jobs: -1,
+                bytes: -(bytes as i64),
+                overhead: -(entry.record_bytes() + entry.uncounted_bytes()).cast_signed(),
+            };
+            growth.add(&entry.queue, gain);
+            let (failures, deaths) = entry.failures_and_deaths();
+            let totals = self.totals.entry(&entry.queue).or_default();
             totals.removed += 1;
             totals.failures += failures;
             totals.deaths += deaths;
@@ -338,9 +268,10 @@ impl<'a, 'b> Commands<'a, 'b> {
         self.context.view().system.apply_version() >= QUEUE_POLICIES_SINCE
     }
 
-    /// Whether the records or the overall state have reached their size limit.
-    pub(super) fn is_short_of_space(&self) -> bool {
-        self.context.lacks_room() || self.context.view().system.is_out_of_space()
+    /// Whether nothing may grow: at the quota, or up to apply version 6 at half of it.
+    pub(super) fn forbids_growth(&self) -> bool {
+        self.context.lacks_room() && self.context.space().is_none()
+            || self.context.view().system.is_out_of_space()
     }
 
     /// The log time `ms` from now. 0 stays 0, which means "immediately" or "never".

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, sync::Arc};
 use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::{Job, JobState, job_state::Turn};
 
-use super::{index::JobNumber, status::Status};
+use super::{cost, index::JobNumber, status::Status};
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Entry {
@@ -15,6 +15,8 @@ pub(super) struct Entry {
     /// Whether the job has a key or keeps its result, so that something may outlast its completion.
     pub(super) has_key_or_result: bool,
     pub(super) is_scheduled: bool,
+    /// The size of its state record; 0 if it has none.
+    state_bytes: u16,
     /// `None` for most jobs.
     extras: Option<Box<Extras>>,
 }
@@ -98,6 +100,7 @@ impl Entry {
             status,
             has_key_or_result,
             is_scheduled: !job.schedule.is_empty(),
+            state_bytes: 0,
             extras: (extras != Extras::default()).then(|| Box::new(extras)),
         };
         if let Some(state) = state {
@@ -120,6 +123,21 @@ impl Entry {
             extras.released = state.released;
             extras.turn = state.turn.map(Box::new);
         }
+    }
+
+    pub(super) fn set_state_bytes(&mut self, bytes: u64) {
+        self.state_bytes = u16::try_from(bytes).unwrap_or(u16::MAX);
+    }
+
+    /// The size of the job's two records, apart from the value of the first.
+    pub(super) fn record_bytes(&self) -> u64 {
+        cost::JOB_BYTES + u64::from(self.state_bytes)
+    }
+
+    /// What the job adds to the projected size beyond its records.
+    pub(super) fn uncounted_bytes(&self) -> u64 {
+        let labels = |it: &Extras| cost::of_labels(&it.group, &it.key, &it.batch, &it.after);
+        cost::reserved(self.state_bytes.into()) + self.extras.as_deref().map_or(0, labels)
     }
 
     /// Only a job with a key is ever rewritten, so it has extras.

@@ -1,7 +1,7 @@
 //! The rejections of queue commands, in a type that can grow.
 
 use super::{Conflict, Rejection};
-use crate::described::Described;
+use crate::described::{Described, Kind};
 
 /// The result of a command that changed nothing, or of a wait that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,6 +11,35 @@ pub enum Error {
     Rejected(Rejection),
     /// Settings or job options exclude each other, in this queue or for this batch.
     Conflict(Conflict, String),
+    /// This queue may not grow. Replaces [`Rejection::Full`] from apply version 7 on.
+    Full(Shortage, String),
+}
+
+/// Why a queue may not grow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Shortage {
+    /// It has reached its own limit of jobs or bytes.
+    OwnLimit,
+    /// It is too large for the space that is left in the quota.
+    SharedSpace,
+}
+
+impl Shortage {
+    fn describe(self, queue: &str) -> Described {
+        let (cause, why) = match self {
+            Self::OwnLimit => ("own_limit", "it has reached its limit of jobs or bytes"),
+            Self::SharedSpace => (
+                "shared_space",
+                "the space that all queues share is short; drain or purge the largest queues, or \
+                 raise the quota",
+            ),
+        };
+        let message = format!("the queue `{queue}` is full: {why}");
+        Described::new(Kind::ResourceExhausted, "QUEUE_FULL", message)
+            .with("queue", queue)
+            .with("cause", cause)
+    }
 }
 
 impl Error {
@@ -19,6 +48,7 @@ impl Error {
         match self {
             Self::Rejected(rejection) => rejection.describe(),
             Self::Conflict(conflict, subject) => conflict.describe(subject),
+            Self::Full(shortage, queue) => shortage.describe(queue),
         }
     }
 }
@@ -32,13 +62,13 @@ impl From<Rejection> for Error {
     }
 }
 
-/// The form that [`Primitives`](crate::Primitives) returns. It stays at apply version 6, so the arm
-/// for a later variant is unreachable.
+/// The form that [`Primitives`](crate::Primitives) returns.
 impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
         match error {
             Error::Rejected(rejection) => rejection,
             Error::Conflict(conflict, subject) => Self::Full(conflict.reserved_name(&subject)),
+            Error::Full(_, queue) => Self::Full(queue),
         }
     }
 }

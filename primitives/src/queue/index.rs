@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     ops::Bound,
     sync::Arc,
 };
@@ -16,11 +17,13 @@ use conclave_core::{
     limits,
     machine::WaiterId,
     records::Records,
+    space::Footprint,
 };
-use conclave_proto::internal::{Horizon, JobSchedule, JobState, Queue, QueuePolicy};
+use conclave_proto::internal::{Horizon, JobSchedule, Queue, QueuePolicy};
 
 use super::{
     batch_index::Batches,
+    cost,
     entry::Entry,
     queue_index::QueueIndex,
     results::Results,
@@ -40,7 +43,12 @@ pub(super) const RUN_TIMES_MIN: usize = 8;
 pub(super) struct Index {
     jobs: Entries,
     pub(super) batches: Batches,
-    queues: BTreeMap<Arc<str>, QueueIndex>,
+    /// Boxed, since the nodes of a map are often half empty.
+    queues: BTreeMap<Arc<str>, Box<QueueIndex>>,
+    /// The sum over all queues.
+    footprint: Footprint,
+    /// The waits of all queues.
+    waits: u64,
     timers: BTreeSet<(LogTime, Timer)>,
     wall_timers: BTreeSet<(u64, WallClockTimer)>,
     /// Queues that have both ready jobs and waiting requests. `fire` hands these jobs over right
@@ -94,13 +102,15 @@ impl Index {
         for record in records.range(&KeyRange::prefix(JOBS)) {
             let state = records.get(&stored::state_key(stored::number(&record.key)));
             // Add the state together with the job: a dead job may have the same key as a live one.
-            index.add_job(record, state.map(stored::state));
+            index.add_job(record, state);
         }
         for prefix in [
             QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES,
         ] {
             let range = KeyRange::prefix(prefix);
-            records.range(&range).for_each(|record| index.write(record));
+            records
+                .range(&range)
+                .for_each(|record| index.create(record));
         }
         index
     }
@@ -108,7 +118,7 @@ impl Index {
     pub(super) fn update(&mut self, change: &Change) -> Option<Effect> {
         match (&change.before, &change.after) {
             (_, Some(after)) if after.key.starts_with(STATES) => {
-                return self.set_state(stored::number(&after.key), &stored::state(after));
+                return self.set_state(after);
             }
             (Some(before), Some(after)) if before.key.starts_with(JOBS) => {
                 self.rewrite_job(before, after);
@@ -119,11 +129,16 @@ impl Index {
                 }
                 self.write(after);
             }
-            (None, Some(record)) => self.write(record),
+            (None, Some(record)) => self.create(record),
             (Some(record), None) => return self.erase(record),
             (None, None) => {}
         }
         None
+    }
+
+    fn create(&mut self, record: &Record) {
+        self.waits += u64::from(record.key.starts_with(WAITS));
+        self.write(record);
     }
 
     fn write(&mut self, record: &Record) {
@@ -183,6 +198,7 @@ impl Index {
             let timer = (wait.wait_until_ms, Timer::Wait(revision));
             self.timers.remove(&timer);
             self.tagged.remove(&wait.request);
+            self.waits -= 1;
             self.change_queue(&wait.queue, |queue| queue.remove_wait(revision));
             return Some(Effect::WaitEnded(WaiterId::of(record)));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
@@ -196,9 +212,11 @@ impl Index {
         None
     }
 
-    fn add_job(&mut self, record: &Record, state: Option<JobState>) {
+    fn add_job(&mut self, record: &Record, state: Option<&Record>) {
         let (number, job) = (stored::number(&record.key), stored::job(record));
-        let entry = Entry::new(self.name_of(&job.queue), job, state.as_ref());
+        let decoded = state.map(stored::state);
+        let mut entry = Entry::new(self.name_of(&job.queue), job, decoded.as_ref());
+        entry.set_state_bytes(state.map_or(0, Record::bytes));
         self.link(number, entry, record.value.len() as u64);
     }
 
@@ -227,7 +245,8 @@ impl Index {
         Some(Effect::Removed(number, entry.status))
     }
 
-    fn set_state(&mut self, number: JobNumber, state: &JobState) -> Option<Effect> {
+    fn set_state(&mut self, record: &Record) -> Option<Effect> {
+        let (number, state) = (stored::number(&record.key), &stored::state(record));
         let (_, mut entry) = self.jobs.remove(&number)?;
         let (before, status) = (entry.status, Status::of(state));
         self.end_timers(number, &entry);
@@ -238,6 +257,7 @@ impl Index {
             .expect("a job's queue is indexed")
             .remove(number, &entry, &self.jobs);
         entry.set_state(state);
+        entry.set_state_bytes(record.bytes());
         self.link(number, entry, 0);
         let has_ended = before.is_claimed() && !status.is_claimed() || !status.is_live();
         has_ended.then_some(Effect::Changed(number))
@@ -320,11 +340,18 @@ impl Index {
     /// Modifies a queue and updates `matched`. Creates the queue if needed and removes it if empty.
     fn change_jobs(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex, &Entries)) {
         if !self.queues.contains_key(name) {
-            self.queues.insert(name.into(), QueueIndex::default());
+            self.queues.insert(name.into(), Box::default());
         }
         let queue = self.queues.get_mut(name).expect("just inserted");
         let was_idle = queue.was_idle;
         change(queue, &self.jobs);
+        let now = queue.footprint();
+        let (before, sum) = (
+            mem::replace(&mut queue.was_footprint, now),
+            &mut self.footprint,
+        );
+        sum.uncounted_bytes = sum.uncounted_bytes + now.uncounted_bytes - before.uncounted_bytes;
+        sum.job_bytes = sum.job_bytes + now.job_bytes - before.job_bytes;
         let (is_idle, is_matched) = (queue.idle_since(), queue.is_matched());
         queue.was_idle = is_idle;
         let is_gone = queue.is_unused() && is_idle.is_none();
@@ -393,11 +420,24 @@ impl Index {
     pub(super) fn queues_after(&self, name: &str) -> impl Iterator<Item = (&str, &QueueIndex)> {
         let behind = (Bound::Excluded(name), Bound::Unbounded);
         let behind = self.queues.range::<str, _>(behind);
-        behind.map(|(name, queue)| (&**name, queue))
+        behind.map(|(name, queue)| (&**name, &**queue))
     }
 
     pub(super) fn queue(&self, name: &str) -> Option<&QueueIndex> {
-        self.queues.get(name)
+        self.queues.get(name).map(Box::as_ref)
+    }
+
+    pub(super) fn footprint(&self) -> Footprint {
+        let batches = self.batches.len() as u64 * cost::BATCH_BYTES;
+        let schedules = self.reached.len() as u64 * cost::SCHEDULE_BYTES;
+        Footprint {
+            uncounted_bytes: self.footprint.uncounted_bytes + batches + schedules,
+            job_bytes: self.footprint.job_bytes + self.results.bytes(),
+        }
+    }
+
+    pub(super) fn waits(&self) -> u64 {
+        self.waits
     }
 
     /// A queue's settings, or the defaults if it does not exist.
@@ -407,19 +447,11 @@ impl Index {
     }
 
     pub(super) fn policy(&self, name: &str) -> QueuePolicy {
-        self.queues
-            .get(name)
-            .map(QueueIndex::policy)
-            .unwrap_or_default()
+        self.queue(name).map(QueueIndex::policy).unwrap_or_default()
     }
 
     pub(super) fn entry(&self, number: JobNumber) -> Option<&Entry> {
         self.jobs.get(&number).map(|(_, entry)| entry)
-    }
-
-    pub(super) fn failures_and_deaths(&self, number: JobNumber) -> (u64, u64) {
-        self.entry(number)
-            .map_or((0, 0), Entry::failures_and_deaths)
     }
 
     pub(super) fn find(&self, number: JobNumber) -> Option<(&str, Status)> {

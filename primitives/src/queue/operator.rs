@@ -1,6 +1,6 @@
 //! The commands with which operators reschedule, redrive, cancel and purge jobs.
 
-use conclave_core::{ids::LogTime, limits, planted};
+use conclave_core::{apply_version::SHARED_SPACE_SINCE, ids::LogTime, limits, planted};
 use conclave_proto::internal::{
     FinishedJob, JobState, QueueDelete, QueuePurge, QueueRedrive, QueueReschedule, job_state::State,
 };
@@ -8,10 +8,11 @@ use conclave_proto::internal::{
 use super::{
     Error, Rejection, Reply,
     batches::Exit,
-    commands::{Commands, Growth, after, or},
+    commands::{Commands, after, or},
     index::JobNumber,
     queue_index::QueueIndex,
     replace::restarted,
+    room::Growth,
     status::{Stage, Status},
     stored,
 };
@@ -92,6 +93,10 @@ impl Commands<'_, '_> {
             expires_ms: or(self.expires(queue, delay_ms, due_ms), LogTime::MAX),
             ..before
         };
+        if self.context.view().system.apply_version() >= SHARED_SPACE_SINCE {
+            // The job has reserved the space for its state.
+            self.context.gives_back();
+        }
         self.write(number, &state, None);
         true
     }

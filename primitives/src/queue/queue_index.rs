@@ -5,10 +5,11 @@ use std::{
     ops::Bound,
 };
 
-use conclave_core::{ids::Revision, limits, planted};
+use conclave_core::{ids::Revision, limits, planted, space::Footprint};
 use conclave_proto::internal::{Queue, QueueObstacles, QueueOrdering, QueuePolicy};
 
 use super::{
+    cost,
     entry::{Entry, Rank},
     group::Group,
     index::{Entries, JobNumber},
@@ -25,7 +26,8 @@ pub(super) struct QueueIndex {
     jobs: BTreeSet<JobNumber>,
     /// The jobs that can be claimed, of each group only the next.
     ready: BTreeSet<Rank>,
-    groups: BTreeMap<String, Group>,
+    /// Boxed, since a map allocates room for eleven values at once.
+    groups: BTreeMap<String, Box<Group>>,
     halted_groups: u64,
     /// Live jobs that wait for a batch.
     held: BTreeSet<JobNumber>,
@@ -39,6 +41,11 @@ pub(super) struct QueueIndex {
     counts: Counts,
     /// The total size of the job records.
     pub(super) bytes: u64,
+    /// The sums of [`Entry::record_bytes`] and [`Entry::uncounted_bytes`].
+    record_bytes: u64,
+    uncounted_bytes: u64,
+    /// The last result of `footprint`, and so the queue's part of that of the index.
+    pub(super) was_footprint: Footprint,
     /// Whether the queue is throttled until a later entry.
     pub(super) is_throttled: bool,
     /// The last result of `is_matched`, and so whether the queue is in `Index::matched`.
@@ -57,6 +64,8 @@ impl QueueIndex {
     pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry, entries: &Entries) {
         *self.counts.of(entry.status) += 1;
         self.jobs.insert(number);
+        self.record_bytes += entry.record_bytes();
+        self.uncounted_bytes += entry.uncounted_bytes();
         let (failures, deaths) = entry.failures_and_deaths();
         self.failures += failures;
         self.deaths += deaths;
@@ -80,6 +89,8 @@ impl QueueIndex {
     pub(super) fn remove(&mut self, number: JobNumber, entry: &Entry, entries: &Entries) {
         *self.counts.of(entry.status) -= 1;
         self.jobs.remove(&number);
+        self.record_bytes -= entry.record_bytes();
+        self.uncounted_bytes -= entry.uncounted_bytes();
         let (failures, deaths) = entry.failures_and_deaths();
         self.failures -= failures;
         self.deaths -= deaths;
@@ -100,7 +111,7 @@ impl QueueIndex {
     /// Modifies a group, keeping only its head among the queue's ready jobs.
     fn change_group(&mut self, name: &str, entries: &Entries, change: impl FnOnce(&mut Group)) {
         if !self.groups.contains_key(name) {
-            self.groups.insert(name.to_owned(), Group::default());
+            self.groups.insert(name.to_owned(), Box::default());
         }
         let group = self.groups.get_mut(name).expect("just inserted");
         self.halted_groups -= u64::from(group.halted_by().is_some());
@@ -118,7 +129,27 @@ impl QueueIndex {
     }
 
     pub(super) fn group(&self, name: &str) -> Option<&Group> {
-        self.groups.get(name)
+        self.groups.get(name).map(Box::as_ref)
+    }
+
+    /// Whether it has jobs or settings. The index of any other queue is not counted: idle ones are
+    /// few, and one with only waits is a cost of their open calls.
+    pub(super) fn is_stored(&self) -> bool {
+        self.settings.is_some() || !self.jobs.is_empty()
+    }
+
+    pub(super) fn footprint(&self) -> Footprint {
+        let own = u64::from(self.is_stored()) * cost::QUEUE_BYTES;
+        let groups = self.groups.len() as u64 * cost::GROUP_BYTES;
+        Footprint {
+            uncounted_bytes: own + groups + self.uncounted_bytes,
+            job_bytes: self.bytes + self.record_bytes,
+        }
+    }
+
+    /// The queue's part of the projected size.
+    pub(super) fn size(&self) -> u64 {
+        self.was_footprint.uncounted_bytes + self.was_footprint.job_bytes
     }
 
     pub(super) fn ordering(&self) -> QueueOrdering {

@@ -13,8 +13,9 @@ use prost::Message as _;
 
 use super::{
     Error,
-    commands::{Commands, Growth, or},
+    commands::{Commands, or},
     index::JobNumber,
+    room::{Gain, Growth},
     status::Status,
     stored,
 };
@@ -48,8 +49,11 @@ impl Commands<'_, '_> {
             ..new
         };
         let value = job.encode_to_vec();
-        let more_bytes = value.len() as i64 - old_bytes as i64;
-        self.make_room(&job.queue, (0, more_bytes), growth)?;
+        let gain = Gain {
+            bytes: value.len() as i64 - old_bytes as i64,
+            ..Gain::default()
+        };
+        self.make_room(&job.queue, self.index.queue(&job.queue), gain, growth)?;
         self.context.records.put_slices(&key, &value, None);
         let mut state = JobState {
             expires_ms: or(job.expires_ms, LogTime::MAX),

@@ -1,7 +1,7 @@
 //! The command with which workers report on claimed jobs.
 
 use bytes::Bytes;
-use conclave_core::{ids::SessionId, planted};
+use conclave_core::{flow::Flow, ids::SessionId, planted};
 use conclave_proto::internal::{
     FinishedJob, Job, JobClaim, JobExtension, JobNack, JobResult, JobSnooze, JobState, QueueFinish,
     job_state::State,
@@ -11,9 +11,10 @@ use prost::Message as _;
 use super::{
     Error, Rejection, Reply,
     batches::Exit,
-    commands::{Commands, Growth, after},
+    commands::{Commands, after},
     index::JobNumber,
     replace::restarted,
+    room::Growth,
     stored,
 };
 
@@ -47,7 +48,11 @@ impl Commands<'_, '_> {
             acks.chain(results)
                 .filter_map(|it| self.ack(it, &mut growth).err()),
         );
-        stale.extend(nacks.iter().filter_map(|it| self.nack(it).err()));
+        stale.extend(
+            nacks
+                .iter()
+                .filter_map(|it| self.nack(it, &mut growth).err()),
+        );
         stale.extend(
             extensions
                 .into_iter()
@@ -129,13 +134,12 @@ impl Commands<'_, '_> {
         true
     }
 
-    fn nack(&mut self, nack: &JobNack) -> Reported {
+    fn nack(&mut self, nack: &JobNack, growth: &mut Growth) -> Reported {
         let (number, state, _) = self.claimed(nack.claim)?;
+        let error = self.fitting_error(number, (&state.error, &nack.error), growth);
         let state = match nack.dead {
-            true => self.retries(number).failed_permanently(state, &nack.error),
-            false => self
-                .retries(number)
-                .failed(state, &nack.error, nack.delay_ms),
+            true => self.retries(number).failed_permanently(state, error),
+            false => self.retries(number).failed(state, error, nack.delay_ms),
         };
         self.write(number, &state, None);
         Ok(())
@@ -186,6 +190,18 @@ impl Commands<'_, '_> {
             _ => Err(claim),
         }
     }
+}
+
+/// The flow of a report with results, error texts or jobs. It is not that of a queue, so that
+/// workers do not wait behind producers.
+pub(super) fn flow(finish: &QueueFinish) -> Option<Flow> {
+    let has_data = !finish.jobs.is_empty()
+        || finish.results.iter().any(|it| !it.result.is_empty())
+        || finish.nacks.iter().any(|it| !it.error.is_empty());
+    has_data.then(|| match (reported(finish).next(), finish.jobs.first()) {
+        (None, Some(job)) => Flow::queue(&job.queue),
+        (claim, _) => Flow::Report(claim.map_or(0, |claim| claim.number)),
+    })
 }
 
 /// Every claim that a command reports on.

@@ -32,6 +32,10 @@ pub(super) struct ResultChanges {
 }
 
 impl Results {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub(super) fn insert(&mut self, record: &Record) {
         self.oldest_first.insert(place(record));
         self.bytes += size(&record.key, record.value.len());
@@ -79,10 +83,14 @@ impl Commands<'_, '_> {
         }
         let results = &self.index.results;
         let share = self.context.quota_bytes() / limits::QUOTA_PARTS_RESULTS;
-        let budget = match self.is_short_of_space() {
-            true => share.min(results.bytes),
-            false => share,
-        };
+        let budget = share.min(match self.context.space() {
+            _ if self.forbids_growth() => results.bytes,
+            // Like a queue, they may grow until they are as large as the room that is left.
+            Some(space) if space.is_short() => {
+                (results.bytes).max(results.bytes.midpoint(space.room()))
+            }
+            _ => share,
+        });
         let turnover = &mut self.turnover;
         let fits =
             |it: &ResultChanges| results.bytes + it.added_bytes + bytes - it.freed_bytes <= budget;

@@ -4,15 +4,18 @@
 //! apply, since their time zone rules may differ.
 
 use bytes::Bytes;
+use conclave_core::{limits, space::Consumer};
 use conclave_proto::internal::{Horizon, JobSchedule, NewJob, QueueDates, QueueSchedule};
 use prost::Message as _;
 
 use super::{
     Error, Rejection,
-    commands::{Commands, Growth, Numbers, or},
+    commands::{Commands, Numbers, or},
     conflict::{Conflict, check_job},
+    cost,
     history::Run,
     index::WallClockTimer,
+    room::Growth,
     stored,
 };
 use crate::name::validate_name;
@@ -40,6 +43,16 @@ impl Commands<'_, '_> {
         }
         let wall_ms = self.context.date_ms();
         let before = self.context.records.get(&key).map(stored::schedule);
+        let gain = match before.as_ref().and_then(|before| before.job.as_ref()) {
+            Some(before) => job.encoded_len().saturating_sub(before.encoded_len()) as u64,
+            None => {
+                let bytes = (key.len() + schedule.encoded_len()) as u64;
+                bytes + limits::RECORD_OVERHEAD_BYTES + cost::SCHEDULE_BYTES
+            }
+        };
+        if gain > 0 {
+            self.context.needs_space(Consumer::Records, gain);
+        }
         let schedule = match before {
             _ if !self.has_policies() => JobSchedule {
                 dates: Vec::new(),
@@ -129,10 +142,10 @@ impl Commands<'_, '_> {
                 .ok();
         }
         // A timer cannot be rolled back, so this must fail before it writes. Enqueuing a single job
-        // does, except when it fails for lack of space.
+        // does, except when `forbids_growth` holds.
         let run = match job.is_empty() {
             true => Run::Missed,
-            false if self.is_short_of_space() => Run::Overflow,
+            false if self.forbids_growth() => Run::Overflow,
             false => match self.put_all(job, &mut Growth::scheduled(name, run_ms)) {
                 Ok(numbers) => Run::Put(numbers),
                 Err(_) => Run::Overflow,

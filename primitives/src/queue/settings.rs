@@ -1,6 +1,6 @@
 //! The settings of a queue: their defaults, and the command that changes them.
 
-use conclave_core::apply_version::QUEUE_POLICIES_SINCE;
+use conclave_core::{apply_version::QUEUE_POLICIES_SINCE, limits};
 use conclave_proto::internal::{Job, Queue, QueueConfigure, QueueOrdering, QueuePolicy};
 use prost::Message as _;
 
@@ -8,7 +8,10 @@ use super::{
     Error, Rejection,
     commands::{Commands, or},
     conflict::check_settings,
+    cost,
+    queue_index::QueueIndex,
     rate::Bucket,
+    room::{Gain, Growth},
     stored,
 };
 use crate::name::validate_name;
@@ -76,7 +79,13 @@ impl Commands<'_, '_> {
             return Err(Rejection::BackoffAboveMax.into());
         }
         check_settings(queue, &settings)?;
-        if self.index.queue(queue).is_some() {
+        let index = self.index.queue(queue);
+        if !index.is_some_and(QueueIndex::is_stored) {
+            let bytes = cost::QUEUE_BYTES + limits::RECORD_OVERHEAD_BYTES + queue.len() as u64;
+            let gain = Gain::overhead(bytes.cast_signed());
+            self.make_room(queue, index, gain, &mut Growth::default())?;
+        }
+        if index.is_some() {
             // Allowed above the quota: a paused queue may fill it, and must be resumed to drain.
             self.context.gives_back();
         }

@@ -20,3 +20,4 @@ mod replay;
 mod schedules;
 mod scripts;
 mod shared_locks;
+mod space;

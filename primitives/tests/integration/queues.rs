@@ -971,7 +971,7 @@ proptest! {
 
     #[test]
     fn queues_match_a_model_with_a_list_of_jobs(
-        version in prop::sample::select(vec![4, 5, 5, 6]),
+        version in prop::sample::select(vec![4, 5, 5, 6, 7]),
         actions in prop::collection::vec(
             (prop::sample::select(QUEUES.to_vec()), 0..SESSIONS, action()),
             1..80,

@@ -13,7 +13,6 @@ use axum::{
     routing::get,
 };
 use conclave_core::replica::Query;
-use conclave_primitives::queue::QueueInfo;
 use serde_json::json;
 use tokio::time;
 
@@ -91,12 +90,12 @@ async fn unhealthy_reason(context: &ServiceContext, query: &str) -> Option<Strin
 
 async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
     let status = context.handle.status();
-    // Report the other metrics even if the local read hangs.
-    let queues = time::timeout(READY_WITHIN, caller::as_member(queue::largest(&context))).await;
-    let mut queues = queues.unwrap_or_default();
-    if !shows_queue_names(&context) {
-        queues = Vec::from_iter(total(queues));
-    }
+    let queues = caller::as_member(queue::largest(&context)).await;
+    let queues = match shows_queue_names(&context) {
+        true => queues.named(),
+        false => queues.unnamed(),
+    };
+    let queue_bytes = Vec::from_iter(queues.iter().map(queue::bytes_of));
     let text = context.metrics.render(&Snapshot {
         status: &status,
         member: &context.settings.name,
@@ -113,6 +112,9 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         watch_buffer: context.handle.watch_buffer(),
         links: context.peers.reports(),
         queues: &queues,
+        queue_bytes: &queue_bytes,
+        projected_bytes: context.handle.projected_bytes(),
+        is_short_of_space: context.handle.is_short_of_space(),
         certificates: certificates(&context.settings),
     });
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
@@ -124,33 +126,6 @@ fn shows_queue_names(context: &ServiceContext) -> bool {
         QueueNames::Always => true,
         QueueNames::Never => false,
     }
-}
-
-/// Aggregates the queues into one unnamed queue, so that alerts still fire.
-fn total(mut queues: Vec<QueueInfo>) -> Option<QueueInfo> {
-    let mut total = queues.pop()?;
-    total.name.clear();
-    for queue in queues {
-        total.counts.ready += queue.counts.ready;
-        total.counts.blocked += queue.counts.blocked;
-        total.counts.delayed += queue.counts.delayed;
-        total.counts.retrying += queue.counts.retrying;
-        total.counts.claimed += queue.counts.claimed;
-        total.counts.dead += queue.counts.dead;
-        total.counts.done += queue.counts.done;
-        total.totals.put += queue.totals.put;
-        total.totals.done += queue.totals.done;
-        total.totals.failed += queue.totals.failed;
-        total.totals.dead += queue.totals.dead;
-        total.totals.cancelled += queue.totals.cancelled;
-        total.waits += queue.waits;
-        let sum = total.settings.obstacles.get_or_insert_default();
-        let obstacles = queue.settings.obstacles.unwrap_or_default();
-        sum.held += obstacles.held;
-        sum.halted_groups += obstacles.halted_groups;
-        total.oldest_ready_ms = total.oldest_ready_ms.max(queue.oldest_ready_ms);
-    }
-    Some(total)
 }
 
 /// The expiry time of each port's certificate.

@@ -67,6 +67,9 @@ catalog! {
     KEYS = gauge "conclave_keys" "Current number of keys.";
     STATE_BYTES = gauge "conclave_state_bytes"
         "Size of the state that counts against the quota, in bytes.";
+    PROJECTED_BYTES = gauge "conclave_projected_bytes"
+        "Size of the state without history, plus what the stored jobs will need, in bytes.";
+    SPACE_SHORT = gauge "conclave_space_short" "Whether the largest queues may not grow.";
     NO_SPACE = gauge "conclave_alarm_nospace"
         "Whether the state has reached its quota and cannot grow.";
     TIMESTAMPS = counter "conclave_timestamps_total"
@@ -82,7 +85,8 @@ catalog! {
     PEER_RECEIVED = counter "conclave_peer_messages_received_total"
         "Messages received from a member.";
     QUEUE_JOBS = gauge "conclave_queue_jobs"
-        "Jobs in the 50 queues with the most jobs, by queue and status.";
+        "Jobs by queue and status; beyond 50 queues, the smaller ones count as _conclave/other.";
+    QUEUE_BYTES = gauge "conclave_queue_bytes" "Size of the jobs as enqueued, by queue.";
     QUEUE_OLDEST = gauge "conclave_queue_oldest_ready_seconds"
         "Time since the oldest ready job was enqueued, by queue; 0 if there is none.";
     QUEUE_WORKERS = gauge "conclave_queue_waiting" "Take requests waiting for jobs, by queue.";

@@ -11,13 +11,17 @@ use std::{
 };
 
 use conclave_core::{
+    flow::Flow,
     ids::{Attachment, Revision, SessionId, Term},
     limits,
     node::{ClientCommand, Handle, Request, Timing},
     replica::{self, AnswerBody, Failure, Query, Status},
     state::deletes_range,
 };
-use conclave_primitives::Coordinator;
+use conclave_primitives::{
+    Coordinator,
+    coordinator::{self, Guarded},
+};
 use conclave_proto::{internal::command::Body, v1};
 use tokio::{sync::oneshot, time};
 use tokio_util::task::TaskTracker;
@@ -173,7 +177,7 @@ impl ServiceContext {
         &self,
         command: impl Into<ClientCommand>,
     ) -> Result<Answer, ApiError> {
-        self.submit_once_agreed(command.into(), Request::Command)
+        self.submit_once_agreed(command.into(), Request::Command, None)
             .await
     }
 
@@ -182,8 +186,23 @@ impl ServiceContext {
         &self,
         command: impl Into<ClientCommand>,
     ) -> Result<Answer, ApiError> {
-        self.submit_once_agreed(command.into(), Request::PriorityCommand)
+        self.submit_once_agreed(command.into(), Request::PriorityCommand, None)
             .await
+    }
+
+    /// Replicates a command of a primitive. One that releases a resource has priority.
+    pub(crate) fn primitive_command(
+        &self,
+        command: Guarded,
+        renews: Option<SessionId>,
+    ) -> impl Future<Output = Result<Answer, ApiError>> {
+        let request = match command.command.frees() {
+            true => Request::PriorityCommand,
+            false => Request::Command,
+        };
+        let flow = command.command.flow();
+        let body = coordinator::command(command);
+        self.submit_once_agreed(ClientCommand { body, renews }, request, flow)
     }
 
     /// Runs a linearizable query.
@@ -211,7 +230,8 @@ impl ServiceContext {
     pub(crate) async fn timestamps(&self, count: u64) -> Result<Answer, ApiError> {
         caller::check_login(self)?;
         self.admit_user()?;
-        self.submit_once_agreed(count, Request::Timestamps).await
+        self.submit_once_agreed(count, Request::Timestamps, None)
+            .await
     }
 
     /// Hashes this member's keys at a revision, by default the latest.
@@ -225,27 +245,36 @@ impl ServiceContext {
         &self,
         what: T,
         request: fn(T) -> Request<Coordinator>,
+        flow: Option<Flow>,
     ) -> Result<Answer, ApiError> {
         let mut tries = AGREED_WITHIN_TRIES;
         while tries > 0 && self.handle.status().apply_version == 0 {
-            match self.ask(request(what.clone())).await {
+            match self.ask_in(flow, request(what.clone())).await {
                 Err(ApiError::Failed(Failure::NotAgreed)) => tries -= 1,
                 outcome => return outcome,
             }
             // Boxed, so that it does not enlarge the future of every call.
             Box::pin(time::sleep(AGREED_POLL_INTERVAL)).await;
         }
-        self.ask(request(what)).await
+        self.ask_in(flow, request(what)).await
+    }
+
+    fn ask(&self, request: Request<Coordinator>) -> impl Future<Output = Result<Answer, ApiError>> {
+        self.ask_in(None, request)
     }
 
     /// Submits a request and waits for the response. If the node thread exits without responding,
     /// the request may have been applied.
-    async fn ask(&self, request: Request<Coordinator>) -> Result<Answer, ApiError> {
+    async fn ask_in(
+        &self,
+        flow: Option<Flow>,
+        request: Request<Coordinator>,
+    ) -> Result<Answer, ApiError> {
         let (sender, receiver) = oneshot::channel();
         let mailbox = Arc::clone(&self.mailbox);
         let respond = Box::new(move |outcome, timing| mailbox.put(sender, (outcome, timing)));
         let address = needs_address(&request).then(caller::address);
-        (self.handle).ask_timed(caller::current(), address, request, respond)?;
+        (self.handle).ask_in_flow((caller::current(), address), (request, flow), respond)?;
         let lost = |_| (Err(Failure::OutcomeUnknown), Timing::default());
         let (outcome, timing) = receiver.await.unwrap_or_else(lost);
         latency::add(timing);
@@ -341,7 +370,8 @@ impl ServiceContext {
             AccessLevel::Nobody | AccessLevel::Permissions => Ok(()),
             AccessLevel::User => self.admit_user(),
             AccessLevel::Root => {
-                let admitted = self.admit_root(method).await;
+                // Boxed, so that it does not enlarge the future of every call.
+                let admitted = Box::pin(self.admit_root(method)).await;
                 let (caller, from) = (caller::current(), caller::address());
                 let (call, user) = (method.label(), caller.user().unwrap_or_default());
                 match &admitted {
@@ -400,7 +430,8 @@ impl ServiceContext {
         }
     }
 
-    /// Runs a call, records metrics, and maps errors to a gRPC status.
+    /// Runs a call, records metrics, and maps errors to a gRPC status. Pin a call that may wait
+    /// first, or its future takes its memory twice.
     pub(crate) async fn serve<T>(
         &self,
         method: Method,

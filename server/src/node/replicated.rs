@@ -7,7 +7,6 @@ use conclave_core::{
     ids::SessionId,
     limits,
     machine::View,
-    node::ClientCommand,
     replica::{AnswerBody, Failure, Query},
 };
 use conclave_primitives::{
@@ -19,6 +18,7 @@ use conclave_proto::{
     internal::{LockCancel, primitive_command::Contention},
     v1,
 };
+use futures_util::FutureExt as _;
 use tokio::{
     sync::oneshot,
     time::{self, Instant},
@@ -43,30 +43,27 @@ pub(crate) const REQUEST_ID_REUSED: Invalid =
 pub(crate) type Header = Option<v1::ResponseHeader>;
 
 /// Replicates a command. Commands that release a resource have priority.
-pub(crate) async fn run(
+pub(crate) fn run(
     context: &ServiceContext,
     command: impl Into<Guarded>,
-) -> Result<(Header, Reply), ApiError> {
-    run_renewing(context, command.into(), None).await
+) -> impl Future<Output = Result<(Header, Reply), ApiError>> {
+    run_renewing(context, command.into(), None)
 }
 
-/// Like [`run`], but also renews the given session.
-async fn run_renewing(
+/// Like [`run`], but also renews the given session. It is not `async`, since each waiting call
+/// would keep a copy of the command's space.
+fn run_renewing(
     context: &ServiceContext,
     command: Guarded,
     renews: Option<SessionId>,
-) -> Result<(Header, Reply), ApiError> {
-    let frees = command.command.frees();
-    let body = coordinator::command(command);
-    let command = ClientCommand { body, renews };
-    let response = match frees {
-        true => context.priority_command(command).await?,
-        false => context.command(command).await?,
-    };
-    let AnswerBody::Machine(Ok(reply)) = response.body else {
-        return Err(UNEXPECTED_RESPONSE);
-    };
-    Ok((context.header(response.revision, response.term), reply))
+) -> impl Future<Output = Result<(Header, Reply), ApiError>> {
+    context.primitive_command(command, renews).map(|response| {
+        let response = response?;
+        let AnswerBody::Machine(Ok(reply)) = response.body else {
+            return Err(UNEXPECTED_RESPONSE);
+        };
+        Ok((context.header(response.revision, response.term), reply))
+    })
 }
 
 /// Runs a queueing command that has no request ID, so its client cannot cancel it. The server tags

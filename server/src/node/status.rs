@@ -66,7 +66,8 @@ pub(crate) enum ApiError {
     Revision(#[from] RevisionError),
     /// The state is at its quota, and the command would grow it.
     #[error(
-        "storage quota reached: compact, delete counters or end sessions, then clear the alarm"
+        "storage quota reached: drain or purge queues, delete keys or counters, compact, or raise \
+         the quota; then clear the alarm if `conclave status` shows one"
     )]
     NoSpace,
     /// This attempt got no response from the state machine.

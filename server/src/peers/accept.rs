@@ -84,6 +84,7 @@ impl Peer for PeerService {
 impl PeerService {
     /// Serves one connection, using either the frame protocol or HTTP/2.
     async fn serve_one(self: Arc<Self>, stream: TcpStream, acceptor: Arc<Acceptor>) {
+        wire::limit_unsent(&stream);
         let Some(stream) = acceptor.open(stream).await else {
             return;
         };
@@ -126,8 +127,9 @@ impl PeerService {
             // A dropped ping only loses one measurement.
             _ => drop(echo.try_send(frame)),
         };
+        let progress = || self.handle.peer_is_sending(from);
         tokio::select! {
-            ended = wire.carry(ReceiverStream::new(echoes), deliver) => {
+            ended = wire.carry_with_progress(ReceiverStream::new(echoes), deliver, progress) => {
                 tracing::debug!(peer = %from, ?ended, "peer connection closed");
             }
             // The peer redials and learns of its removal from the rejection.

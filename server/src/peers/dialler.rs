@@ -66,6 +66,7 @@ async fn connect(url: &Url) -> io::Result<TcpStream> {
         match time::timeout(CONNECT_WITHIN, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
                 stream.set_nodelay(true)?;
+                super::wire::limit_unsent(&stream);
                 return Ok(stream);
             }
             // A refusal says most: it starts a failover.

@@ -1,29 +1,21 @@
 //! The queue of outgoing messages to one peer.
 
 use std::{
-    collections::VecDeque,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
     task::{Context, Poll, Waker},
 };
 
+use conclave_core::flow::Lanes;
 use conclave_proto::internal::{PeerFrame, PeerGreeting, PeerMessage};
-use prost::Message as _;
 use tokio_stream::Stream;
 
 use crate::metrics::LinkCounters;
 
-/// Maximum queued messages.
-const QUEUED_MAX: usize = 8_192;
-/// Maximum messages per frame.
-const FRAME_MESSAGES_MAX: usize = 256;
-/// Size at which a frame is full.
-const FRAME_BYTES_ENOUGH: usize = 1 << 20;
-
 /// A bounded queue. It accepts messages only while a stream drains it.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    /// The size at which the queue is full. Below it, a message of any size fits.
+    /// See [`Lanes::new`].
     bytes_max: u64,
     queue: Mutex<Queue>,
     counters: Arc<LinkCounters>,
@@ -33,9 +25,8 @@ pub(super) struct Outbox {
 struct Queue {
     /// The number of the latest stream. An older one may still exist.
     stream: u64,
-    open: bool,
-    messages: VecDeque<(PeerMessage, usize)>,
-    bytes: usize,
+    /// `None` without a connection.
+    lanes: Option<Lanes>,
     reader: Option<Waker>,
 }
 
@@ -51,22 +42,20 @@ impl Outbox {
     /// Queues a message. Returns it if there is no connection or the queue is full. The stream sees
     /// the message after [`Outbox::wake`].
     pub(super) fn push(&self, message: PeerMessage) -> Result<(), PeerMessage> {
-        let bytes = message.encoded_len();
-        let mut queue = self.queue();
-        let full = queue.messages.len() >= QUEUED_MAX || queue.bytes as u64 >= self.bytes_max;
-        if !queue.open || full {
+        let pushed = match &mut self.queue().lanes {
+            Some(lanes) => lanes.push(message),
+            None => Err(message),
+        };
+        if pushed.is_err() {
             self.counters.dropped.fetch_add(1, Ordering::Relaxed);
-            return Err(message);
         }
-        queue.messages.push_back((message, bytes));
-        queue.bytes += bytes;
-        Ok(())
+        pushed
     }
 
     /// Wakes the stream if there are messages.
     pub(super) fn wake(&self) {
         let mut queue = self.queue();
-        if queue.messages.is_empty() {
+        if queue.lanes.as_ref().is_none_or(Lanes::is_empty) {
             return;
         }
         let reader = queue.reader.take();
@@ -84,8 +73,8 @@ impl Outbox {
             &mut *queue,
             Queue {
                 stream,
-                open: true,
-                ..Queue::default()
+                lanes: Some(Lanes::new(self.bytes_max)),
+                reader: None,
             },
         );
         drop(queue);
@@ -110,7 +99,7 @@ impl Outbox {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.queue().open
+        self.queue().lanes.is_some()
     }
 
     pub(super) fn counters(&self) -> &Arc<LinkCounters> {
@@ -120,23 +109,6 @@ impl Outbox {
     fn queue(&self) -> MutexGuard<'_, Queue> {
         // Ignore poisoning: nothing panics in the middle of an update.
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Queue {
-    /// Takes as many messages as fit into one frame.
-    fn take_frame(&mut self) -> Vec<PeerMessage> {
-        let mut taken = Vec::with_capacity(self.messages.len().min(FRAME_MESSAGES_MAX));
-        let mut taken_bytes = 0;
-        while taken.len() < FRAME_MESSAGES_MAX && taken_bytes < FRAME_BYTES_ENOUGH {
-            let Some((message, bytes)) = self.messages.pop_front() else {
-                break;
-            };
-            taken.push(message);
-            taken_bytes += bytes;
-        }
-        self.bytes -= taken_bytes;
-        taken
     }
 }
 
@@ -159,12 +131,11 @@ impl Stream for Frames {
             }));
         }
         let mut queue = self.outbox.queue();
-        if !queue.open || queue.stream != self.stream {
+        let is_current = queue.stream == self.stream;
+        let Some(lanes) = queue.lanes.as_mut().filter(|_| is_current) else {
             return Poll::Ready(None);
-        }
-        let before = queue.bytes;
-        let messages = queue.take_frame();
-        let bytes = (before - queue.bytes) as u64;
+        };
+        let (messages, bytes) = lanes.take_frame();
         if messages.is_empty() {
             queue.reader = Some(context.waker().clone());
             return Poll::Pending;
@@ -241,26 +212,18 @@ mod tests {
         }
         assert_eq!([next_len(&mut frames), next_len(&mut frames)], [256, 44]);
         for _ in 0..3 {
-            drop(outbox.push(message(600 << 10)));
+            drop(outbox.push(message(30 << 10)));
         }
         assert_eq!([next_len(&mut frames), next_len(&mut frames)], [2, 1]);
-        assert_eq!(outbox.queue().bytes, 0);
     }
 
     #[test]
     fn the_queue_for_a_member_that_does_not_read_is_bounded() {
         let outbox = Outbox::new(64 << 20);
         let _frames = outbox.open(PeerGreeting::default());
-        for _ in 0..QUEUED_MAX + 5 {
-            drop(outbox.push(message(1)));
-        }
-        assert_eq!(outbox.queue().messages.len(), QUEUED_MAX);
-        assert_eq!(outbox.counters.dropped.load(Ordering::Relaxed), 5);
-        let _frames = outbox.open(PeerGreeting::default());
-        for _ in 0..70 {
-            drop(outbox.push(message(1 << 20)));
-        }
-        assert_eq!(outbox.queue().messages.len(), 64);
+        let accepted = (0..).take_while(|_| outbox.push(message(1)).is_ok());
+        assert_eq!(accepted.count(), 8_192);
+        assert_eq!(outbox.counters.dropped.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test]

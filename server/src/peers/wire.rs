@@ -6,7 +6,7 @@
 //! Both sides send at least an empty frame every second to detect a dead peer. Elections do not
 //! depend on this.
 
-use std::{io, mem, time::Duration};
+use std::{future::poll_fn, io, mem, pin::Pin, time::Duration};
 
 use bytes::{BufMut as _, BytesMut};
 use conclave_core::limits;
@@ -15,9 +15,10 @@ use conclave_tls::Stream;
 use prost::Message as _;
 use tokio::{
     io::{AsyncWriteExt as _, ReadHalf, WriteHalf, split},
-    time::{self, MissedTickBehavior},
+    net::TcpStream,
+    time::{self, Instant, MissedTickBehavior},
 };
-use tokio_stream::StreamExt as _;
+use tokio_stream::{Stream as _, StreamExt as _};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use crate::config::tls::FRAMES;
@@ -26,9 +27,15 @@ use crate::config::tls::FRAMES;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Keepalive intervals without input before the connection is closed.
 const SILENT_INTERVALS_MAX: u32 = 4;
+/// Well below any election timeout that suits a slow link.
+const PROGRESS_EVERY: Duration = Duration::from_millis(50);
 /// Maximum frame size: a batch of messages, or a single larger message.
 pub(super) const FRAME_BYTES_MAX: usize = limits::LARGE_COMMAND_BYTES_MAX + (8 << 20);
 const READ_BYTES: usize = 64 << 10;
+/// Bytes that a socket buffers without having sent them. Less would leave a fast link idle while the
+/// event loop is busy.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 /// Maximum capacity that the encoding buffer retains between frames.
 const BUFFER_BYTES_KEPT: usize = 2 << 20;
 
@@ -61,7 +68,7 @@ impl Wire {
 
     /// The next frame; `None` if the other side has closed the connection.
     pub(super) async fn next(&mut self) -> io::Result<Option<PeerFrame>> {
-        next(&mut self.from).await
+        next(&mut self.from, || ()).await
     }
 
     pub(super) async fn send(&mut self, frame: &PeerFrame) -> io::Result<()> {
@@ -71,9 +78,19 @@ impl Wire {
     /// Sends `frames` and delivers incoming ones until the connection ends. Returns `Ok` if the
     /// peer closes the connection or `frames` ends.
     pub(super) async fn carry(
+        self,
+        frames: impl tokio_stream::Stream<Item = PeerFrame> + Unpin,
+        deliver: impl FnMut(PeerFrame),
+    ) -> io::Result<()> {
+        self.carry_with_progress(frames, deliver, || ()).await
+    }
+
+    /// Like [`Wire::carry`], and calls `progress` now and then while a frame arrives slowly.
+    pub(super) async fn carry_with_progress(
         mut self,
         mut frames: impl tokio_stream::Stream<Item = PeerFrame> + Unpin,
         mut deliver: impl FnMut(PeerFrame),
+        mut progress: impl FnMut(),
     ) -> io::Result<()> {
         let sending = async {
             let mut timer = keepalive_timer();
@@ -94,7 +111,7 @@ impl Wire {
             loop {
                 tokio::select! {
                     biased;
-                    frame = next(&mut self.from) => {
+                    frame = next(&mut self.from, &mut progress) => {
                         let Some(frame) = frame? else {
                             return Ok(());
                         };
@@ -137,12 +154,37 @@ impl Writer {
 
 async fn next(
     from: &mut FramedRead<ReadHalf<Stream>, LengthDelimitedCodec>,
+    mut progress: impl FnMut(),
 ) -> io::Result<Option<PeerFrame>> {
-    let Some(bytes) = from.next().await.transpose()? else {
+    let (mut received, mut reported_at) = (from.read_buffer().len(), None);
+    let frame = poll_fn(|context| {
+        let polled = Pin::new(&mut *from).poll_next(context);
+        if polled.is_pending() && from.read_buffer().len() > received {
+            received = from.read_buffer().len();
+            let now = Instant::now();
+            if now >= *reported_at.get_or_insert(now) + PROGRESS_EVERY {
+                reported_at = Some(now);
+                progress();
+            }
+        }
+        polled
+    });
+    let Some(bytes) = frame.await.transpose()? else {
         return Ok(None);
     };
     // Decode from a slice to copy: long-lived log entries would otherwise pin the read buffer.
     Ok(Some(PeerFrame::decode(&bytes[..])?))
+}
+
+/// Keeps a backlog out of the kernel, where heartbeats and pings could not overtake it.
+pub(super) fn limit_unsent(stream: &TcpStream) {
+    // This fails for a Unix socket, which is never slow.
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(stream)
+        .set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
+        .ok();
+    #[cfg(not(target_os = "linux"))]
+    let _ = stream;
 }
 
 /// `Delay` avoids a burst of ticks after a process stall, which would look like a silent peer.
@@ -168,10 +210,7 @@ pub(super) async fn carries_frames(stream: &Stream) -> io::Result<bool> {
 mod tests {
     use bytes::Bytes;
     use conclave_proto::internal::{PeerMessage, peer_message::Message};
-    use tokio::{
-        net::{TcpListener, TcpStream},
-        sync::mpsc,
-    };
+    use tokio::{net::TcpListener, sync::mpsc};
 
     use super::*;
 
@@ -223,6 +262,26 @@ mod tests {
             Wire::new(Stream::Plain(other)).carry(tokio_stream::pending(), drop)
         );
         ended.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_frame_that_arrives_slowly_reports_progress() {
+        let (mut one, other) = pair().await;
+        one.write_all(&[0, 1, 0, 0]).await.unwrap();
+        let (report, mut reports) = mpsc::unbounded_channel();
+        let wire = Wire::new(Stream::Plain(other));
+        let progress = || report.send(()).unwrap();
+        let trickle = async {
+            for _ in 0..1_000 {
+                one.write_all(&[0]).await.unwrap();
+                time::sleep(PROGRESS_EVERY / 5).await;
+            }
+        };
+        tokio::select! {
+            ended = wire.carry_with_progress(tokio_stream::pending(), drop, progress) => panic!("{ended:?}"),
+            () = trickle => panic!("no progress was reported"),
+            _ = reports.recv() => {}
+        }
     }
 
     #[tokio::test]

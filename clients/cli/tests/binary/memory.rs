@@ -1,5 +1,6 @@
 //! Holds members to the formula on the sizing page.
 
+mod backlogs;
 mod cap;
 mod loads;
 
@@ -17,6 +18,7 @@ use tokio::{
 };
 
 use self::{
+    backlogs::{WAITING_SESSIONS, WAITS_PER_SESSION},
     cap::Cap,
     loads::{CONNECTIONS, Loads, kv, put},
 };
@@ -209,6 +211,73 @@ async fn a_member_stays_within_the_formula_while_one_command_deletes_all_keys() 
     ready(port).await;
     let deleted = loads::fill_and_delete(port, keys).await;
     assert_eq!(deleted, keys);
+    check_peak(&mut cluster, 0, limit);
+}
+
+/// A single member under the formula's limit.
+async fn start_alone(name: &str, connections: u64) -> (Cluster, u16, u64) {
+    let limit = formula(quota(), connections);
+    let flags = vec![format!("--quota-backend-bytes={}", quota())];
+    let (cluster, _) = start(name, 1, limit, flags);
+    let port = cluster.ports(0).0;
+    ready(port).await;
+    (cluster, port, limit)
+}
+
+async fn assert_a_lock_is_granted(cluster: &Cluster) {
+    let ended = cluster.run(["lock", "other-team", "--", "true"]).await;
+    assert_eq!(ended.code, 0, "{ended:?}");
+    assert_eq!(metric(cluster, 0, "conclave_alarm_nospace").await, 0);
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn queues_of_one_job_stay_within_the_formula_and_the_metrics_count_them_all() {
+    let (mut cluster, port, limit) = start_alone("one-job-queues", 2).await;
+    backlogs::fill(port, |number| (format!("inbox/{number}"), "g".to_owned())).await;
+    assert_a_lock_is_granted(&cluster).await;
+    check_peak(&mut cluster, 0, limit.min(quota() * 3 / 2 + 128 * MIB));
+    let others = r#"conclave_queue_jobs{queue="_conclave/other",status="ready"}"#;
+    // They were enqueued in batches of 250, and 50 are named.
+    assert_eq!(metric(&cluster, 0, others).await % 250, 200);
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn failed_jobs_in_groups_of_one_stay_within_the_formula_and_block_nothing() {
+    let (mut cluster, port, limit) = start_alone("one-job-groups", 2).await;
+    backlogs::fill(port, |number| ("mail".to_owned(), number.to_string())).await;
+    backlogs::fail_all(port, "mail").await;
+    assert_a_lock_is_granted(&cluster).await;
+    assert_eq!(cluster.run(["queue", "put", "small", "x"]).await.code, 0);
+    check_peak(&mut cluster, 0, limit.min(quota() * 3 / 2 + 128 * MIB));
+    assert_eq!(metric(&cluster, 0, "conclave_space_short").await, 1);
+    let is_logged = async || {
+        cluster
+            .log(0)
+            .contains(r#"largest_queue="mail""#)
+            .then_some(())
+    };
+    eventually("a warning", is_logged).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg(target_os = "linux")]
+async fn sixty_thousand_waiting_calls_stay_within_the_formula_at_the_quota() {
+    let (mut cluster, port, limit) = start_alone("waiters", WAITING_SESSIONS + 2).await;
+    let mut calls = Vec::new();
+    for session in 0..WAITING_SESSIONS {
+        calls.push(backlogs::wait(port, format!("idle-{session}")).await);
+        let name =
+            format!(r#"conclave_queue_waiting{{queue="idle-{session}"}} {WAITS_PER_SESSION}"#);
+        let all_wait = async |_: &Cluster| {
+            let page = task::spawn_blocking(move || http_get(port, "/metrics"));
+            page.await.unwrap().is_some_and(|it| it.contains(&name))
+        };
+        until(&mut cluster, &[0], "the calls to wait", all_wait).await;
+    }
+    backlogs::fill(port, |number| (format!("inbox/{number}"), "g".to_owned())).await;
+    assert_a_lock_is_granted(&cluster).await;
     check_peak(&mut cluster, 0, limit);
 }
 

@@ -100,4 +100,8 @@ async fn every_panel_has_data_and_alerts_notice_a_lost_majority() {
             assert!(served.contains(metric), "no {metric}");
         }
     }
+    let is_down = "query?query=ALERTS%7Balertname=%22ConclaveDown%22,job=%22c%22%7D";
+    assert_eq!(api_get(port, is_down).unwrap()["data"]["result"], json!([]));
+    cluster.kill(0);
+    has_data(port, "ALERTS{alertname='ConclaveDown',job='c'}").await;
 }

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The highest apply version of the current code.
-const APPLY_VERSION: u64 = 6;
+pub const APPLY_VERSION: u32 = 7;
 /// Each release, with its highest apply version.
 const RELEASES: [(&str, u64); 4] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5), ("0.1.3", 6)];
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
@@ -226,12 +226,12 @@ const HOLDS: usize = 1;
 #[tokio::test]
 #[ignore = "needs .ci/released; .ci/soak runs it"]
 async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
-    for (version, apply_version) in &RELEASES[1..] {
-        roll(&released(version), *apply_version).await;
+    for (version, _) in &RELEASES[1..] {
+        roll(&released(version)).await;
     }
 }
 
-async fn roll(released: &Path, apply_version: u64) {
+async fn roll(released: &Path) {
     let current = Path::new(CURRENT);
     let holds = Arc::new(AtomicBool::new(false));
     let flags = {
@@ -272,13 +272,6 @@ async fn roll(released: &Path, apply_version: u64) {
         (in_force == APPLY_VERSION).then_some(())
     };
     eventually("the upgrade is finished", is_finished).await;
-    if apply_version == APPLY_VERSION {
-        // The formats are unchanged, so even a finished upgrade can be undone.
-        for node in 0..3 {
-            replace(&mut cluster, node, released).await;
-        }
-        return assert_equal(&mut cluster).await;
-    }
     assert_eq!(cluster.stop(0).await, 0);
     cluster.install(0, released);
     cluster.spawn(0);

@@ -8,7 +8,7 @@ use crate::{
     released::unpacked,
     snapshots::fill,
     support::{Cluster, Directory, eventually, ready, released},
-    upgrade::replace,
+    upgrade::{APPLY_VERSION, replace},
 };
 
 const HOLD: &[&str] = &["--hold-upgrade"];
@@ -57,7 +57,7 @@ async fn a_restore_keeps_the_apply_version_while_any_member_holds_the_upgrade() 
 #[tokio::test]
 async fn a_restore_without_the_hold_finishes_the_upgrade() {
     let cluster = restored("0.1.2", &[]).await;
-    assert_eq!(settled_version(&cluster, 0).await, 6);
+    assert_eq!(settled_version(&cluster, 0).await, APPLY_VERSION);
     assert!(cluster.log(0).contains(SWITCHED), "{}", cluster.log(0));
 }
 
@@ -109,7 +109,8 @@ async fn a_forced_start_keeps_the_apply_version_until_the_hold_ends() {
     for _ in 0..2 {
         assert_eq!(cluster.stop(0).await, 0);
         cluster.spawn_with(0, &["--hold-upgrade=false"]);
-        let is_finished = async || (settled_version(&cluster, 0).await == 6).then_some(());
+        let is_finished =
+            async || (settled_version(&cluster, 0).await == APPLY_VERSION).then_some(());
         eventually("the switch", is_finished).await;
         assert_eq!(cluster.log(0).matches(SWITCHED).count(), 1);
     }
@@ -128,7 +129,7 @@ async fn removing_the_only_holder_says_that_it_finishes_the_upgrade() {
         assert_eq!(warning.contains("finishes the upgrade"), is_last);
         assert_eq!(cluster.ended(node).await, 0);
     }
-    assert_eq!(settled_version(&cluster, 0).await, 6);
+    assert_eq!(settled_version(&cluster, 0).await, APPLY_VERSION);
     let log = cluster.log(0);
     assert!(
         log.contains(SWITCHED) && log.contains("removing the only member"),

@@ -596,7 +596,8 @@ fn large_commands_wait_for_room_while_small_ones_pass() {
     let (respond, received) = responders();
     let put = command::Body::Put(Put {
         key: Bytes::from_static(b"key"),
-        value: vec![0; 1 << 20].into(),
+        // The members run in real time, and megabytes could outlast their timeouts.
+        value: vec![0; 20_000].into(),
         ..Put::default()
     });
     let delete = command::Body::DeleteRange(DeleteRange {
@@ -615,8 +616,8 @@ fn large_commands_wait_for_room_while_small_ones_pass() {
         Some(peer_message::Message::Forward(forward)) => forward.commands.len(),
         _ => 0,
     });
-    let window = conclave_core::allowance::Allowance::default().pending_bytes() >> 20;
-    assert_eq!(forwarded.sum::<usize>() as u64, window + 1);
+    // Four puts fill the first window of 64 KiB.
+    assert_eq!(forwarded.sum::<usize>(), 4 + 1);
 
     for (to, message) in sent {
         let from = NodeId(follower as u64 + 1);
@@ -634,15 +635,16 @@ fn large_commands_wait_for_room_while_small_ones_pass() {
 fn a_command_of_the_member_itself_does_not_overtake_a_large_one() {
     let mut member = Member::leading();
     let (reported, order) = mpsc::channel();
-    let put = |bytes| Put {
-        key: Bytes::from_static(b"key"),
-        value: vec![0; bytes].into(),
-        ..Put::default()
+    // Only calls that wait, such as for a lock, are ever undone.
+    let open = |bytes| OpenSession {
+        name: "n".repeat(bytes),
+        ttl_ms: 60_000,
+        ..OpenSession::default()
     };
-    let large = std::iter::repeat_n((Caller::Nobody, 1 << 20), 20);
+    let large = std::iter::repeat_n((Caller::Nobody, 20_000), 20);
     let small = [(Caller::Member, 1), (Caller::Nobody, 2)];
     for (caller, bytes) in large.chain(small) {
-        let request = node::Request::Command(command::Body::Put(put(bytes)).into());
+        let request = node::Request::Command(command::Body::OpenSession(open(bytes)).into());
         let reported = reported.clone();
         let respond = Box::new(move |_| reported.send(bytes).unwrap());
         member.handle.ask_as(caller, request, respond).unwrap();
@@ -653,7 +655,29 @@ fn a_command_of_the_member_itself_does_not_overtake_a_large_one() {
         sizes.extend(order.try_iter());
         sizes.len() == 22
     });
-    assert_eq!(sizes[20..], [1 << 20, 1]);
+    assert_eq!(sizes[20..], [20_000, 1]);
+}
+
+#[test]
+fn a_follower_responds_to_its_leader_while_a_large_message_arrives() {
+    let (mut members, follower) = three_members();
+    let leader = members[follower].handle.status().leader.unwrap();
+    let member = &mut members[follower];
+    let is_response = |(to, sent): (NodeId, PeerMessage)| match sent.message {
+        Some(peer_message::Message::Raft(bytes)) => {
+            let message = raft::eraftpb::Message::parse_from_bytes(&bytes).unwrap();
+            to == leader && message.msg_type == MessageType::MsgHeartbeatResponse
+        }
+        _ => false,
+    };
+    // The leader sends nothing meanwhile.
+    for _ in 0..10 {
+        member.handle.peer_is_sending(leader);
+        until("a response", || {
+            member.iterate();
+            member.sent.try_iter().any(is_response)
+        });
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use conclave_core::{
     keyspace::KeyRange,
     machine::{Machine as _, Outcome},
     replica::{Answer, AnswerBody},
+    space::Space,
     state::{Applied, State},
 };
 use conclave_primitives::{
@@ -177,6 +178,10 @@ impl Driver {
             agreed_date_ms: self.epoch_ms + self.now,
             quota_bytes: match self.state.system().apply_version() {
                 5.. => self.quota_bytes,
+                _ => 0,
+            },
+            ceiling_bytes: match self.state.system().apply_version() {
+                7.. => Space::ceiling(self.quota_bytes, 0),
                 _ => 0,
             },
             ..Stamp::default()

@@ -200,7 +200,7 @@ struct World {
 
 impl World {
     fn new(is_fair: bool) -> Self {
-        let mut driver = Driver::at_version(6);
+        let mut driver = Driver::at_version(7);
         let settings = Queue {
             attempts_max: Some(ATTEMPTS_MAX),
             backoff_ms: Some(1),

@@ -211,7 +211,7 @@ fn run(context: &Arc<ServiceContext>, call: v1::Call) -> Running {
     macro_rules! call {
         ($method:ident, $work:path, $request:ident, $outcome:ident) => {
             Box::pin(async move {
-                let work = $work(&context, $request);
+                let work = std::pin::pin!($work(&context, $request));
                 match context.serve(Method::$method, work).await {
                     Ok(response) => reply(tag, Outcome::$outcome(response.into_inner())),
                     Err(status) => failed(tag, &status),

@@ -34,7 +34,7 @@ macro_rules! define_call {
                     Some(Box::pin(async move {
                         let request = prost::Message::decode(request)
                             .map_err(|_| context.status_of(MALFORMED.into()))?;
-                        let work = $made_by(&context, request);
+                        let work = std::pin::pin!($made_by(&context, request));
                         let response = context.serve(Method::$Method, work).await?;
                         Ok(match Outgoing::from(response.into_inner()) {
                             Outgoing::Small(it) => Outgoing::Small(it.encode_to_vec().into()),
@@ -76,11 +76,11 @@ macro_rules! service {
             ) -> Result<tonic::Response<v1::$Response>, tonic::Status> {
                 use $crate::api::response::{self, Outgoing};
                 let (context, method) = (&self.0, $crate::methods::Method::$Method);
-                let work = async {
+                let work = std::pin::pin!(async {
                     let page = context.reserve_page(method).await?;
                     let response = $name(context, request.into_inner()).await?;
                     Ok(Outgoing::from(response).covered_by(page))
-                };
+                });
                 let message = context.serve(method, work).await?.into_inner();
                 Ok(response::unary(&context.budget, message))
             })*

@@ -5,7 +5,10 @@ use std::{
     io,
 };
 
-use conclave_core::{APPLY_VERSION, checkpoint, ids::Revision, keyspace::REVISION_FRESH, limits};
+use conclave_core::{
+    apply_version::APPLY_VERSION_LATEST, checkpoint, ids::Revision, keyspace::REVISION_FRESH,
+    limits,
+};
 use conclave_proto::{
     etcd::mvccpb::KeyValue,
     internal::{CheckpointAuth, CheckpointSession, CheckpointVersion, checkpoint_record::Record},
@@ -83,8 +86,8 @@ pub(super) fn apply_version(file: &Reader<'_>) -> io::Result<Option<u32>> {
         Err(io::ErrorKind::Interrupted.into())
     });
     match found {
-        Some(version) if version > APPLY_VERSION => Err(invalid(format!(
-            "it has apply version {version}, but this release supports {APPLY_VERSION}: use the \
+        Some(version) if version > APPLY_VERSION_LATEST => Err(invalid(format!(
+            "it has apply version {version}, but this release supports {APPLY_VERSION_LATEST}: use the \
              release that saved it, or an earlier backup"
         ))),
         Some(version) => Ok(Some(version)),

@@ -9,7 +9,7 @@ use crate::support::{eventually, released};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 /// The apply version of the current code.
-const APPLY_VERSION: u32 = 6;
+const APPLY_VERSION: u32 = 7;
 
 impl Machines {
     async fn write(&self, key: &'static str) {

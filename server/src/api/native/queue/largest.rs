@@ -1,51 +1,117 @@
-//! Selects the queues that appear in the metrics.
+//! Selects the queues that appear in the metrics, and sums up the others.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, time::Duration};
 
-use conclave_core::replica::{AnswerBody, Query as ReplicaQuery};
+use conclave_core::{
+    limits,
+    replica::{AnswerBody, Query as ReplicaQuery},
+};
 use conclave_primitives::{
     coordinator,
     queue::{Query, QueryResult, QueueInfo},
 };
+use tokio::time::{self, Instant};
 
 use crate::node::context::ServiceContext;
 
 /// Bounds metric cardinality: each queue has about fifteen series.
 const QUEUES_MAX: usize = 50;
-/// Maximum pages of queues to consider, in name order.
-const PAGES_MAX: usize = 20;
+/// The name of the sum of all other queues. No queue can have it.
+const OTHERS: &str = "_conclave/other";
+/// A member that hangs must still report its other metrics.
+const PAGE_WITHIN: Duration = Duration::from_secs(1);
+/// Half of Prometheus' default timeout. Later queues, in name order, are left out.
+const ALL_WITHIN: Duration = Duration::from_secs(5);
 
-/// The queues with halted groups, which alerts must see, then those with the most jobs, then with the
-/// most jobs ever enqueued, from a local read.
-pub(crate) async fn largest(context: &ServiceContext) -> Vec<QueueInfo> {
-    let mut largest: Vec<QueueInfo> = Vec::new();
-    let mut after = String::new();
-    for _ in 0..PAGES_MAX {
+/// All queues of a member.
+#[derive(Debug, Default)]
+pub(crate) struct Largest {
+    pub(crate) shown: Vec<QueueInfo>,
+    others: Option<QueueInfo>,
+}
+
+impl Largest {
+    /// Keeps the queue with the most bytes and those with halted groups, which alerts must name.
+    /// Then come those with the most jobs, and those with the most jobs ever enqueued.
+    fn add(&mut self, queues: Vec<QueueInfo>) {
+        let shown = &mut self.shown;
+        shown.extend(queues);
+        shown.sort_by_key(|queue| {
+            let obstacles = queue.settings.obstacles.unwrap_or_default();
+            let is_halted = obstacles.halted_groups > 0;
+            Reverse((is_halted, queue.counts.sum(), queue.totals.put))
+        });
+        let largest = (0..shown.len()).min_by_key(|at| Reverse(bytes_of(&shown[*at])));
+        if let Some(at @ QUEUES_MAX..) = largest {
+            shown.swap(QUEUES_MAX - 1, at);
+        }
+        let rest = shown.split_off(QUEUES_MAX.min(shown.len()));
+        self.others = sum(OTHERS, self.others.take().into_iter().chain(rest));
+    }
+
+    /// The queues with their names, and the sum of the others.
+    pub(crate) fn named(self) -> Vec<QueueInfo> {
+        self.shown.into_iter().chain(self.others).collect()
+    }
+
+    /// All queues as one without a name, so that alerts still fire.
+    pub(crate) fn unnamed(self) -> Vec<QueueInfo> {
+        Vec::from_iter(sum("", self.named().into_iter()))
+    }
+}
+
+/// Reads the queues from this member's applied state.
+pub(crate) async fn largest(context: &ServiceContext) -> Largest {
+    let (mut largest, until) = (Largest::default(), Instant::now() + ALL_WITHIN);
+    let mut next = Some(String::new());
+    while let Some(after) = next.filter(|_| Instant::now() < until) {
         let query = coordinator::Query::Queue(Query::Queues { after, limit: 0 });
-        let Ok(response) = context.read_local(ReplicaQuery::Machine(query)).await else {
+        let read = context.read_local(ReplicaQuery::Machine(query));
+        let Ok(Ok(response)) = time::timeout(PAGE_WITHIN, read).await else {
             break;
         };
         let AnswerBody::Query(coordinator::QueryResult::Queue(QueryResult::Queues {
             queues,
-            next,
+            next: more,
             ..
         })) = response.body
         else {
             break;
         };
-        largest.extend(queues);
-        largest.sort_by_key(|queue| {
-            let is_halted = queue
-                .settings
-                .obstacles
-                .is_some_and(|it| it.halted_groups > 0);
-            Reverse((is_halted, queue.counts.sum(), queue.totals.put))
-        });
-        largest.truncate(QUEUES_MAX);
-        let Some(next) = next else {
-            break;
-        };
-        after = next;
+        largest.add(queues);
+        next = more;
     }
     largest
+}
+
+/// What a queue's jobs count towards the quota, as they were enqueued.
+pub(crate) fn bytes_of(queue: &QueueInfo) -> u64 {
+    queue.bytes + queue.counts.sum() as u64 * limits::RECORD_OVERHEAD_BYTES
+}
+
+fn sum(name: &str, mut queues: impl Iterator<Item = QueueInfo>) -> Option<QueueInfo> {
+    let mut total = queues.next()?;
+    name.clone_into(&mut total.name);
+    for queue in queues {
+        total.counts.ready += queue.counts.ready;
+        total.counts.blocked += queue.counts.blocked;
+        total.counts.delayed += queue.counts.delayed;
+        total.counts.retrying += queue.counts.retrying;
+        total.counts.claimed += queue.counts.claimed;
+        total.counts.dead += queue.counts.dead;
+        total.counts.done += queue.counts.done;
+        total.totals.put += queue.totals.put;
+        total.totals.done += queue.totals.done;
+        total.totals.failed += queue.totals.failed;
+        total.totals.dead += queue.totals.dead;
+        total.totals.cancelled += queue.totals.cancelled;
+        total.bytes += queue.bytes;
+        total.waits += queue.waits;
+        let sum = total.settings.obstacles.get_or_insert_default();
+        let obstacles = queue.settings.obstacles.unwrap_or_default();
+        sum.held += obstacles.held;
+        sum.halted_groups += obstacles.halted_groups;
+        total.oldest_ready_ms = total.oldest_ready_ms.max(queue.oldest_ready_ms);
+    }
+    Some(total)
 }

@@ -1,0 +1,56 @@
+//! Keeps bulk data from delaying locks, renewals and heartbeats.
+//!
+//! Nothing overtakes within the log, so the [`Window`] lets only as much bulk data into it as the
+//! links carry without a long queue. On each link, [`Lanes`] let small messages pass the log's.
+//! Both are deterministic, so that the simulator runs them too.
+
+mod lanes;
+mod limit;
+mod turns;
+mod window;
+
+use conclave_proto::internal::command::Body;
+use xxhash_rust::xxh3::xxh3_64;
+
+pub use self::{
+    lanes::Lanes,
+    window::{Admission, Window},
+};
+
+/// Other commands up to this size are limited only by their number.
+const SMALL_BYTES: usize = 1 << 10;
+
+/// Commands that enter the log in order. When they have to wait, flows take turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Flow {
+    /// Jobs for the queue whose name has this hash.
+    Queue(u64),
+    /// A worker's results, errors and follow-up jobs, by the number of its first job.
+    Report(u64),
+    /// Large writes to keys.
+    Keys,
+    /// Any other large command, and the member's own commands that must not overtake one.
+    Other,
+}
+
+impl Flow {
+    /// The flow of the jobs for a queue.
+    pub fn queue(name: &str) -> Self {
+        Self::Queue(xxh3_64(name.as_bytes()))
+    }
+
+    /// The flow of a sequence, which is like a queue.
+    pub fn sequence(name: &str) -> Self {
+        Self::Queue(!xxh3_64(name.as_bytes()))
+    }
+
+    /// The flow of a command without jobs, which has `bytes` bytes; `None` if it is small.
+    pub fn by_size(body: &Body, bytes: usize) -> Option<Self> {
+        (bytes > SMALL_BYTES).then_some(match body {
+            Body::Txn(_) | Body::Put(_) | Body::DeleteRange(_) | Body::GuardedWrite(_) => {
+                Self::Keys
+            }
+            _ => Self::Other,
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! Adapts the size of the window to the latency of its commands.
+
+use crate::planted;
+
+/// Two followers receive this in 26 ms at 20 Mbit/s.
+const BYTES_MIN: u64 = 32 << 10;
+const BYTES_INITIAL: u64 = 64 << 10;
+/// The queueing delay from which the window shrinks.
+const DELAY_US_MAX: u64 = 50_000;
+/// Below this delay, a command that started afterwards must be late too. Otherwise each pause of a
+/// disk or CPU would shrink the window, which takes long to regrow over a distance.
+const DELAY_US_CERTAIN: u64 = 250_000;
+/// It then shrinks to 1/n. A half would leave so much queued that the lowest latency creeps up.
+const SHRINKS_BY: u64 = 4;
+/// Otherwise it grows by 1/n per round trip.
+const GROWS_BY: u64 = 4;
+/// A higher latency is never normal, even if every recent command had it.
+const LOWEST_US_MAX: u64 = 500_000;
+/// The lowest latency is remembered for one to two such periods, since disks and routes change.
+const PERIOD_US: u64 = 5_000_000;
+
+#[derive(Debug)]
+pub(super) struct Limit {
+    bytes: u64,
+    bytes_max: u64,
+    /// The lowest latency of the current and the previous period.
+    lowest_us: [u64; 2],
+    period_ends_us: u64,
+    /// Commands that started earlier say nothing about the current size.
+    shrunk_us: u64,
+    /// Since when all commands have been late.
+    late_since_us: Option<u64>,
+}
+
+impl Limit {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        Self {
+            bytes: planted!(FixTheWindow, bytes_max, BYTES_INITIAL),
+            bytes_max,
+            lowest_us: [u64::MAX; 2],
+            period_ends_us: 0,
+            shrunk_us: 0,
+            late_since_us: None,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Adapts to a command that has ended. `pending` includes it, and `growth` is its size if the
+    /// window was full.
+    pub(super) fn ended(&mut self, started_us: u64, now_us: u64, pending: u64, growth: u64) {
+        let delay_us = self.observe(now_us.saturating_sub(started_us), now_us);
+        if delay_us <= DELAY_US_MAX || planted!(FixTheWindow) {
+            self.late_since_us = None;
+            self.bytes = (self.bytes + growth / GROWS_BY).min(self.bytes_max);
+        } else if started_us >= self.shrunk_us {
+            let since_us = *self.late_since_us.get_or_insert(now_us);
+            if started_us >= since_us || delay_us >= DELAY_US_CERTAIN {
+                (self.shrunk_us, self.late_since_us) = (now_us, None);
+                self.bytes = (self.bytes.min(pending) / SHRINKS_BY).max(BYTES_MIN);
+            }
+        }
+    }
+
+    /// Notes a latency, and returns by how much it exceeds the lowest recent one.
+    fn observe(&mut self, latency_us: u64, now_us: u64) -> u64 {
+        if now_us >= self.period_ends_us {
+            self.period_ends_us = now_us + PERIOD_US;
+            self.lowest_us = [u64::MAX, self.lowest_us[0]];
+        }
+        // A command that ended in its first iteration may have been rejected.
+        if latency_us > 0 {
+            self.lowest_us[0] = self.lowest_us[0].min(latency_us);
+        }
+        latency_us.saturating_sub(self.lowest_us.into_iter().fold(LOWEST_US_MAX, u64::min))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_or_long_delay_shrinks_the_window() {
+        let mut limit = Limit::new(u64::MAX);
+        let mut after = |started_ms: u64, now_ms: u64, growth| {
+            limit.ended(started_ms * 1_000, now_ms * 1_000, u64::MAX, growth);
+            limit.bytes() >> 10
+        };
+        assert_eq!(after(0, 10, 3_840 << 10), 1_024);
+        assert_eq!([after(10, 100, 4 << 10), after(20, 100, 0)], [1_024; 2]);
+        assert_eq!([after(100, 110, 0), after(110, 200, 0)], [1_024; 2]);
+        assert_eq!([after(200, 290, 0), after(210, 600, 0)], [256; 2]);
+        assert_eq!(after(290, 600, 0), 64);
+    }
+}

@@ -1,0 +1,46 @@
+//! What jobs, groups and queues add to the [projected size](conclave_core::space).
+//!
+//! The figures approximate memory use; see `primitives/tests/size.rs`. They decide which commands
+//! are rejected, so changing one needs a new apply version.
+
+use conclave_core::{limits::RECORD_OVERHEAD_BYTES, planted};
+
+use super::stored::{JOBS, STATES};
+
+/// The index of a queue with jobs or settings.
+pub(super) const QUEUE_BYTES: u64 = 1_280;
+/// The index of a group.
+pub(super) const GROUP_BYTES: u64 = 512;
+/// The index of a batch.
+pub(super) const BATCH_BYTES: u64 = 512;
+/// The index of a schedule, and the run times that it will get.
+pub(super) const SCHEDULE_BYTES: u64 = 1_024;
+/// The record of a request that waits for jobs.
+pub(super) const WAIT_BYTES: u64 = 512;
+/// A job's record, without its value.
+pub(super) const JOB_BYTES: u64 = RECORD_OVERHEAD_BYTES + JOBS.len() as u64 + 8;
+/// The start of an error text, for which there is always space.
+pub(super) const ERROR_BYTES: usize = 64;
+/// The state of a job that was claimed and has failed.
+const STATE_BYTES: u64 = RECORD_OVERHEAD_BYTES + (STATES.len() + 8 + 64 + ERROR_BYTES) as u64;
+/// The index of a job with any label, and that of each key or awaited batch.
+const LABELS_BYTES: u64 = 128;
+const LABEL_BYTES: u64 = 96;
+
+/// The space that is still reserved for a job whose state record has this size.
+pub(super) fn reserved(state_bytes: u64) -> u64 {
+    planted!(ReserveNothingForJobs, 0, STATE_BYTES).saturating_sub(state_bytes)
+}
+
+/// The index of a job's labels.
+pub(super) fn of_labels(group: &str, key: &str, batch: &str, after: &[String]) -> u64 {
+    let indexed = |name: &str| match name.len() as u64 {
+        0 => 0,
+        bytes => LABEL_BYTES + 2 * bytes,
+    };
+    let awaited: u64 = after.iter().map(|name| indexed(name)).sum();
+    match 2 * (group.len() + batch.len()) as u64 + indexed(key) + awaited {
+        0 => 0,
+        bytes => LABELS_BYTES + bytes,
+    }
+}
