@@ -16,6 +16,7 @@ pub(crate) mod fairness;
 pub(crate) mod fenced;
 pub(crate) mod fifo;
 pub(crate) mod guarded;
+pub(crate) mod isolation;
 pub(crate) mod jobs;
 pub(crate) mod leases;
 pub(crate) mod linearizable;

@@ -110,6 +110,19 @@ const NEEDED: &[(&str, &[&str])] = &[
             "let-a-job-wait-too-long",
         ],
     ),
+    (
+        "isolation",
+        &[
+            "fix-the-window",
+            "take-no-turns",
+            "use-one-lane",
+            "stop-all-queues",
+            "reserve-nothing-for-jobs",
+            "keep-whole-errors",
+            "let-a-stuck-stage-grow",
+            "let-sequences-fill-the-quota",
+        ],
+    ),
 ];
 
 /// Options of the `plants` command.

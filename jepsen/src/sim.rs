@@ -21,6 +21,7 @@ mod settings;
 mod slow_leader;
 mod stream;
 mod tally;
+mod uplink;
 mod users;
 mod workloads;
 mod world;

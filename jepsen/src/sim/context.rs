@@ -21,6 +21,7 @@ use super::{
     settings::{HEARTBEAT_MS, Settings},
     stream::Streams,
     tally::{Fault, Operation, Tally},
+    uplink::Uplinks,
     users,
     workloads::plain::Plain,
 };
@@ -41,6 +42,10 @@ pub(crate) enum Event {
         from: usize,
         to: usize,
         message: PeerMessage,
+    },
+    /// A frame has left a node whose bandwidth is limited.
+    Transmitted {
+        node: usize,
     },
     /// The hint that a peer has died, which may be false.
     PeerDied {
@@ -331,6 +336,7 @@ pub(crate) struct SimContext {
     pub(crate) rng: Rng,
     pub(crate) settings: Settings,
     pub(crate) network: Network,
+    pub(crate) uplinks: Uplinks,
     pub(crate) checks: Checks,
     pub(crate) tally: Tally,
     pub(crate) trace: Trace,
@@ -374,6 +380,7 @@ impl SimContext {
         Self {
             now_us: 0,
             network: Network::new(&settings),
+            uplinks: Uplinks::default(),
             checks,
             tally: Tally::default(),
             trace: Trace::new(trace),
@@ -440,6 +447,9 @@ impl SimContext {
     pub(crate) fn send_peer(&mut self, from: usize, to: usize, message: PeerMessage) {
         if to >= self.settings.nodes || self.network.is_cut(from, to) {
             return;
+        }
+        if self.uplinks.bytes_per_second.is_some() {
+            return self.send_on_uplink(from, to, message);
         }
         let conditions = self.network.conditions();
         if self.rng.chance(conditions.lost) {

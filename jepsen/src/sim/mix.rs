@@ -43,11 +43,24 @@ pub(crate) enum Workload {
     Users,
     /// Two operators add, promote and remove members.
     Members,
+    /// A backlog fills the quota, and a producer saturates slow links. It runs with few others.
+    Isolation,
 }
+
+/// The workloads that take so little space that they cannot be why a small queue is rejected.
+const BESIDE_ISOLATION: [Workload; 6] = [
+    Workload::Locks,
+    Workload::Guards,
+    Workload::Registers,
+    Workload::Timestamps,
+    Workload::Users,
+    Workload::Isolation,
+];
 
 /// Per million seeds.
 const FULL_MIX: u64 = 100_000;
 const EACH: u64 = 250_000;
+const ISOLATION: u64 = 80_000;
 
 /// A set of workloads.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -61,7 +74,13 @@ impl Mix {
         while mix == Self::default() {
             // Changing members rules out some faults, so the full mix does not imply it.
             let is_drawn = |it: &Workload| rng.chance(EACH) || is_full && *it != Workload::Members;
-            mix = Self::all().filter(is_drawn).collect();
+            let others = Self::all().filter(|it| *it != Workload::Isolation);
+            mix = others.filter(is_drawn).collect();
+        }
+        let beside = Self::from_iter(BESIDE_ISOLATION);
+        if rng.chance(ISOLATION) && required == Self::default() || required.has(Workload::Isolation)
+        {
+            mix.0 = mix.0 & beside.0 | Self::from_iter([Workload::Locks, Workload::Isolation]).0;
         }
         mix.0 |= required.0;
         let needed = [
@@ -107,7 +126,9 @@ mod tests {
         let mixes = Vec::from_iter((0..200).map(draw));
         for one in Mix::all() {
             assert!(mixes.iter().any(|mix| !mix.has(one)), "{one:?}");
-            for other in Mix::all() {
+            let meets = |other: &Workload| ![one, *other].contains(&Workload::Isolation);
+            assert!(mixes.iter().any(|mix| mix.has(one)), "{one:?}");
+            for other in Mix::all().filter(meets) {
                 assert!(mixes.iter().any(|mix| mix.has(one) && mix.has(other)));
             }
         }

@@ -23,6 +23,7 @@ use std::{
 use conclave_core::{
     checkpoint::{Part, Schedule, SimCheckpoints},
     disk::SimDisk,
+    flow::Window,
     ids::{Index, NodeId},
     log::{Batch, Layout, Log},
     replica::{Input, Now, Replica, Role},
@@ -38,7 +39,7 @@ pub(crate) use self::{
 use super::{
     alarm::Alarm,
     clock::Clock,
-    context::{CallInfo, SimContext},
+    context::{Call, CallInfo, SimContext},
     slow_leader::SlowDisk,
 };
 use crate::checkers::early_expiry::Moment;
@@ -110,6 +111,8 @@ struct Running {
     unsaved: Vec<Batch>,
     /// How many batches have been written to the log before these.
     handed: u64,
+    /// Calls with bulk data, and their sizes.
+    window: Window<(Call, u64)>,
     callers: BTreeMap<u64, Caller>,
     /// Calls that were abandoned before they arrived.
     hung_up: BTreeSet<(usize, u64)>,

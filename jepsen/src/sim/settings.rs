@@ -3,7 +3,10 @@
 
 use conclave_core::{limits, replica::Retention};
 
-use super::mix::{Mix, Workload};
+use super::{
+    mix::{Mix, Workload},
+    workloads::{flood, saturation},
+};
 use crate::{
     checkers::liveness::{DRAIN_US, RECOVERY_US},
     rng::Rng,
@@ -91,12 +94,28 @@ pub(crate) struct Settings {
 impl Settings {
     /// Whether the cluster runs out of space at times.
     pub(crate) fn has_small_quota(&self) -> bool {
-        self.quota_bytes < limits::QUOTA_BYTES_DEFAULT
+        self.quota_bytes < flood::QUOTA_BYTES
     }
 
     /// Generates the settings for a seed.
     pub(crate) fn draw(rng: &mut Rng, sim_seconds: u64, required: Mix) -> Self {
         let mix = Mix::draw(rng, required);
+        let settings = Self::draw_for(rng, sim_seconds, mix);
+        if !mix.has(Workload::Isolation) {
+            return settings;
+        }
+        Self {
+            quota_bytes: flood::QUOTA_BYTES,
+            hold_upgrade: false,
+            slow_leader: false,
+            // Checkpoints of a full state would take most of the CPU time.
+            checkpoint_every: settings.checkpoint_every.max(500),
+            heal_us: settings.heal_us.saturating_sub(saturation::LASTS_US),
+            ..settings
+        }
+    }
+
+    fn draw_for(rng: &mut Rng, sim_seconds: u64, mix: Mix) -> Self {
         let end_us = sim_seconds * 1_000_000;
         // Recovery and draining get the times that `liveness` allows.
         let drain_us = end_us.saturating_sub(DRAIN_US);

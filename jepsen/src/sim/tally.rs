@@ -54,6 +54,7 @@ counted! {
         PacketsAfterPause = "packets_after_pause",
         SlowSync = "slow_sync",
         SlowLeaderDisk = "slow_leader_disk",
+        SaturatedLinks = "saturated_links",
         FailedLogRead = "failed_log_read",
         FailedLoad = "failed_checkpoint_load",
         FailedSync = "failed_sync",
@@ -206,6 +207,7 @@ counted! {
         SentFromDisk = "sent_from_disk",
         AppliedFromDisk = "applied_from_disk",
         NoSpace = "no_space",
+        SpaceShort = "space_short",
         IndexRebuilt = "index_rebuilt",
     }
 }
@@ -284,6 +286,7 @@ impl Tally {
             Operation::SentFromDisk,
             Operation::AppliedFromDisk,
             Operation::NoSpace,
+            Operation::SpaceShort,
             Operation::WatchNotified,
             Operation::LeaseExpired,
             Operation::WatchBehind,

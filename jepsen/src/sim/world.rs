@@ -19,12 +19,29 @@ use super::{
     slow_leader,
     tally::Tally,
     workloads::{
-        barrier::BarrierClient, client::LockClient, counter::CounterClient,
-        dispatch::DispatchClient, guarded::GuardedClient, jobs::JobClient, kv::KvClient,
-        lease::LeaseClient, limited::LimitedClient, meddler::Meddler, operator::Operator,
-        ordered::OrderedClient, outsider::OutsiderClient, pace::Paced, plain::PlainClient,
-        register::RegisterClient, retention::RetentionClient, scheduler::Scheduler,
-        sets::SetClient, timestamps::TimestampClient, watch::WatchClient,
+        barrier::BarrierClient,
+        client::LockClient,
+        counter::CounterClient,
+        dispatch::DispatchClient,
+        flood::{FloodClient, SmallQueueClient},
+        guarded::GuardedClient,
+        jobs::JobClient,
+        kv::KvClient,
+        lease::LeaseClient,
+        limited::LimitedClient,
+        meddler::Meddler,
+        operator::Operator,
+        ordered::OrderedClient,
+        outsider::OutsiderClient,
+        pace::Paced,
+        plain::PlainClient,
+        register::RegisterClient,
+        retention::RetentionClient,
+        saturation::Saturation,
+        scheduler::Scheduler,
+        sets::SetClient,
+        timestamps::TimestampClient,
+        watch::WatchClient,
     },
 };
 use crate::{
@@ -102,6 +119,20 @@ impl Actor for WatchClient {
     }
 }
 
+impl Actor for Saturation {
+    fn wake(&mut self, context: &mut SimContext) {
+        self.wake(context);
+    }
+
+    fn handle_reply(&mut self, id: u64, reply: Reply, context: &mut SimContext) {
+        self.handle_reply(id, &reply, context);
+    }
+
+    fn must_be_served(&self) -> bool {
+        false
+    }
+}
+
 /// The lowest and highest number of a kind of actor, and their constructor.
 type Group = (u64, u64, fn(usize, &mut SimContext) -> Box<dyn Actor>);
 
@@ -131,6 +162,7 @@ fn groups_of(workload: Workload) -> &'static [Group] {
         Workload::Retention => groups![1..=2 RetentionClient],
         Workload::Users => groups![2..=2 OutsiderClient],
         Workload::Members => groups![2..=2 Resizer],
+        Workload::Isolation => groups![1..=1 FloodClient, 1..=1 SmallQueueClient, 1..=1 Saturation],
     }
 }
 
@@ -242,6 +274,7 @@ impl World {
                 context.trace(format_args!("{from} -> {to}: {message:?}"));
                 nodes[to].peer(from, message, context);
             }
+            Event::Transmitted { node } => context.transmit(node),
             Event::PeerDied { node, peer } => nodes[node].peer_died(peer, context),
             Event::PeerLost { node, peer } => nodes[node].peer_lost(peer, context),
             Event::Alarm {
@@ -358,7 +391,8 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        let run = |seed| World::new(seed, 26, Mix::all().collect(), true).run();
+        let mix = Mix::all().filter(|it| *it != Workload::Isolation).collect();
+        let run = |seed| World::new(seed, 26, mix, true).run();
         let (one, other) = (run(3), run(3));
         assert!(
             one.trace.len() > 100_000,
@@ -398,6 +432,14 @@ mod tests {
             unseen.is_empty()
         });
         assert!(are_all_seen, "{unseen:?}");
+    }
+
+    #[test]
+    fn the_isolation_workload_fills_the_quota_and_saturates_the_links() {
+        let outcome = World::new(1, 60, Mix::from_iter([Workload::Isolation]), false).run();
+        assert_eq!(outcome.violation, None);
+        let missing = outcome.tally.missing();
+        assert!(!missing.contains(&"space_short") && !missing.contains(&"saturated_links"));
     }
 
     #[test]

@@ -200,6 +200,7 @@ impl Node {
         if let Some(fetch) = fetch {
             self.fetch(fetch, context);
         }
+        self.release_window(context);
         self.keep_checkpoints(context);
         self.start_log_reads(context);
         let Some(running) = &mut self.running else {

@@ -1,6 +1,11 @@
 //! Queues a node's incoming messages and calls for its next event loop iteration.
 
-use conclave_core::{auth, replica::Input};
+use conclave_core::{
+    auth,
+    flow::{Admission, Flow},
+    machine::Machine as _,
+    replica::{Failure, Input},
+};
 use conclave_primitives::Coordinator;
 use conclave_proto::internal::{PeerMessage, command};
 
@@ -39,8 +44,56 @@ impl Node {
     }
 
     pub(crate) fn call(&mut self, call: Call, context: &mut SimContext) {
+        let now_us = self.clocks(context).boot_us;
         let Some(running) = &mut self.running else {
             return context.send_reply(self.index, call.actor, call.id, Reply::Refused);
+        };
+        let Some((flow, bytes)) = flow_of(&call) else {
+            return self.start_call(call, None, context);
+        };
+        let admission = running.window.admit(flow, bytes, (call, bytes), now_us);
+        self.carry_out(admission, context);
+    }
+
+    fn carry_out(&mut self, admission: Admission<(Call, u64)>, context: &mut SimContext) {
+        match admission {
+            Admission::Start((call, bytes)) => self.start_call(call, Some(bytes), context),
+            Admission::Queued => {}
+            Admission::Rejected((call, _)) => {
+                let reply = Reply::Failure(Failure::Overloaded);
+                context.send_reply(self.index, call.actor, call.id, reply);
+            }
+        }
+    }
+
+    /// Ends an iteration: starts the calls that the window now has room for.
+    pub(super) fn release_window(&mut self, context: &mut SimContext) {
+        let now_us = self.clocks(context).boot_us;
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        // Unlike on a server, a call starts before the iteration that takes it.
+        let first_untaken = running.inbox.iter().find_map(|input| match input {
+            Input::Command { number, .. } => Some(*number),
+            _ => None,
+        });
+        let replica = &running.replica;
+        let is_pending =
+            |number| replica.is_pending(number) || first_untaken.is_some_and(|it| it <= number);
+        running.window.release(now_us, is_pending);
+        if replica.status().leader.is_none() {
+            running.window.reset();
+        }
+        while let Some(admission) = self.running.as_mut().and_then(|it| it.window.pop(now_us)) {
+            self.carry_out(admission, context);
+        }
+    }
+
+    /// Numbers a call. `bulk_bytes` is its size, if it has passed the window.
+    fn start_call(&mut self, call: Call, bulk_bytes: Option<u64>, context: &mut SimContext) {
+        let now_us = self.clocks(context).boot_us;
+        let Some(running) = &mut self.running else {
+            return;
         };
         let was_given_up = running.hung_up.remove(&(call.actor, call.id));
         if was_given_up && matches!(call.about, CallInfo::PlainLock(_)) {
@@ -48,6 +101,9 @@ impl Node {
         }
         running.calls += 1;
         let number = running.calls;
+        if let Some(bytes) = bulk_bytes {
+            running.window.start(number, bytes, now_us);
+        }
         context.checks.arrived(self.index, number, &call);
         let caller = Caller {
             actor: call.actor,
@@ -186,6 +242,19 @@ impl Node {
             .map(|caller| caller.id)
             .collect()
     }
+}
+
+/// The flow and size of a command with bulk data.
+fn flow_of(call: &Call) -> Option<(Flow, u64)> {
+    let (CallBody::Command(body) | CallBody::CommandOf(_, body)) = &call.body else {
+        return None;
+    };
+    let named = match body {
+        command::Body::Machine(bytes) => Coordinator::decode(bytes.clone())?.command.flow(),
+        _ => None,
+    };
+    let bytes = body.encoded_len();
+    Some((named.or_else(|| Flow::by_size(body, bytes))?, bytes as u64))
 }
 
 fn identity(call: &Call, context: &SimContext) -> auth::Caller {

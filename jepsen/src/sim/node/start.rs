@@ -9,6 +9,7 @@ use conclave_core::{
     allowance::Allowance,
     checkpoint::{self, Schedule, SimCheckpoints},
     disk::SimDisk,
+    flow::Window,
     log::{Evicted, Identity, Log, LogError, Membership, Recovered},
     replica::{Config, Replica},
     roster::Roster,
@@ -124,15 +125,12 @@ impl Node {
         let replica = Replica::bounded(config, allowance, evicted, recovered, state, now);
         context.checks.has_status(self.index, replica.status());
         context.stall_free[self.index].start(self.clock, context.now_us);
+        let settings = &context.settings;
         self.running = Some(Running {
             replica,
             process,
             log,
-            schedule: Schedule::new(
-                context.settings.checkpoint_every,
-                context.settings.log_bytes_max,
-                restored,
-            ),
+            schedule: Schedule::new(settings.checkpoint_every, settings.log_bytes_max, restored),
             checkpoint: None,
             parts: Vec::new(),
             receiving: None,
@@ -144,6 +142,7 @@ impl Node {
             sync: None,
             unsaved: Vec::new(),
             handed: 0,
+            window: Window::new(allowance),
             callers: BTreeMap::new(),
             hung_up: BTreeSet::new(),
             calls: 0,

@@ -460,6 +460,7 @@ impl Paced for JobClient {
             (Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Queue(why))), _) => {
                 match why {
                     Error::Rejected(Rejection::StaleClaims(_)) => self.rejected(true, context),
+                    Error::Full(..) => self.rejected(false, context),
                     _ => self.lost(),
                 }
             }
