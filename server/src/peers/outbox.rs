@@ -155,7 +155,7 @@ impl Stream for Frames {
 
 #[cfg(test)]
 mod tests {
-    use conclave_proto::internal::peer_message::Message;
+    use conclave_proto::internal::{Forward, peer_message::Message};
     use tokio_stream::StreamExt as _;
 
     use super::*;
@@ -224,6 +224,18 @@ mod tests {
         let accepted = (0..).take_while(|_| outbox.push(message(1)).is_ok());
         assert_eq!(accepted.count(), 8_192);
         assert_eq!(outbox.counters.dropped.load(Ordering::Relaxed), 1);
+        let forward = Forward {
+            renewed: vec![1; 1 << 20],
+            ..Forward::default()
+        };
+        let ordered = PeerMessage {
+            message: Some(Message::Forward(forward)),
+        };
+        for (message, count) in [(ordered, 64), (message(1 << 20), 4)] {
+            let _frames = outbox.open(PeerGreeting::default());
+            let accepted = (0..70).filter(|_| outbox.push(message.clone()).is_ok());
+            assert_eq!(accepted.count(), count);
+        }
     }
 
     #[tokio::test]
