@@ -421,9 +421,7 @@ fn record_keys(r: &mut Recorder, [one, two, _]: [i64; 3]) {
 }
 
 fn fixture(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/fixtures")
-        .join(name)
+    PathBuf::from("tests/fixtures").join(name)
 }
 
 /// Applies a fixture's entries, and checks the digest of the resulting state.

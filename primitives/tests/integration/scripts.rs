@@ -206,7 +206,7 @@ fn outcome(step: Step) -> Result<Reply, Rejection> {
 
 #[test]
 fn every_script_matches_its_recorded_output() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let folder = Path::new("tests/scripts");
     let update = env::var_os("UPDATE_SCRIPTS").is_some();
     let mut wrong = Vec::new();
     let mut count = 0;

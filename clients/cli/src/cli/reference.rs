@@ -6,7 +6,7 @@ use clap::{Command, CommandFactory as _};
 
 use super::Cli;
 
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md");
+const PATH: &str = "../../docs/reference/cli.md";
 const HEAD: &str = "\
 # CLI reference
 
