@@ -189,7 +189,6 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         log: Some(log),
         log_reader: None,
         window: Window::new(allowance),
-        window_leader: None,
         scans: Scans::new(allowance.in_flight_bytes()),
         unsaved: Vec::new(),
         handed: 0,
@@ -225,8 +224,6 @@ pub struct Node<M: Machine, D: Disk> {
     /// `None` if the whole log stays in memory.
     log_reader: Option<LogReader>,
     window: Window<Queued<M>>,
-    /// The leader for which the window has adapted.
-    window_leader: Option<NodeId>,
     scans: Scans<M>,
     /// Batches for the next [`Save`].
     unsaved: Vec<Batch>,
@@ -407,8 +404,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let has_responses = !responses.is_empty();
         for (number, response) in responses {
             if matches!(response, Err(Failure::OutcomeUnknown)) {
-                let until_us = self.iteration_us + 3 * self.election_us;
-                self.window.timed_out(number, until_us);
+                (self.window).timed_out(number, self.replica.request_deadline_us());
             }
             self.responders.respond(number, response, applied);
         }
@@ -441,10 +437,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let is_pending = |number| self.replica.is_pending(number);
         self.window.release(self.iteration_us, is_pending);
         self.scans.release(is_pending);
-        let leader = self.replica.status().leader;
-        if mem::replace(&mut self.window_leader, leader) != leader {
-            self.window.reset();
-        }
+        self.window.follow(self.replica.status().leader);
         let Some(give_up_us) = self.give_up_us else {
             return Ok(Progress::GoOn);
         };
@@ -465,10 +458,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     fn inputs(&mut self, mut inbox: Inbox<M>) -> Vec<Input<M>> {
         let mut inputs = mem::take(&mut inbox.peers);
-        let leader = self.window_leader;
-        if (inputs.iter()).any(|it| matches!(it, Input::PeerLost { peer } if leader == Some(*peer)))
-        {
-            self.window.reset();
+        for input in &inputs {
+            if let Input::PeerLost { peer } = input {
+                self.window.peer_lost(*peer);
+            }
         }
         for peer in mem::take(&mut inbox.sending) {
             self.replica.peer_is_sending(peer);

@@ -4,10 +4,14 @@
 //! a member has only as many under way as the cluster commits without a long queue. The rest wait
 //! here, where their clients' requests already account for their memory.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, mem};
 
 use super::{Flow, limit::Limit, turns::Turns};
-use crate::{allowance::Allowance, ids::RequestNumber, limits};
+use crate::{
+    allowance::Allowance,
+    ids::{NodeId, RequestNumber},
+    limits,
+};
 
 /// How often a full window checks all of its commands.
 const CHECK_EVERY_US: u64 = 20_000;
@@ -33,6 +37,8 @@ pub enum Admission<T> {
 #[derive(Debug)]
 pub struct Window<T> {
     allowance: Allowance,
+    /// The leader for which the limit has adapted.
+    leader: Option<NodeId>,
     limit: Limit,
     pending: VecDeque<Pending>,
     pending_bytes: u64,
@@ -55,6 +61,7 @@ impl<T> Window<T> {
     pub fn new(allowance: Allowance) -> Self {
         Self {
             allowance,
+            leader: None,
             limit: Limit::new(allowance.pending_bytes()),
             pending: VecDeque::new(),
             pending_bytes: 0,
@@ -103,9 +110,21 @@ impl<T> Window<T> {
         })
     }
 
-    /// Starts anew after the leader or the connection to it was lost. The commands under way may be
-    /// lost too, and the next leader is at another distance.
-    pub fn reset(&mut self) {
+    /// Starts anew if the leader has changed, since the next one is at another distance.
+    pub fn follow(&mut self, leader: Option<NodeId>) {
+        if mem::replace(&mut self.leader, leader) != leader {
+            self.reset();
+        }
+    }
+
+    /// Starts anew if this peer is the leader, since the commands under way may be lost too.
+    pub fn peer_lost(&mut self, peer: NodeId) {
+        if self.leader == Some(peer) {
+            self.reset();
+        }
+    }
+
+    fn reset(&mut self) {
         self.limit = Limit::new(self.allowance.pending_bytes());
         self.pending.clear();
         self.pending_bytes = 0;
@@ -299,6 +318,19 @@ mod tests {
             window.release(started_us + 3_000_000, |_| false);
             assert!(window.has_room());
         }
+    }
+
+    #[test]
+    fn only_the_loss_of_the_leader_frees_the_room() {
+        let mut window = full();
+        window.follow(Some(NodeId(1)));
+        assert!(window.has_room());
+        window.start(2, JOB, 0);
+        window.follow(Some(NodeId(1)));
+        window.peer_lost(NodeId(2));
+        assert!(!window.has_room());
+        window.peer_lost(NodeId(1));
+        assert!(window.has_room());
     }
 
     #[test]

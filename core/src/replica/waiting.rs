@@ -227,8 +227,8 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Long enough for an election.
-    pub(super) fn request_deadline_us(&self) -> u64 {
+    /// When a request that starts now times out. That leaves enough time for an election.
+    pub fn request_deadline_us(&self) -> u64 {
         self.now.boot_us + 3 * self.election_us()
     }
 }

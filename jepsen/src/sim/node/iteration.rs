@@ -310,6 +310,9 @@ impl Running {
             context.checks.dropped(node, number, caller.about);
             self.check_result(node, number, &caller, &result, context);
             let failure = result.as_ref().err().copied();
+            if failure == Some(Failure::OutcomeUnknown) {
+                (self.window).timed_out(number, self.replica.request_deadline_us());
+            }
             self.withdraw(node, caller.about, failure, context);
             let reply = match result {
                 Ok(response) => {

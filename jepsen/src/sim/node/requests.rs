@@ -28,6 +28,9 @@ impl Node {
     }
 
     pub(crate) fn peer_lost(&mut self, peer: usize, context: &mut SimContext) {
+        if let Some(running) = &mut self.running {
+            running.window.peer_lost(id(peer));
+        }
         self.enqueue_input(Input::PeerLost { peer: id(peer) }, context);
     }
 
@@ -81,9 +84,7 @@ impl Node {
         let is_pending =
             |number| replica.is_pending(number) || first_untaken.is_some_and(|it| it <= number);
         running.window.release(now_us, is_pending);
-        if replica.status().leader.is_none() {
-            running.window.reset();
-        }
+        running.window.follow(replica.status().leader);
         while let Some(admission) = self.running.as_mut().and_then(|it| it.window.pop(now_us)) {
             self.carry_out(admission, context);
         }
