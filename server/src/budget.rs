@@ -3,8 +3,10 @@
 //! Each [`Kind`] of use has a floor that the others cannot take, and all share the rest. Waiters
 //! of one kind are served in order. `stall` takes the budget back from clients that do not read.
 //! The node accounts for the share of watch events itself; see [`Budget::watch_bytes`].
+//! `waiting` is a separate limit, on the number of blocked calls.
 
 pub(crate) mod stall;
+pub(crate) mod waiting;
 
 use std::{
     collections::VecDeque,

@@ -31,6 +31,8 @@ use tonic::{
 use crate::{
     api::{etcd::status, response, starting},
     auth::identity::Identity,
+    budget::waiting::Counted,
+    methods::Method,
     node::{
         caller::{self, Credentials},
         context::ServiceContext,
@@ -110,6 +112,15 @@ impl Services {
     /// Handles a call as the user identified by its token or client certificate.
     pub(crate) fn handle(&self, request: Request<Body>) -> ResponseFuture {
         let path = request.uri().path_and_query().cloned();
+        let Ok(counted) = self.admit(&request) else {
+            let status = status_for(is_native(&request), Failure::Overloaded);
+            let work = Box::pin(ready(Ok(status.into_http())));
+            return ResponseFuture {
+                path,
+                work,
+                _counted: None,
+            };
+        };
         let is_exempt = || request.uri().path().starts_with(HEALTH);
         let work = match &self.context {
             Some(context) if !context.handle.knows_users() && !is_exempt() => {
@@ -123,7 +134,28 @@ impl Services {
             }
             _ => self.identify(request),
         };
-        ResponseFuture { path, work }
+        ResponseFuture {
+            path,
+            work,
+            _counted: counted,
+        }
+    }
+
+    /// Counts a call if it may wait.
+    fn admit(&self, request: &Request<Body>) -> Result<Option<Counted>, Failure> {
+        let method = Method::at(request.uri().path()).filter(|it| it.may_wait());
+        let counted = |(context, method): (&Arc<ServiceContext>, Method)| {
+            context
+                .waiting_calls
+                .admit(method)
+                .ok_or(Failure::Overloaded)
+        };
+        self.context.as_ref().zip(method).map(counted).transpose()
+    }
+
+    /// Counts a connection until the result is dropped.
+    pub(crate) fn connect(&self) -> Option<Counted> {
+        Some(self.context.as_ref()?.waiting_calls.connect())
     }
 
     fn identify(&self, request: Request<Body>) -> Work {
@@ -216,6 +248,7 @@ impl fmt::Debug for Services {
 pub(crate) struct ResponseFuture {
     path: Option<PathAndQuery>,
     work: Work,
+    _counted: Option<Counted>,
 }
 
 impl Future for ResponseFuture {

@@ -29,7 +29,7 @@ use tonic::{Code, Response};
 
 use crate::{
     auth::logins::Logins,
-    budget::{Budget, Kind, Reservation},
+    budget::{Budget, Kind, Reservation, waiting::WaitingCalls},
     config::options::Settings,
     methods::{AccessLevel, Method},
     metrics::{Counted, Metrics},
@@ -67,6 +67,7 @@ pub(crate) struct ServiceContext {
     pub(crate) peers: Arc<Peers>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) budget: Arc<Budget>,
+    pub(crate) waiting_calls: Arc<WaitingCalls>,
     pub(crate) exports: Arc<Exports>,
     pub(crate) logins: Arc<Logins>,
     pub(crate) callers: Callers,
@@ -108,6 +109,7 @@ impl ServiceContext {
             peers: parts.peers,
             metrics: parts.metrics,
             budget: Budget::new(allowance.in_flight_bytes()),
+            waiting_calls: Arc::new(WaitingCalls::new(quota_bytes)),
             exports: Arc::new(Exports::new(quota_bytes)),
             logins: Arc::new(parts.logins),
             mailbox: Arc::clone(&parts.mailboxes[0]),
@@ -133,6 +135,7 @@ impl ServiceContext {
             peers: Arc::clone(&self.peers),
             metrics: Arc::clone(&self.metrics),
             budget: Arc::clone(&self.budget),
+            waiting_calls: Arc::clone(&self.waiting_calls),
             exports: Arc::clone(&self.exports),
             logins: Arc::clone(&self.logins),
             callers: self.callers.for_another_thread(),

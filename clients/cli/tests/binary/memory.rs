@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use conclave_proto::etcd::v3lockpb::{LockRequest, lock_client::LockClient};
 use tokio::{
     task,
     time::{self, sleep, sleep_until},
@@ -279,6 +280,29 @@ async fn sixty_thousand_waiting_calls_stay_within_the_formula_at_the_quota() {
     backlogs::fill(port, |number| (format!("inbox/{number}"), "g".to_owned())).await;
     assert_a_lock_is_granted(&cluster).await;
     check_peak(&mut cluster, 0, limit);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg(target_os = "linux")]
+async fn waiting_grpc_calls_beyond_their_share_are_rejected_and_leave_room_for_locks() {
+    let (mut cluster, port, limit) = start_alone("grpc-waiters", 3).await;
+    let share = (64 * MIB + quota()) / (16 << 10);
+    let (rejection, _open) = backlogs::wait_until_rejected(port, share + 100).await;
+    assert!(
+        rejection.message().contains("too many requests"),
+        "{rejection}"
+    );
+    let lock = LockRequest {
+        name: "other-team".into(),
+        lease: 0,
+    };
+    LockClient::new(backlogs::connect(port))
+        .lock(lock)
+        .await
+        .unwrap();
+    backlogs::fill(port, |number| (format!("inbox/{number}"), "g".to_owned())).await;
+    check_peak(&mut cluster, 0, limit);
+    assert_eq!(cluster.log(0).matches("too many are waiting").count(), 1);
 }
 
 #[tokio::test]

@@ -6,9 +6,10 @@ use conclave_proto::v1::{
     channel_client::ChannelClient, queue_client::QueueClient, session_client::SessionClient,
 };
 use prost::Message as _;
+use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tonic::{
-    Code, Streaming,
+    Code, Status, Streaming,
     transport::{Channel, Endpoint},
 };
 
@@ -16,7 +17,7 @@ use tonic::{
 pub const WAITING_SESSIONS: u64 = 15;
 pub const WAITS_PER_SESSION: u64 = 4_000;
 
-fn connect(port: u16) -> Channel {
+pub fn connect(port: u16) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}"));
     endpoint.unwrap().connect_lazy()
 }
@@ -107,4 +108,22 @@ pub async fn wait(port: u16, queue: String) -> Streaming<ServerFrame> {
     let frames = tokio_stream::iter(frames).chain(tokio_stream::pending());
     let replies = ChannelClient::new(channel).connect(frames).await;
     replies.unwrap().into_inner()
+}
+
+/// Starts calls that wait for jobs, each on a stream of its own, and returns once one is rejected.
+/// The others end on drop.
+pub async fn wait_until_rejected(port: u16, calls: u64) -> (Status, impl Sized) {
+    let channel = connect(port);
+    let mut open = JoinSet::new();
+    for number in 0..calls {
+        let mut queues = QueueClient::new(channel.clone());
+        let take = TakeJobsRequest {
+            queue: format!("idle-{}", number % 16),
+            wait_ms: Some(60_000),
+            timeout_ms: 600_000,
+            ..TakeJobsRequest::default()
+        };
+        open.spawn(async move { queues.take(take).await });
+    }
+    (open.join_next().await.unwrap().unwrap().unwrap_err(), open)
 }
