@@ -19,6 +19,7 @@ use std::{
 
 use conclave_core::{
     ids::NodeId,
+    limits::RECORD_OVERHEAD_BYTES,
     replica::{Role, Status},
     watch::SharedBuffer,
 };
@@ -259,8 +260,6 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) watch_buffer: SharedBuffer,
     pub(crate) links: Vec<LinkReport>,
     pub(crate) queues: &'a [QueueInfo],
-    /// The size of each of `queues`.
-    pub(crate) queue_bytes: &'a [u64],
     pub(crate) projected_bytes: u64,
     pub(crate) is_short_of_space: bool,
     /// Certificate expiry times, in Unix seconds.
@@ -428,9 +427,14 @@ fn render_space(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.one(PROJECTED_BYTES, snapshot.projected_bytes);
     page.one(SPACE_SHORT, u8::from(snapshot.is_short_of_space));
     page.begin(QUEUE_BYTES);
-    for (queue, bytes) in snapshot.queues.iter().zip(snapshot.queue_bytes) {
-        page.series(QUEUE_BYTES, &[("queue", &queue.name)], bytes);
+    for queue in snapshot.queues {
+        page.series(QUEUE_BYTES, &[("queue", &queue.name)], queue_bytes(queue));
     }
+}
+
+/// What a queue's jobs count towards the quota, as they were enqueued.
+pub(crate) fn queue_bytes(queue: &QueueInfo) -> u64 {
+    queue.bytes + queue.counts.sum() as u64 * RECORD_OVERHEAD_BYTES
 }
 
 fn render_queues(page: &mut Page, queues: &[QueueInfo]) {
@@ -521,7 +525,6 @@ mod tests {
             budget: budget::Report::default(),
             watch_buffer: SharedBuffer::default(),
             queues: &[],
-            queue_bytes: &[],
             projected_bytes: 0,
             is_short_of_space: false,
             certificates: vec![(Port::Peers, 7)],

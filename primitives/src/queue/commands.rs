@@ -270,8 +270,12 @@ impl<'a, 'b> Commands<'a, 'b> {
 
     /// Whether nothing may grow: at the quota, or up to apply version 6 at half of it.
     pub(super) fn forbids_growth(&self) -> bool {
+        self.is_at_half_of_quota() || self.context.view().system.is_out_of_space()
+    }
+
+    /// Whether the records take half of the quota, which is their limit up to apply version 6.
+    pub(super) fn is_at_half_of_quota(&self) -> bool {
         self.context.lacks_room() && self.context.space().is_none()
-            || self.context.view().system.is_out_of_space()
     }
 
     /// The log time `ms` from now. 0 stays 0, which means "immediately" or "never".

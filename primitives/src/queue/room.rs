@@ -173,7 +173,7 @@ impl Commands<'_, '_> {
 
     /// Up to apply version 6, no queue grows once the records take half of the quota.
     pub(super) fn check_half_of_quota(&self, growth: &Growth) -> Result<(), Error> {
-        let applies = self.context.lacks_room() && self.context.space().is_none();
+        let applies = self.is_at_half_of_quota();
         match growth.by_queue.first_key_value() {
             Some((queue, _)) if applies && !growth.is_unlimited && !growth.is_none() => {
                 Err(Rejection::Full(queue.clone()).into())

@@ -95,7 +95,6 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         true => queues.named(),
         false => queues.unnamed(),
     };
-    let queue_bytes = Vec::from_iter(queues.iter().map(queue::bytes_of));
     let text = context.metrics.render(&Snapshot {
         status: &status,
         member: &context.settings.name,
@@ -112,7 +111,6 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         watch_buffer: context.handle.watch_buffer(),
         links: context.peers.reports(),
         queues: &queues,
-        queue_bytes: &queue_bytes,
         projected_bytes: context.handle.projected_bytes(),
         is_short_of_space: context.handle.is_short_of_space(),
         certificates: certificates(&context.settings),

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time;
 
-use crate::{api::native::queue, node::context::ServiceContext};
+use crate::{api::native::queue, metrics::queue_bytes, node::context::ServiceContext};
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
@@ -17,10 +17,10 @@ pub(super) async fn warn_while_short(context: Arc<ServiceContext>) {
             continue;
         }
         let queues = queue::largest(&context).await.shown;
-        let largest = queues.iter().max_by_key(|it| queue::bytes_of(it));
+        let largest = queues.iter().max_by_key(|it| queue_bytes(it));
         tracing::warn!(
             largest_queue = largest.map(|it| it.name.as_str()),
-            its_bytes = largest.map(queue::bytes_of),
+            its_bytes = largest.map(queue_bytes),
             projected_bytes = context.handle.projected_bytes(),
             quota = context.settings.quota_bytes,
             "space is short, so the largest queues are full: drain or purge them, or raise the quota"

@@ -28,7 +28,7 @@ use self::convert::{as_job, new_jobs, reports, stale};
 pub(crate) use self::{
     find::find,
     finish as complete,
-    largest::{bytes_of, largest},
+    largest::largest,
     operate::{
         cancel, claimed_by, configure, delete, in_stage, list, purge, redrive, reschedule,
         set_policy, show, show_batch,

@@ -2,17 +2,14 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use conclave_core::{
-    limits,
-    replica::{AnswerBody, Query as ReplicaQuery},
-};
+use conclave_core::replica::{AnswerBody, Query as ReplicaQuery};
 use conclave_primitives::{
     coordinator,
     queue::{Query, QueryResult, QueueInfo},
 };
 use tokio::time::{self, Instant};
 
-use crate::node::context::ServiceContext;
+use crate::{metrics::queue_bytes, node::context::ServiceContext};
 
 /// Bounds metric cardinality: each queue has about fifteen series.
 const QUEUES_MAX: usize = 50;
@@ -41,7 +38,7 @@ impl Largest {
             let is_halted = obstacles.halted_groups > 0;
             Reverse((is_halted, queue.counts.sum(), queue.totals.put))
         });
-        let largest = (0..shown.len()).min_by_key(|at| Reverse(bytes_of(&shown[*at])));
+        let largest = (0..shown.len()).min_by_key(|at| Reverse(queue_bytes(&shown[*at])));
         if let Some(at @ QUEUES_MAX..) = largest {
             shown.swap(QUEUES_MAX - 1, at);
         }
@@ -82,11 +79,6 @@ pub(crate) async fn largest(context: &ServiceContext) -> Largest {
         next = more;
     }
     largest
-}
-
-/// What a queue's jobs count towards the quota, as they were enqueued.
-pub(crate) fn bytes_of(queue: &QueueInfo) -> u64 {
-    queue.bytes + queue.counts.sum() as u64 * limits::RECORD_OVERHEAD_BYTES
 }
 
 fn sum(name: &str, mut queues: impl Iterator<Item = QueueInfo>) -> Option<QueueInfo> {
