@@ -223,9 +223,8 @@ impl Server {
                 node = peers.replaced() => Err(Fatal::Replaced { node }.into()),
             }
         });
-        if served.is_err() {
-            self.context.handle.stop();
-        }
+        // Also after an immediate stop, since an embedding process goes on running.
+        self.context.handle.stop();
         self.context.hub.close();
         self.phase.send_replace(Phase::Stopped);
         if !matches!(served, Ok(false)) {

@@ -1,6 +1,10 @@
 //! Tests of the native API on a single server, with real sockets and a real disk.
 
-use std::time::{Duration, Instant};
+use std::{
+    io::Write as _,
+    net::TcpStream,
+    time::{Duration, Instant},
+};
 
 use crate::harness::{Client, Node, TIMEOUT, acquire, alone, eventually, exchange, get, reason};
 use bytes::Bytes;
@@ -878,6 +882,18 @@ async fn a_stopping_server_responds_to_waiters() {
     let ended = watch.next().await.unwrap_err();
     assert_eq!(reason(&ended), "SHUTTING_DOWN");
     node.stop().unwrap();
+}
+
+#[test]
+fn a_server_that_is_stopped_immediately_releases_its_data_directory() {
+    let directory = Scratch::new("server");
+    let node = Node::alone(&directory);
+    // An open request keeps the graceful shutdown waiting.
+    let mut open = TcpStream::connect(node.client()).unwrap();
+    open.write_all(b"GET /readyz HTTP/1.1\r\n").unwrap();
+    node.request_stop();
+    node.stop().unwrap();
+    eventually("a second start", || Node::start(&alone(&directory)).is_ok());
 }
 
 #[test]
