@@ -213,7 +213,8 @@ impl Server {
         &self.addresses
     }
 
-    /// Serves until shutdown is requested or the replica fails.
+    /// Serves until shutdown is requested or the replica fails. After an immediate stop, the node
+    /// ends in the background, and keeps the data directory locked for up to an election timeout.
     pub fn wait(mut self, shutdown: Shutdown) -> Result<(), ServerError> {
         let control = std::mem::replace(&mut self.control, runtime()?);
         let peers = Arc::clone(&self.context.peers);
