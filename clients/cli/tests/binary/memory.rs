@@ -34,6 +34,16 @@ fn formula(quota: u64, connections: u64) -> u64 {
 
 /// Starts servers under a hard limit. Where the user may not set one, they run without.
 fn start(name: &str, size: usize, limit: u64, flags: Vec<String>) -> (Cluster, bool) {
+    start_with(name, size, limit, flags, &[])
+}
+
+fn start_with(
+    name: &str,
+    size: usize,
+    limit: u64,
+    flags: Vec<String>,
+    variables: &'static [(&str, &str)],
+) -> (Cluster, bool) {
     let caps = (0..size).map(|node| Cap::new(&format!("{name}-{node}"), limit));
     let caps: Vec<_> = caps.collect::<Option<_>>().unwrap_or_default();
     let is_capped = !caps.is_empty();
@@ -42,7 +52,7 @@ fn start(name: &str, size: usize, limit: u64, flags: Vec<String>) -> (Cluster, b
         false => env!("CARGO_BIN_EXE_conclave").into(),
     };
     let environment = move |node: usize, command: &mut Command| {
-        command.args(&flags);
+        command.args(&flags).envs(variables.iter().copied());
         caps.get(node).inspect(|cap| cap.apply(command));
     };
     let programs = vec![program.as_path(); size];
@@ -201,13 +211,15 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
 async fn a_member_stays_within_the_formula_while_one_command_deletes_all_keys() {
     let quota = quota();
     let keys = quota * 9 / 10 / 400;
-    // The other loads are absent, so they get no share.
-    let limit = 2 * quota + 64 * MIB + keys * 1_024;
+    // The other loads are absent, so they get no share. Neither does the memory that was freed in
+    // the last second, whose amount depends on the machine's speed.
+    let limit = 2 * quota + 16 * MIB + keys * 1_024;
+    let variables = &[("MIMALLOC_PURGE_DELAY", "0")];
     let flags = vec![
         format!("--quota-backend-bytes={quota}"),
         "--max-txn-ops=4000".to_owned(),
     ];
-    let (mut cluster, _) = start("large-delete", 1, limit, flags);
+    let (mut cluster, _) = start_with("large-delete", 1, limit, flags, variables);
     let port = cluster.ports(0).0;
     ready(port).await;
     let deleted = loads::fill_and_delete(port, keys).await;
