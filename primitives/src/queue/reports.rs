@@ -72,7 +72,7 @@ impl Commands<'_, '_> {
             false if stale.is_empty() => Reply::Numbers(self.put_all(jobs, &mut growth)?),
             false => return Err(Rejection::StaleClaims(stale).into()),
         };
-        if growth.is_none() {
+        if growth.adds_nothing() {
             self.context.gives_back();
         }
         Ok(reply)

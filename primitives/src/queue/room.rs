@@ -27,13 +27,20 @@ pub(super) struct Growth {
     /// The schedule that enqueues the jobs, and its run time.
     pub(super) schedule: String,
     pub(super) scheduled_ms: u64,
-    by_queue: BTreeMap<String, Gain>,
+    by_queue: BTreeMap<String, Change>,
     /// What all queues have gained in projected size.
     projected: i64,
     /// The part of that for new queues and groups, whose removal is never counted.
     new_indexes: u64,
     /// The unique keys that jobs have taken, by queue.
     pub(super) keys: BTreeMap<(String, String), JobNumber>,
+}
+
+/// What a command has done to one queue so far.
+#[derive(Default)]
+struct Change {
+    gain: Gain,
+    has_lost_jobs: bool,
 }
 
 /// A change in the size of one queue.
@@ -65,9 +72,11 @@ impl Growth {
     /// Adds to a queue's gain, and returns its total so far.
     pub(super) fn add(&mut self, queue: &str, gain: Gain) -> Gain {
         if !self.by_queue.contains_key(queue) {
-            self.by_queue.insert(queue.to_owned(), Gain::default());
+            self.by_queue.insert(queue.to_owned(), Change::default());
         }
-        let gained = self.by_queue.get_mut(queue).expect("just inserted");
+        let change = self.by_queue.get_mut(queue).expect("just inserted");
+        change.has_lost_jobs |= gain.jobs < 0;
+        let gained = &mut change.gain;
         gained.jobs += gain.jobs;
         gained.bytes += gain.bytes;
         gained.overhead += gain.overhead;
@@ -76,8 +85,9 @@ impl Growth {
     }
 
     /// Whether the state does not grow.
-    pub(super) fn is_none(&self) -> bool {
-        let size = |it: &Gain| it.jobs * limits::RECORD_OVERHEAD_BYTES.cast_signed() + it.bytes;
+    pub(super) fn adds_nothing(&self) -> bool {
+        let overhead = limits::RECORD_OVERHEAD_BYTES.cast_signed();
+        let size = |it: &Change| it.gain.jobs * overhead + it.gain.bytes;
         self.by_queue.values().map(size).sum::<i64>() <= 0
     }
 }
@@ -129,10 +139,11 @@ impl Commands<'_, '_> {
     /// there is room to lose.
     fn only_moves(&self, to: Option<&QueueIndex>, growth: &Growth) -> bool {
         let size = |index: Option<&QueueIndex>| index.map_or(0, QueueIndex::size);
-        let mut sources = growth.by_queue.iter().filter(|(_, gain)| gain.jobs <= 0);
+        let mut sources =
+            (growth.by_queue.iter()).filter(|(_, it)| it.has_lost_jobs && it.gain.jobs <= 0);
         let adds_labels = growth.projected > growth.new_indexes.cast_signed();
         let has_room = self.context.space().is_some_and(|space| space.room() > 0);
-        growth.is_none()
+        growth.adds_nothing()
             && !(adds_labels && has_room)
             && (sources.any(|(from, _)| size(self.index.queue(from)) >= size(to))
                 || planted!(LetAStuckStageGrow))
@@ -175,7 +186,7 @@ impl Commands<'_, '_> {
     pub(super) fn check_half_of_quota(&self, growth: &Growth) -> Result<(), Error> {
         let applies = self.is_at_half_of_quota();
         match growth.by_queue.first_key_value() {
-            Some((queue, _)) if applies && !growth.is_unlimited && !growth.is_none() => {
+            Some((queue, _)) if applies && !growth.is_unlimited && !growth.adds_nothing() => {
                 Err(Rejection::Full(queue.clone()).into())
             }
             _ => Ok(()),

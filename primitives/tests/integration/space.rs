@@ -355,3 +355,23 @@ fn waits_for_jobs_cannot_fill_the_quota() {
     assert!(driver.state.bytes() < driver.quota_bytes * 2 / 3);
     assert_eq!(driver.try_queue(take), Err(Rejection::TooManyWaits.into()));
 }
+
+#[test]
+fn a_failure_in_a_large_queue_moves_no_job_from_a_small_one() {
+    let mut driver = driver();
+    driver.fill(|_| job("large", 100));
+    driver.fill(|_| job("stuck", 100));
+    driver.try_put(job("small", 100)).unwrap();
+    let finish = QueueFinish {
+        acks: driver.claim_all("small"),
+        nacks: vec![JobNack {
+            claim: Some(driver.claim_all("large")[0]),
+            error: "long".repeat(100),
+            ..JobNack::default()
+        }],
+        jobs: vec![job("stuck", 100)],
+        ..QueueFinish::default()
+    };
+    let full = Error::Full(Shortage::SharedSpace, "stuck".to_owned());
+    assert_eq!(driver.try_queue(Command::Finish(finish)), Err(full));
+}
