@@ -84,7 +84,7 @@ pub fn run(options: &Options, shutdown: Shutdown) -> Result<(), ServerError> {
     Server::start(options)?.wait(shutdown)
 }
 
-/// A started server.
+/// A started server. Dropping it stops it in the background.
 #[derive(Debug)]
 pub struct Server {
     context: Arc<ServiceContext>,
@@ -104,6 +104,29 @@ pub struct Server {
     replica: LoopThread,
     log_is_closed: Arc<AtomicBool>,
     io: Vec<JoinHandle<()>>,
+    stopper: Stopper,
+}
+
+/// Stops the node and the I/O threads, at the latest when the server is dropped: a process that
+/// embeds it goes on running.
+#[derive(Debug)]
+struct Stopper {
+    context: Arc<ServiceContext>,
+    phase: watch::Sender<Phase>,
+}
+
+impl Stopper {
+    fn stop(&self) {
+        self.context.handle.stop();
+        self.context.hub.close();
+        self.phase.send_replace(Phase::Stopped);
+    }
+}
+
+impl Drop for Stopper {
+    fn drop(&mut self) {
+        self.stop();
+    }
 }
 
 /// The node thread. Its result is the reason that it exited.
@@ -160,6 +183,10 @@ impl Server {
         let log_is_closed = Arc::default();
         let (context, event_loop) = open_node(settings, storage, &log_is_closed, metered, logins)?;
         let context = Arc::new(context);
+        let stopper = Stopper {
+            context: Arc::clone(&context),
+            phase: phase.clone(),
+        };
         let peers = Arc::clone(&context.peers);
         let rate = context.settings.extra.transfer_bytes_per_second;
         let sender = CheckpointSender::new(checkpoints, context.handle.clone(), rate);
@@ -195,6 +222,7 @@ impl Server {
             replica,
             log_is_closed,
             io,
+            stopper,
         })
     }
 
@@ -224,11 +252,9 @@ impl Server {
                 node = peers.replaced() => Err(Fatal::Replaced { node }.into()),
             }
         });
-        // Also after an immediate stop, since an embedding process goes on running.
-        self.context.handle.stop();
-        self.context.hub.close();
-        self.phase.send_replace(Phase::Stopped);
-        if !matches!(served, Ok(false)) {
+        self.stopper.stop();
+        let is_immediate = matches!(served, Ok(false));
+        if !is_immediate {
             // Ignore a timeout: the code below checks which threads have exited.
             control.block_on(async { time::timeout(END_WITHIN, self.drained()).await.ok() });
         }
@@ -237,7 +263,7 @@ impl Server {
         control.shutdown_timeout(BACKUP_ENDS_WITHIN);
         served?;
         if !self.replica.is_finished() {
-            self.log_unfinished();
+            self.log_unfinished(is_immediate);
             return Ok(());
         }
         match self.replica.join() {
@@ -247,8 +273,10 @@ impl Server {
     }
 
     /// Logs the work that is left unfinished if the process exits now. None of it is needed.
-    fn log_unfinished(&self) {
-        if self.log_is_closed.load(Ordering::Relaxed) {
+    fn log_unfinished(&self, is_immediate: bool) {
+        if is_immediate {
+            tracing::info!("stopped at once, as requested; no acknowledged data is lost");
+        } else if self.log_is_closed.load(Ordering::Relaxed) {
             tracing::info!(
                 "stopped before freeing all memory or finishing a checkpoint; the log is intact, \
                  and the next start needs neither"

@@ -10,7 +10,7 @@ use crate::harness::{Client, Node, TIMEOUT, acquire, alone, eventually, exchange
 use bytes::Bytes;
 use conclave_proto::v1::{self, LossReason, session_event::Event};
 use conclave_server::{
-    Options, ServerError, net::BindError, options::OptionsError, storage::StorageError,
+    Options, Server, ServerError, net::BindError, options::OptionsError, storage::StorageError,
 };
 use conclave_testkit::Scratch;
 use tokio::{sync::mpsc, time::timeout};
@@ -893,6 +893,13 @@ fn a_server_that_is_stopped_immediately_releases_its_data_directory() {
     open.write_all(b"GET /readyz HTTP/1.1\r\n").unwrap();
     node.request_stop();
     node.stop().unwrap();
+    eventually("a second start", || Node::start(&alone(&directory)).is_ok());
+}
+
+#[test]
+fn a_server_that_is_dropped_releases_its_data_directory() {
+    let directory = Scratch::new("server");
+    drop(Server::start(&alone(&directory)).unwrap());
     eventually("a second start", || Node::start(&alone(&directory)).is_ok());
 }
 
