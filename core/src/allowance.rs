@@ -54,6 +54,11 @@ impl Allowance {
         58 * MIB + 4 * self.request_bytes + self.quota_bytes / 8
     }
 
+    /// Blocked calls that have a stream or a connection of their own.
+    pub fn waiting_calls_bytes(self) -> u64 {
+        self.quota_bytes.saturating_add(64 * MIB)
+    }
+
     /// The newest log entries. Older ones are read from disk once they are committed and durable.
     pub fn log_cache_bytes(self) -> u64 {
         self.log_cache_bytes

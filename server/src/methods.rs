@@ -43,6 +43,16 @@ macro_rules! define_methods {
                 }
             }
 
+            /// The method with this name; see [`label_of`].
+            pub(crate) fn named(name: &str) -> Option<Self> {
+                match label_of(name) {
+                    $($releasing_label => Some(Self::$Releasing),)*
+                    $($unary_label => Some(Self::$Unary),)*
+                    $($label => Some(Self::$Other),)*
+                    _ => None,
+                }
+            }
+
             fn row(self) -> Row {
                 const ROWS: &[Row] = &[$(row!($releasing),)* $(row!($unary),)* $(row!($other),)*];
                 ROWS[self as usize]
@@ -72,12 +82,6 @@ pub(crate) fn label_of(name: &str) -> &str {
 }
 
 impl Method {
-    /// The method with this name; see [`label_of`].
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        let label = label_of(name);
-        Self::ALL.iter().copied().find(|it| it.label() == label)
-    }
-
     /// The method at this gRPC path.
     pub(crate) fn at(path: &str) -> Option<Self> {
         let call = path.strip_prefix('/')?;
@@ -120,13 +124,34 @@ impl Method {
 
     /// Whether the call waits in the server rather than in a queue of the state machine.
     pub(crate) fn waits_for_events(self) -> bool {
-        self.row().wait == Wait::ForEvents
+        matches!(self.row().wait, Wait::ForClaims | Wait::ForResult)
+    }
+
+    /// Who makes this call, if it can block for a long time.
+    pub(crate) fn waiter(self) -> Option<Waiter> {
+        match self.row().wait {
+            Wait::Never => None,
+            Wait::InLine => Some(Waiter::Contender),
+            Wait::ForJobs | Wait::ForClaims => Some(Waiter::Worker),
+            Wait::ForResult => Some(Waiter::Producer),
+        }
     }
 
     /// Whether this is a unary call that can block for a long time.
     pub(crate) fn may_wait(self) -> bool {
         self.row().wait != Wait::Never
     }
+}
+
+/// The kinds of clients that make blocking calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Waiter {
+    /// It waits for a lock, an election, a counter or a barrier.
+    Contender,
+    /// It waits for jobs, or watches its claims.
+    Worker,
+    /// It waits for the result of a job, which only a worker can provide.
+    Producer,
 }
 
 /// The access level that a call requires when authentication is enabled.
@@ -159,10 +184,14 @@ enum Budget {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
     Never,
-    /// It waits in a queue of the state machine.
+    /// It waits in the state machine, for a lock or the like.
     InLine,
-    /// It waits in the server.
-    ForEvents,
+    /// It waits in the state machine, for jobs.
+    ForJobs,
+    /// It waits in the server, until a claim ends.
+    ForClaims,
+    /// It waits in the server, until a job ends.
+    ForResult,
 }
 
 /// What a call means to an operator.

@@ -257,6 +257,7 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) id: NodeId,
     pub(crate) quota_bytes: u64,
     pub(crate) budget: budget::Report,
+    pub(crate) waiting_call_rejections: u64,
     pub(crate) watch_buffer: SharedBuffer,
     pub(crate) links: Vec<LinkReport>,
     pub(crate) queues: &'a [QueueInfo],
@@ -274,6 +275,7 @@ impl Metrics {
         render_links(&mut page, &snapshot.links);
         render_status(&mut page, snapshot);
         render_budget(&mut page, &snapshot.budget, snapshot.watch_buffer);
+        page.one(WAITING_CALL_REJECTIONS, snapshot.waiting_call_rejections);
         render_queues(&mut page, snapshot.queues);
         render_space(&mut page, snapshot);
         page.one(CONNECTIONS, load(&self.connections));
@@ -523,6 +525,7 @@ mod tests {
             id: NodeId(1),
             quota_bytes: 5,
             budget: budget::Report::default(),
+            waiting_call_rejections: 0,
             watch_buffer: SharedBuffer::default(),
             queues: &[],
             projected_bytes: 0,

@@ -108,6 +108,7 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         id: context.settings.topology.own().id,
         quota_bytes: context.settings.quota_bytes,
         budget: context.budget.report(),
+        waiting_call_rejections: context.waiting_calls.rejections(),
         watch_buffer: context.handle.watch_buffer(),
         links: context.peers.reports(),
         queues: &queues,

@@ -42,7 +42,7 @@ use crate::{
         services::{HEALTH, Services, with_all},
     },
     auth::identity::CertifiedUser,
-    budget::{Budget, stall::Last, waiting::Counted},
+    budget::{Budget, stall::Last, waiting::Slot},
     node::context::ServiceContext,
 };
 
@@ -59,7 +59,6 @@ pub(crate) struct Routes {
     http: Router,
     policy: Arc<Policy>,
     is_tls: bool,
-    _connection: Option<Arc<Counted>>,
 }
 
 impl Routes {
@@ -88,7 +87,6 @@ impl Routes {
             http: prepared(http::routes(Arc::clone(context)).merge(json)),
             policy: Arc::new(Policy::for_clients(&context.settings)),
             is_tls: false,
-            _connection: None,
         }
     }
 
@@ -99,7 +97,6 @@ impl Routes {
             http: prepared(http::routes(Arc::clone(context))),
             policy: Arc::new(Policy::for_metrics(&context.settings)),
             is_tls: false,
-            _connection: None,
         }
     }
 
@@ -110,17 +107,17 @@ impl Routes {
             http: http.with_state(()),
             policy: Arc::default(),
             is_tls: false,
-            _connection: None,
         }
     }
 
     /// The same handlers for one connection.
     pub(crate) fn for_connection(self, is_tls: bool) -> Self {
-        Self {
-            is_tls,
-            _connection: self.grpc.services.connect().map(Arc::new),
-            ..self
-        }
+        Self { is_tls, ..self }
+    }
+
+    /// Makes room for more blocked calls while a connection holds the result.
+    pub(crate) fn connect(&self) -> Option<Slot> {
+        self.grpc.services.connect()
     }
 
     /// Handles a request within the client's timeout.

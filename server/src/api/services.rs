@@ -31,7 +31,7 @@ use tonic::{
 use crate::{
     api::{etcd::status, response, starting},
     auth::identity::Identity,
-    budget::waiting::Counted,
+    budget::waiting::Slot,
     methods::Method,
     node::{
         caller::{self, Credentials},
@@ -112,13 +112,13 @@ impl Services {
     /// Handles a call as the user identified by its token or client certificate.
     pub(crate) fn handle(&self, request: Request<Body>) -> ResponseFuture {
         let path = request.uri().path_and_query().cloned();
-        let Ok(counted) = self.admit(&request) else {
+        let Ok(slot) = self.admit(&request) else {
             let status = status_for(is_native(&request), Failure::Overloaded);
             let work = Box::pin(ready(Ok(status.into_http())));
             return ResponseFuture {
                 path,
                 work,
-                _counted: None,
+                _slot: None,
             };
         };
         let is_exempt = || request.uri().path().starts_with(HEALTH);
@@ -137,24 +137,20 @@ impl Services {
         ResponseFuture {
             path,
             work,
-            _counted: counted,
+            _slot: slot,
         }
     }
 
     /// Counts a call if it may wait.
-    fn admit(&self, request: &Request<Body>) -> Result<Option<Counted>, Failure> {
-        let method = Method::at(request.uri().path()).filter(|it| it.may_wait());
-        let counted = |(context, method): (&Arc<ServiceContext>, Method)| {
-            context
-                .waiting_calls
-                .admit(method)
-                .ok_or(Failure::Overloaded)
-        };
-        self.context.as_ref().zip(method).map(counted).transpose()
+    fn admit(&self, request: &Request<Body>) -> Result<Option<Slot>, Failure> {
+        match (&self.context, Method::at(request.uri().path())) {
+            (Some(context), Some(method)) => context.waiting_calls.admit(method),
+            _ => Ok(None),
+        }
     }
 
     /// Counts a connection until the result is dropped.
-    pub(crate) fn connect(&self) -> Option<Counted> {
+    pub(crate) fn connect(&self) -> Option<Slot> {
         Some(self.context.as_ref()?.waiting_calls.connect())
     }
 
@@ -248,7 +244,7 @@ impl fmt::Debug for Services {
 pub(crate) struct ResponseFuture {
     path: Option<PathAndQuery>,
     work: Work,
-    _counted: Option<Counted>,
+    _slot: Option<Slot>,
 }
 
 impl Future for ResponseFuture {

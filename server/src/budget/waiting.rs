@@ -8,12 +8,12 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use crate::methods::Method;
+use conclave_core::{allowance::Allowance, replica::Failure};
+
+use crate::methods::{Method, Waiter};
 
 /// An upper bound on the memory of a call.
 const CALL_BYTES: u64 = 16 << 10;
-/// The calls may take this and one quota.
-const BASE_BYTES: u64 = 64 << 20;
 /// The memory formula's term for a connection covers this many more.
 const PER_CONNECTION: u64 = 8;
 /// Each kind of call gets 1/n of the limit, even if the others have taken all of it.
@@ -22,11 +22,11 @@ const PARTS_FLOOR: u64 = 16;
 #[derive(Debug)]
 pub(crate) struct WaitingCalls {
     limit: u64,
-    /// Waits for results, which only the workers can end.
-    producers: Count,
+    contenders: Count,
     workers: Count,
-    others: Count,
+    producers: Count,
     connections: Count,
+    rejections: AtomicU64,
     /// Whether a rejection has been logged since there was last plenty of room.
     is_logged: AtomicBool,
 }
@@ -36,40 +36,48 @@ struct Count(Arc<AtomicU64>);
 
 /// A call or connection, which counts until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Counted(Arc<AtomicU64>);
+pub(crate) struct Slot(Arc<AtomicU64>);
 
 impl WaitingCalls {
-    pub(crate) fn new(quota_bytes: u64) -> Self {
+    pub(crate) fn new(allowance: Allowance) -> Self {
         Self {
-            limit: BASE_BYTES.saturating_add(quota_bytes) / CALL_BYTES,
-            producers: Count::default(),
+            limit: allowance.waiting_calls_bytes() / CALL_BYTES,
+            contenders: Count::default(),
             workers: Count::default(),
-            others: Count::default(),
+            producers: Count::default(),
             connections: Count::default(),
+            rejections: AtomicU64::new(0),
             is_logged: AtomicBool::new(false),
         }
     }
 
     /// Raises the limit while a connection is open.
-    pub(crate) fn connect(&self) -> Counted {
+    pub(crate) fn connect(&self) -> Slot {
         self.connections.add()
     }
 
-    /// Admits a call that may wait, unless there are too many. Each thread may exceed that by one.
-    pub(crate) fn admit(&self, method: Method) -> Option<Counted> {
-        let kind = match method {
-            Method::QueueWait => &self.producers,
-            Method::QueueTake | Method::QueueWaitClaim | Method::QueueWaitClaims => &self.workers,
-            _ => &self.others,
+    /// The calls that have been rejected since the start.
+    pub(crate) fn rejections(&self) -> u64 {
+        self.rejections.load(Ordering::Relaxed)
+    }
+
+    /// Counts a call if it may wait. Fails if there are too many, which each thread may exceed by one.
+    pub(crate) fn admit(&self, method: Method) -> Result<Option<Slot>, Failure> {
+        let kind = match method.waiter() {
+            None => return Ok(None),
+            Some(Waiter::Contender) => &self.contenders,
+            Some(Waiter::Worker) => &self.workers,
+            Some(Waiter::Producer) => &self.producers,
         };
-        let open = self.producers.get() + self.workers.get() + self.others.get();
+        let open = self.contenders.get() + self.workers.get() + self.producers.get();
         let limit = self.limit + PER_CONNECTION * self.connections.get();
         if open < limit / 2 {
             self.is_logged.store(false, Ordering::Relaxed);
         }
         if open < limit || kind.get() < self.limit / PARTS_FLOOR {
-            return Some(kind.add());
+            return Ok(Some(kind.add()));
         }
+        self.rejections.fetch_add(1, Ordering::Relaxed);
         if !self.is_logged.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 method = method.label(),
@@ -77,7 +85,7 @@ impl WaitingCalls {
                 "rejecting calls because too many are waiting: spread the clients over the members, or raise the quota"
             );
         }
-        None
+        Err(Failure::Overloaded)
     }
 }
 
@@ -86,13 +94,13 @@ impl Count {
         self.0.load(Ordering::Relaxed)
     }
 
-    fn add(&self) -> Counted {
+    fn add(&self) -> Slot {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Counted(Arc::clone(&self.0))
+        Slot(Arc::clone(&self.0))
     }
 }
 
-impl Drop for Counted {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -106,13 +114,13 @@ mod tests {
 
     use super::*;
 
-    fn admit_all(calls: &WaitingCalls, method: Method) -> Vec<Counted> {
-        iter::from_fn(|| calls.admit(method)).collect()
+    fn admit_all(calls: &WaitingCalls, method: Method) -> Vec<Slot> {
+        iter::from_fn(|| calls.admit(method).ok()?).collect()
     }
 
     #[test]
     fn workers_and_locks_keep_their_floor_after_connections_have_closed() {
-        let calls = WaitingCalls::new(64 << 20);
+        let calls = WaitingCalls::new(Allowance::new(64 << 20, 0));
         let connections = Vec::from_iter((0..1_000).map(|_| calls.connect()));
         let waits = admit_all(&calls, Method::QueueWait);
         assert_eq!(waits.len(), 8_192 + 8_000);
@@ -126,7 +134,7 @@ mod tests {
 
     #[test]
     fn the_default_quota_admits_as_many_calls_as_the_replica() {
-        let calls = WaitingCalls::new(limits::QUOTA_BYTES_DEFAULT);
+        let calls = WaitingCalls::new(Allowance::default());
         assert!(admit_all(&calls, Method::V3Lock).len() >= limits::PENDING_COMMANDS_MAX);
     }
 }

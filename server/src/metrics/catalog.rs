@@ -43,6 +43,8 @@ catalog! {
         "Requests rejected because that budget had no room.";
     BUDGET_EVICTIONS = counter "conclave_in_flight_evictions_total"
         "Responses ended because they were read too slowly while that budget had no room.";
+    WAITING_CALL_REJECTIONS = counter "conclave_waiting_call_rejections_total"
+        "Calls rejected because too many were waiting for a lock, job or the like.";
     INFO = gauge "conclave_info" "Always 1; the labels describe the build.";
     HAS_LEADER = gauge "conclave_has_leader" "Whether this member knows a leader.";
     IS_LEADER = gauge "conclave_is_leader" "Whether this member is the leader.";

@@ -109,7 +109,7 @@ impl ServiceContext {
             peers: parts.peers,
             metrics: parts.metrics,
             budget: Budget::new(allowance.in_flight_bytes()),
-            waiting_calls: Arc::new(WaitingCalls::new(quota_bytes)),
+            waiting_calls: Arc::new(WaitingCalls::new(allowance)),
             exports: Arc::new(Exports::new(quota_bytes)),
             logins: Arc::new(parts.logins),
             mailbox: Arc::clone(&parts.mailboxes[0]),

@@ -315,6 +315,7 @@ async fn waiting_grpc_calls_beyond_their_share_are_rejected_and_leave_room_for_l
     backlogs::fill(port, |number| (format!("inbox/{number}"), "g".to_owned())).await;
     check_peak(&mut cluster, 0, limit);
     assert_eq!(cluster.log(0).matches("too many are waiting").count(), 1);
+    assert!(metric(&cluster, 0, "conclave_waiting_call_rejections_total").await > 0);
 }
 
 #[tokio::test]
