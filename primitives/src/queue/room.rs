@@ -27,20 +27,13 @@ pub(super) struct Growth {
     /// The schedule that enqueues the jobs, and its run time.
     pub(super) schedule: String,
     pub(super) scheduled_ms: u64,
-    by_queue: BTreeMap<String, Change>,
+    by_queue: BTreeMap<String, Gain>,
     /// What all queues have gained in projected size.
     projected: i64,
     /// The part of that for new queues and groups, whose removal is never counted.
     new_indexes: u64,
     /// The unique keys that jobs have taken, by queue.
     pub(super) keys: BTreeMap<(String, String), JobNumber>,
-}
-
-/// What a command has done to one queue so far.
-#[derive(Default)]
-struct Change {
-    gain: Gain,
-    has_lost_jobs: bool,
 }
 
 /// A change in the size of one queue.
@@ -72,11 +65,9 @@ impl Growth {
     /// Adds to a queue's gain, and returns its total so far.
     pub(super) fn add(&mut self, queue: &str, gain: Gain) -> Gain {
         if !self.by_queue.contains_key(queue) {
-            self.by_queue.insert(queue.to_owned(), Change::default());
+            self.by_queue.insert(queue.to_owned(), Gain::default());
         }
-        let change = self.by_queue.get_mut(queue).expect("just inserted");
-        change.has_lost_jobs |= gain.jobs < 0;
-        let gained = &mut change.gain;
+        let gained = self.by_queue.get_mut(queue).expect("just inserted");
         gained.jobs += gain.jobs;
         gained.bytes += gain.bytes;
         gained.overhead += gain.overhead;
@@ -86,9 +77,14 @@ impl Growth {
 
     /// Whether the state does not grow.
     pub(super) fn adds_nothing(&self) -> bool {
-        let overhead = limits::RECORD_OVERHEAD_BYTES.cast_signed();
-        let size = |it: &Change| it.gain.jobs * overhead + it.gain.bytes;
-        self.by_queue.values().map(size).sum::<i64>() <= 0
+        self.adds_nothing_to(|_| true)
+    }
+
+    /// Whether the selected queues, taken together, do not grow.
+    fn adds_nothing_to(&self, is_selected: impl Fn(&str) -> bool) -> bool {
+        let size = |it: &Gain| it.jobs * limits::RECORD_OVERHEAD_BYTES.cast_signed() + it.bytes;
+        let selected = self.by_queue.iter().filter(|(queue, _)| is_selected(queue));
+        selected.map(|(_, gain)| size(gain)).sum::<i64>() <= 0
     }
 }
 
@@ -133,20 +129,18 @@ impl Commands<'_, '_> {
         }
     }
 
-    /// Whether the command only moves jobs, from a queue that is at least as large as `to`. That lets
+    /// Whether the command only moves jobs, from queues that are at least as large as `to`. That lets
     /// pipelines and cycles run without any room. If jobs could move to a larger queue, a stage
     /// without workers would take all the room, one job at a time. So would new labels, as long as
     /// there is room to lose.
     fn only_moves(&self, to: Option<&QueueIndex>, growth: &Growth) -> bool {
         let size = |index: Option<&QueueIndex>| index.map_or(0, QueueIndex::size);
-        let mut sources =
-            (growth.by_queue.iter()).filter(|(_, it)| it.has_lost_jobs && it.gain.jobs <= 0);
+        let is_large = |queue: &str| size(self.index.queue(queue)) >= size(to);
         let adds_labels = growth.projected > growth.new_indexes.cast_signed();
         let has_room = self.context.space().is_some_and(|space| space.room() > 0);
         growth.adds_nothing()
             && !(adds_labels && has_room)
-            && (sources.any(|(from, _)| size(self.index.queue(from)) >= size(to))
-                || planted!(LetAStuckStageGrow))
+            && (growth.adds_nothing_to(is_large) || planted!(LetAStuckStageGrow))
     }
 
     /// Counts a gain of a queue, if there is room for it.

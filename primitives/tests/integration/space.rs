@@ -357,21 +357,27 @@ fn waits_for_jobs_cannot_fill_the_quota() {
 }
 
 #[test]
-fn a_failure_in_a_large_queue_moves_no_job_from_a_small_one() {
+fn a_report_on_a_large_queue_moves_no_job_from_a_small_one() {
     let mut driver = driver();
     driver.fill(|_| job("large", 100));
     driver.fill(|_| job("stuck", 100));
     driver.try_put(job("small", 100)).unwrap();
-    let finish = QueueFinish {
-        acks: driver.claim_all("small"),
-        nacks: vec![JobNack {
-            claim: Some(driver.claim_all("large")[0]),
-            error: "long".repeat(100),
-            ..JobNack::default()
-        }],
-        jobs: vec![job("stuck", 100)],
-        ..QueueFinish::default()
+    let (small, large) = (driver.claim_all("small")[0], driver.claim_all("large")[0]);
+    let failure = JobNack {
+        claim: Some(large),
+        error: "long".repeat(100),
+        ..JobNack::default()
     };
-    let full = Error::Full(Shortage::SharedSpace, "stuck".to_owned());
-    assert_eq!(driver.try_queue(Command::Finish(finish)), Err(full));
+    let mut finish = |acks: Vec<_>, nacks| {
+        driver.try_queue(Command::Finish(QueueFinish {
+            jobs: vec![job("stuck", 100); acks.len()],
+            acks,
+            nacks,
+            ..QueueFinish::default()
+        }))
+    };
+    let full = Err(Error::Full(Shortage::SharedSpace, "stuck".to_owned()));
+    assert_eq!(finish(vec![small], vec![failure]), full);
+    assert_eq!(finish(vec![small, large], vec![]), full);
+    finish(vec![large], vec![]).unwrap();
 }
