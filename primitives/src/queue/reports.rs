@@ -138,8 +138,8 @@ impl Commands<'_, '_> {
         let (number, state, _) = self.claimed(nack.claim)?;
         let error = self.fitting_error(number, (&state.error, &nack.error), growth);
         let state = match nack.dead {
-            true => self.retries(number).failed_permanently(state, error),
-            false => self.retries(number).failed(state, error, nack.delay_ms),
+            true => self.retries(number).failed_permanently(state, &error),
+            false => self.retries(number).failed(state, &error, nack.delay_ms),
         };
         self.write(number, &state, None);
         Ok(())

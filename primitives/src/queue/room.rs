@@ -1,6 +1,6 @@
 //! Decides whether a queue may grow: within its own limits, and in the space that all share.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use conclave_core::{limits, planted};
 use conclave_proto::internal::Job;
@@ -188,25 +188,25 @@ impl Commands<'_, '_> {
     }
 
     /// The part of an error text that replaces `before` in a job: all of it if the job's queue may
-    /// grow, and otherwise the start.
+    /// grow, and otherwise an [`excerpt`].
     pub(super) fn fitting_error<'e>(
         &self,
         number: JobNumber,
         (before, error): (&str, &'e str),
         growth: &mut Growth,
-    ) -> &'e str {
+    ) -> Cow<'e, str> {
         let paid = before.len().max(cost::ERROR_BYTES);
         let may_be_cut = error.len() > paid && self.context.space().is_some();
         let Some((queue, _)) = self.index.find(number).filter(|_| may_be_cut) else {
-            return error;
+            return error.into();
         };
         let more = (error.len() - paid) as i64;
         let gained = growth.add(queue, Gain::overhead(more));
         if self.has_space(self.index.queue(queue), gained, growth) || planted!(KeepWholeErrors) {
-            return error;
+            return error.into();
         }
         growth.add(queue, Gain::overhead(-more));
-        &error[..error.floor_char_boundary(paid)]
+        excerpt(error, paid).into()
     }
 
     /// Whether one more request may wait for jobs. All waits together count as one consumer.
@@ -216,6 +216,15 @@ impl Commands<'_, '_> {
             || (self.context.space())
                 .is_none_or(|space| space.admits(size, cost::WAIT_BYTES, cost::WAIT_BYTES))
     }
+}
+
+/// At most `bytes` of a longer text. Errors start with their cause, but tracebacks end with it.
+fn excerpt(text: &str, bytes: usize) -> String {
+    const GAP: &str = "...";
+    let start = &text[..text.floor_char_boundary(bytes * 3 / 8)];
+    let rest = bytes - start.len() - GAP.len();
+    let end = &text[text.ceil_char_boundary(text.len() - rest)..];
+    [start, GAP, end].concat()
 }
 
 fn exceeds_limits(index: Option<&QueueIndex>, gained: Gain) -> bool {

@@ -179,15 +179,16 @@ fn a_rejection_names_its_cause() {
 }
 
 #[test]
-fn a_full_backlog_can_fail_and_keeps_the_start_of_each_error() {
+fn a_full_backlog_can_fail_and_keeps_both_ends_of_each_error() {
     let mut driver = driver();
-    let error = "€".repeat(300);
+    let error = format!("<{}>", "€".repeat(300));
     driver.try_put(job("early", 0)).unwrap();
     driver.fail_all("early", &error);
     assert_eq!(driver.job(1).unwrap().error, error);
     driver.fill(|_| job("mail", 0));
     driver.fail_all("mail", &error);
-    assert_eq!(driver.job(2).unwrap().error, "€".repeat(21));
+    let excerpt = format!("<{}...{}>", "€".repeat(7), "€".repeat(12));
+    assert_eq!(driver.job(2).unwrap().error, excerpt);
     driver.assert_below_the_ceiling();
     driver.try_put(job("small", 0)).unwrap();
 }
