@@ -3,6 +3,7 @@ import { ClaimLost, hasReason } from "./errors.js";
 import { encodeJob, type NewJob } from "./new-job.js";
 import type { Session } from "./session.js";
 import type { Logger } from "./settings.js";
+import { pause } from "./signals.js";
 import { type Data, encode, encodeGuard, type Guard, rejectUnknown } from "./wire.js";
 
 /** A claimed job. */
@@ -23,7 +24,8 @@ export interface Job {
   /**
    * Completes the job, and atomically enqueues others. The handler's return value is then ignored.
    * Rejects with `ClaimLost` or `SessionLost` if the claim has ended. A second later, the handler no
-   * longer counts towards the concurrency, and a stop does not wait for it.
+   * longer counts towards the concurrency, and a stop does not wait for it. Waits while the cluster has
+   * no space for the new jobs; a stop then gives the job back, and this rejects with `ClaimLost`.
    */
   complete(result?: Data, options?: { enqueue?: readonly NewJob[]; guard?: Guard }): Promise<void>;
 }
@@ -44,7 +46,14 @@ export interface Result {
   dropped: boolean;
 }
 
+/** What a job needs from its worker. */
+export interface Runner {
+  logger: Logger;
+  stopping: AbortSignal;
+}
+
 const RESULT_BYTES_MAX = 64 * 1024;
+const SPACE_RETRY_PAUSE = 1000;
 
 /** Sends reports, and returns the claims among them that had ended. */
 export async function sendReports(session: Session, body: object): Promise<Claim[]> {
@@ -64,14 +73,14 @@ export class ClaimedJob implements Job {
   readonly #claim: Claim;
   readonly #session: Session;
   readonly #results: Batcher<Result, boolean>;
-  readonly #logger: Logger;
+  readonly #runner: Runner;
   readonly #ended = new AbortController();
   readonly #onEnd: () => void;
   #isCancelled = false;
   #report?: Promise<void>;
 
   /** `results` tells for each result whether its claim had ended. */
-  constructor(taken: TakenJob, session: Session, results: Batcher<Result, boolean>, logger: Logger, onEnd: () => void) {
+  constructor(taken: TakenJob, session: Session, results: Batcher<Result, boolean>, runner: Runner, onEnd: () => void) {
     const { number, token, attempt, job } = taken;
     ({ queue: this.queue, headers: this.headers, group: this.group, key: this.key } = job);
     this.number = BigInt(number);
@@ -81,7 +90,7 @@ export class ClaimedJob implements Job {
     this.#claim = { number, token };
     this.#session = session;
     this.#results = results;
-    this.#logger = logger;
+    this.#runner = runner;
     this.#onEnd = onEnd;
   }
 
@@ -121,8 +130,23 @@ export class ClaimedJob implements Job {
     const { enqueue = [], guard, ...unknown } = options;
     rejectUnknown(unknown);
     const body = { results: [this.#result(result)], jobs: enqueue.map(encodeJob), guard: encodeGuard(guard) };
-    await this.#send(async () => (await sendReports(this.#session, body)).length > 0);
+    await this.#sendWithSpace(body);
     this.#onEnd();
+  }
+
+  async #sendWithSpace(body: object): Promise<void> {
+    const { logger, stopping } = this.#runner;
+    for (let tries = 1; !stopping.aborted || tries === 1; tries++) {
+      try {
+        return await this.#send(async () => (await sendReports(this.#session, body)).length > 0);
+      } catch (error) {
+        if (!hasReason(error, "QUEUE_FULL") || error.metadata.cause !== "shared_space") throw error;
+        if (tries === 1) logger.warn(`${this} is waiting for space: ${error.message}`);
+      }
+      await pause(SPACE_RETRY_PAUSE, stopping);
+    }
+    await this.snooze(0);
+    throw new ClaimLost(`${this} was given back, since its worker is stopping`, "STALE_CLAIMS");
   }
 
   /** Completes it in a batch with others. Without a result, it counts as dropped. */
@@ -151,7 +175,7 @@ export class ClaimedJob implements Job {
   #result(result: Data | undefined): Result {
     const bytes = Buffer.byteLength(result ?? "");
     if (bytes > RESULT_BYTES_MAX) {
-      this.#logger.warn(`the result of ${this} was dropped: it has ${bytes} bytes, and the limit is 64 KiB`);
+      this.#runner.logger.warn(`the result of ${this} was dropped: it has ${bytes} bytes, and the limit is 64 KiB`);
     }
     const dropped = result === undefined || bytes > RESULT_BYTES_MAX;
     return { claim: this.#claim, result: dropped ? "" : encode(result), dropped };

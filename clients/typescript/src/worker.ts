@@ -151,7 +151,8 @@ export class Worker implements AsyncDisposable {
     }
     const { claims, results } = this.#current;
     let giveUp = (): void => {};
-    const job = new ClaimedJob(taken, session, results, this.#engine.logger, () => after(GRACE, giveUp));
+    const runner = { logger: this.#engine.logger, stopping: this.#stopping.signal };
+    const job = new ClaimedJob(taken, session, results, runner, () => after(GRACE, giveUp));
     const ended = new Promise<undefined>((resolve) => {
       giveUp = () => resolve(undefined);
     });

@@ -33,7 +33,7 @@ macro_rules! way {
             scenarios!(
                 $program, $way, $attribute, rules: many_waiters many_held_locks many_long_jobs
                 many_requests connections_hung handlers_fail no_server too_large long_outage
-                deadlock worker_killed
+                deadlock worker_killed space_short
             );
         }
     };

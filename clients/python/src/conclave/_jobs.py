@@ -1,13 +1,15 @@
 """Jobs: new ones, and those that a worker has claimed."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from typing import NamedTuple, TypedDict, Unpack
 
 from ._claims import claim_of, encode_claim
+from ._clock import sleep
 from ._engine import Engine, Resource, remote
 from ._session import Session
+from ._tasks import RETRY_PAUSE, log
 from ._tracing import send_traced, trace_of
 from ._wire import (
     Data,
@@ -25,7 +27,7 @@ from ._wire import (
     to_bytes,
     unix_millis,
 )
-from .errors import ClaimLost, Error, PermissionDenied
+from .errors import ClaimLost, Error, PermissionDenied, QueueFull
 
 RESULT_BYTES_MAX = 64 * 1024
 
@@ -151,6 +153,8 @@ class Job(Resource, JobFields):
         # For follow-up jobs. It becomes that of the attempt's span, if there is one.
         self._trace = trace_of(self.headers)
         self._failure: str | None = None
+        # Set by the worker that runs it, if there is one.
+        self._is_stopping: Callable[[], bool] | None = None
         self._reports = 0
         self._reporting: set[asyncio.Task[None]] = set()
         self._ended: asyncio.Future[None] = engine.loop.create_future()
@@ -174,9 +178,23 @@ class Job(Resource, JobFields):
     ) -> None:
         """Completes the job and atomically enqueues `then`, which continue its trace.
 
-        A result over 64 KiB is dropped.
+        A result over 64 KiB is dropped. While the cluster has no space for `then`, a worker's job
+        waits; if the worker stops meanwhile, it gives the job back and raises `ClaimLost`.
         """
-        await self._complete(to_bytes(result), then, guard)
+        data, jobs, is_first = to_bytes(result), list(then), True
+        while True:
+            try:
+                return await self._complete(data, jobs, guard)
+            except QueueFull as error:
+                if self._is_stopping is None or error.metadata.get("cause") != "shared_space":
+                    raise
+                if self._is_stopping():
+                    await self.snooze()
+                    raise self._lost() from error
+                if is_first:
+                    log.warning("%s is waiting for space: %s", repr(self), str(error))
+            is_first = False
+            await sleep(RETRY_PAUSE)
 
     @remote
     async def fail(self, error: str, *, delay: Seconds | None = None, dead: bool = False) -> None:

@@ -175,6 +175,7 @@ class Worker:
 
     def _start(self, job: Job) -> None:
         outcome: asyncio.Future[Outcome] = self._engine.loop.create_future()
+        job._is_stopping = self._should_stop
         try:
             if self.is_interrupted():
                 job._abandon()

@@ -74,7 +74,7 @@ class Conflict(Error):
 
 
 class QueueFull(Error):
-    """The queue has reached its limit of jobs or bytes."""
+    """The queue is at its own limit, or too large for the space that is left in the quota."""
 
 
 class DependencyCycle(Error):

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conclave_client::{JobOutcome, NewJob, QueueSettings};
+use conclave_client::{Error, JobOutcome, NewJob, QueueSettings};
 use conclave_testkit::{Link, Proxy};
 use rustix::process::Signal;
 use tokio::{
@@ -282,4 +282,32 @@ pub async fn worker_killed(subject: &Subject) {
     drop(killed);
     sleep(SHORT).await;
     scene.assert_served("q").await;
+}
+
+/// The follow-up job of a worker does not fit. That is no fault of the job, so it keeps its attempt.
+pub async fn space_short(subject: &Subject) {
+    let scene = Scene::with_flags(subject, &["--quota-backend-bytes=1048576"]).await;
+    allow_one_attempt(&scene, "from").await;
+    let job = scene.put("from", "job").await;
+    for bytes in [20_000, 0] {
+        loop {
+            match scene.session.queue("to").put(vec![0; bytes]).await {
+                Ok(_) => {}
+                Err(Error::QueueFull { .. }) => break,
+                Err(error) => panic!("{error}"),
+            }
+        }
+    }
+    let mut driver = scene.driver(LONG).await;
+    let stopped = driver.send("work from to 0");
+    jobs(&scene.client, "from", (0, 1)).await;
+    sleep(Duration::from_secs(2)).await;
+    driver.ok(format!("abort {}", stopped.id)).await;
+    jobs(&scene.client, "from", (1, 0)).await;
+
+    let _working = driver.send("work from to 0");
+    jobs(&scene.client, "from", (0, 1)).await;
+    assert_eq!(scene.cluster.run(["queue", "purge", "to"]).await.code, 0);
+    assert_eq!(scene.outcome(job).await, JobOutcome::Done("".into()));
+    jobs(&scene.client, "to", (1, 0)).await;
 }

@@ -48,7 +48,12 @@ pub struct Scene<'a> {
 
 impl<'a> Scene<'a> {
     pub async fn new(subject: &'a Subject) -> Self {
-        let cluster = Cluster::ready("conformance", 1).await;
+        Self::with_flags(subject, &[]).await
+    }
+
+    pub async fn with_flags(subject: &'a Subject, flags: &'static [&'static str]) -> Self {
+        let cluster = Cluster::start_with("conformance", 1, flags);
+        cluster.leader().await;
         let front = subject.front(&cluster.endpoints()).await;
         Self::of(subject, cluster, front).await
     }

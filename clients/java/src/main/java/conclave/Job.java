@@ -84,7 +84,10 @@ public final class Job {
     this.result = result.length > RESULT_BYTES_MAX ? null : result.clone();
   }
 
-  /** Enqueues this job if and only if the attempt completes; by default in the same queue. */
+  /**
+   * Enqueues this job if and only if the attempt completes; by default in the same queue. The
+   * completion waits while the cluster has no space for it, and fails at its queue's own limit.
+   */
   public void then(NewJob job) {
     followUps.add(job.encode(queue()));
   }

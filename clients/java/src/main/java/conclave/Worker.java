@@ -172,7 +172,7 @@ public final class Worker {
     }
   }
 
-  private static void report(Job job, Throwable failure) throws InterruptedException {
+  private void report(Job job, Throwable failure) throws InterruptedException {
     if (job.lost.isDone()) {
       Background.LOG.log(WARNING, job + " was cancelled, or its claim was lost");
     } else if (job.isCancelled()) {
@@ -189,11 +189,29 @@ public final class Worker {
         if (failure instanceof Snooze snooze) {
           job.snooze(snooze.millis);
         } else {
-          job.complete();
+          complete(job);
         }
       } catch (ConclaveException e) {
         report(job, e);
       }
     }
+  }
+
+  /** Waits while the cluster has no space for the follow-up jobs. A stop gives the job back. */
+  private void complete(Job job) throws InterruptedException {
+    for (int tries = 1; tries == 1 || !claiming.isRequested(); tries++) {
+      try {
+        job.complete();
+        return;
+      } catch (ConclaveException e) {
+        if (!e.is("QUEUE_FULL") || !"shared_space".equals(e.metadata.get("cause"))) {
+          throw e;
+        } else if (tries == 1) {
+          Background.LOG.log(WARNING, job + " is waiting for space: " + e.getMessage());
+        }
+      }
+      Thread.sleep(Client.RETRY_PAUSE);
+    }
+    job.snooze(0);
   }
 }
