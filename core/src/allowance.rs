@@ -54,7 +54,8 @@ impl Allowance {
         58 * MIB + 4 * self.request_bytes + self.quota_bytes / 8
     }
 
-    /// Blocked calls that have a stream or a connection of their own.
+    /// Blocked calls that have a stream or a connection of their own. This share overlaps with the
+    /// others: a smaller one would reject calls with the default quota that the replica accepts.
     pub fn waiting_calls_bytes(self) -> u64 {
         self.quota_bytes.saturating_add(64 * MIB)
     }

@@ -139,7 +139,7 @@ impl Method {
 
     /// Whether this is a unary call that can block for a long time.
     pub(crate) fn may_wait(self) -> bool {
-        self.row().wait != Wait::Never
+        self.waiter().is_some()
     }
 }
 

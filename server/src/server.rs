@@ -84,7 +84,7 @@ pub fn run(options: &Options, shutdown: Shutdown) -> Result<(), ServerError> {
     Server::start(options)?.wait(shutdown)
 }
 
-/// A started server. Dropping it stops it in the background.
+/// A started server. Dropping it is like an immediate stop; see [`Server::wait`].
 #[derive(Debug)]
 pub struct Server {
     context: Arc<ServiceContext>,
@@ -104,18 +104,18 @@ pub struct Server {
     replica: LoopThread,
     log_is_closed: Arc<AtomicBool>,
     io: Vec<JoinHandle<()>>,
-    stopper: Stopper,
+    threads: StopOnDrop,
 }
 
 /// Stops the node and the I/O threads, at the latest when the server is dropped: a process that
 /// embeds it goes on running.
 #[derive(Debug)]
-struct Stopper {
+struct StopOnDrop {
     context: Arc<ServiceContext>,
     phase: watch::Sender<Phase>,
 }
 
-impl Stopper {
+impl StopOnDrop {
     fn stop(&self) {
         self.context.handle.stop();
         self.context.hub.close();
@@ -123,7 +123,7 @@ impl Stopper {
     }
 }
 
-impl Drop for Stopper {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.stop();
     }
@@ -183,7 +183,7 @@ impl Server {
         let log_is_closed = Arc::default();
         let (context, event_loop) = open_node(settings, storage, &log_is_closed, metered, logins)?;
         let context = Arc::new(context);
-        let stopper = Stopper {
+        let threads = StopOnDrop {
             context: Arc::clone(&context),
             phase: phase.clone(),
         };
@@ -222,7 +222,7 @@ impl Server {
             replica,
             log_is_closed,
             io,
-            stopper,
+            threads,
         })
     }
 
@@ -252,7 +252,7 @@ impl Server {
                 node = peers.replaced() => Err(Fatal::Replaced { node }.into()),
             }
         });
-        self.stopper.stop();
+        self.threads.stop();
         let is_immediate = matches!(served, Ok(false));
         if !is_immediate {
             // Ignore a timeout: the code below checks which threads have exited.

@@ -94,7 +94,9 @@ pub enum Error {
     },
     /// The queue has reached its job or byte limit, or is too large for the space that is left in
     /// the quota; nothing was enqueued.
-    #[error("the queue `{queue}` is full: it is at its own limit, or the quota is nearly used up")]
+    #[error(
+        "the queue `{queue}` is full: it is at its own limit, or would take too much of the space that all queues share"
+    )]
     QueueFull {
         /// The name of the queue.
         queue: String,

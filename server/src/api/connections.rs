@@ -116,7 +116,7 @@ async fn serve_one(
         return;
     };
     let _counted = acceptor.count(&stream);
-    let _slot = routes.connect();
+    let _slot = routes.count_connection();
     let routes = routes.for_connection(stream.is_tls());
     let user = acceptor.user_of(&stream);
     let handle = move |request: Request<Incoming>| {

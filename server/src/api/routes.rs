@@ -116,8 +116,8 @@ impl Routes {
     }
 
     /// Makes room for more blocked calls while a connection holds the result.
-    pub(crate) fn connect(&self) -> Option<Slot> {
-        self.grpc.services.connect()
+    pub(crate) fn count_connection(&self) -> Option<Slot> {
+        self.grpc.services.count_connection()
     }
 
     /// Handles a request within the client's timeout.

@@ -150,8 +150,8 @@ impl Services {
     }
 
     /// Counts a connection until the result is dropped.
-    pub(crate) fn connect(&self) -> Option<Slot> {
-        Some(self.context.as_ref()?.waiting_calls.connect())
+    pub(crate) fn count_connection(&self) -> Option<Slot> {
+        Some(self.context.as_ref()?.waiting_calls.count_connection())
     }
 
     fn identify(&self, request: Request<Body>) -> Work {

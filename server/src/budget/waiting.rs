@@ -52,7 +52,7 @@ impl WaitingCalls {
     }
 
     /// Raises the limit while a connection is open.
-    pub(crate) fn connect(&self) -> Slot {
+    pub(crate) fn count_connection(&self) -> Slot {
         self.connections.add()
     }
 
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn workers_and_locks_keep_their_floor_after_connections_have_closed() {
         let calls = WaitingCalls::new(Allowance::new(64 << 20, 0));
-        let connections = Vec::from_iter((0..1_000).map(|_| calls.connect()));
+        let connections = Vec::from_iter((0..1_000).map(|_| calls.count_connection()));
         let waits = admit_all(&calls, Method::QueueWait);
         assert_eq!(waits.len(), 8_192 + 8_000);
         drop(connections);
