@@ -287,7 +287,6 @@ pub async fn worker_killed(subject: &Subject) {
 /// The follow-up job of a worker does not fit. That is no fault of the job, so it keeps its attempt.
 pub async fn space_short(subject: &Subject) {
     let scene = Scene::with_flags(subject, &["--quota-backend-bytes=1048576"]).await;
-    allow_one_attempt(&scene, "from").await;
     let job = scene.put("from", "job").await;
     for bytes in [20_000, 0] {
         loop {
@@ -302,6 +301,8 @@ pub async fn space_short(subject: &Subject) {
     let stopped = driver.send("work from to 0");
     jobs(&scene.client, "from", (0, 1)).await;
     sleep(Duration::from_secs(2)).await;
+    let stats = scene.client.queues().stats("from").await.unwrap().unwrap();
+    assert_eq!((stats.claimed, stats.totals.unwrap().failed), (1, 0));
     driver.ok(format!("abort {}", stopped.id)).await;
     jobs(&scene.client, "from", (1, 0)).await;
 
