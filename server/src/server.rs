@@ -116,6 +116,13 @@ struct StopOnDrop {
 }
 
 impl StopOnDrop {
+    fn new(context: &Arc<ServiceContext>, phase: &watch::Sender<Phase>) -> Self {
+        Self {
+            context: Arc::clone(context),
+            phase: phase.clone(),
+        }
+    }
+
     fn stop(&self) {
         self.context.handle.stop();
         self.context.hub.close();
@@ -183,10 +190,7 @@ impl Server {
         let log_is_closed = Arc::default();
         let (context, event_loop) = open_node(settings, storage, &log_is_closed, metered, logins)?;
         let context = Arc::new(context);
-        let threads = StopOnDrop {
-            context: Arc::clone(&context),
-            phase: phase.clone(),
-        };
+        let threads = StopOnDrop::new(&context, &phase);
         let peers = Arc::clone(&context.peers);
         let rate = context.settings.extra.transfer_bytes_per_second;
         let sender = CheckpointSender::new(checkpoints, context.handle.clone(), rate);
