@@ -2,10 +2,12 @@ import asyncio
 import threading
 from collections.abc import Awaitable, Iterable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
-from harness import WAIT, Proxy, working
+from harness import WAIT, Proxy, free_port, server, working
 
 import conclave
 from conclave import ClaimLost, Client, Job, JobFailed, NewJob, QueueFull, WaitTimeout
@@ -49,6 +51,34 @@ def test_a_rejected_follow_up_does_not_stall_the_worker(client: Client, name: st
             queue.result(queue.put("x"), wait=WAIT)
     with pytest.raises(QueueFull):
         full.put("z")
+
+
+def test_a_job_without_space_makes_way_and_keeps_its_attempt(
+    cluster: Cluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    monkeypatch.setattr("conclave._jobs.SPACE_WAIT", 1.0)
+    port = free_port()
+
+    def handle(job: Job) -> None:
+        job.complete(then=[NewJob("q", bytes(20_000))] * 2 if job.body == b"fan" else [])
+
+    with (
+        server(cluster.binary, tmp_path, port, "--quota-backend-bytes=1048576"),
+        conclave.connect([f"127.0.0.1:{port}"]) as client,
+    ):
+        queue = client.queue("q")
+        queue.configure(attempts=1)
+        first = queue.put("fan", keep_result=600)
+        with suppress(QueueFull):
+            while True:
+                queue.put(bytes(20_000))
+        with working(queue, handle):
+            assert queue.result(first, wait=WAIT) == b""
+    assert "is waiting for space" in caplog.text
+    assert "attempt 1> failed" not in caplog.text
 
 
 def test_a_handler_learns_of_cancellation(client: Client, name: str) -> None:

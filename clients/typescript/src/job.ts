@@ -24,8 +24,8 @@ export interface Job {
   /**
    * Completes the job, and atomically enqueues others. The handler's return value is then ignored.
    * Rejects with `ClaimLost` or `SessionLost` if the claim has ended. A second later, the handler no
-   * longer counts towards the concurrency, and a stop does not wait for it. Waits while the cluster has
-   * no space for the new jobs; a stop then gives the job back, and this rejects with `ClaimLost`.
+   * longer counts towards the concurrency, and a stop does not wait for it. If the cluster has no space
+   * for the new jobs, it waits for 30 seconds or until a stop, gives the job back and rejects with `ClaimLost`.
    */
   complete(result?: Data, options?: { enqueue?: readonly NewJob[]; guard?: Guard }): Promise<void>;
 }
@@ -54,6 +54,11 @@ export interface Runner {
 
 const RESULT_BYTES_MAX = 64 * 1024;
 const SPACE_RETRY_PAUSE = 1000;
+// How long a job waits for space, and then makes way for others, which may be what frees some.
+const SPACE_WAIT = 30_000;
+
+/** Ends a handler whose follow-up jobs found no space. That is no failure of its job. */
+export class GivenBack extends ClaimLost {}
 
 /** Sends reports, and returns the claims among them that had ended. */
 export async function sendReports(session: Session, body: object): Promise<Claim[]> {
@@ -136,7 +141,7 @@ export class ClaimedJob implements Job {
 
   async #sendWithSpace(body: object): Promise<void> {
     const { logger, stopping } = this.#runner;
-    for (let tries = 1; !stopping.aborted || tries === 1; tries++) {
+    for (let tries = 1; tries === 1 || (!stopping.aborted && tries * SPACE_RETRY_PAUSE <= SPACE_WAIT); tries++) {
       try {
         return await this.#send(async () => (await sendReports(this.#session, body)).length > 0);
       } catch (error) {
@@ -145,8 +150,8 @@ export class ClaimedJob implements Job {
       }
       await pause(SPACE_RETRY_PAUSE, stopping);
     }
-    await this.snooze(0);
-    throw new ClaimLost(`${this} was given back, since its worker is stopping`, "STALE_CLAIMS");
+    await this.snooze(stopping.aborted ? 0 : SPACE_WAIT);
+    throw new GivenBack(`${this} was given back, since there is no space`, "STALE_CLAIMS");
   }
 
   /** Completes it in a batch with others. Without a result, it counts as dropped. */

@@ -1,7 +1,7 @@
 // Turns the end of a handler into the report of its job.
 
 import { ClaimLost, describe, describeWithCauses, Permanent, SessionLost, Snooze } from "./errors.js";
-import type { ClaimedJob } from "./job.js";
+import { type ClaimedJob, GivenBack } from "./job.js";
 import { stringifyJson } from "./json.js";
 import type { Logger } from "./settings.js";
 import type { Data } from "./wire.js";
@@ -12,7 +12,8 @@ export type Outcome = { value: unknown } | { error: unknown };
 export async function report(job: ClaimedJob, outcome: Outcome, isOverdue: boolean, logger: Logger): Promise<void> {
   try {
     if (job.isReporting && (await job.isReported())) {
-      if ("error" in outcome) logger.warn(`the handler of ${job} failed after its completion`, outcome.error);
+      const hasFailed = "error" in outcome && !(outcome.error instanceof GivenBack);
+      if (hasFailed) logger.warn(`the handler of ${job} failed after its completion`, outcome.error);
     } else if (job.isCancelled) {
       logger.warn(describe(job.signal.reason));
       // Even a handler that returned may have skipped work, since it saw the signal.

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import NamedTuple, Protocol
 
 from . import _spans
-from ._jobs import Job
+from ._jobs import GivenBack, Job
 from ._tasks import log
 from ._threads import Callback, Threads
 from .errors import Permanent
@@ -191,7 +191,7 @@ class _Outcomes:
         with suppress(Exception):
             if isinstance(error, Permanent):
                 log.error("%s is dead: %r", repr(job), str(error), exc_info=error.__cause__)
-            else:
+            elif not isinstance(error, GivenBack):
                 log.warning("%s failed", repr(job), exc_info=error)
         return Outcome(error=describe(error), is_permanent=isinstance(error, Permanent))
 

@@ -1,6 +1,7 @@
 """Jobs: new ones, and those that a worker has claimed."""
 
 import asyncio
+import itertools
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from typing import NamedTuple, TypedDict, Unpack
@@ -30,6 +31,12 @@ from ._wire import (
 from .errors import ClaimLost, Error, PermissionDenied, QueueFull
 
 RESULT_BYTES_MAX = 64 * 1024
+# How long a job waits for space, and then makes way for others, which may be what frees some.
+SPACE_WAIT = 30.0
+
+
+class GivenBack(ClaimLost):
+    """Ends a handler whose follow-up jobs found no space. That is no failure of its job."""
 
 
 class JobOptions(TypedDict, total=False):
@@ -178,22 +185,22 @@ class Job(Resource, JobFields):
     ) -> None:
         """Completes the job and atomically enqueues `then`, which continue its trace.
 
-        A result over 64 KiB is dropped. While the cluster has no space for `then`, a worker's job
-        waits; if the worker stops meanwhile, it gives the job back and raises `ClaimLost`.
+        A result over 64 KiB is dropped. If the cluster has no space for `then`, a worker's job
+        waits for 30 seconds or until the worker stops. It is then given back, with `ClaimLost`.
         """
-        data, jobs, is_first = to_bytes(result), list(then), True
-        while True:
+        data, jobs = to_bytes(result), list(then)
+        for tries in itertools.count(1):
             try:
                 return await self._complete(data, jobs, guard)
             except QueueFull as error:
                 if self._is_stopping is None or error.metadata.get("cause") != "shared_space":
                     raise
-                if self._is_stopping():
-                    await self.snooze()
-                    raise self._lost() from error
-                if is_first:
+                if tries == 1:
                     log.warning("%s is waiting for space: %s", repr(self), str(error))
-            is_first = False
+                if (is_stopping := self._is_stopping()) or tries * RETRY_PAUSE > SPACE_WAIT:
+                    await self.snooze(0 if is_stopping else SPACE_WAIT)
+                    message = f"job {self.number} was given back, since there is no space"
+                    raise GivenBack(message, "STALE_CLAIMS") from error
             await sleep(RETRY_PAUSE)
 
     @remote

@@ -85,8 +85,9 @@ public final class Job {
   }
 
   /**
-   * Enqueues this job if and only if the attempt completes; by default in the same queue. The
-   * completion waits while the cluster has no space for it, and fails at its queue's own limit.
+   * Enqueues this job if and only if the attempt completes; by default in the same queue. If the
+   * cluster has no space for it within 30 seconds, the running job is snoozed. At its queue's own
+   * limit, the attempt fails.
    */
   public void then(NewJob job) {
     followUps.add(job.encode(queue()));

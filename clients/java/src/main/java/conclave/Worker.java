@@ -13,6 +13,9 @@ public final class Worker {
   /** How long a handler has to end after an interrupt. */
   private static final long GRACE = 1_000;
 
+  /** How long a job waits for space, and then makes way for others, which may free some. */
+  private static final long SPACE_WAIT = 30_000;
+
   /** How many handlers may run beyond that without counting towards the concurrency. */
   private static final int STRAGGLERS_MAX = 64;
 
@@ -197,9 +200,9 @@ public final class Worker {
     }
   }
 
-  /** Waits while the cluster has no space for the follow-up jobs. A stop gives the job back. */
+  /** Gives the job back if its follow-up jobs find no space in time, or before a stop. */
   private void complete(Job job) throws InterruptedException {
-    for (int tries = 1; tries == 1 || !claiming.isRequested(); tries++) {
+    for (int tries = 1; tries * Client.RETRY_PAUSE <= SPACE_WAIT; tries++) {
       try {
         job.complete();
         return;
@@ -210,8 +213,11 @@ public final class Worker {
           Background.LOG.log(WARNING, job + " is waiting for space: " + e.getMessage());
         }
       }
+      if (claiming.isRequested()) {
+        break;
+      }
       Thread.sleep(Client.RETRY_PAUSE);
     }
-    job.snooze(0);
+    job.snooze(claiming.isRequested() ? 0 : SPACE_WAIT);
   }
 }
