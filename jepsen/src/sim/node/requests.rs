@@ -11,9 +11,9 @@ use conclave_proto::internal::{PeerMessage, command};
 
 use super::{Caller, Node, id};
 use crate::sim::{
-    context::{Call, CallBody, CallInfo, Reply, SimContext},
+    context::{Call, CallBody, CallInfo, Event, Reply, SimContext},
     users,
-    workloads::plain::Plain,
+    workloads::plain::{NOTICED_US, Plain},
 };
 
 impl Node {
@@ -176,8 +176,13 @@ impl Node {
         let (number, about) = (*number, caller.about);
         if let CallInfo::PlainLock(plain) = about {
             caller.about = CallInfo::Other;
-            let process = running.process;
-            return self.withdraw(process, plain, context);
+            let event = Event::Withdraw {
+                node: self.index,
+                process: running.process,
+                plain,
+            };
+            let at_us = context.now_us + context.rng.below(NOTICED_US);
+            return context.schedule(at_us, event);
         }
         if !self.paused || context.rng.chance(300_000) {
             return;

@@ -27,8 +27,8 @@ use crate::sim::{
 const LOCKS_MAX: u64 = 4;
 /// The share of a lease's TTL that the client trusts, in percent. Clocks drift by at most 5 %.
 const TRUSTED: u64 = 90;
-/// How long a server may take to notice that a client disconnected.
-const NOTICED_US: u64 = 1_000_000;
+/// How long a server may take to notice that a client disconnected, and to withdraw its call.
+pub(crate) const NOTICED_US: u64 = 1_000_000;
 
 /// Identifies a call without a request ID, so that it can be withdrawn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,7 +133,11 @@ impl PlainClient {
             tag: self.pace.fresh_value() | (limits::REQUEST_NUMBER_MAX + 1),
         };
         let body = CallBody::CommandOf(SessionId(lease.id), plain.acquire());
-        let timeout_us = context.rng.between(20_000, 1_500_000);
+        // An impatient call ends while it waits in line, so that its retry races with its withdrawal.
+        let timeout_us = match context.rng.chance(250_000) {
+            true => context.rng.between(5_000, 50_000),
+            false => context.rng.between(20_000, 1_500_000),
+        };
         let (about, in_flight) = (CallInfo::PlainLock(plain), InFlight::Lock(lock));
         self.pace
             .call_for(timeout_us, body, about, in_flight, context);
@@ -229,7 +233,10 @@ impl PlainClient {
             InFlight::Open => {}
             InFlight::Lock(_) => {
                 // The server eventually notices that the client is gone, even without a disconnect.
-                let at_us = context.now_us + context.rng.below(NOTICED_US);
+                let at_us = match context.rng.chance(500_000) {
+                    true => context.now_us,
+                    false => context.now_us + context.rng.below(NOTICED_US),
+                };
                 let (node, actor, id) = (pending.node, self.pace.link.actor, pending.id);
                 context.schedule(at_us, Event::Abandoned { node, actor, id });
                 self.lease.take_if(|_| context.rng.chance(300_000));
