@@ -32,6 +32,7 @@ const NEEDED: &[(&str, &[&str])] = &[
             "late-withdrawal-takes-the-lock",
         ],
     ),
+    ("alarms,keys", &["propose-while-replaying"]),
     ("guards", &["accept-the-guard-of-a-waiter"]),
     (
         "registers,keys",

@@ -9,7 +9,7 @@ use clap::ValueEnum;
 
 use crate::rng::Rng;
 
-/// A group of clients.
+/// A group of clients, or a condition under which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
     /// Locks and elections, also through etcd's API.
@@ -43,6 +43,8 @@ pub(crate) enum Workload {
     Users,
     /// Two operators add, promote and remove members.
     Members,
+    /// The quota is so small that the other workloads exceed it repeatedly.
+    Alarms,
     /// A backlog fills the quota, and a producer saturates slow links. It runs with few others.
     Isolation,
 }
@@ -60,6 +62,7 @@ const BESIDE_ISOLATION: [Workload; 6] = [
 /// Per million seeds.
 const FULL_MIX: u64 = 100_000;
 const EACH: u64 = 250_000;
+const ALARMS: u64 = 150_000;
 const ISOLATION: u64 = 80_000;
 
 /// A set of workloads.
@@ -74,8 +77,12 @@ impl Mix {
         while mix == Self::default() {
             // Changing members rules out some faults, so the full mix does not imply it.
             let is_drawn = |it: &Workload| rng.chance(EACH) || is_full && *it != Workload::Members;
-            let others = Self::all().filter(|it| *it != Workload::Isolation);
+            let others =
+                Self::all().filter(|it| ![Workload::Alarms, Workload::Isolation].contains(it));
             mix = others.filter(is_drawn).collect();
+        }
+        if rng.chance(ALARMS) {
+            mix.0 |= Self::from_iter([Workload::Alarms]).0;
         }
         let beside = Self::from_iter(BESIDE_ISOLATION);
         if rng.chance(ISOLATION) && required == Self::default() || required.has(Workload::Isolation)

@@ -135,8 +135,7 @@ impl Settings {
             sync_us: *pick(rng, &[100, 300, 1_000]),
             checkpoint_every: *pick(rng, &[30, 100, 500, 1_000_000]),
             log_bytes_max: *pick(rng, &[16 << 10, 64 << 10, 1 << 30]),
-            // Clients hit a small quota repeatedly.
-            quota_bytes: match rng.chance(150_000) {
+            quota_bytes: match mix.has(Workload::Alarms) {
                 true => *pick(rng, &[40 << 10, 60 << 10]),
                 false => limits::QUOTA_BYTES_DEFAULT,
             },

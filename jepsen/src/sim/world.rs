@@ -162,6 +162,7 @@ fn groups_of(workload: Workload) -> &'static [Group] {
         Workload::Retention => groups![1..=2 RetentionClient],
         Workload::Users => groups![2..=2 OutsiderClient],
         Workload::Members => groups![2..=2 Resizer],
+        Workload::Alarms => &[],
         Workload::Isolation => groups![1..=1 FloodClient, 1..=1 SmallQueueClient, 1..=1 Saturation],
     }
 }
@@ -391,7 +392,8 @@ mod tests {
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        let mix = Mix::all().filter(|it| *it != Workload::Isolation).collect();
+        let is_included = |it: &_| ![Workload::Alarms, Workload::Isolation].contains(it);
+        let mix = Mix::all().filter(is_included).collect();
         let run = |seed| World::new(seed, 26, mix, true).run();
         let (one, other) = (run(3), run(3));
         assert!(
