@@ -185,7 +185,11 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
     until(&mut cluster, &up, "compaction", is_compacted).await;
     let has_read = async |_: &Cluster| loads.reads.load(Ordering::Relaxed) > 0;
     until(&mut cluster, &up, "a large read", has_read).await;
-    assert_eq!(metric(&cluster, leader, "conclave_term").await, term);
+    // A leader hands over if other tests slow its disk down, but it must not lose an election.
+    let last_term = metric(&cluster, leader, "conclave_term").await;
+    let logs = up.map(|node| cluster.log(node)).concat();
+    let transfers = logs.matches("disk is slow; transferring").count() as u64;
+    assert!(last_term <= term + transfers, "{last_term} terms");
     check_peak(&mut cluster, other, formula(quota, 0));
     // Renewals get through. The outage that follows may last longer than the session.
     sleep_until(outlived).await;
