@@ -8,6 +8,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::RETRIED_GRANTS_KEPT_SINCE,
     ids::{LogTime, Revision, SessionId},
     keyspace::{Change, Keyspace, Overlay, Record},
     limits,
@@ -119,6 +120,7 @@ pub(crate) fn cancel(
     }
     let found = context.overlay.get(&key).cloned();
     let found = found.filter(|record| is_requested_by(contenders, context, record, hold));
+    let found = found.filter(|it| is_request_id || !is_retried_grant(contenders, context, it));
     let set = contenders.sets.of_request(&key, id, hold);
     // The set may have lost this key.
     match (set.filter(|set| hold != 0 && set.members.len() > 1), found) {
@@ -128,6 +130,15 @@ pub(crate) fn cancel(
         (None, None) => {}
     }
     Ok(done(Reply::Cancelled, Note::Cancelled))
+}
+
+/// Whether this is a holder for which several calls have waited. The last of them to be applied
+/// may be one that its client had abandoned, while another has returned the grant.
+fn is_retried_grant(contenders: &Contenders, context: &Context<'_>, record: &Record) -> bool {
+    let is_rewritten = |key: Bytes| context.overlay.get(&key).is_some_and(|it| it.version > 1);
+    context.view().system.apply_version() >= RETRIED_GRANTS_KEPT_SINCE
+        && companions(contenders, &record.key).any(is_rewritten)
+        && lock_of(&record.key).is_some_and(|lock| is_holder(contenders, &lock, record))
 }
 
 /// Ensures that a request that has not arrived yet never runs.
@@ -512,8 +523,8 @@ pub(crate) fn put_companion(
 
 /// Handles a retried call to etcd's services whose contender already exists.
 ///
-/// While the contender waits, only the newest call can withdraw it. Once it holds, no call can:
-/// this call returns the grant, so a late withdrawal of an earlier call must not end it. A
+/// While the contender waits, only the call that was applied last can withdraw it. Once it holds, no
+/// call can: one of them returns the grant, so a late withdrawal of another must not end it. A
 /// contender with a request ID is left unchanged.
 pub(crate) fn handle_retry(
     contenders: &Contenders,
