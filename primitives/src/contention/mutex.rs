@@ -108,8 +108,8 @@ pub(crate) fn acquire(
 }
 
 /// Acquires the lock as etcd's lock service does. The key has no value, and all requests of a
-/// session share it. Only the newest request can be withdrawn, and only while it waits, so its ID
-/// is stored in the companion key.
+/// session share it. The companion key stores the ID of the one that may withdraw it; see
+/// [`handle_retry`].
 fn acquire_plain(
     contenders: &Contenders,
     context: &mut Context<'_>,

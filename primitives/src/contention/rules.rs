@@ -25,6 +25,7 @@ use super::{
     Event, Executed, QueryResult, Rejection, Reply, Settled,
     contenders::{Contenders, QueueChanges},
     mode::Mode,
+    mutex::is_joined,
     sets::{self, Set, Standing},
     ticket::Ticket,
     value::{self, native},
@@ -120,7 +121,7 @@ pub(crate) fn cancel(
     }
     let found = context.overlay.get(&key).cloned();
     let found = found.filter(|record| is_requested_by(contenders, context, record, hold));
-    let found = found.filter(|it| is_request_id || !is_retried_grant(contenders, context, it));
+    let found = found.filter(|it| is_request_id || !must_keep(contenders, context, it, hold));
     let set = contenders.sets.of_request(&key, id, hold);
     // The set may have lost this key.
     match (set.filter(|set| hold != 0 && set.members.len() > 1), found) {
@@ -132,12 +133,20 @@ pub(crate) fn cancel(
     Ok(done(Reply::Cancelled, Note::Cancelled))
 }
 
-/// Whether this is a holder for which several calls have waited. The last of them to be applied
-/// may be one that its client had abandoned, while another has returned the grant.
-fn is_retried_grant(contenders: &Contenders, context: &Context<'_>, record: &Record) -> bool {
-    let is_rewritten = |key: Bytes| context.overlay.get(&key).is_some_and(|it| it.version > 1);
-    context.view().system.apply_version() >= RETRIED_GRANTS_KEPT_SINCE
-        && companions(contenders, &record.key).any(is_rewritten)
+/// Whether withdrawing this tag would end a grant that another call may have returned. Calls can
+/// overtake each other, so even the last one to be applied may be one that its client had abandoned.
+fn must_keep(contenders: &Contenders, context: &Context<'_>, record: &Record, tag: u64) -> bool {
+    let keyspace = context.overlay.base();
+    let is_rewritten = |key: Bytes| keyspace.get(&key).is_some_and(|it| it.version > 1);
+    let is_shared = match companion_of(contenders, keyspace, &record.key) {
+        Some(_) => companions(contenders, &record.key).any(is_rewritten),
+        None => {
+            let is_last_hold = |value| value::without(value, tag).is_none();
+            is_joined(context, record) && native(record).is_some_and(is_last_hold)
+        }
+    };
+    is_shared
+        && context.view().system.apply_version() >= RETRIED_GRANTS_KEPT_SINCE
         && lock_of(&record.key).is_some_and(|lock| is_holder(contenders, &lock, record))
 }
 
@@ -524,7 +533,7 @@ pub(crate) fn put_companion(
 /// Handles a retried call to etcd's services whose contender already exists.
 ///
 /// While the contender waits, only the call that was applied last can withdraw it. Once it holds, no
-/// call can: one of them returns the grant, so a late withdrawal of another must not end it. A
+/// call can, since one of them returns the grant; see also [`must_keep`]. A
 /// contender with a request ID is left unchanged.
 pub(crate) fn handle_retry(
     contenders: &Contenders,

@@ -27,7 +27,7 @@ use crate::sim::{
 const LOCKS_MAX: u64 = 4;
 /// The share of a lease's TTL that the client trusts, in percent. Clocks drift by at most 5 %.
 const TRUSTED: u64 = 90;
-/// How long a server may take to notice that a client disconnected, and to withdraw its call.
+/// How long a server may take to notice that a client disconnected, and again to withdraw its call.
 pub(crate) const NOTICED_US: u64 = 1_000_000;
 
 /// Identifies a call without a request ID, so that it can be withdrawn.
@@ -80,7 +80,8 @@ struct Lease {
     /// The server may yet withdraw an earlier call for that lock.
     has_retried: bool,
     holds: Option<Held>,
-    /// An unlock had no response. It has no token, so it may still delete the key of a later grant.
+    /// An earlier call may still delete the key of a later grant, as does an unlock that had no
+    /// response: it has no token.
     may_unlock_late: bool,
 }
 
