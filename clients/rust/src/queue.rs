@@ -416,24 +416,39 @@ impl Finish {
     /// Sends the report. A background task retries until the cluster responds, even if the returned
     /// future is dropped.
     pub(crate) fn send(
-        mut self,
+        self,
         session: &Session,
     ) -> impl Future<Output = Result<v1::FinishJobsResponse, Error>> + Send + use<> {
+        self.send_and(session, |_| ())
+    }
+
+    /// Like [`Finish::send`], and the background task calls `note` with the response.
+    fn send_and<N: FnOnce(&Result<v1::FinishJobsResponse, Error>) + Send + 'static>(
+        self,
+        session: &Session,
+        note: N,
+    ) -> impl Future<Output = Result<v1::FinishJobsResponse, Error>> + Send + use<N> {
         let session = session.clone();
         let runtime = session.core().transport().runtime().clone();
         let sent = runtime.spawn(async move {
-            match self.send_once(session.core()).await {
-                Err(error) if self.are_results_optional && error.is_upgrade_unfinished() => {
-                    let results = std::mem::take(&mut self.results);
-                    self.acks.extend(results.iter().filter_map(|it| it.claim));
-                    self.send_once(session.core()).await
-                }
-                finished => finished,
-            }
+            let finished = self.send_with_fallback(session.core()).await;
+            note(&finished);
+            finished
         });
         async {
             sent.await
                 .expect("the task does not panic and is not aborted")
+        }
+    }
+
+    async fn send_with_fallback(mut self, core: &Core) -> Result<v1::FinishJobsResponse, Error> {
+        match self.send_once(core).await {
+            Err(error) if self.are_results_optional && error.is_upgrade_unfinished() => {
+                let results = std::mem::take(&mut self.results);
+                self.acks.extend(results.iter().filter_map(|it| it.claim));
+                self.send_once(core).await
+            }
+            finished => finished,
         }
     }
 

@@ -29,7 +29,7 @@ pub fn calls(cluster: &Cluster, method: &str) -> u64 {
 }
 
 /// Polls a call once, without letting other tasks run.
-async fn begin<F: Future>(call: F) -> Pin<Box<F>> {
+pub async fn begin<F: Future>(call: F) -> Pin<Box<F>> {
     let mut call = Box::pin(call);
     let polled = future::poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await;
     assert!(polled.is_pending());

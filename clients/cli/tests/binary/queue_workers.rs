@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use crate::{
     queue_command::{stats, until},
+    queue_merging::begin,
     queue_policies::{ok, queue},
     support::{Cluster, Process, eventually},
 };
@@ -47,6 +48,22 @@ async fn a_take_returns_no_job_after_its_session_was_lost_during_a_pause() {
     std::thread::sleep(ttl);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(matches!(take.await, Err(Error::SessionLost(_))));
+}
+
+#[tokio::test]
+async fn a_claim_dropped_during_its_report_fails_only_if_that_is_rejected() {
+    let cluster = Cluster::ready("report-dropped", 1).await;
+    ok(&cluster, "create next --jobs-max 1").await;
+    put(&cluster, 2, "x").await;
+    let session = cluster.session(&cluster.client(), 20 * TTL).await;
+    let claims = session.queue("q").take().max(2).await.unwrap();
+    for mut claim in claims {
+        let report = claim.ack_and_put([NewJob::new("y").queue("next")]);
+        drop(begin(report).await);
+    }
+    until(&cluster, "q", "claimed", 0).await;
+    let totals = &stats(&cluster, "q").await["totals"];
+    assert_eq!((&totals["done"], &totals["failed"]), (&1.into(), &1.into()));
 }
 
 #[tokio::test]

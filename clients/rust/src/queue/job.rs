@@ -4,7 +4,10 @@ use std::{
     fmt,
     ops::Deref,
     panic::AssertUnwindSafe,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -63,15 +66,24 @@ impl Clone for Job {
 /// session, or after the time set by [`Take::timeout`]. Each method's request reaches the cluster
 /// even if the returned future is dropped after its first poll.
 ///
-/// Dropping the claim fails the job, which is retried after its backoff.
+/// Dropping the claim fails the job, which is retried after its backoff. If a report is still under
+/// way at that point, the job fails only if the cluster rejects that report.
 ///
 /// [`Take::timeout`]: crate::Take::timeout
 #[derive(Debug)]
 #[must_use = "dropping it fails the attempt"]
 pub struct Claim {
-    queue: Queue,
     job: Job,
-    is_over: bool,
+    hold: Arc<Hold>,
+}
+
+/// Fails the job when it is dropped before the claim has ended. A claim shares it with its reports
+/// that are under way, since they outlive it and may yet be rejected.
+#[derive(Debug)]
+struct Hold {
+    queue: Queue,
+    claim: JobClaim,
+    is_over: AtomicBool,
 }
 
 impl Job {
@@ -162,17 +174,19 @@ impl Deref for Claim {
 
 impl Claim {
     pub(crate) fn new(queue: Queue, taken: v1::TakenJob) -> Claim {
-        Claim {
-            job: Job {
-                session: AssertUnwindSafe(Arc::clone(queue.session.core())),
-                number: taken.number,
-                token: taken.token,
-                attempt: taken.attempt,
-                job: taken.job.unwrap_or_default(),
-            },
+        let job = Job {
+            session: AssertUnwindSafe(Arc::clone(queue.session.core())),
+            number: taken.number,
+            token: taken.token,
+            attempt: taken.attempt,
+            job: taken.job.unwrap_or_default(),
+        };
+        let hold = Arc::new(Hold {
             queue,
-            is_over: false,
-        }
+            claim: job.claim(),
+            is_over: AtomicBool::new(false),
+        });
+        Claim { job, hold }
     }
 
     /// The job that was claimed.
@@ -183,7 +197,7 @@ impl Claim {
     /// Resolves with the reason when the session is lost, and the claim with it. Work on the job
     /// must then stop. For the end of this claim alone, see [`Job::cancelled`].
     pub async fn lost(&self) -> LossReason {
-        self.queue.session.lost().await
+        self.hold.queue.session.lost().await
     }
 
     /// Acknowledges the job, which deletes it. Concurrent acks of one session share requests.
@@ -199,7 +213,7 @@ impl Claim {
     ///
     /// # Errors
     /// As [`Claim::ack`].
-    pub async fn ack_with(mut self, result: impl Into<Bytes>) -> Result<(), Error> {
+    pub async fn ack_with(self, result: impl Into<Bytes>) -> Result<(), Error> {
         let finish = self.acked(result.into());
         self.report(finish).await
     }
@@ -230,17 +244,10 @@ impl Claim {
         }
         let finish = Finish {
             jobs,
-            guard: self.queue.guard.clone(),
+            guard: self.hold.queue.guard.clone(),
             ..self.acked(result.into())
         };
-        // From here on, the request completes even if this future is dropped.
-        self.is_over = true;
-        let finished = self.send(finish).await;
-        self.is_over = matches!(
-            finished,
-            Ok(_) | Err(Error::ClaimLost { .. } | Error::SessionLost(_))
-        );
-        let finished = finished?;
+        let finished = self.send(finish).await?;
         lost(&finished)?;
         Ok(PutJob::all(finished.numbers, &finished.known))
     }
@@ -250,7 +257,7 @@ impl Claim {
     ///
     /// # Errors
     /// As [`Claim::ack`].
-    pub async fn nack(mut self, error: impl Into<String>) -> Result<(), Error> {
+    pub async fn nack(self, error: impl Into<String>) -> Result<(), Error> {
         let nack = self.nacked(error.into());
         self.report(nack.into()).await
     }
@@ -259,11 +266,7 @@ impl Claim {
     ///
     /// # Errors
     /// As [`Claim::ack`].
-    pub async fn nack_for(
-        mut self,
-        error: impl Into<String>,
-        delay: Duration,
-    ) -> Result<(), Error> {
+    pub async fn nack_for(self, error: impl Into<String>, delay: Duration) -> Result<(), Error> {
         let nack = JobNack {
             delay_ms: Some(ms(delay)),
             ..self.nacked(error.into())
@@ -275,7 +278,7 @@ impl Claim {
     ///
     /// # Errors
     /// As [`Claim::ack`].
-    pub async fn bury(mut self, error: impl Into<String>) -> Result<(), Error> {
+    pub async fn bury(self, error: impl Into<String>) -> Result<(), Error> {
         let nack = JobNack {
             dead: true,
             ..self.nacked(error.into())
@@ -287,7 +290,7 @@ impl Claim {
     ///
     /// # Errors
     /// As [`Claim::ack`].
-    pub async fn release(mut self) -> Result<(), Error> {
+    pub async fn release(self) -> Result<(), Error> {
         let releases = vec![self.job.claim()];
         self.report(Finish {
             releases,
@@ -300,7 +303,7 @@ impl Claim {
     ///
     /// # Errors
     /// As [`Claim::ack`].
-    pub async fn snooze(mut self, delay: Duration) -> Result<(), Error> {
+    pub async fn snooze(self, delay: Duration) -> Result<(), Error> {
         let snooze = JobSnooze {
             claim: Some(self.job.claim()),
             delay_ms: ms(delay),
@@ -325,23 +328,32 @@ impl Claim {
             extensions: vec![extension],
             ..Finish::default()
         };
-        lost(&finish.send(&self.queue.session).await?)
+        lost(&finish.send(&self.hold.queue.session).await?)
     }
 
     /// Ends the claim with this report.
-    async fn report(&mut self, finish: Finish) -> Result<(), Error> {
-        self.is_over = true;
+    async fn report(&self, finish: Finish) -> Result<(), Error> {
         lost(&self.send(finish).await?)
     }
 
-    /// Sends a report on this claim alone. A plain ack may share its call with others.
+    /// Sends a report that ends this claim. A plain ack may share its call with others.
     async fn send(&self, finish: Finish) -> Result<v1::FinishJobsResponse, Error> {
-        match finish.acks[..] {
-            [claim] if finish.jobs.is_empty() && finish.guard.is_none() => {
-                merge::ack(&self.queue, claim).await
-            }
-            _ => finish.send(&self.queue.session).await,
+        let queue = &self.hold.queue;
+        if let [claim] = finish.acks[..]
+            && finish.jobs.is_empty()
+            && finish.guard.is_none()
+        {
+            // Whatever rejects a plain ack would reject a nack too.
+            self.hold.end();
+            return merge::ack(queue, claim).await;
         }
+        let hold = Arc::clone(&self.hold);
+        let note = move |finished: &Result<_, _>| {
+            if matches!(finished, Ok(_) | Err(Error::ClaimLost { .. })) {
+                hold.end();
+            }
+        };
+        finish.send_and(&queue.session, note).await
     }
 
     fn acked(&self, result: Bytes) -> Finish {
@@ -357,11 +369,7 @@ impl Claim {
     }
 
     fn nacked(&self, error: String) -> JobNack {
-        JobNack {
-            claim: Some(self.job.claim()),
-            error: shortened(error),
-            ..JobNack::default()
-        }
+        nack(self.job.claim(), error)
     }
 
     pub(crate) fn session(&self) -> Arc<Core> {
@@ -369,23 +377,37 @@ impl Claim {
     }
 
     /// Hands the claim to the caller to report on, so that dropping `self` reports nothing.
-    pub(crate) fn end(mut self) -> JobClaim {
-        self.is_over = true;
+    pub(crate) fn end(self) -> JobClaim {
+        self.hold.end();
         self.job.claim()
     }
 }
 
-impl Drop for Claim {
+impl Hold {
+    fn end(&self) {
+        self.is_over.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Hold {
     fn drop(&mut self) {
-        if self.is_over || self.queue.session.core().lost_now().is_some() {
+        if *self.is_over.get_mut() || self.queue.session.core().lost_now().is_some() {
             return;
         }
         let error = match thread::panicking() {
             true => "the worker panicked",
             false => "the worker dropped the claim",
         };
-        let finish = Finish::from(self.nacked(error.to_owned()));
+        let finish = Finish::from(nack(self.claim, error.to_owned()));
         drop(finish.send(&self.queue.session));
+    }
+}
+
+fn nack(claim: JobClaim, error: String) -> JobNack {
+    JobNack {
+        claim: Some(claim),
+        error: shortened(error),
+        ..JobNack::default()
     }
 }
 
