@@ -101,6 +101,6 @@ pub const RATE_KEEPS_SPENT_TOKENS_SINCE: u32 = 6;
 /// redriven and rescheduled at the quota.
 #[doc(hidden)]
 pub const SHARED_SPACE_SINCE: u32 = 7;
-/// A grant for which several calls to etcd's services have waited cannot be withdrawn.
+/// A dropped call cannot withdraw a grant whose key a call to etcd's services has joined.
 #[doc(hidden)]
-pub const RETRIED_GRANTS_KEPT_SINCE: u32 = 7;
+pub const JOINED_GRANTS_KEPT_SINCE: u32 = 7;

@@ -47,9 +47,9 @@ use super::{
     listing::listed,
     mode::Mode,
     rules::{
-        Note, done, found, handle_retry, has_others, hold_of, is_candidate, is_holder,
-        is_requested_by, leave, live, not_holder, put_companion, remove_if_restored, remove_key,
-        remove_set, rewrite, standing, waiting_on,
+        JOINED, Note, done, found, handle_retry, has_others, hold_of, is_candidate, is_holder,
+        is_joined, is_requested_by, leave, live, not_holder, put_companion, remove_if_restored,
+        remove_key, remove_set, rewrite, standing, waiting_on,
     },
     sets::Standing,
     ticket::Ticket,
@@ -59,10 +59,6 @@ use crate::{
     Invalid,
     name::{contender_key, lock_of, plain_wait_key, validate_name, validate_reason},
 };
-
-/// The value of the companion key by which a native contender records that an etcd client has
-/// joined it. It does not decode as a request, so nothing else reads it.
-const JOINED: &[u8] = b"joined";
 
 /// The path of [`super::LockInfo`] in 0.1.1.
 #[deprecated(since = "0.1.3", note = "use `contention::LockInfo`")]
@@ -158,12 +154,6 @@ fn acquire_plain(
         context.overlay.put(mark, JOINED.into(), Some(session));
     }
     Ok(executed)
-}
-
-/// Whether a call to etcd's lock service shares this native contender.
-pub(super) fn is_joined(context: &Context<'_>, record: &Record) -> bool {
-    let mark = context.overlay.get(&plain_wait_key(&record.key));
-    mark.is_some_and(|mark| mark.value == JOINED)
 }
 
 /// Handles an acquire whose key already exists. It shares the grant if both are reentrant and have

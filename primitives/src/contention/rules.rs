@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::RETRIED_GRANTS_KEPT_SINCE,
+    apply_version::JOINED_GRANTS_KEPT_SINCE,
     ids::{LogTime, Revision, SessionId},
     keyspace::{Change, Keyspace, Overlay, Record},
     limits,
@@ -25,15 +25,18 @@ use super::{
     Event, Executed, QueryResult, Rejection, Reply, Settled,
     contenders::{Contenders, QueueChanges},
     mode::Mode,
-    mutex::is_joined,
     sets::{self, Set, Standing},
     ticket::Ticket,
     value::{self, native},
 };
 use crate::{
-    name::{self, campaign_key, contender_key, lock_of, owner_of},
+    name::{self, campaign_key, contender_key, lock_of, owner_of, plain_wait_key},
     permissions::see_grants,
 };
+
+/// The value of the companion key by which a native contender records that an etcd client has
+/// joined it. It does not decode as a request, so nothing else reads it.
+pub(super) const JOINED: &[u8] = b"joined";
 
 /// Why a command deleted a contender's key, if it did.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,7 +124,7 @@ pub(crate) fn cancel(
     }
     let found = context.overlay.get(&key).cloned();
     let found = found.filter(|record| is_requested_by(contenders, context, record, hold));
-    let found = found.filter(|it| is_request_id || !must_keep(contenders, context, it, hold));
+    let found = found.filter(|it| is_request_id || !must_keep(contenders, context, it));
     let set = contenders.sets.of_request(&key, id, hold);
     // The set may have lost this key.
     match (set.filter(|set| hold != 0 && set.members.len() > 1), found) {
@@ -135,18 +138,19 @@ pub(crate) fn cancel(
 
 /// Whether withdrawing this tag would end a grant that another call may have returned. Calls can
 /// overtake each other, so even the last one to be applied may be one that its client had abandoned.
-fn must_keep(contenders: &Contenders, context: &Context<'_>, record: &Record, tag: u64) -> bool {
-    let keyspace = context.overlay.base();
-    let is_rewritten = |key: Bytes| keyspace.get(&key).is_some_and(|it| it.version > 1);
-    let is_shared = match companion_of(contenders, keyspace, &record.key) {
-        Some(_) => companions(contenders, &record.key).any(is_rewritten),
-        None => {
-            let is_last_hold = |value| value::without(value, tag).is_none();
-            is_joined(context, record) && native(record).is_some_and(is_last_hold)
-        }
+fn must_keep(contenders: &Contenders, context: &Context<'_>, record: &Record) -> bool {
+    // Each further call writes the companion, and so does one that joins a transaction's key.
+    let is_newer = |key: Bytes| {
+        let companion = context.overlay.get(&key);
+        companion.is_some_and(|it| it.mod_revision > record.create_revision)
     };
-    is_shared
-        && context.view().system.apply_version() >= RETRIED_GRANTS_KEPT_SINCE
+    let has_other_callers = || match is_joined(context, record) {
+        // A reentrant acquire can be undone alone.
+        true => native(record).is_some_and(|value| value.inner.is_empty()),
+        false => companions(contenders, &record.key).any(is_newer),
+    };
+    context.view().system.apply_version() >= JOINED_GRANTS_KEPT_SINCE
+        && has_other_callers()
         && lock_of(&record.key).is_some_and(|lock| is_holder(contenders, &lock, record))
 }
 
@@ -533,8 +537,8 @@ pub(crate) fn put_companion(
 /// Handles a retried call to etcd's services whose contender already exists.
 ///
 /// While the contender waits, only the call that was applied last can withdraw it. Once it holds, no
-/// call can, since one of them returns the grant; see also [`must_keep`]. A
-/// contender with a request ID is left unchanged.
+/// call can, since one of them returns the grant. From apply version 7 on, [`must_keep`] ensures that
+/// too. A contender with a request ID is left unchanged.
 pub(crate) fn handle_retry(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -599,6 +603,12 @@ pub(crate) fn companion_of(
 ) -> Option<Campaign> {
     let companion = companions(contenders, key).find_map(|key| keyspace.get(&key));
     companion.and_then(value::campaign)
+}
+
+/// Whether a call to etcd's lock service shares this native contender.
+pub(super) fn is_joined(context: &Context<'_>, record: &Record) -> bool {
+    let mark = context.overlay.get(&plain_wait_key(&record.key));
+    mark.is_some_and(|mark| mark.value == JOINED)
 }
 
 /// The rejection for a stale token, with the forced release that ended its grant, if any.

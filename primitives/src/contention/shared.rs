@@ -27,10 +27,10 @@ use super::{
     Executed, Rejection, Reply,
     contenders::Contenders,
     mode::{Mode, validate_locks},
-    mutex::{is_joined, join},
+    mutex::join,
     rules::{
-        Note, done, has_others, hold_of, is_holder, live, not_holder, remove_if_restored,
-        waiting_on,
+        Note, done, has_others, hold_of, is_holder, is_joined, live, not_holder,
+        remove_if_restored, waiting_on,
     },
     sets, value,
 };
