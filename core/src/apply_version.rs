@@ -12,7 +12,7 @@
 //! | 4 | 0.1.1 | 4 | membership changes and restores |
 //! | 5 | 0.1.2 | 4 | shared locks, sets of locks, barriers, queue policies and large commands |
 //! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
-//! | 7 | 0.1.4 | 5 | queues, counters and sequences share the space below a ceiling |
+//! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups and the outcomes of batches |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
@@ -104,3 +104,18 @@ pub const SHARED_SPACE_SINCE: u32 = 7;
 /// A dropped call cannot withdraw a grant whose key a call to etcd's services has joined.
 #[doc(hidden)]
 pub const JOINED_GRANTS_KEPT_SINCE: u32 = 7;
+/// A queue's groups can be unordered.
+#[doc(hidden)]
+pub const UNORDERED_GROUPS_SINCE: u32 = 7;
+/// A turn stays with its group, and a job that is replaced during a claim goes to the back.
+#[doc(hidden)]
+pub const GROUP_TURNS_SINCE: u32 = 7;
+/// Waiters learn how their batches ended, and can count dead jobs as finished.
+#[doc(hidden)]
+pub const BATCH_OUTCOMES_SINCE: u32 = 7;
+/// A purge deletes every job before those that hold it back. Cancelling spares completed jobs.
+#[doc(hidden)]
+pub const ORDERED_DELETES_SINCE: u32 = 7;
+/// A report can always evict enough results for its own, however many it has.
+#[doc(hidden)]
+pub const EVICTIONS_BY_SIZE_SINCE: u32 = 7;

@@ -246,7 +246,7 @@ pub const QUOTA_PARTS_RESULTS: u64 = 8;
 pub const QUOTA_PARTS_SESSIONS: u64 = 16;
 /// The minimum retention of a job that was cancelled while claimed.
 pub const CANCELLED_CLAIM_KEPT_MS: u64 = 10 * 60 * 1_000;
-/// Results that one command evicts to make room for others.
+/// Results that one command evicts, beyond those whose space its own results need.
 pub const RESULTS_EVICTED_MAX: usize = 1_024;
 /// Queues without jobs, settings or workers whose totals are retained. Evicted in LRU order.
 pub const IDLE_QUEUES_MAX: usize = 1_000;

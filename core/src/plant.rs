@@ -179,6 +179,11 @@ plants! {
     KeepWholeErrors "keep-whole-errors" 4,
     LetAStuckStageGrow "let-a-stuck-stage-grow" 10,
     LetSequencesFillTheQuota "let-sequences-fill-the-quota" 9,
+    KeepAGroupInOrder "keep-a-group-in-order" 1,
+    GiveUpOnABatchEarly "give-up-on-a-batch-early" 1,
+    CountDeadJobsAsDone "count-dead-jobs-as-done" 1,
+    DeleteTheBlockerFirst "delete-the-blocker-first" 1,
+    FindOtherGroups "find-other-groups" 1,
 }
 
 /// The planted bugs that show only during membership changes.
@@ -203,6 +208,11 @@ pub const OF_ORDERING: &[&str] = &[
     "exceed-the-group-concurrency",
     "release-a-held-job-early",
     "lose-a-replacement",
+    "keep-a-group-in-order",
+    "give-up-on-a-batch-early",
+    "count-dead-jobs-as-done",
+    "delete-the-blocker-first",
+    "find-other-groups",
 ];
 
 /// The planted bugs that show only with authentication.

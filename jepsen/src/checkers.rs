@@ -27,6 +27,7 @@ pub(crate) mod model;
 pub(crate) mod observed;
 pub(crate) mod once;
 pub(crate) mod one_holder;
+pub(crate) mod operations;
 pub(crate) mod ordering;
 pub(crate) mod permissions;
 pub(crate) mod policies;

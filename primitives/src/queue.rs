@@ -3,7 +3,7 @@
 //! **Rules.**
 //! - Jobs run by descending priority, and in FIFO order within a priority. Jobs of one group start
 //!   in FIFO order, regardless of priority, and by default one at a time. A queue can make groups
-//!   take turns, and a dead job halt its group.
+//!   take turns or give up that order, and a dead job halt its group.
 //! - A job can be held until batches of other jobs have finished. A job with a unique key can be
 //!   replaced, and then runs again even if it was claimed.
 //! - A claim has a token. A worker can complete, fail or extend a job only while its claim is
@@ -33,6 +33,7 @@ mod claims;
 mod commands;
 mod conflict;
 mod cost;
+mod deletion;
 mod entry;
 mod error;
 mod find;
@@ -45,6 +46,7 @@ mod progress;
 mod queries;
 mod queue_index;
 mod rate;
+mod ready;
 mod replace;
 mod reports;
 mod results;
@@ -54,13 +56,15 @@ mod schedules;
 mod settings;
 mod status;
 mod stored;
+mod text;
 mod totals;
+mod turns;
 
 use bytes::Bytes;
 use conclave_core::{
     apply_version::{
-        ON_DEMAND_RUNS_SINCE, PARKED_WAITS_SINCE, QUEUE_ORDERING_SINCE, QUEUE_POLICIES_SINCE,
-        QUEUES_SINCE,
+        BATCH_OUTCOMES_SINCE, ON_DEMAND_RUNS_SINCE, PARKED_WAITS_SINCE, QUEUE_ORDERING_SINCE,
+        QUEUE_POLICIES_SINCE, QUEUES_SINCE, UNORDERED_GROUPS_SINCE,
     },
     auth::{Denied, Permit},
     flow::Flow,
@@ -239,6 +243,9 @@ impl Primitive for Queues {
                 newest(&it.jobs).max(policies(it.results.len() + it.snoozes.len() > 0))
             }
             Some(Command::Configure(it)) => match it.settings.unwrap_or_default() {
+                settings if settings.ordering.is_some_and(|it| it.unordered()) => {
+                    UNORDERED_GROUPS_SINCE
+                }
                 settings if settings.ordering.is_some() => QUEUE_ORDERING_SINCE,
                 settings => policies(settings.policy.is_some()),
             },
@@ -443,16 +450,16 @@ impl Primitive for Queues {
     }
 
     fn next_due(&self) -> Option<LogTime> {
-        match self.0.first_match() {
-            Some(_) => Some(0),
-            None => self.0.first_timer().map(|(due, _)| *due),
+        match self.0.first_match().is_some() || self.0.batches.first_failed().is_some() {
+            true => Some(0),
+            false => self.0.first_timer().map(|(due, _)| *due),
         }
     }
 
     fn next_date(&self) -> Option<u64> {
         // A release is an overdue wall-clock timer: those yield to the log-time timers of all
         // primitives, and only a limited number fire per entry.
-        let release = self.0.batches.next_release().map(|_| 0);
+        let release = self.0.batches.has_chores().then_some(0);
         release.or_else(|| self.0.first_wall_timer().map(|(due_ms, _)| *due_ms))
     }
 
@@ -462,6 +469,10 @@ impl Primitive for Queues {
         if let Some((queue, wait)) = index.first_match() {
             let taken = Commands::run(index, context, |it| it.hand_over(queue, wait));
             return taken.map_or(Note::TimedOut, Note::HandedOver);
+        }
+        if let Some(batch) = index.batches.first_failed() {
+            Commands::run(index, context, |it| it.end_failed_batch(batch));
+            return Note::TimedOut;
         }
         match index.first_timer().filter(|(due, _)| *due <= now) {
             Some((_, Timer::Job(number))) => {
@@ -483,9 +494,9 @@ impl Primitive for Queues {
             {
                 Some((_, timer)) => Commands::run(index, context, |it| it.fire_wall_timer(timer)),
                 None => {
-                    let held = index.batches.next_release();
-                    let held = held.expect("fired only when a timer is due");
-                    Commands::run(index, context, |it| it.release(held));
+                    let chore = index.batches.next_chore();
+                    let (batch, chore) = chore.expect("fired only when a timer is due");
+                    Commands::run(index, context, |it| it.do_chore(batch, chore));
                 }
             },
         }
@@ -646,7 +657,10 @@ impl Rejection {
 
 /// The first apply version that knows all options of this job.
 fn job_known_since(job: &NewJob) -> u32 {
-    if !job.batch.is_empty() || !job.after.is_empty() || job.replace || job.attempts_max != 0 {
+    if job.even_if_failed {
+        BATCH_OUTCOMES_SINCE
+    } else if !job.batch.is_empty() || !job.after.is_empty() || job.replace || job.attempts_max != 0
+    {
         QUEUE_ORDERING_SINCE
     } else if job.attempt_timeout_ms != 0 || job.result_kept_ms != 0 {
         QUEUE_POLICIES_SINCE

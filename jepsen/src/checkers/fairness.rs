@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{
     Verdict, broken,
-    queue_facts::{Fact, Listing, Stage},
+    queue_facts::{Fact, Listed, Listing, Stage},
 };
 
 const NAME: &str = "fairness";
@@ -24,19 +24,15 @@ pub(crate) struct Fairness {
 impl Fairness {
     pub(crate) fn entry(&mut self, facts: &[Fact], after: Listing) -> Verdict {
         let before = std::mem::take(&mut self.before);
-        let is_ready = |jobs: &Listing, number| {
-            let job = jobs.get(&number);
-            job.is_some_and(|it| it.stage == Stage::Ready)
-        };
         let mut rivals = Vec::from_iter(before.keys().copied());
-        rivals.retain(|number| is_ready(&before, *number));
+        rivals.retain(|number| stays_ready(*number, &before, &after));
         for fact in facts {
             self.clock += 1;
             match *fact {
                 Fact::Put { number, .. } => drop(self.enqueued.insert(number, self.clock)),
                 Fact::Claimed { number, .. } => {
-                    // Its worker cannot have finished it within the same entry.
-                    let group = &after[&number].group;
+                    // Nobody can have deleted it in the entry that enqueued it.
+                    let group = &after.get(&number).unwrap_or_else(|| &before[&number]).group;
                     let since = self.waits_since(number, group);
                     rivals.retain(|rival| *rival != number);
                     let is_older = |it: &&u64| self.waits_since(**it, &before[it].group) < since;
@@ -57,6 +53,16 @@ impl Fairness {
         let last_claim = self.last_claims.get(group).copied().unwrap_or(0);
         last_claim.max(self.enqueued[&number])
     }
+}
+
+/// Whether a job could be claimed at any time between two listings, until it was.
+fn stays_ready(number: u64, before: &Listing, after: &Listing) -> bool {
+    let job = &before[&number];
+    // Such a job may come back, and then blocks this one.
+    let is_running = |it: &Listed| it.group == job.group && matches!(it.stage, Stage::Claimed(_));
+    job.stage == Stage::Ready
+        && !before.values().any(is_running)
+        && after.get(&number).is_some_and(|it| it.stage != Stage::Dead)
 }
 
 #[cfg(test)]

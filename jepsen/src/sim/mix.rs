@@ -33,7 +33,7 @@ pub(crate) enum Workload {
     /// A queue with limits, timeouts and results.
     Policies,
     Schedules,
-    /// Queues with halting groups, batches and replaced jobs.
+    /// Queues with halting or unordered groups, batches, replaced jobs and an operator.
     Ordering,
     /// A fair queue whose workers wait, disconnect and extend their claims.
     Dispatch,

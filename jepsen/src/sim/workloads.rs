@@ -11,6 +11,7 @@ pub(super) mod kv;
 pub(super) mod lease;
 pub(super) mod limited;
 pub(super) mod meddler;
+pub(super) mod operations;
 pub(super) mod operator;
 pub(super) mod ordered;
 pub(super) mod outsider;

@@ -30,6 +30,7 @@ use super::{
         lease::LeaseClient,
         limited::LimitedClient,
         meddler::Meddler,
+        operations::OperationsClient,
         operator::Operator,
         ordered::OrderedClient,
         outsider::OutsiderClient,
@@ -157,7 +158,9 @@ fn groups_of(workload: Workload) -> &'static [Group] {
         Workload::Jobs => groups![1..=3 JobClient],
         Workload::Policies => groups![2..=2 LimitedClient],
         Workload::Schedules => groups![1..=1 Scheduler],
-        Workload::Ordering => groups![1..=1 OrderedClient(true), 1..=1 OrderedClient(false)],
+        Workload::Ordering => {
+            groups![1..=1 OrderedClient(true), 1..=1 OrderedClient(false), 1..=1 OperationsClient(false), 1..=1 OperationsClient(true)]
+        }
         Workload::Dispatch => groups![3..=3 DispatchClient],
         Workload::Retention => groups![1..=2 RetentionClient],
         Workload::Users => groups![2..=2 OutsiderClient],

@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use conclave_core::planted;
+use conclave_core::{ids::Revision, planted};
+use conclave_proto::internal::BatchEnd;
 
 use super::{entry::Entry, index::JobNumber, status::Counts};
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Batches {
     by_name: BTreeMap<String, Batch>,
-    /// The names under which jobs still wait for a batch that has finished.
-    releasing: BTreeSet<String>,
+    with_chores: BTreeSet<String>,
+    /// The batches that [have failed](Batch::has_failed). A timer records that right after the
+    /// command, so this is empty between commands.
+    failed: BTreeSet<String>,
 }
 
 /// Everything under one name, which may span several batches in succession.
@@ -23,20 +26,78 @@ pub(super) struct Batch {
     pub(super) dead: BTreeSet<JobNumber>,
     /// The members that wait for other batches.
     pub(super) held_members: usize,
-    pub(super) waiters: BTreeSet<JobNumber>,
+    /// By [`Entry::even_if_failed`]. Each kind is released oldest first.
+    waiters: [BTreeSet<JobNumber>; 2],
+    ends: BTreeMap<Revision, BatchEnd>,
 }
 
+/// What is left to do after a batch has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Chore {
+    Release(JobNumber),
+    /// All of its waiters have copied this end.
+    Forget(Revision),
+}
+
+/// The kinds of waiters, as values of `even_if_failed`.
+const KINDS: [bool; 2] = [false, true];
+
 impl Batch {
-    /// Whether the batch that this job awaited under the name has finished.
-    fn is_finished_for(&self, waiter: JobNumber) -> bool {
+    /// Whether the batch that this job awaited under the name has ended for it.
+    pub(super) fn releases(&self, waiter: JobNumber, even_if_failed: bool) -> bool {
         let is_early = planted!(ReleaseAHeldJobEarly) && self.counts.sum() == 1;
-        self.since.is_none_or(|since| waiter <= since) || is_early
+        self.since.is_none_or(|since| waiter <= since)
+            || self.end_for(waiter, even_if_failed).is_some()
+            || is_early
+    }
+
+    /// `None` also if the batch ended before such records existed.
+    pub(super) fn end_for(&self, waiter: JobNumber, even_if_failed: bool) -> Option<&BatchEnd> {
+        self.ends.values().find(|end| {
+            let has_dead = end.counts.is_some_and(|counts| counts.dead > 0);
+            end.since < waiter && waiter <= end.up_to && (even_if_failed || !has_dead)
+        })
+    }
+
+    pub(super) fn waiter_count(&self) -> usize {
+        self.waiters.iter().map(BTreeSet::len).sum()
     }
 
     /// Whether any job waits for the current batch.
     pub(super) fn is_awaited(&self) -> bool {
-        let newest = self.waiters.last();
-        newest.is_some_and(|waiter| !self.is_finished_for(*waiter))
+        KINDS.into_iter().any(|kind| self.is_awaited_by(kind))
+    }
+
+    fn is_awaited_by(&self, even_if_failed: bool) -> bool {
+        let newest = self.waiters[usize::from(even_if_failed)].last();
+        newest.is_some_and(|waiter| !self.releases(*waiter, even_if_failed))
+    }
+
+    /// Whether only dead members are left, and a job waits for no more than that.
+    fn has_failed(&self) -> bool {
+        let is_over = self.counts.dead == self.counts.sum() || planted!(GiveUpOnABatchEarly);
+        self.counts.dead > 0 && is_over && self.is_awaited_by(true)
+    }
+
+    fn chore(&self) -> Option<Chore> {
+        let oldest = |kind: bool| Some((*self.waiters[usize::from(kind)].first()?, kind));
+        let mut oldest = KINDS.into_iter().filter_map(oldest);
+        let Some((waiter, _)) = oldest.find(|(waiter, kind)| self.releases(*waiter, *kind)) else {
+            return self.ends.keys().next().copied().map(Chore::Forget);
+        };
+        // Forget early, so that ends do not pile up while a name is in constant use.
+        let is_past = |end: &BatchEnd| {
+            let mut oldest = self.waiters.iter().filter_map(BTreeSet::first);
+            oldest.all(|waiter| *waiter > end.up_to)
+        };
+        Some(match self.ends.first_key_value() {
+            Some((revision, end)) if is_past(end) => Chore::Forget(*revision),
+            _ => Chore::Release(waiter),
+        })
+    }
+
+    fn is_unused(&self) -> bool {
+        self.since.is_none() && self.counts.sum() + self.waiter_count() + self.ends.len() == 0
     }
 }
 
@@ -53,6 +114,13 @@ impl Batches {
         self.change(name, |batch| batch.since = since);
     }
 
+    pub(super) fn set_end(&mut self, name: &str, revision: Revision, end: Option<BatchEnd>) {
+        self.change(name, |batch| match end {
+            Some(end) => batch.ends.insert(revision, end),
+            None => batch.ends.remove(&revision),
+        });
+    }
+
     pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry) {
         if !entry.batch().is_empty() {
             self.change(entry.batch(), |batch| {
@@ -62,7 +130,8 @@ impl Batches {
             });
         }
         for (_, name) in entry.held_for() {
-            self.change(name, |batch| batch.waiters.insert(number));
+            let kind = usize::from(entry.even_if_failed());
+            self.change(name, |batch| batch.waiters[kind].insert(number));
         }
     }
 
@@ -75,19 +144,22 @@ impl Batches {
             });
         }
         for (_, name) in entry.held_for() {
-            self.change(name, |batch| batch.waiters.remove(&number));
+            let kind = usize::from(entry.even_if_failed());
+            self.change(name, |batch| batch.waiters[kind].remove(&number));
         }
     }
 
-    /// A job that is held for a batch that has finished.
-    pub(super) fn next_release(&self) -> Option<JobNumber> {
-        let name = self.releasing.first()?;
-        self.by_name.get(name)?.waiters.first().copied()
+    pub(super) fn has_chores(&self) -> bool {
+        !self.with_chores.is_empty()
     }
 
-    /// Whether the batch that this job awaited under the name has finished.
-    pub(super) fn is_finished_for(&self, name: &str, waiter: JobNumber) -> bool {
-        self.get(name).is_none_or(|it| it.is_finished_for(waiter))
+    pub(super) fn next_chore(&self) -> Option<(&str, Chore)> {
+        let name = self.with_chores.first()?;
+        Some((name, self.by_name.get(name)?.chore()?))
+    }
+
+    pub(super) fn first_failed(&self) -> Option<&str> {
+        self.failed.first().map(String::as_str)
     }
 
     fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Batch) -> R) {
@@ -96,14 +168,18 @@ impl Batches {
         }
         let batch = self.by_name.get_mut(name).expect("just inserted");
         change(batch);
-        let oldest = batch.waiters.first();
-        if !oldest.is_some_and(|waiter| batch.is_finished_for(*waiter)) {
-            self.releasing.remove(name);
-        } else if !self.releasing.contains(name) {
-            self.releasing.insert(name.to_owned());
-        }
-        if batch.since.is_none() && batch.counts.sum() == 0 && batch.waiters.is_empty() {
+        set(&mut self.with_chores, name, batch.chore().is_some());
+        set(&mut self.failed, name, batch.has_failed());
+        if batch.is_unused() {
             self.by_name.remove(name);
         }
+    }
+}
+
+fn set(names: &mut BTreeSet<String>, name: &str, is_member: bool) {
+    if !is_member {
+        names.remove(name);
+    } else if !names.contains(name) {
+        names.insert(name.to_owned());
     }
 }

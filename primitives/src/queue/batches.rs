@@ -3,14 +3,24 @@
 //! A batch has a record while it has unfinished jobs. A name can be used again afterwards, and job
 //! numbers tell the batches apart: a job awaits only a batch that began before it was enqueued.
 //! Finishing thus changes one record, however many jobs wait. A timer then releases them one by one.
+//!
+//! Meanwhile another record says how the batch ended, and each waiter copies those counts. Such a
+//! record is also written once only dead members are left, for the waiters that accept failures. So
+//! a redrive between two of their releases does not hold the rest again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use conclave_proto::internal::{JobBatch, NewJob};
+use conclave_core::{apply_version::BATCH_OUTCOMES_SINCE, planted};
+use conclave_proto::internal::{AwaitedBatch, BatchCounts, BatchEnd, JobBatch, NewJob};
 use prost::Message as _;
 
 use super::{
-    Error, batch_index::Batch, commands::Commands, conflict::Conflict, index::JobNumber, stored,
+    Error,
+    batch_index::{Batch, Chore},
+    commands::Commands,
+    conflict::Conflict,
+    index::JobNumber,
+    stored,
 };
 
 /// How the current command has changed batches so far.
@@ -53,17 +63,18 @@ impl Commands<'_, '_> {
     ///
     /// The last job of any cycle joins an awaited batch and awaits one that has a held member. That
     /// takes no search to test, at the price of rejecting some jobs that would close no cycle.
-    pub(super) fn hold(&mut self, job: &mut NewJob) -> Result<(), Error> {
+    /// Returns whether the job is held and joins an awaited batch.
+    pub(super) fn hold(&mut self, job: &mut NewJob) -> Result<bool, Error> {
         job.after.sort_unstable();
         job.after.dedup();
         job.after.retain(|name| self.is_unfinished(name));
         if job.after.is_empty() {
-            return Ok(());
+            return Ok(false);
         }
         let (changes, indexed) = (&mut self.batches, &self.index.batches);
+        let is_awaited = changes.awaited.contains(&job.batch)
+            || indexed.get(&job.batch).is_some_and(Batch::is_awaited);
         if !job.batch.is_empty() {
-            let is_awaited = changes.awaited.contains(&job.batch)
-                || indexed.get(&job.batch).is_some_and(Batch::is_awaited);
             let has_held = |name: &String| {
                 changes.with_held.contains(name)
                     || indexed.get(name).is_some_and(|it| it.held_members > 0)
@@ -74,31 +85,80 @@ impl Commands<'_, '_> {
             changes.with_held.insert(job.batch.clone());
         }
         changes.awaited.extend(job.after.iter().cloned());
-        Ok(())
+        Ok(is_awaited)
     }
 
-    /// Stops a job from waiting for the batches that have finished.
-    pub(super) fn release(&mut self, number: JobNumber) {
-        let mut state = self.state(number);
-        let held_for = self.index.entry(number).into_iter();
-        for (bit, name) in held_for.flat_map(|entry| entry.held_for()) {
-            if self.index.batches.is_finished_for(name, number) {
-                state.released |= bit;
+    pub(super) fn do_chore(&mut self, name: &str, chore: Chore) {
+        match chore {
+            Chore::Release(number) => self.release(number),
+            Chore::Forget(revision) => {
+                let key = stored::batch_end_key(revision, name);
+                self.context.records.delete(&key);
+            }
+        }
+    }
+
+    /// Stops a job from waiting for the batches that have ended.
+    fn release(&mut self, number: JobNumber) {
+        let entry = self.index.entry(number).expect("a waiter is indexed");
+        let (mut state, even_if_failed) = (self.state(number), entry.even_if_failed());
+        for (bit, name) in entry.held_for() {
+            let batch = self.index.batches.get(name);
+            let Some(batch) = batch.filter(|it| it.releases(number, even_if_failed)) else {
+                continue;
+            };
+            state.released |= bit;
+            let end = batch.end_for(number, even_if_failed);
+            state.awaited.extend(end.map(|end| AwaitedBatch {
+                position: bit.trailing_zeros(),
+                counts: end.counts,
+            }));
+        }
+        state.awaited.sort_unstable_by_key(|it| it.position);
+        if planted!(CountDeadJobsAsDone) {
+            for counts in state.awaited.iter_mut().flat_map(|it| &mut it.counts) {
+                counts.done += std::mem::take(&mut counts.dead);
             }
         }
         self.rewrite_unclaimed(number, state);
     }
 
+    /// Ends a batch of which only dead jobs are left, for the waiters that accept that.
+    pub(super) fn end_failed_batch(&mut self, name: &str) {
+        let record = self.context.records.get(&stored::batch_key(name));
+        let batch = stored::batch(record.expect("a batch with jobs has a record"));
+        let dead = self.index.batches.get(name).map_or(0, |it| it.counts.dead);
+        self.write_end(name, &batch, dead as u64);
+    }
+
     pub(super) fn write_batches(&mut self) {
-        for (name, batch) in &self.batches.records {
-            let key = stored::batch_key(name);
-            if has_unfinished(batch) {
+        while let Some((name, batch)) = self.batches.records.pop_first() {
+            let key = stored::batch_key(&name);
+            if has_unfinished(&batch) {
                 let value = batch.encode_to_vec().into();
                 self.context.records.put(key, value, None);
-            } else {
-                self.context.records.delete(&key);
+                continue;
+            }
+            self.context.records.delete(&key);
+            let is_awaited = self.index.batches.get(&name).is_some_and(Batch::is_awaited);
+            if is_awaited && self.has_version(BATCH_OUTCOMES_SINCE) {
+                self.write_end(&name, &batch, 0);
             }
         }
+    }
+
+    fn write_end(&mut self, name: &str, batch: &JobBatch, dead: u64) {
+        let end = BatchEnd {
+            since: batch.since,
+            up_to: self.newest(),
+            counts: Some(BatchCounts {
+                done: batch.done,
+                dead,
+                cancelled: batch.cancelled,
+            }),
+        };
+        let key = stored::batch_end_key(self.context.records.revision(), name);
+        (self.context.records).put(key, end.encode_to_vec().into(), None);
     }
 
     fn is_unfinished(&self, name: &str) -> bool {

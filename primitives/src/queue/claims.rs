@@ -165,8 +165,9 @@ impl Commands<'_, '_> {
             if bytes > limits::JOBS_TAKEN_BYTES_MAX && !taken.is_empty() {
                 break;
             }
-            let job = with_defaults(job, policy);
+            let mut job = with_defaults(job, policy);
             let state = self.claim(&pick, (&job, before), session, timeout_ms);
+            job.awaited = state.awaited;
             taken.push(Taken {
                 number,
                 token: self.context.records.revision(),
@@ -216,8 +217,7 @@ impl Commands<'_, '_> {
         session: SessionId,
         timeout_ms: u64,
     ) -> JobState {
-        let state = JobState {
-            turn: pick.turn,
+        let mut state = JobState {
             attempts: before.attempts.saturating_add(1),
             state: Some(State::Claimed(Claimed {
                 token: self.context.records.revision(),
@@ -226,16 +226,7 @@ impl Commands<'_, '_> {
             })),
             ..before
         };
-        self.write(pick.number, &state, bound(session));
-        if let Some(successor) = pick.successor
-            && !conclave_core::planted!(ForgetTheTurnOfAGroup)
-        {
-            let stamped = JobState {
-                turn: pick.turn,
-                ..self.state(successor)
-            };
-            self.rewrite_unclaimed(successor, stamped);
-        }
+        self.write_claim(pick, &mut state, bound(session));
         state
     }
 }
@@ -255,7 +246,7 @@ fn may_start(
     let is_ready = status == Status::Ready;
     let is_released = state.released.count_ones() as usize == job.after.len();
     let halted_by = group.and_then(|(group, _)| group.halted_by());
-    let is_halted = halted_by.is_some_and(|dead| dead < number);
+    let is_halted = !job.unordered && halted_by.is_some_and(|dead| dead < number);
     let claims = group.map_or(0, |(group, added)| group.claims() + added);
     let has_room = claims <= job.group_concurrency.max(1) as usize;
     check(is_ready, "a job is due and unclaimed", number)

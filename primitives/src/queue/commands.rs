@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::QUEUE_POLICIES_SINCE,
+    apply_version::{ORDERED_DELETES_SINCE, QUEUE_POLICIES_SINCE},
     ids::{LogTime, SessionId},
     machine::Context,
     planted,
@@ -17,6 +17,7 @@ use super::{
     batches::BatchChanges,
     conflict::check_job,
     entry::Entry,
+    group::Group,
     index::{Index, JobNumber},
     queue_index::QueueIndex,
     results::ResultChanges,
@@ -35,6 +36,8 @@ pub(super) struct Commands<'a, 'b> {
     pub(super) totals: TotalsDeltas<'a>,
     pub(super) turnover: ResultChanges,
     pub(super) batches: BatchChanges,
+    /// The groups whose turn has left with a job.
+    pub(super) unstamped: Vec<&'a Group>,
 }
 
 /// The numbers of the enqueued jobs, in order.
@@ -59,10 +62,12 @@ impl<'a, 'b> Commands<'a, 'b> {
             totals: TotalsDeltas::new(),
             turnover: ResultChanges::default(),
             batches: BatchChanges::default(),
+            unstamped: Vec::new(),
         };
         let result = work(&mut commands);
         commands.write_totals();
         commands.write_batches();
+        commands.pass_on_turns();
         result
     }
 
@@ -95,13 +100,14 @@ impl<'a, 'b> Commands<'a, 'b> {
                 numbers.known.push(number);
                 continue;
             }
-            self.hold(&mut job)?;
+            let joined_late = self.hold(&mut job)? && self.has_version(ORDERED_DELETES_SINCE);
             newest += 1;
             if !job.key.is_empty() {
                 let key = (job.queue.clone(), job.key.clone());
                 growth.keys.insert(key, newest);
             }
-            let job = self.job(job, growth);
+            let mut job = self.job(job, growth);
+            job.joined_late = joined_late;
             let value = job.encode_to_vec();
             // This comes first, since a schedule's timer must fail before it writes.
             let added = i64::from(superseded.is_none());
@@ -164,12 +170,16 @@ impl<'a, 'b> Commands<'a, 'b> {
                 false => String::new(),
             },
             batch: new.batch,
+            even_if_failed: new.even_if_failed && !new.after.is_empty(),
             after: new.after,
             attempts_max: new.attempts_max,
             halt_on_dead: ordering.halt_on_dead(),
             group_concurrency: ordering.group_concurrency(),
             obstacles: None,
             is_replaceable: new.replace,
+            unordered: ordering.unordered(),
+            joined_late: false,
+            awaited: Vec::new(),
         }
     }
 
@@ -209,6 +219,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         let job = self.context.records.remove(&stored::job_key(number));
         let bytes = job.map_or(0, |job| job.value.len());
         if let Some(entry) = self.index.entry(number) {
+            self.leave_group(entry);
             let gain = Gain {
                 jobs: -1,
                 bytes: -(bytes as i64),
@@ -265,7 +276,11 @@ impl<'a, 'b> Commands<'a, 'b> {
     }
 
     pub(super) fn has_policies(&self) -> bool {
-        self.context.view().system.apply_version() >= QUEUE_POLICIES_SINCE
+        self.has_version(QUEUE_POLICIES_SINCE)
+    }
+
+    pub(super) fn has_version(&self, since: u32) -> bool {
+        self.context.view().system.apply_version() >= since
     }
 
     /// Whether nothing may grow: at the quota, or up to apply version 6 at half of it.
@@ -300,6 +315,12 @@ impl<'a, 'b> Commands<'a, 'b> {
             _ => None,
         });
         self.write(number, &state, None);
+    }
+
+    /// Writes the state of a job that stays claimed in the same session.
+    pub(super) fn rewrite_claimed(&mut self, number: JobNumber, state: &JobState) {
+        let claim = self.context.records.get(&stored::state_key(number));
+        self.write(number, state, claim.and_then(|claim| claim.lease));
     }
 
     pub(super) fn write(

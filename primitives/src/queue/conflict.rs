@@ -41,10 +41,14 @@ pub enum Conflict {
          that has held jobs; enqueue earlier stages first"
     )]
     Cycle,
+    #[error("a queue that halts on dead jobs cannot be unordered")]
+    HaltWithUnordered,
+    #[error("a job that runs even if a batch has failed must wait for a batch")]
+    EvenIfFailedWithoutAfter,
 }
 
 /// Append only: stored responses hold an index into this table.
-const ALL: [Conflict; 10] = [
+const ALL: [Conflict; 12] = [
     Conflict::HaltWithExpiry,
     Conflict::HaltWithConcurrency,
     Conflict::AfterWithGroup,
@@ -55,6 +59,8 @@ const ALL: [Conflict; 10] = [
     Conflict::ScheduledBatch,
     Conflict::OwnBatch,
     Conflict::Cycle,
+    Conflict::HaltWithUnordered,
+    Conflict::EvenIfFailedWithoutAfter,
 ];
 
 impl Conflict {
@@ -98,6 +104,8 @@ pub(super) fn check_settings(queue: &str, settings: &Queue) -> Result<(), Error>
         Conflict::HaltWithExpiry
     } else if ordering.group_concurrency() > 1 {
         Conflict::HaltWithConcurrency
+    } else if ordering.unordered() {
+        Conflict::HaltWithUnordered
     } else {
         return Ok(());
     };
@@ -121,6 +129,8 @@ pub(super) fn check_job(job: &NewJob) -> Result<(), Error> {
         Conflict::ReplaceWithAfter
     } else if job.replace && job.key.is_empty() {
         Conflict::ReplaceWithoutKey
+    } else if job.even_if_failed && job.after.is_empty() {
+        Conflict::EvenIfFailedWithoutAfter
     } else {
         return Ok(());
     };

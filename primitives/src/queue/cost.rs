@@ -26,6 +26,8 @@ const STATE_BYTES: u64 = RECORD_OVERHEAD_BYTES + (STATES.len() + 8 + 64 + ERROR_
 /// The index of a job with any label, and that of each key or awaited batch.
 const LABELS_BYTES: u64 = 128;
 const LABEL_BYTES: u64 = 96;
+/// The counts that a job's state gets for an awaited batch.
+const OUTCOME_BYTES: u64 = 16;
 
 /// The space that is still reserved for a job whose state record has this size.
 pub(super) fn reserved(state_bytes: u64) -> u64 {
@@ -38,7 +40,7 @@ pub(super) fn of_labels(group: &str, key: &str, batch: &str, after: &[String]) -
         0 => 0,
         bytes => LABEL_BYTES + 2 * bytes,
     };
-    let awaited: u64 = after.iter().map(|name| indexed(name)).sum();
+    let awaited: u64 = after.iter().map(|name| indexed(name) + OUTCOME_BYTES).sum();
     match 2 * (group.len() + batch.len()) as u64 + indexed(key) + awaited {
         0 => 0,
         bytes => LABELS_BYTES + bytes,

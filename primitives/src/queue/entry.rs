@@ -38,41 +38,65 @@ struct Extras {
     group_concurrency: u32,
     halts: bool,
     is_replaceable: bool,
+    is_unordered: bool,
+    even_if_failed: bool,
+    joined_late: bool,
     turn: Option<Box<Turn>>,
+    group_turn: Option<Box<Turn>>,
 }
 
 /// A ready job's position in the claim order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     priority: Reverse<i32>,
-    /// The job's number, or the newest number at its group's last turn.
-    since: JobNumber,
-    token: u64,
-    position: u32,
+    since: Moment,
     pub(super) number: JobNumber,
 }
 
-impl Rank {
-    /// The later of the job's creation and its group's last turn.
-    pub(super) fn new(number: JobNumber, priority: i32, turn: Option<Turn>) -> Self {
-        let turn = turn.filter(|turn| turn.newest >= number);
-        let turn = turn.unwrap_or_else(|| Turn {
-            newest: number,
-            ..Turn::default()
-        });
+/// When a job was enqueued or a turn was taken, in a form that orders both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Moment {
+    /// The newest job number at the time.
+    newest: JobNumber,
+    /// 0 for an enqueued job.
+    token: u64,
+    position: u32,
+}
+
+impl Moment {
+    pub(super) fn of(turn: Turn) -> Self {
         Self {
-            priority: Reverse(priority),
-            since: turn.newest,
+            newest: turn.newest,
             token: turn.token,
             position: turn.position,
-            number,
         }
+    }
+
+    fn of_job(number: JobNumber) -> Self {
+        Self {
+            newest: number,
+            token: 0,
+            position: 0,
+        }
+    }
+}
+
+impl Rank {
+    /// The same rank, but no earlier than this turn.
+    pub(super) fn after(self, turn: Option<Turn>) -> Self {
+        let since = turn.map_or(self.since, |turn| self.since.max(Moment::of(turn)));
+        Self { since, ..self }
+    }
+
+    /// Whether a turn has moved the job behind newer ones.
+    pub(super) fn is_moved(self) -> bool {
+        self.since.token != 0
     }
 
     /// Sorts after all jobs of this priority.
     pub(super) fn end_of_priority(self) -> Self {
         Self {
-            since: JobNumber::MAX,
+            since: Moment::of_job(JobNumber::MAX),
             ..self
         }
     }
@@ -92,6 +116,9 @@ impl Entry {
             group_concurrency: job.group_concurrency,
             halts: job.halt_on_dead,
             is_replaceable: job.is_replaceable,
+            is_unordered: job.unordered,
+            even_if_failed: job.even_if_failed,
+            joined_late: job.joined_late,
             ..Extras::default()
         };
         let mut entry = Self {
@@ -114,7 +141,7 @@ impl Entry {
         if state.expires_ms != 0 || state.failures != 0 || state.deaths != 0 {
             self.extras.get_or_insert_default();
         }
-        // Only jobs with a group have turns, and only those with `after` are released.
+        // Only jobs with a group or key have turns, and only those with `after` are released.
         if let Some(extras) = &mut self.extras {
             if state.expires_ms != 0 {
                 extras.expires = state.expires_ms;
@@ -122,6 +149,7 @@ impl Entry {
             (extras.failures, extras.deaths) = (state.failures, state.deaths);
             extras.released = state.released;
             extras.turn = state.turn.map(Box::new);
+            extras.group_turn = state.group_turn.map(Box::new);
         }
     }
 
@@ -200,9 +228,32 @@ impl Entry {
         self.status.is_dead() && self.halts()
     }
 
+    pub(super) fn is_unordered(&self) -> bool {
+        self.extras.as_ref().is_some_and(|it| it.is_unordered) && !planted!(KeepAGroupInOrder)
+    }
+
+    pub(super) fn even_if_failed(&self) -> bool {
+        self.extras.as_ref().is_some_and(|it| it.even_if_failed)
+    }
+
+    /// See [`super::deletion`].
+    pub(super) fn joined_late(&self) -> bool {
+        self.extras.as_ref().is_some_and(|it| it.joined_late)
+    }
+
+    /// The job's own rank, without its group's turn.
     pub(super) fn rank(&self, number: JobNumber) -> Rank {
         let turn = self.extras.as_ref().and_then(|it| it.turn.as_deref());
-        Rank::new(number, self.priority, turn.copied())
+        let rank = Rank {
+            priority: Reverse(self.priority),
+            since: Moment::of_job(number),
+            number,
+        };
+        rank.after(turn.copied())
+    }
+
+    pub(super) fn group_turn(&self) -> Option<Turn> {
+        self.extras.as_ref()?.group_turn.as_deref().copied()
     }
 
     /// When the job dies if it is still waiting; 0 means never. A batch may take any time, and its

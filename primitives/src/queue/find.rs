@@ -4,16 +4,18 @@ use conclave_core::{
     auth::{Denied, Permit},
     limits,
     machine::View,
+    planted,
 };
 use conclave_proto::internal::{Job, JobHeader};
-use memchr::memmem;
 use prost::Message as _;
 
 use super::{
     JobInfo, JobNumber, Queues, Stage,
     commands::or,
+    entry::Entry,
     queries::{at_most, job_info},
     stored,
+    text::Needle,
 };
 use crate::{permissions::Kind, primitive::Read};
 
@@ -29,12 +31,18 @@ const BYTES_PER_LOOKUP: usize = 64;
 pub struct Search {
     /// The queue's name.
     pub queue: String,
-    /// Part of the body, ignoring ASCII case.
+    /// Part of the body, ignoring ASCII case and JSON's escapes.
     pub body: Vec<u8>,
     /// Headers that the job has, with exactly these values.
     pub headers: Vec<JobHeader>,
-    /// Part of the last error, ignoring ASCII case.
+    /// Part of the last error, in the same way.
     pub error: String,
+    /// The job's group, unless this is empty.
+    pub group: String,
+    /// The batch that the job is a member of, unless this is empty.
+    pub batch: String,
+    /// The job's unique key, unless this is empty.
+    pub key: String,
     /// Whether to examine only dead jobs.
     pub dead_only: bool,
     /// The maximum number of matches. 0 means `limits::JOBS_TAKEN_MAX`, which is also the cap.
@@ -108,16 +116,16 @@ impl Read<SearchStep> for Queues {
         let matcher = Matcher::new(search);
         let limit = at_most(search.limit, limits::JOBS_TAKEN_MAX);
         for number in queue.jobs_between(after, up_to, stage) {
-            let Some(mut info) = job_info(&self.0, view, number) else {
-                continue;
-            };
             found.examined += 1;
-            found.bytes += info.job.encoded_len() + info.error.len();
-            if matcher.matches(&info.job, &info.error) {
-                info.job
-                    .body
-                    .truncate(or(search.body_bytes_max, usize::MAX));
-                found.jobs.push(info);
+            let has_labels = self.0.entry(number).is_some_and(|it| search.admits(it));
+            let info = has_labels.then(|| job_info(&self.0, view, number));
+            if let Some(mut info) = info.flatten() {
+                found.bytes += info.job.encoded_len() + info.error.len();
+                if matcher.matches(&info.job, &info.error) {
+                    let body = &mut info.job.body;
+                    body.truncate(or(search.body_bytes_max, usize::MAX));
+                    found.jobs.push(info);
+                }
             }
             let is_spent = found.examined == STEP_JOBS_MAX || found.bytes >= STEP_BYTES_MAX;
             if is_spent || found.jobs.len() == limit {
@@ -133,27 +141,34 @@ impl Read<SearchStep> for Queues {
     }
 }
 
+impl Search {
+    /// Whether a job has the group, batch and key.
+    fn admits(&self, entry: &Entry) -> bool {
+        let has = |wanted: &str, label: &str| wanted.is_empty() || wanted == label;
+        (has(&self.group, entry.group()) || planted!(FindOtherGroups))
+            && has(&self.batch, entry.batch())
+            && has(&self.key, entry.key())
+    }
+}
+
 struct Matcher<'a> {
-    body: Vec<u8>,
-    error: Vec<u8>,
+    body: Needle,
+    error: Needle,
     headers: &'a [JobHeader],
 }
 
 impl<'a> Matcher<'a> {
     fn new(search: &'a Search) -> Self {
         Self {
-            body: search.body.to_ascii_lowercase(),
-            error: search.error.as_bytes().to_ascii_lowercase(),
+            body: Needle::new(&search.body),
+            error: Needle::new(search.error.as_bytes()),
             headers: &search.headers,
         }
     }
 
     fn matches(&self, job: &Job, error: &str) -> bool {
-        let contains = |text: &[u8], part: &[u8]| {
-            part.is_empty() || memmem::find(&text.to_ascii_lowercase(), part).is_some()
-        };
         self.headers.iter().all(|it| job.headers.contains(it))
-            && contains(error.as_bytes(), &self.error)
-            && contains(&job.body, &self.body)
+            && self.error.is_in(error.as_bytes())
+            && self.body.is_in(&job.body)
     }
 }

@@ -1,4 +1,7 @@
-//! The jobs of one group, which start in FIFO order.
+//! The jobs of one group, and which of them starts next.
+//!
+//! Ordered jobs start in FIFO order. Unordered ones start by rank once they are ready, and block
+//! nothing before that. If a group has both kinds, they share only its concurrency and its turn.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,90 +9,180 @@ use std::{
 };
 
 use conclave_core::planted;
+use conclave_proto::internal::job_state::Turn;
 
 use super::{
-    entry::{Entry, Rank},
-    index::JobNumber,
+    entry::{Entry, Moment, Rank},
+    index::{Entries, JobNumber},
     status::Status,
 };
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Group {
-    /// The jobs that have yet to start, with their group concurrency if they are ready.
+    /// The ordered jobs that have yet to start, with their group concurrency if they are ready.
     waiting: BTreeMap<JobNumber, Option<u32>>,
+    /// The unordered jobs that are ready, with their group concurrency.
+    line: BTreeMap<Rank, u32>,
     claimed: BTreeSet<JobNumber>,
     /// The claimed jobs that allow no other claim, whatever the settings of later jobs.
     exclusive: usize,
     /// The dead jobs among `waiting`.
     halting: BTreeSet<JobNumber>,
+    /// The other dead jobs, and the unordered ones that are not due. They may carry the turn.
+    aside: BTreeSet<JobNumber>,
+    /// The latest turn in the states of its jobs; see [`super::turns`].
+    turn: Option<Turn>,
     /// The rank under which the next job is among its queue's ready jobs.
     pub(super) listed: Option<Rank>,
+}
+
+/// The jobs of a group that one request has started. The index does not have those claims yet.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Started {
+    jobs: usize,
+    /// The last ordered one, and the last unordered one.
+    in_order: JobNumber,
+    in_line: Option<Rank>,
+}
+
+/// Which set of a [`Group`] has a job.
+enum Place {
+    Waiting,
+    Line,
+    Claimed,
+    Aside,
+}
+
+impl Place {
+    fn of(entry: &Entry) -> Self {
+        match (entry.status, entry.is_unordered()) {
+            (Status::Claimed(_), _) => Self::Claimed,
+            (Status::Dead(_), _) if !entry.halts() => Self::Aside,
+            (_, false) => Self::Waiting,
+            (Status::Ready, true) => Self::Line,
+            (_, true) => Self::Aside,
+        }
+    }
+}
+
+impl Started {
+    /// Adds the job that [`Group::startable`] has returned.
+    pub(super) fn and(mut self, number: JobNumber, entry: &Entry) -> Self {
+        self.jobs += 1;
+        match entry.is_unordered() {
+            true => self.in_line = Some(entry.rank(number)),
+            false => self.in_order = number,
+        }
+        self
+    }
 }
 
 impl Group {
     /// Whether a group includes this job of its name.
     pub(super) fn includes(entry: &Entry) -> bool {
         let is_ignored = entry.status.is_claimed() && planted!(PassOverAClaimedJob);
-        !entry.group().is_empty() && (entry.status.is_live() || entry.is_halting()) && !is_ignored
+        !entry.group().is_empty() && !matches!(entry.status, Status::Done(_)) && !is_ignored
     }
 
     pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry) {
-        let concurrency = entry.group_concurrency();
-        if entry.status.is_claimed() {
-            self.claimed.insert(number);
-            self.exclusive += usize::from(concurrency == 1);
-            return;
+        if let Some(turn) = entry.group_turn()
+            && self.turn.map(Moment::of) < Some(Moment::of(turn))
+        {
+            self.turn = Some(turn);
         }
-        let ready = (entry.status == Status::Ready).then_some(concurrency);
-        self.waiting.insert(number, ready);
-        self.halting.extend(entry.is_halting().then_some(number));
+        let concurrency = entry.group_concurrency();
+        match Place::of(entry) {
+            Place::Claimed => {
+                self.claimed.insert(number);
+                self.exclusive += usize::from(concurrency == 1);
+            }
+            Place::Waiting => {
+                let ready = (entry.status == Status::Ready).then_some(concurrency);
+                self.waiting.insert(number, ready);
+                self.halting.extend(entry.is_halting().then_some(number));
+            }
+            Place::Line => drop(self.line.insert(entry.rank(number), concurrency)),
+            Place::Aside => drop(self.aside.insert(number)),
+        }
     }
 
     pub(super) fn remove(&mut self, number: JobNumber, entry: &Entry) {
-        if self.claimed.remove(&number) {
-            self.exclusive -= usize::from(entry.group_concurrency() == 1);
+        match Place::of(entry) {
+            Place::Claimed => {
+                self.claimed.remove(&number);
+                self.exclusive -= usize::from(entry.group_concurrency() == 1);
+            }
+            Place::Waiting => {
+                self.waiting.remove(&number);
+                self.halting.remove(&number);
+            }
+            Place::Line => drop(self.line.remove(&entry.rank(number))),
+            Place::Aside => drop(self.aside.remove(&number)),
         }
-        self.waiting.remove(&number);
-        self.halting.remove(&number);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.claimed.is_empty()
+        self.waiting.len() + self.line.len() + self.claimed.len() + self.aside.len() == 0
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = JobNumber> {
+        let others = self.waiting.keys().chain(&self.claimed).chain(&self.aside);
+        let line = self.line.keys().map(|rank| rank.number);
+        line.chain(others.copied())
     }
 
     pub(super) fn claims(&self) -> usize {
         self.claimed.len()
     }
 
-    /// The job that can start now, if any.
-    pub(super) fn head(&self) -> Option<JobNumber> {
-        self.startable_after(0, 0)
+    pub(super) fn turn(&self) -> Option<Turn> {
+        self.turn
     }
 
-    /// The job that can start once `started` more jobs have, of which `last` was the last.
-    pub(super) fn startable_after(&self, last: JobNumber, started: usize) -> Option<JobNumber> {
-        let number = self.waiting_after(last)?;
-        let concurrency = self.waiting[&number]? as usize;
+    /// The own rank of the job that can start once these have, if any.
+    pub(super) fn startable(&self, started: Started, entries: &Entries) -> Option<Rank> {
+        let (rank, concurrency) = self.next(started, entries)?;
         let is_exceeded = concurrency > 1 && planted!(ExceedTheGroupConcurrency);
-        let concurrency = concurrency + usize::from(is_exceeded);
-        let claims = self.claimed.len() + started;
-        (self.exclusive == 0 && claims < concurrency).then_some(number)
+        let concurrency = concurrency as usize + usize::from(is_exceeded);
+        let claims = self.claimed.len() + started.jobs;
+        (self.exclusive == 0 && claims < concurrency).then_some(rank)
     }
 
-    pub(super) fn waiting_after(&self, number: JobNumber) -> Option<JobNumber> {
-        let mut later = self
-            .waiting
-            .range((Bound::Excluded(number), Bound::Unbounded));
-        later.next().map(|(number, _)| *number)
+    /// The ready job that is next once these have started, with its group concurrency.
+    fn next(&self, started: Started, entries: &Entries) -> Option<(Rank, u32)> {
+        let ordered = self
+            .waiting_after(started.in_order)
+            .and_then(|(number, ready)| {
+                let concurrency = ready?;
+                Some((entries.get(&number)?.1.rank(number), concurrency))
+            });
+        if self.line.is_empty() {
+            return ordered;
+        }
+        let from = started.in_line.map_or(Bound::Unbounded, Bound::Excluded);
+        let unordered = self.line.range((from, Bound::Unbounded)).next();
+        let unordered = unordered.map(|(rank, concurrency)| (*rank, *concurrency));
+        ordered.into_iter().chain(unordered).min()
     }
 
-    /// The job that must start or end before this one can start.
-    pub(super) fn ahead_of(&self, number: JobNumber) -> Option<JobNumber> {
-        let first = self.waiting_after(0).filter(|first| *first != number);
-        first.or_else(|| self.claimed.first().copied())
+    /// The next entry of `waiting`.
+    pub(super) fn waiting_after(&self, number: JobNumber) -> Option<(JobNumber, Option<u32>)> {
+        let later = (Bound::Excluded(number), Bound::Unbounded);
+        let first = self.waiting.range(later).next();
+        first.map(|(number, ready)| (*number, *ready))
     }
 
-    /// The first dead job that blocks the group.
+    /// The job that must start or end before this ready one can start.
+    pub(super) fn ahead_of(&self, number: JobNumber, entries: &Entries) -> Option<JobNumber> {
+        let is_ordered = self.waiting.contains_key(&number);
+        let first = self.waiting.keys().next().copied().filter(|_| is_ordered);
+        let next = self.next(Started::default(), entries);
+        let mut ahead = first.into_iter().chain(next.map(|(rank, _)| rank.number));
+        let ahead = ahead.find(|other| *other != number);
+        ahead.or_else(|| self.claimed.first().copied())
+    }
+
+    /// The first dead job that blocks the group's ordered jobs.
     pub(super) fn halted_by(&self) -> Option<JobNumber> {
         self.halting.first().copied()
     }

@@ -251,7 +251,7 @@ fn runs_of(schedule: &JobSchedule) -> Category {
 }
 
 /// The settings apart from `paused`, with their names in the API.
-fn named_settings(settings: &Queue) -> [(&'static str, u64); 17] {
+fn named_settings(settings: &Queue) -> [(&'static str, u64); 18] {
     let policy = settings.policy.unwrap_or_default();
     let ordering = settings.ordering.unwrap_or_default();
     [
@@ -272,5 +272,6 @@ fn named_settings(settings: &Queue) -> [(&'static str, u64); 17] {
         ("halt_on_dead", ordering.halt_on_dead().into()),
         ("group_concurrency", ordering.group_concurrency().into()),
         ("fair", ordering.fair().into()),
+        ("unordered", ordering.unordered().into()),
     ]
 }

@@ -28,7 +28,10 @@ use super::{
     queue_index::QueueIndex,
     results::Results,
     status::Status,
-    stored::{self, BATCHES, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS, WAITS},
+    stored::{
+        self, BATCH_ENDS, BATCHES, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS,
+        WAITS,
+    },
 };
 
 /// A job's number, never reused within the cluster.
@@ -105,7 +108,7 @@ impl Index {
             index.add_job(record, state);
         }
         for prefix in [
-            QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES,
+            QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES, BATCH_ENDS,
         ] {
             let range = KeyRange::prefix(prefix);
             records
@@ -167,6 +170,9 @@ impl Index {
             self.change_queue(&wait.queue, |queue| {
                 queue.set_wait(revision, wait.is_parked)
             });
+        } else if let Some((revision, name)) = stored::batch_end_of(key) {
+            let end = stored::batch_end(record);
+            self.batches.set_end(name, revision, Some(end));
         } else if let Some(name) = stored::name_after(SCHEDULES, key) {
             self.add_schedule(name, &stored::schedule(record));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
@@ -208,6 +214,8 @@ impl Index {
             self.change_queue(&name, |queue| queue.is_throttled = false);
         } else if let Some(name) = stored::name_after(QUEUES, key) {
             self.change_queue(&name, |queue| queue.settings = None);
+        } else if let Some((revision, name)) = stored::batch_end_of(key) {
+            self.batches.set_end(name, revision, None);
         }
         None
     }
@@ -450,6 +458,10 @@ impl Index {
         self.queue(name).map(QueueIndex::policy).unwrap_or_default()
     }
 
+    pub(super) fn entries(&self) -> &Entries {
+        &self.jobs
+    }
+
     pub(super) fn entry(&self, number: JobNumber) -> Option<&Entry> {
         self.jobs.get(&number).map(|(_, entry)| entry)
     }
@@ -463,7 +475,7 @@ impl Index {
     pub(super) fn is_blocked(&self, number: JobNumber) -> bool {
         let entry = self.entry(number);
         let entry = entry.filter(|entry| entry.status == Status::Ready);
-        entry.is_some_and(|entry| !self.queues[&entry.queue].is_next(entry.rank(number)))
+        entry.is_some_and(|entry| !self.queues[&entry.queue].is_next(number, entry))
     }
 
     /// The key of a job; empty if it has none.

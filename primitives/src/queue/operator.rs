@@ -1,6 +1,10 @@
 //! The commands with which operators reschedule, redrive, cancel and purge jobs.
 
-use conclave_core::{apply_version::SHARED_SPACE_SINCE, ids::LogTime, limits, planted};
+use conclave_core::{
+    apply_version::{ORDERED_DELETES_SINCE, SHARED_SPACE_SINCE},
+    ids::LogTime,
+    limits, planted,
+};
 use conclave_proto::internal::{
     FinishedJob, JobState, QueueDelete, QueuePurge, QueueRedrive, QueueReschedule, job_state::State,
 };
@@ -67,19 +71,11 @@ impl Commands<'_, '_> {
                 }
                 let key = (queue.to_owned(), key.to_owned());
                 growth.keys.insert(key, number);
-                let JobState {
-                    failures,
-                    deaths,
-                    released,
-                    turn,
-                    ..
-                } = self.state(number);
                 JobState {
-                    failures,
-                    deaths,
-                    released,
-                    turn,
-                    ..JobState::default()
+                    attempts: 0,
+                    error: String::new(),
+                    restart: None,
+                    ..self.state(number)
                 }
             }
             _ => restarted(self.state(number)),
@@ -93,7 +89,7 @@ impl Commands<'_, '_> {
             expires_ms: or(self.expires(queue, delay_ms, due_ms), LogTime::MAX),
             ..before
         };
-        if self.context.view().system.apply_version() >= SHARED_SPACE_SINCE {
+        if self.has_version(SHARED_SPACE_SINCE) {
             // The job has reserved the space for its state.
             self.context.gives_back();
         }
@@ -116,6 +112,16 @@ impl Commands<'_, '_> {
     /// Returns the deleted jobs.
     pub(super) fn delete(&mut self, delete: QueueDelete) -> Vec<JobNumber> {
         let mut deleted = distinct(delete.numbers);
+        if self.has_version(ORDERED_DELETES_SINCE) {
+            let is_meant = |status: Status| match status {
+                _ if delete.dead_only => status.is_dead(),
+                // It is too late to cancel it, and its key must keep it from being enqueued again.
+                Status::Done(_) => !delete.claimed,
+                _ => true,
+            };
+            let status = |number| self.index.find(number).map(|(_, status)| status);
+            deleted.retain(|number| status(*number).is_some_and(is_meant));
+        }
         deleted.retain(|number| self.cancel(*number, delete.claimed, true));
         self.record_jobs("cancelled", &deleted);
         deleted
@@ -167,12 +173,8 @@ impl Commands<'_, '_> {
         let up_to = planted!(PurgeNewerJobs, self.newest(), up_to);
         // Retaining so many jobs would evict the results of other queues.
         let cancel = |this: &mut Self, number| this.cancel(number, purge.with_settings, false);
-        // Jobs run between steps. So delete them before the jobs that hold them back.
-        let index = self.index.queue(&purge.queue);
-        let held = index.filter(|_| !purge.dead_only).into_iter();
-        let held = held.flat_map(|index| index.held_between(after, up_to).rev());
-        let held = held.take(self.step_max());
-        let changed = held.filter(|number| cancel(self, *number)).count();
+        let first = self.purged_first(purge, (after, up_to));
+        let changed = first.iter().filter(|it| cancel(self, **it)).count();
         if changed > 0 {
             return Ok(Reply::Stepped {
                 changed,
@@ -180,7 +182,11 @@ impl Commands<'_, '_> {
                 up_to,
             });
         }
-        let order = match index.is_some_and(QueueIndex::has_halted_groups) {
+        let has_blockers = |index: &QueueIndex| match self.has_version(ORDERED_DELETES_SINCE) {
+            true => index.has_groups() && !planted!(DeleteTheBlockerFirst),
+            false => index.has_halted_groups(),
+        };
+        let order = match self.index.queue(&purge.queue).is_some_and(has_blockers) {
             true => Order::NewestFirst,
             false => Order::OldestFirst,
         };
@@ -198,6 +204,29 @@ impl Commands<'_, '_> {
                 .delete(&stored::totals_key(&purge.queue));
         }
         Ok(reply)
+    }
+
+    /// One step's worth of the jobs that must [go before](super::deletion) those of the others that
+    /// hold them back: held jobs, and then all unclaimed ones if claimed ones are purged too.
+    fn purged_first(
+        &self,
+        purge: &QueuePurge,
+        (after, up_to): (JobNumber, JobNumber),
+    ) -> Vec<JobNumber> {
+        let Some(index) = self.index.queue(&purge.queue).filter(|_| !purge.dead_only) else {
+            return Vec::new();
+        };
+        let held = Vec::from_iter(index.held_between(after, up_to).take(self.step_max()));
+        let ends_claims = purge.with_settings && (1..index.len()).contains(&index.counts().claimed);
+        if !(held.is_empty() && ends_claims && self.has_version(ORDERED_DELETES_SINCE)) {
+            return held;
+        }
+        let is_unclaimed = |number: &JobNumber| {
+            let found = self.index.find(*number);
+            found.is_some_and(|(_, status)| !status.is_claimed())
+        };
+        let newest_first = index.jobs_between(after, up_to, None).rev();
+        Vec::from_iter(newest_first.filter(is_unclaimed).take(self.step_max()))
     }
 
     /// How many jobs one step changes. Leaves time for the other commands of this entry.

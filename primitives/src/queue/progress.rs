@@ -84,7 +84,8 @@ pub(super) fn batch_of(queue: &str) -> Option<&str> {
 }
 
 fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<BatchInfo> {
-    let batch = index.batches.get(name)?;
+    let batch = index.batches.get(name);
+    let batch = batch.filter(|it| it.counts.sum() + it.waiter_count() > 0)?;
     let record = view.records.get(&stored::batch_key(name));
     let record = record.map(stored::batch).unwrap_or_default();
     Some(BatchInfo {
@@ -94,7 +95,7 @@ fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<BatchInfo> {
         cancelled: record.cancelled,
         held: batch.held_members,
         first_dead: batch.dead.first().copied(),
-        awaited_by: batch.waiters.len(),
+        awaited_by: batch.waiter_count(),
     })
 }
 
@@ -135,12 +136,14 @@ pub(super) fn obstacles(
 ) -> Option<JobObstacles> {
     let entry = index.entry(number)?;
     let group = index.queue(&entry.queue)?.group(entry.group());
-    let has_to_start = entry.status.is_waiting() || entry.is_halting();
+    let has_to_start = (entry.status.is_waiting() && !entry.is_unordered()) || entry.is_halting();
     let halted_by = group.and_then(|group| group.halted_by());
     let blocking = group.filter(|_| index.is_blocked(number));
     let obstacles = JobObstacles {
         held_for: entry.held_for().map(|(_, name)| name.to_owned()).collect(),
-        behind: blocking.and_then(|it| it.ahead_of(number)).unwrap_or(0),
+        behind: blocking
+            .and_then(|it| it.ahead_of(number, index.entries()))
+            .unwrap_or(0),
         halted_by: halted_by
             .filter(|dead| has_to_start && *dead <= number)
             .unwrap_or(0),

@@ -311,6 +311,7 @@ pub(super) fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Opti
     let state = record.map(stored::state).unwrap_or_default();
     let job = Job {
         obstacles: obstacles(index, number, &state),
+        awaited: state.awaited,
         ..with_defaults(job, index.policy(queue))
     };
     let token = match &state.state {

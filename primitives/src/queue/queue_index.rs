@@ -11,13 +11,11 @@ use conclave_proto::internal::{Queue, QueueObstacles, QueueOrdering, QueuePolicy
 use super::{
     cost,
     entry::{Entry, Rank},
-    group::Group,
+    group::{Group, Started},
     index::{Entries, JobNumber},
+    ready::Ready,
     status::{Counts, Stage, Status},
 };
-
-/// How many priorities are examined to find a queue's oldest ready job.
-const PRIORITIES_SCANNED_MAX: usize = 64;
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct QueueIndex {
@@ -25,12 +23,12 @@ pub(super) struct QueueIndex {
     pub(super) settings: Option<Queue>,
     jobs: BTreeSet<JobNumber>,
     /// The jobs that can be claimed, of each group only the next.
-    ready: BTreeSet<Rank>,
+    ready: Ready,
     /// Boxed, since a map allocates room for eleven values at once.
     groups: BTreeMap<String, Box<Group>>,
     halted_groups: u64,
-    /// Live jobs that wait for a batch.
-    held: BTreeSet<JobNumber>,
+    /// Live jobs that wait for a batch, by [`Entry::joined_late`].
+    held: [BTreeSet<JobNumber>; 2],
     /// Jobs by key, excluding dead jobs that have given theirs up.
     keys: BTreeMap<String, JobNumber>,
     /// The jobs of each [`Stage`].
@@ -77,7 +75,7 @@ impl QueueIndex {
             self.keys.insert(entry.key().to_owned(), number);
         }
         if entry.is_held() && entry.status.is_live() {
-            self.held.insert(number);
+            self.held[usize::from(entry.joined_late())].insert(number);
         }
         if Group::includes(entry) {
             self.change_group(entry.group(), entries, |group| group.insert(number, entry));
@@ -100,11 +98,11 @@ impl QueueIndex {
         if self.keys.get(entry.key()) == Some(&number) {
             self.keys.remove(entry.key());
         }
-        self.held.remove(&number);
+        self.held[usize::from(entry.joined_late())].remove(&number);
         if Group::includes(entry) {
             self.change_group(entry.group(), entries, |group| group.remove(number, entry));
         } else if entry.status == Status::Ready {
-            self.ready.remove(&entry.rank(number));
+            self.ready.remove(entry.rank(number));
         }
     }
 
@@ -118,11 +116,13 @@ impl QueueIndex {
         change(group);
         self.halted_groups += u64::from(group.halted_by().is_some());
         if let Some(before) = group.listed {
-            self.ready.remove(&before);
+            self.ready.remove(before);
         }
-        let head = group.head().and_then(|number| entries.get(&number));
-        group.listed = head.map(|(number, entry)| entry.rank(*number));
-        self.ready.extend(group.listed);
+        let head = group.startable(Started::default(), entries);
+        group.listed = head.map(|rank| rank.after(group.turn()));
+        if let Some(rank) = group.listed {
+            self.ready.insert(rank);
+        }
         if group.is_empty() {
             self.groups.remove(name);
         }
@@ -157,13 +157,17 @@ impl QueueIndex {
         ordering.unwrap_or_default()
     }
 
+    pub(super) fn has_groups(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
     pub(super) fn has_halted_groups(&self) -> bool {
         self.halted_groups > 0
     }
 
     pub(super) fn obstacles(&self) -> QueueObstacles {
         QueueObstacles {
-            held: self.held.len() as u64,
+            held: self.held.iter().map(|it| it.len() as u64).sum(),
             halted_groups: self.halted_groups,
             first_dead: 0,
         }
@@ -228,7 +232,7 @@ impl QueueIndex {
 
     /// The jobs that can be claimed now, in order. Of each group it has only the next.
     pub(super) fn ready(&self) -> impl Iterator<Item = Rank> {
-        self.ready.iter().copied()
+        self.ready.iter()
     }
 
     pub(super) fn with_key(&self, key: &str) -> Option<JobNumber> {
@@ -245,8 +249,11 @@ impl QueueIndex {
     }
 
     /// Whether a ready job can be claimed, rather than being blocked by its group or held.
-    pub(super) fn is_next(&self, rank: Rank) -> bool {
-        self.ready.contains(&rank)
+    pub(super) fn is_next(&self, number: JobNumber, entry: &Entry) -> bool {
+        match self.group(entry.group()) {
+            Some(group) => group.listed.is_some_and(|rank| rank.number == number),
+            None => !entry.is_held(),
+        }
     }
 
     /// The number of jobs of any status.
@@ -283,27 +290,20 @@ impl QueueIndex {
         between(jobs, after, up_to)
     }
 
-    /// The held jobs with numbers in `(after, up_to]`.
+    /// The held jobs with numbers in `(after, up_to]`, in the [order](super::deletion) in which to
+    /// delete them.
     pub(super) fn held_between(
         &self,
         after: JobNumber,
         up_to: JobNumber,
-    ) -> impl DoubleEndedIterator<Item = JobNumber> {
-        between(&self.held, after, up_to)
+    ) -> impl Iterator<Item = JobNumber> {
+        let [early, late] = &self.held;
+        let early = between(early, after, up_to).rev();
+        early.chain(between(late, after, up_to))
     }
 
-    /// The oldest of the jobs that are next in the highest priorities.
     pub(super) fn oldest_ready(&self) -> Option<JobNumber> {
-        let mut first = self.ready.first().copied();
-        let mut oldest = None;
-        for _ in 0..PRIORITIES_SCANNED_MAX {
-            let Some(rank @ Rank { number, .. }) = first else {
-                break;
-            };
-            oldest = Some(oldest.map_or(number, |oldest: JobNumber| oldest.min(number)));
-            first = self.ready.range(rank.end_of_priority()..).next().copied();
-        }
-        oldest
+        self.ready.oldest()
     }
 }
 

@@ -3,6 +3,7 @@
 //! The job's record is overwritten at once, even during a claim, whose state only notes a restart.
 //! So the end of a session, which can rewrite nothing but that state, adopts the new body like any
 //! other end of a claim. A worker that repeats its take meanwhile gets the new body one run early.
+//! For the same reason, it is the replacement that moves a claimed job to the back of its queue.
 
 use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::{
@@ -44,6 +45,8 @@ impl Commands<'_, '_> {
             after: old.after,
             halt_on_dead: old.halt_on_dead,
             group_concurrency: old.group_concurrency,
+            unordered: old.unordered,
+            even_if_failed: old.even_if_failed,
             // Earlier callers may be waiting for the result.
             result_kept_ms: old.result_kept_ms.max(new.result_kept_ms),
             ..new
@@ -68,8 +71,9 @@ impl Commands<'_, '_> {
         } else if !planted!(LoseAReplacement) {
             // It cannot start before the claim ends, however long that takes.
             state.expires_ms = LogTime::MAX;
-            let claim = self.context.records.get(&stored::state_key(number));
-            self.write(number, &state, claim.and_then(|claim| claim.lease));
+            // A job that is replaced during each run would otherwise starve all others.
+            state.turn = self.turn_at_the_back().or(state.turn);
+            self.rewrite_claimed(number, &state);
         }
         Ok(())
     }

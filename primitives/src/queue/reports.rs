@@ -96,8 +96,9 @@ impl Commands<'_, '_> {
         // Most jobs leave nothing behind, and need not be decoded again.
         let policy = self.index.policy(&entry.queue);
         let may_be_retained = entry.has_key_or_result || policy.result_kept_ms() != 0;
-        if !(may_be_retained && self.retain(number, state, ack)) {
-            self.delete_one(number, growth);
+        match may_be_retained && self.retain(number, state, ack) {
+            true => self.leave_group(entry),
+            false => self.delete_one(number, growth),
         }
         Ok(())
     }
@@ -121,6 +122,7 @@ impl Commands<'_, '_> {
         let state = JobState {
             state: Some(State::DoneUntilMs(after(self.context.now(), kept_ms))),
             error: String::new(),
+            group_turn: None,
             ..state
         };
         let rest = Job {

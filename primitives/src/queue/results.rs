@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use conclave_core::{ids::Revision, keyspace::Record, limits, planted};
+use conclave_core::{
+    apply_version::EVICTIONS_BY_SIZE_SINCE, ids::Revision, keyspace::Record, limits, planted,
+};
 use conclave_proto::internal::{FinishedJob, Job};
 use prost::Message as _;
 
@@ -91,6 +93,12 @@ impl Commands<'_, '_> {
             }
             _ => share,
         });
+        // Otherwise results would fit one by one, but not when a client merges their reports.
+        let needed = match self.has_version(EVICTIONS_BY_SIZE_SINCE) {
+            true => (self.turnover.added_bytes + bytes).div_ceil(limits::RECORD_OVERHEAD_BYTES),
+            false => 0,
+        };
+        let evicted_max = limits::RESULTS_EVICTED_MAX + needed as usize;
         let turnover = &mut self.turnover;
         let fits =
             |it: &ResultChanges| results.bytes + it.added_bytes + bytes - it.freed_bytes <= budget;
@@ -98,7 +106,7 @@ impl Commands<'_, '_> {
         for oldest in results.oldest_first.range(newer) {
             // A result that can never fit must not evict the others.
             let is_in_vain = bytes > budget && results.bytes - turnover.freed_bytes <= share;
-            if fits(turnover) || is_in_vain || turnover.evicted == limits::RESULTS_EVICTED_MAX {
+            if fits(turnover) || is_in_vain || turnover.evicted >= evicted_max {
                 break;
             }
             let key = stored::result_key(oldest.1);

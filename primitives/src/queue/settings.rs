@@ -54,6 +54,7 @@ pub(super) fn effective_settings(settings: Queue, apply_version: u32) -> Queue {
             halt_on_dead: Some(ordering.halt_on_dead()),
             group_concurrency: Some(ordering.group_concurrency().max(1)),
             fair: Some(ordering.fair()),
+            unordered: Some(ordering.unordered()),
         }),
         obstacles: None,
     }
@@ -119,6 +120,8 @@ fn merged(new: Queue, old: Queue) -> Queue {
             halt_on_dead: new.halt_on_dead.or(old.halt_on_dead),
             group_concurrency: new.group_concurrency.or(old.group_concurrency),
             fair: new.fair.or(old.fair),
+            // Turning it off is allowed during an upgrade, when old members would not store that.
+            unordered: new.unordered.or(old.unordered).filter(|is_on| *is_on),
         }
     };
     Queue {

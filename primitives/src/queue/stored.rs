@@ -12,6 +12,7 @@
 //! | `job-totals/NAME` | counters for the jobs that have left a queue |
 //! | `job-result/NUMBER` | a retained finished job, with its result |
 //! | `job-batch/NAME` | the progress of a batch that has unfinished jobs |
+//! | `job-batch-end/REVISION NAME` | how a batch ended, until its waiters are released |
 //! | `job-number` | the highest job number issued |
 //!
 //! Numbers, revisions and times are 8 bytes, big-endian.
@@ -23,8 +24,8 @@ use conclave_core::{
     limits,
 };
 use conclave_proto::internal::{
-    FinishedJob, Job, JobBatch, JobNumber, JobSchedule, JobState, JobWaiter, Queue, QueueTotals,
-    job_state::State,
+    BatchEnd, FinishedJob, Job, JobBatch, JobNumber, JobSchedule, JobState, JobWaiter, Queue,
+    QueueTotals, job_state::State,
 };
 use prost::Message;
 
@@ -42,6 +43,7 @@ const RATES: &[u8] = b"job-rate/";
 pub(super) const TOTALS: &[u8] = b"job-totals/";
 pub(super) const RESULTS: &[u8] = b"job-result/";
 pub(super) const BATCHES: &[u8] = b"job-batch/";
+pub(super) const BATCH_ENDS: &[u8] = b"job-batch-end/";
 pub(super) const NEWEST: &[u8] = b"job-number";
 
 pub(super) fn queue_key(name: &str) -> Bytes {
@@ -93,6 +95,17 @@ pub(super) fn batch_key(name: &str) -> Bytes {
     [BATCHES, name.as_bytes()].concat().into()
 }
 
+pub(super) fn batch_end_key(revision: Revision, name: &str) -> Bytes {
+    let key = [BATCH_ENDS, &revision.to_be_bytes(), name.as_bytes()];
+    key.concat().into()
+}
+
+/// The revision and the batch, if this is such a key.
+pub(super) fn batch_end_of(key: &[u8]) -> Option<(Revision, &str)> {
+    let (revision, name) = key.strip_prefix(BATCH_ENDS)?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*revision), str::from_utf8(name).ok()?))
+}
+
 /// The number at the end of a key.
 pub(super) fn number(key: &[u8]) -> u64 {
     let digits = key.last_chunk().expect("these keys end with a number");
@@ -140,6 +153,10 @@ pub(super) fn batch(record: &Record) -> JobBatch {
     decoded(record)
 }
 
+pub(super) fn batch_end(record: &Record) -> BatchEnd {
+    decoded(record)
+}
+
 pub(super) fn newest(record: Option<&Record>) -> u64 {
     record.map_or(0, |record| decoded::<JobNumber>(record).newest)
 }
@@ -169,6 +186,8 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
         FinishedJob::decode(value).is_ok()
     } else if named(BATCHES) {
         JobBatch::decode(value).is_ok()
+    } else if batch_end_of(key).is_some() {
+        BatchEnd::decode(value).is_ok()
     } else if named(TOTALS) {
         QueueTotals::decode(value).is_ok()
     } else if named(THROTTLES) || named(RATES) {

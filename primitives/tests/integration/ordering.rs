@@ -1,6 +1,7 @@
 //! Tests halting, group concurrency, fairness, batches, replacing, and attempts per job.
 
 mod model;
+mod operations;
 
 use conclave_core::{limits, machine::Machine as _};
 use conclave_primitives::{
@@ -65,6 +66,7 @@ fn ordered(halts: bool, concurrency: u32, fair: bool) -> Queue {
             halt_on_dead: Some(halts),
             group_concurrency: Some(concurrency),
             fair: Some(fair),
+            unordered: None,
         }),
         ..Queue::default()
     }

@@ -212,14 +212,7 @@ impl World {
                 claimed,
             } => self.reschedule(session, *number, *delay_ms, *claimed),
             Action::Redrive => self.redrive(queue, session),
-            Action::Delete(number, claimed) => {
-                let (numbers, claimed) = (vec![*number], *claimed && self.has_policies);
-                let delete = Command::Delete(QueueDelete { numbers, claimed });
-                let (outcome, applied) = self.run(session, delete);
-                let is_it = |job: &Job| job.number == *number && (claimed || !job.is_claimed());
-                assert_eq!(done(outcome), Ok(self.cancel(true, is_it)));
-                self.assert_handed_over(applied, Vec::new());
-            }
+            Action::Delete(number, claimed) => self.delete(session, *number, *claimed),
             Action::Purge { dead_only, whole } => self.purge(queue, session, *dead_only, *whole),
             Action::End(reason) => self.end_session(session, *reason),
             Action::Pass(ms) => self.pass(*ms),
@@ -340,6 +333,26 @@ impl World {
         self.assert_handed_over(applied, Vec::new());
     }
 
+    fn is_at_version_7(&self) -> bool {
+        self.driver.state.system().apply_version() >= 7
+    }
+
+    fn delete(&mut self, session: usize, number: JobNumber, claimed: bool) {
+        let claimed = claimed && self.has_policies;
+        let delete = Command::Delete(QueueDelete {
+            numbers: vec![number],
+            claimed,
+            dead_only: false,
+        });
+        let (outcome, applied) = self.run(session, delete);
+        let spares_done = claimed && self.is_at_version_7();
+        let is_spared =
+            |job: &Job| (spares_done && job.is_done()) || (!claimed && job.is_claimed());
+        let is_it = |job: &Job| job.number == number && !is_spared(job);
+        assert_eq!(done(outcome), Ok(self.cancel(true, is_it)));
+        self.assert_handed_over(applied, Vec::new());
+    }
+
     fn purge(&mut self, queue: &'static str, session: usize, dead_only: bool, whole: bool) {
         let purge = Command::Purge(QueuePurge {
             queue: queue.to_owned(),
@@ -347,6 +360,16 @@ impl World {
             with_settings: whole,
             ..QueuePurge::default()
         });
+        let has = |is_claimed| {
+            let mut jobs = self.jobs.iter().filter(|job| job.queue == queue);
+            jobs.any(|job| job.is_claimed() == is_claimed)
+        };
+        // The claimed jobs then go in a step of their own.
+        if whole && self.is_at_version_7() && has(true) && has(false) {
+            let (_, applied) = self.run(session, purge.clone());
+            self.cancel(false, |job| job.queue == queue && !job.is_claimed());
+            self.assert_handed_over(applied, Vec::new());
+        }
         let (outcome, applied) = self.run(session, purge);
         let is_purged = |job: &Job| {
             let may = !job.is_claimed() && (!dead_only || job.is_dead());

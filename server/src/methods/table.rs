@@ -52,6 +52,7 @@ macro_rules! with_methods {
                 QueueWaitClaims "Queue/WaitClaims"   [Permissions BySize  ForClaims Routine]    queue::wait_claims,
                 QueueShowBatch "Queue/ShowBatch"     [Permissions BySize  Never     Routine]    queue::show_batch,
                 QueueRunSchedule "Queue/RunSchedule" [Permissions BySize  Never     Recorded]   queue::run_schedule,
+                QueueRank "Queue/Rank"               [Permissions BySize  Never     Routine]    queue::rank,
                 KeysWrite "Keys/Write"               [Permissions BySize  Never     Routine]    keys::write,
                 KeysNext "Keys/Next"                 [Permissions BySize  Never     Routine]    keys::next,
                 OracleGet "Oracle/Get"               [Permissions BySize  Never     Routine]    oracle::get,

@@ -249,6 +249,7 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
     ),
     ("conclave.v1.Queue/List", r#"{"queue":"NAME"}"#, BY_NAME),
     ("conclave.v1.Queue/Show", r#"{"queue":"NAME"}"#, BY_NAME),
+    ("conclave.v1.Queue/Rank", r#"{"numbers":["JOB"]}"#, OWNER),
     ("conclave.v1.Queue/ShowBatch", r#"{"name":"NAME"}"#, BY_NAME),
     (
         "conclave.v1.Queue/Submit",

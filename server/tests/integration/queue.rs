@@ -193,6 +193,7 @@ async fn a_job_that_fails_too_often_stays_dead_until_it_is_rescheduled() {
     assert_eq!(rescheduled.into_inner().numbers, numbers);
     let delete = v1::DeleteJobsRequest {
         numbers: numbers.clone(),
+        dead_only: false,
     };
     let deleted = client.queues().delete(delete).await.unwrap().into_inner();
     assert_eq!(deleted.numbers, numbers);
@@ -638,7 +639,10 @@ async fn one_call_waits_for_any_of_several_claims_to_end() {
         let numbers = vec![numbers[1]];
         (worker
             .queues
-            .cancel(v1::DeleteJobsRequest { numbers })
+            .cancel(v1::DeleteJobsRequest {
+                numbers,
+                dead_only: false,
+            })
             .await)
             .unwrap();
     };

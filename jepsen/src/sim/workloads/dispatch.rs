@@ -1,6 +1,7 @@
 //! The dispatch workload: workers of a fair queue wait for jobs, and extend their claims as a stream
 //! does. A worker whose call ends without a response also plays the member's part, and reports
-//! that, which parks the wait. It retries later. The replay checks the effects.
+//! that, which parks the wait. It retries later. Jobs also expire and are cancelled. The replay
+//! checks the effects.
 
 use conclave_core::{ids::SessionId, replica::AnswerBody};
 use conclave_primitives::{
@@ -8,8 +9,8 @@ use conclave_primitives::{
     queue::{Reply as QueueReply, Taken},
 };
 use conclave_proto::internal::{
-    JobClaim, JobExtension, JobNack, NewJob, Queue, QueueCommand, QueueConfigure, QueueFinish,
-    QueueOrdering, QueuePark, QueuePut, QueueTake, Request, queue_command::Command,
+    JobClaim, JobExtension, JobNack, NewJob, Queue, QueueCommand, QueueConfigure, QueueDelete,
+    QueueFinish, QueueOrdering, QueuePark, QueuePut, QueueTake, Request, queue_command::Command,
 };
 
 use crate::{
@@ -40,6 +41,8 @@ pub(crate) struct DispatchClient {
     /// The call whose end has yet to be reported.
     closed: Option<QueuePark>,
     claims: Vec<JobClaim>,
+    /// Its latest jobs, of which it cancels some.
+    enqueued: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,6 +62,7 @@ impl DispatchClient {
             request: 1,
             closed: None,
             claims: Vec::new(),
+            enqueued: Vec::new(),
         }
     }
 
@@ -80,6 +84,13 @@ impl DispatchClient {
                 Operation::JobPut,
                 Command::Put(QueuePut { jobs: vec![job] }),
             ));
+        }
+        if self.enqueued.len() > 2 && context.rng.chance(200_000) {
+            let delete = QueueDelete {
+                numbers: Vec::from_iter(self.enqueued.drain(..self.enqueued.len() - 2).next_back()),
+                ..QueueDelete::default()
+            };
+            return Some((Operation::JobCancelled, Command::Delete(delete)));
         }
         let claim = *self.claims.first()?;
         if context.rng.chance(400_000) {
@@ -171,9 +182,10 @@ pub(crate) fn report(claim: JobClaim, report: Report) -> Command {
     Command::Finish(finish)
 }
 
-fn set_up() -> Command {
+fn set_up(context: &mut SimContext) -> Command {
     let ordering = QueueOrdering {
         fair: Some(true),
+        group_concurrency: Some(context.rng.between(1, 2) as u32),
         ..QueueOrdering::default()
     };
     Command::Configure(QueueConfigure {
@@ -182,6 +194,8 @@ fn set_up() -> Command {
             attempts_max: Some(1_000),
             backoff_ms: Some(10),
             jobs_max: Some(12),
+            waiting_ms_max: Some(1_500),
+            dead_ms_max: Some(100),
             ordering: Some(ordering),
             ..Queue::default()
         }),
@@ -198,7 +212,7 @@ impl Paced for DispatchClient {
     fn begin(&mut self, context: &mut SimContext) {
         self.pace.maybe_switch_server(context);
         let (kind, chosen, about) = if !self.is_set_up {
-            (RequestKind::SetUp, set_up(), CallInfo::Other)
+            (RequestKind::SetUp, set_up(context), CallInfo::Other)
         } else if let Some(call) = self.closed.take() {
             let kind = RequestKind::Other(Operation::WaitParked);
             (kind, Command::Park(call), CallInfo::Meddling)
@@ -230,7 +244,15 @@ impl Paced for DispatchClient {
                 self.session = Some(session.0);
             }
             (RequestKind::SetUp, Some(_)) => self.is_set_up = true,
-            (RequestKind::Other(operation), Some(_)) => context.did(operation),
+            (RequestKind::Other(operation), Some((_, body))) => {
+                if let AnswerBody::Machine(Ok(coordinator::Reply::Queue(QueueReply::Numbers(put)))) =
+                    body
+                    && operation == Operation::JobPut
+                {
+                    self.enqueued.extend(put.all);
+                }
+                context.did(operation);
+            }
             _ => {}
         }
     }

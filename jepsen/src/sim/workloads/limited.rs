@@ -177,6 +177,7 @@ fn body(what: RequestKind) -> CallBody {
             return command(Command::Delete(QueueDelete {
                 numbers,
                 claimed: true,
+                dead_only: false,
             }));
         }
         RequestKind::Show(claim, _) => return read(Query::Numbers(vec![claim.number])),

@@ -71,6 +71,7 @@ impl OrderedClient {
             halt_on_dead: Some(self.halts),
             group_concurrency: Some(concurrency(self.halts)),
             fair: Some(!self.halts),
+            unordered: None,
         };
         Command::Configure(QueueConfigure {
             queue: self.queue(),

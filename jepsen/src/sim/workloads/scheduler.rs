@@ -100,6 +100,7 @@ fn follow_up(found: QueryResult, context: &mut SimContext) -> Option<Command> {
             Some(Command::Delete(QueueDelete {
                 numbers,
                 claimed: false,
+                dead_only: false,
             }))
         }
         _ => None,

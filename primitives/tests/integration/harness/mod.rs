@@ -5,6 +5,7 @@ use conclave_core::{
     checkpoint::{Reader, records},
     ids::{LogTime, SessionId},
     keyspace::KeyRange,
+    limits,
     machine::{Machine as _, Outcome},
     replica::{Answer, AnswerBody},
     space::Space,
@@ -16,8 +17,8 @@ use conclave_primitives::{
     coordinator, queue,
 };
 use conclave_proto::internal::{
-    Caller, Command, Entry, ExpireSessions, OpenSession, Origin, QueueCommand, RaiseApplyVersion,
-    Stamp, command, queue_command,
+    Caller, Command, Compare, Entry, ExpireSessions, OpenSession, Origin, Put, QueueCommand,
+    RaiseApplyVersion, Stamp, Txn, command, compare::Target, queue_command,
 };
 use prost::Message as _;
 
@@ -64,15 +65,41 @@ impl Driver {
         &mut self,
         command: queue_command::Command,
     ) -> Result<queue::Reply, queue::Rejection> {
-        let command = QueueCommand {
+        self.queue_after(None, command)
+    }
+
+    /// The same in an entry that has used up its work, so that a step changes only one job.
+    pub(crate) fn queue_when_busy(
+        &mut self,
+        command: queue_command::Command,
+    ) -> Result<queue::Reply, queue::Rejection> {
+        self.run(command::Body::Put(Put {
+            key: "k".into(),
+            ..Put::default()
+        }));
+        let compare = Compare {
+            key: "k".into(),
+            end: "l".into(),
+            target: Some(Target::Version(0)),
+            ..Compare::default()
+        };
+        let work = Txn {
+            compares: vec![compare; limits::ENTRY_KEYS_MAX],
+            ..Txn::default()
+        };
+        self.queue_after(Some(command::Body::Txn(work)), command)
+    }
+
+    fn queue_after(
+        &mut self,
+        before: Option<command::Body>,
+        command: queue_command::Command,
+    ) -> Result<queue::Reply, queue::Rejection> {
+        let body = coordinator::command(QueueCommand {
             command: Some(command),
             ..QueueCommand::default()
-        };
-        match self
-            .run(coordinator::command(command))
-            .outcome
-            .map(|it| it.body)
-        {
+        });
+        match self.run_after(before, None, body).outcome.map(|it| it.body) {
             Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply)))) => Ok(reply),
             Outcome::Done(AnswerBody::Machine(Err(coordinator::Rejection::Queue(why)))) => {
                 Err(why.into())
@@ -108,6 +135,15 @@ impl Driver {
     }
 
     pub(crate) fn run_as(&mut self, caller: Option<Caller>, body: command::Body) -> Step {
+        self.run_after(None, caller, body)
+    }
+
+    fn run_after(
+        &mut self,
+        before: Option<command::Body>,
+        caller: Option<Caller>,
+        body: command::Body,
+    ) -> Step {
         let origin = Origin {
             node: 1,
             boot: 1,
@@ -119,7 +155,11 @@ impl Driver {
             body: Some(body),
             caller,
         };
-        let mut applied = self.apply(vec![command]);
+        let before = before.map(|body| Command {
+            body: Some(body),
+            ..Command::default()
+        });
+        let mut applied = self.apply(before.into_iter().chain([command]).collect());
         let (_, outcome) = applied.outcomes.pop().expect("each command has an outcome");
         Step { outcome, applied }
     }

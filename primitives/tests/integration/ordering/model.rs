@@ -1,25 +1,29 @@
-//! A naive model of one ordered queue: a list of jobs, in which a held job names the batches that
-//! it awaits. The driver restores the state from a checkpoint after every command.
+//! Compares one ordered queue with a model. The driver restores the state from a checkpoint after
+//! every command.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+mod rules;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use conclave_core::{ids::SessionId, machine::Outcome, replica::AnswerBody};
+use conclave_core::{ids::SessionId, keyspace::KeyRange, machine::Outcome, replica::AnswerBody};
 use conclave_primitives::{
     coordinator,
     queue::{Conflict, JobNumber, Query, QueryResult, Reply, Taken, Which},
 };
 use conclave_proto::internal::{
-    JobClaim, JobNack, NewJob, Queue, QueueCommand, QueueDelete, QueueFinish, QueueRedrive,
-    queue_command::Command,
+    BatchCounts, JobClaim, JobNack, NewJob, Queue, QueueCommand, QueueDelete, QueueFinish,
+    QueueOrdering, QueuePurge, QueueRedrive, queue_command::Command,
 };
 use proptest::prelude::*;
 
-use super::{QUEUE, claim, configure, job, ordered, put, try_take};
+use self::rules::{ATTEMPTS_MAX, End, Job, Model, Settings};
+use super::{QUEUE, claim, configure, job, put, try_take};
 use crate::harness::Driver;
 
-const ATTEMPTS_MAX: u32 = 2;
 const BATCHES: [&str; 3] = ["x", "y", "z"];
+/// The time between two actions. It ends all backoffs, and no other time is a multiple of it.
+const STEP_MS: u64 = 100;
 
 #[derive(Clone, Debug)]
 enum Action {
@@ -27,218 +31,49 @@ enum Action {
     Take(u32),
     /// Ends one of the claims, and enqueues jobs in the same command.
     Finish(usize, End, Vec<NewJob>),
-    Configure {
-        halts: bool,
-        concurrency: u32,
-    },
-    Cancel(usize),
+    Configure(Settings),
+    /// Cancels the jobs whose positions have a bit, in one command.
+    Cancel(u32),
+    /// The same, one job per command.
+    CancelInSteps(u32),
+    /// Purges one job per step, with or without the claimed ones.
+    Purge(bool),
     Redrive,
     LoseWorker,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum End {
-    Ack,
-    Fail,
-    Bury,
-    Release,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Status {
-    Waiting,
-    Claimed { claim: JobClaim, is_replaced: bool },
-    Dead,
-}
-
-#[derive(Clone, Debug)]
-struct Job {
-    number: JobNumber,
-    /// `after` has only the batches that it still awaits.
-    new: NewJob,
-    status: Status,
-    attempts: u32,
-    halts: bool,
-    concurrency: usize,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Model {
-    jobs: Vec<Job>,
-    newest: JobNumber,
-    halts: bool,
-    concurrency: usize,
-}
-
-impl Job {
-    fn claim(&self) -> Option<JobClaim> {
-        match self.status {
-            Status::Claimed { claim, .. } => Some(claim),
-            _ => None,
-        }
-    }
-
-    /// Whether it blocks its group.
-    fn counts(&self) -> bool {
-        self.status != Status::Dead || self.halts
-    }
-
-    fn restart(&mut self) {
-        (self.status, self.attempts) = (Status::Waiting, 0);
-    }
-}
-
-impl Model {
-    fn may_start(&self, job: &Job) -> bool {
-        let is_peer = |it: &&Job| !job.new.group.is_empty() && it.new.group == job.new.group;
-        let peers = self.jobs.iter().filter(is_peer).filter(|it| it.counts());
-        let (claimed, waiting): (Vec<_>, Vec<_>) = peers.partition(|it| it.claim().is_some());
-        job.status == Status::Waiting
-            && job.new.after.is_empty()
-            && waiting.iter().all(|it| it.number >= job.number)
-            && claimed.len() < job.concurrency
-            && claimed.iter().all(|it| it.concurrency > 1)
-    }
-
-    fn next(&self) -> Option<JobNumber> {
-        let startable = self.jobs.iter().filter(|job| self.may_start(job));
-        let next = startable.min_by_key(|job| (Reverse(job.new.priority), job.number));
-        next.map(|job| job.number)
-    }
-
-    fn holder(&self, key: &str) -> Option<usize> {
-        let keeps_key = |job: &Job| job.counts() || job.new.replace;
-        let holds = |job: &Job| !key.is_empty() && job.new.key == key && keeps_key(job);
-        self.jobs.iter().position(holds)
-    }
-
-    fn put(&mut self, new: &NewJob) -> JobNumber {
-        let Some(at) = self.holder(&new.key) else {
-            self.newest += 1;
-            self.jobs.push(Job {
-                number: self.newest,
-                new: new.clone(),
-                status: Status::Waiting,
-                attempts: 0,
-                halts: self.halts && !new.group.is_empty(),
-                concurrency: self.concurrency,
-            });
-            return self.newest;
-        };
-        let job = &mut self.jobs[at];
-        if new.replace {
-            (job.new.body, job.new.attempts_max) = (new.body.clone(), new.attempts_max);
-            job.new.replace = true;
-            match &mut job.status {
-                Status::Claimed { is_replaced, .. } => *is_replaced = true,
-                _ => job.restart(),
-            }
-        }
-        job.number
-    }
-
-    fn end(&mut self, number: JobNumber, end: End) {
-        let at = self.jobs.iter().position(|it| it.number == number).unwrap();
-        let job = &mut self.jobs[at];
-        let max = match job.new.attempts_max {
-            0 => ATTEMPTS_MAX,
-            max => max,
-        };
-        match end {
-            _ if matches!(
-                job.status,
-                Status::Claimed {
-                    is_replaced: true,
-                    ..
-                }
-            ) =>
-            {
-                job.restart()
-            }
-            End::Ack => drop(self.jobs.remove(at)),
-            End::Fail if job.attempts < max => job.status = Status::Waiting,
-            End::Fail | End::Bury => job.status = Status::Dead,
-            End::Release => (job.status, job.attempts) = (Status::Waiting, job.attempts - 1),
-        }
-    }
-
-    fn redrive(&mut self) {
-        for at in 0..self.jobs.len() {
-            let holder = self.holder(&self.jobs[at].new.key);
-            if self.jobs[at].status == Status::Dead && holder.is_none_or(|it| it == at) {
-                self.jobs[at].restart();
-            }
-        }
-    }
-
-    /// Ends a command: nobody awaits a batch without jobs any longer.
-    fn release(&mut self) {
-        let unfinished: BTreeSet<_> = self.jobs.iter().map(|it| it.new.batch.clone()).collect();
-        for job in &mut self.jobs {
-            job.new.after.retain(|name| unfinished.contains(name));
-        }
-    }
-
-    /// Whether some jobs wait for each other.
-    fn has_cycle(&self) -> bool {
-        let mut rest = self.clone();
-        while let Some(at) = rest.jobs.iter().position(|it| it.new.after.is_empty()) {
-            rest.jobs.remove(at);
-            rest.release();
-        }
-        !rest.jobs.is_empty()
-    }
 }
 
 struct World {
     driver: Driver,
     model: Model,
     worker: SessionId,
-    is_fair: bool,
     bodies: u64,
 }
 
 impl World {
-    fn new(is_fair: bool) -> Self {
+    fn new(settings: Settings, is_fair: bool) -> Self {
         let mut driver = Driver::at_version(7);
-        let settings = Queue {
-            attempts_max: Some(ATTEMPTS_MAX),
-            backoff_ms: Some(1),
-            ..ordered(false, 1, is_fair)
-        };
-        driver.queue(configure(settings)).unwrap();
-        Self {
+        let mut world = Self {
             worker: driver.open("s", Bytes::new()).unwrap(),
             driver,
-            model: Model {
-                concurrency: 1,
-                ..Model::default()
-            },
-            is_fair,
+            model: Model::new(settings, is_fair),
             bodies: 0,
-        }
+        };
+        world.configure(settings);
+        world
     }
 
     fn step(&mut self, action: Action) {
         let claims = Vec::from_iter(self.model.jobs.iter().filter_map(Job::claim));
         match action {
             Action::Put(jobs) => self.put(None, jobs),
-            Action::Take(max) => self.take(max),
+            Action::Take(max) => drop(self.take(max)),
             Action::Finish(_, _, _) if claims.is_empty() => {}
             Action::Finish(at, end, jobs) => self.put(Some((claims[at % claims.len()], end)), jobs),
-            Action::Configure { halts, concurrency } => {
-                let settings = ordered(halts, concurrency, self.is_fair);
-                self.driver.queue(configure(settings)).unwrap();
-                (self.model.halts, self.model.concurrency) = (halts, concurrency as usize);
-            }
-            Action::Cancel(at) if at < self.model.jobs.len() => {
-                let numbers = vec![self.model.jobs.remove(at).number];
-                let claimed = true;
-                self.driver
-                    .queue(Command::Delete(QueueDelete { numbers, claimed }))
-                    .unwrap();
-            }
-            Action::Cancel(_) => {}
+            Action::Configure(settings) => self.configure(settings),
+            Action::Cancel(bits) => self.cancel(self.chosen(bits)),
+            Action::CancelInSteps(_) | Action::Purge(_) if self.model.has_no_safe_order() => {}
+            Action::CancelInSteps(bits) => self.cancel_in_steps(self.chosen(bits)),
+            Action::Purge(with_settings) => self.purge(with_settings),
             Action::Redrive => {
                 let redrive = QueueRedrive {
                     queue: QUEUE.to_owned(),
@@ -255,10 +90,31 @@ impl World {
                 }
             }
         }
-        self.model.release();
-        // Ends all backoffs, and releases held jobs.
-        self.driver.pass(100);
+        self.pass(STEP_MS);
         self.check();
+    }
+
+    fn pass(&mut self, ms: u64) {
+        self.model.pass(ms);
+        self.driver.pass(ms);
+    }
+
+    fn configure(&mut self, settings: Settings) {
+        let ordering = QueueOrdering {
+            halt_on_dead: Some(settings.halts),
+            group_concurrency: Some(settings.concurrency),
+            fair: Some(self.model.is_fair),
+            unordered: Some(settings.is_unordered),
+        };
+        let all = Queue {
+            attempts_max: Some(ATTEMPTS_MAX),
+            backoff_ms: Some(1),
+            waiting_ms_max: Some(settings.waiting_ms_max),
+            ordering: Some(ordering),
+            ..Queue::default()
+        };
+        self.driver.queue(configure(all)).unwrap();
+        self.model.settings = settings;
     }
 
     fn put(&mut self, report: Option<(JobClaim, End)>, mut jobs: Vec<NewJob>) {
@@ -270,7 +126,7 @@ impl World {
         if let Some((claim, end)) = report {
             model.end(claim.number, end);
         }
-        let numbers = Vec::from_iter(jobs.iter().map(|job| model.put(job)));
+        let numbers = model.put(&jobs);
         let command = match report {
             Some((claim, end)) => finish(claim, end, jobs),
             None => put(jobs),
@@ -284,30 +140,92 @@ impl World {
         self.model = model;
     }
 
-    fn take(&mut self, max: u32) {
+    fn chosen(&self, bits: u32) -> Vec<JobNumber> {
+        let jobs = self.model.jobs.iter().zip(0..u32::BITS);
+        let chosen = jobs.filter(|(_, at)| bits & (1 << at) != 0);
+        chosen.map(|(job, _)| job.number).collect()
+    }
+
+    fn cancel(&mut self, numbers: Vec<JobNumber>) {
+        for number in &numbers {
+            self.model.cancel(*number);
+        }
+        let delete = QueueDelete {
+            numbers,
+            claimed: true,
+            dead_only: false,
+        };
+        self.driver.queue(Command::Delete(delete)).unwrap();
+    }
+
+    fn cancel_in_steps(&mut self, mut numbers: Vec<JobNumber>) {
+        self.take_all_but(&[]);
+        numbers.sort_by_key(|number| self.driver.job(*number).unwrap().deletion_rank());
+        for number in &numbers {
+            self.cancel(vec![*number]);
+            self.take_all_but(&numbers);
+        }
+    }
+
+    fn purge(&mut self, with_settings: bool) {
+        self.take_all_but(&[]);
+        let jobs = self.model.jobs.iter();
+        let doomed = jobs.filter(|job| with_settings || job.claim().is_none());
+        let doomed = Vec::from_iter(doomed.map(|job| job.number));
+        let mut purge = QueuePurge {
+            queue: QUEUE.to_owned(),
+            with_settings,
+            ..QueuePurge::default()
+        };
+        let mut left = doomed.clone();
+        loop {
+            let step = self.driver.queue_when_busy(Command::Purge(purge.clone()));
+            let Ok(Reply::Stepped {
+                changed: 0 | 1,
+                after,
+                up_to,
+            }) = step
+            else {
+                panic!("{step:?}");
+            };
+            let is_gone = |number| {
+                self.driver
+                    .job(number)
+                    .is_none_or(|it| it.finished.is_some())
+            };
+            for gone in left.extract_if(.., |number| is_gone(*number)) {
+                self.model.cancel(gone);
+            }
+            self.take_all_but(&doomed);
+            if after == up_to {
+                break;
+            }
+            (purge.after, purge.up_to) = (after, up_to);
+        }
+        assert_eq!(left, []);
+        self.configure(self.model.settings);
+    }
+
+    /// Plays idle workers, who must not get these jobs.
+    fn take_all_but(&mut self, doomed: &[JobNumber]) {
+        self.pass(0);
+        for number in self.take(1_000) {
+            assert!(!doomed.contains(&number), "job {number} has started");
+        }
+    }
+
+    fn take(&mut self, max: u32) -> Vec<JobNumber> {
         let announced = self.announced(max);
         let taken = self.claim(max);
-        assert!(taken.iter().map(|it| it.number).eq(announced));
+        assert!(taken.iter().map(|it| &it.number).eq(&announced));
         for one in &taken {
-            let at = self
-                .model
-                .jobs
-                .iter()
-                .position(|it| it.number == one.number);
-            let at = at.unwrap();
-            assert!(self.model.may_start(&self.model.jobs[at]), "{one:?}");
-            // The model leaves the turns of a fair queue open.
-            assert!(self.is_fair || self.model.next() == Some(one.number));
-            let job = &mut self.model.jobs[at];
-            job.attempts += 1;
-            job.status = Status::Claimed {
-                claim: claim(one),
-                is_replaced: false,
-            };
-            assert_eq!(one.attempt, job.attempts);
-            assert_eq!(one.job.as_ref().unwrap().body, job.new.body);
+            assert_eq!(Some(one.number), self.model.next());
+            let (job, found) = (self.model.claim(claim(one)), one.job.as_ref().unwrap());
+            assert_eq!((one.attempt, &found.body), (job.attempts, &job.new.body));
+            assert_eq!(awaited(found), job.awaited);
         }
         assert!(taken.len() == max as usize || self.model.next().is_none());
+        announced
     }
 
     fn announced(&self, max: u32) -> Vec<JobNumber> {
@@ -338,26 +256,26 @@ impl World {
     }
 
     fn check(&self) {
-        let jobs = &self.model.jobs;
-        assert!(!self.model.has_cycle());
+        let (model, jobs) = (&self.model, &self.model.jobs);
+        assert!(!model.has_cycle());
         let info = self.driver.queue_info(QUEUE).unwrap();
         assert_eq!(info.counts.sum(), jobs.len());
-        let is_halting = |job: &&Job| job.status == Status::Dead && job.halts;
-        let halted = BTreeSet::from_iter(jobs.iter().filter(is_halting).map(|it| &it.new.group));
-        assert_eq!(
-            info.settings.obstacles.unwrap().halted_groups,
-            halted.len() as u64
-        );
+        let halting = jobs.iter().filter(|it| it.is_halting());
+        let halted = BTreeSet::from_iter(halting.map(|it| &it.new.group));
+        let obstacles = info.settings.obstacles.unwrap();
+        assert_eq!(obstacles.halted_groups, halted.len() as u64);
+        let oldest = jobs.iter().find(|job| model.may_start(job));
+        let age_ms = oldest.map(|job| model.now_ms - job.enqueued_ms);
+        assert_eq!(info.oldest_ready_ms, age_ms);
         for job in jobs {
             let found = self.driver.job(job.number).unwrap();
+            assert_eq!(awaited(&found.job), job.awaited);
             let obstacles = found.job.obstacles.unwrap_or_default();
             assert_eq!(obstacles.held_for, job.new.after);
-            let is_blocked = job.status == Status::Waiting && !self.model.may_start(job);
+            let is_blocked = model.is_due(job) && !model.may_start(job);
             assert_eq!(found.is_blocked, is_blocked);
-            assert_eq!(
-                obstacles.behind != 0,
-                is_blocked && job.new.after.is_empty()
-            );
+            let is_behind = is_blocked && job.new.after.is_empty();
+            assert_eq!(obstacles.behind != 0, is_behind);
         }
         for name in BATCHES {
             let QueryResult::Queues { queues, .. } = self.driver.ask_queues(Query::batch(name))
@@ -370,7 +288,17 @@ impl World {
             let members = jobs.iter().filter(|it| it.new.batch == name).count();
             assert_eq!(left.unwrap_or(0), members as u64);
         }
+        let ends = KeyRange::prefix(b"job-batch-end/");
+        assert_eq!(self.driver.state.records().range(&ends).count(), 0);
     }
+}
+
+fn awaited(job: &conclave_proto::internal::Job) -> BTreeMap<String, BatchCounts> {
+    let named = job.awaited.iter().map(|it| {
+        let name = job.after[it.position as usize].clone();
+        (name, it.counts.unwrap())
+    });
+    named.collect()
 }
 
 fn finish(claim: JobClaim, end: End, jobs: Vec<NewJob>) -> Command {
@@ -393,36 +321,50 @@ fn finish(claim: JobClaim, end: End, jobs: Vec<NewJob>) -> Command {
 fn new_job() -> impl Strategy<Value = NewJob> {
     let label = |names: &'static [&str]| prop::sample::select(names).prop_map(str::to_owned);
     let labels = (
-        label(&["", "a", "a", "b"]),
-        label(&["", "", "k", "l"]),
+        label(&["", "a", "a", "b", "c"]),
+        label(&["", "", "", "k", "l"]),
         label(&["", "", "x", "y", "z"]),
     );
     let after =
         prop_oneof![2 => Just(Vec::new()), 1 => prop::sample::subsequence(&BATCHES[..], 1..3)];
-    let all = (labels, after, 0..2_i32, 0..4_u32, any::<bool>());
+    let numbers = (
+        0..2_i32,
+        0..4_u32,
+        prop::sample::select(&[0, 0, 0, 0, 230_u64][..]),
+    );
+    (labels, after, numbers, any::<bool>()).prop_map(|(labels, after, numbers, switch)| {
+        let ((group, key, batch), (priority, attempts_max, delay_ms)) = (labels, numbers);
+        let batch = if key.is_empty() { batch } else { String::new() };
+        let after = after.into_iter().filter(|it| *it != batch);
+        let after = Vec::from_iter(after.map(str::to_owned));
+        NewJob {
+            replace: switch && !key.is_empty() && after.is_empty(),
+            even_if_failed: switch && !after.is_empty(),
+            group: if after.is_empty() {
+                group
+            } else {
+                String::new()
+            },
+            key,
+            batch,
+            after,
+            priority,
+            attempts_max,
+            delay_ms,
+            ..job()
+        }
+    })
+}
+
+fn settings() -> impl Strategy<Value = Settings> {
+    let waiting_ms_max = prop::sample::select(&[0, 640_u64][..]);
+    let all = (0..3_u8, 1..4_u32, any::<bool>(), waiting_ms_max);
     all.prop_map(
-        |((group, key, batch), after, priority, attempts_max, replace)| {
-            let batch = if key.is_empty() { batch } else { String::new() };
-            let after = Vec::from_iter(
-                after
-                    .into_iter()
-                    .filter(|it| *it != batch)
-                    .map(str::to_owned),
-            );
-            NewJob {
-                replace: replace && !key.is_empty() && after.is_empty(),
-                group: if after.is_empty() {
-                    group
-                } else {
-                    String::new()
-                },
-                key,
-                batch,
-                after,
-                priority,
-                attempts_max,
-                ..job()
-            }
+        |(kind, concurrency, is_unordered, waiting_ms_max)| Settings {
+            halts: kind == 0,
+            concurrency: if kind == 0 { 1 } else { concurrency },
+            is_unordered: kind != 0 && is_unordered,
+            waiting_ms_max: if kind == 0 { 0 } else { waiting_ms_max },
         },
     )
 }
@@ -430,16 +372,18 @@ fn new_job() -> impl Strategy<Value = NewJob> {
 fn action() -> impl Strategy<Value = Action> {
     let jobs = |count| prop::collection::vec(new_job(), count);
     let end = prop::sample::select(&[End::Ack, End::Ack, End::Fail, End::Bury, End::Release][..]);
-    let settings =
-        prop::sample::select(&[(true, 1), (true, 1), (false, 1), (false, 2), (false, 3)][..]);
+    let few = any::<[u32; 3]>().prop_map(|[a, b, c]| a & b & c);
+    let most = any::<[u32; 2]>().prop_map(|[a, b]| a | b);
     prop_oneof![
-        4 => jobs(1..4).prop_map(Action::Put),
-        6 => (1..5_u32).prop_map(Action::Take),
-        6 => (0..9_usize, end, jobs(0..2)).prop_map(|(at, end, jobs)| Action::Finish(at, end, jobs)),
-        2 => settings.prop_map(|(halts, concurrency)| Action::Configure { halts, concurrency }),
-        1 => (0..6_usize).prop_map(Action::Cancel),
-        1 => Just(Action::Redrive),
-        1 => Just(Action::LoseWorker),
+        16 => jobs(1..5).prop_map(Action::Put),
+        20 => (1..4_u32).prop_map(Action::Take),
+        24 => (0..9_usize, end, jobs(0..2)).prop_map(|(at, end, jobs)| Action::Finish(at, end, jobs)),
+        4 => settings().prop_map(Action::Configure),
+        4 => few.prop_map(Action::Cancel),
+        1 => most.prop_map(Action::CancelInSteps),
+        1 => any::<bool>().prop_map(Action::Purge),
+        4 => Just(Action::Redrive),
+        3 => Just(Action::LoseWorker),
     ]
 }
 
@@ -447,8 +391,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn ordered_queues_match_a_model(is_fair: bool, actions in prop::collection::vec(action(), 1..80)) {
-        let mut world = World::new(is_fair);
+    fn ordered_queues_match_a_model(
+        settings in settings(),
+        is_fair: bool,
+        actions in prop::collection::vec(action(), 1..80),
+    ) {
+        let mut world = World::new(settings, is_fair);
         for action in actions {
             world.step(action);
         }

@@ -261,6 +261,7 @@ fn operator_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
         _ => Command::Delete(QueueDelete {
             numbers,
             claimed: false,
+            dead_only: false,
         }),
     }
 }

@@ -30,7 +30,7 @@ pub(crate) use self::{
     finish as complete,
     largest::largest,
     operate::{
-        cancel, claimed_by, configure, delete, in_stage, list, purge, redrive, reschedule,
+        cancel, claimed_by, configure, delete, in_stage, list, purge, rank, redrive, reschedule,
         set_policy, show, show_batch,
     },
     put as submit,
@@ -83,6 +83,7 @@ service! {
         show_batch(ShowBatchRequest) -> ShowBatchResponse: QueueShowBatch,
         find(FindJobsRequest) -> FindJobsResponse: QueueFind,
         run_schedule(RunScheduleRequest) -> RunScheduleResponse: QueueRunSchedule,
+        rank(RankJobsRequest) -> RankJobsResponse: QueueRank,
     }
 
     type WorkStream = Placeholder<v1::WorkResponse>;

@@ -68,6 +68,7 @@ pub(super) fn new_job(job: v1::NewJob) -> Result<internal::NewJob, Invalid> {
         after: job.after,
         replace: job.replace,
         attempts_max: job.attempts_max,
+        even_if_failed: job.even_if_failed,
     })
 }
 
@@ -159,6 +160,7 @@ pub(super) fn stale(claim: internal::JobClaim) -> v1::JobClaim {
 
 pub(super) fn as_job(job: internal::Job) -> v1::Job {
     v1::Job {
+        awaited: outcomes(&job),
         queue: job.queue,
         body: job.body,
         headers: headers(job.headers),
@@ -171,6 +173,19 @@ pub(super) fn as_job(job: internal::Job) -> v1::Job {
         batch: job.batch,
         attempts_max: job.attempts_max,
     }
+}
+
+fn outcomes(job: &internal::Job) -> Vec<v1::BatchOutcome> {
+    let named = |awaited: &internal::AwaitedBatch| {
+        let counts = awaited.counts?;
+        Some(v1::BatchOutcome {
+            batch: job.after.get(awaited.position as usize)?.clone(),
+            done: counts.done,
+            dead: counts.dead,
+            cancelled: counts.cancelled,
+        })
+    };
+    job.awaited.iter().filter_map(named).collect()
 }
 
 fn headers(headers: Vec<JobHeader>) -> HashMap<String, String> {
@@ -191,12 +206,15 @@ pub(super) fn settings(settings: v1::QueueSettings) -> internal::Queue {
     }
 }
 
-pub(super) fn ordering(ordering: v1::QueueOrdering) -> internal::QueueOrdering {
-    internal::QueueOrdering {
+/// `None` if the request changes nothing about it.
+pub(super) fn ordering(request: &v1::SetQueuePolicyRequest) -> Option<internal::QueueOrdering> {
+    let (ordering, unordered) = (request.ordering.unwrap_or_default(), request.unordered);
+    (request.ordering.is_some() || unordered.is_some()).then_some(internal::QueueOrdering {
         halt_on_dead: ordering.halt_on_dead,
         group_concurrency: ordering.group_concurrency,
         fair: ordering.fair,
-    }
+        unordered,
+    })
 }
 
 pub(super) fn policy(policy: v1::QueuePolicy) -> Result<internal::QueuePolicy, Invalid> {
@@ -268,6 +286,7 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
             group_concurrency: ordering.group_concurrency,
             fair: ordering.fair,
         }),
+        unordered: settings.ordering.is_some_and(|it| it.unordered()),
         held: obstacles.held,
         halted_groups: obstacles.halted_groups,
     }
@@ -346,6 +365,7 @@ pub(super) fn schedule_info((name, schedule): (String, JobSchedule)) -> v1::Sche
                 after: job.after,
                 replace: job.replace,
                 attempts_max: job.attempts_max,
+                even_if_failed: job.even_if_failed,
             }),
             cron,
             zone: schedule.zone,

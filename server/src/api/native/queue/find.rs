@@ -42,8 +42,15 @@ fn search(request: v1::FindJobsRequest) -> Result<Search, ApiError> {
     validate::lock_name(&request.queue)?;
     let headers = request.headers.iter();
     let header_bytes: usize = headers.map(|(name, value)| name.len() + value.len()).sum();
+    let labels = [&request.group, &request.batch, &request.key];
     if request.body.len().max(request.error.len()) > SEARCHED_BYTES_MAX {
         return Err(Invalid::Argument("body, error: must be at most 1,024 bytes each").into());
+    } else if labels
+        .iter()
+        .any(|it| it.len() > limits::JOB_LABEL_BYTES_MAX)
+    {
+        let long = "group, batch, key: must be at most 1,024 bytes each";
+        return Err(Invalid::Argument(long).into());
     } else if header_bytes > limits::JOB_HEADERS_BYTES_MAX {
         return Err(Invalid::Argument("headers: must be at most 16 KiB in total").into());
     }
@@ -55,6 +62,9 @@ fn search(request: v1::FindJobsRequest) -> Result<Search, ApiError> {
         .map(|(name, value)| JobHeader { name, value })
         .collect();
     search.error = request.error;
+    search.group = request.group;
+    search.batch = request.batch;
+    search.key = request.key;
     search.dead_only = request.dead_only;
     search.limit = request.limit as usize;
     search.body_bytes_max = request.body_bytes_max as usize;

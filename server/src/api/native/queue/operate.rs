@@ -1,5 +1,7 @@
 //! Administrative queue calls.
 
+use std::collections::BTreeMap;
+
 use conclave_core::{ids::SessionId, limits};
 use conclave_primitives::{
     coordinator::{self, Reply},
@@ -36,9 +38,8 @@ pub(crate) async fn configure(
 ) -> Result<v1::ConfigureQueueResponse, ApiError> {
     let request = v1::SetQueuePolicyRequest {
         queue: request.queue,
-        policy: None,
-        ordering: None,
         settings: request.settings,
+        ..v1::SetQueuePolicyRequest::default()
     };
     set_policy(context, request).await
 }
@@ -53,12 +54,12 @@ pub(crate) async fn set_policy(
         return Err(Invalid::Argument("bytes_max: must be 0 or at least 2,097,152").into());
     }
     let configure = Command::Configure(QueueConfigure {
-        queue: request.queue,
         settings: Some(Queue {
             policy: request.policy.map(policy).transpose()?,
-            ordering: request.ordering.map(ordering),
+            ordering: ordering(&request),
             ..settings(request.settings.unwrap_or_default())
         }),
+        queue: request.queue,
     });
     let (header, _) = execute(context, NOBODY, configure).await?;
     Ok(v1::ConfigureQueueResponse { header })
@@ -83,26 +84,41 @@ pub(crate) async fn delete(
     context: &ServiceContext,
     request: v1::DeleteJobsRequest,
 ) -> Result<v1::DeleteJobsResponse, ApiError> {
-    delete_jobs(context, request.numbers, false).await
+    delete_jobs(context, request, false).await
 }
 
 pub(crate) async fn cancel(
     context: &ServiceContext,
     request: v1::DeleteJobsRequest,
 ) -> Result<v1::DeleteJobsResponse, ApiError> {
-    delete_jobs(context, request.numbers, true).await
+    delete_jobs(context, request, true).await
 }
 
 async fn delete_jobs(
     context: &ServiceContext,
-    numbers: Vec<u64>,
+    request: v1::DeleteJobsRequest,
     claimed: bool,
 ) -> Result<v1::DeleteJobsResponse, ApiError> {
-    let numbers = few(numbers)?;
-    let delete = Command::Delete(QueueDelete { numbers, claimed });
+    let delete = Command::Delete(QueueDelete {
+        numbers: few(request.numbers)?,
+        claimed,
+        dead_only: request.dead_only,
+    });
     let (header, reply) = execute(context, NOBODY, delete).await?;
-    let numbers = self::numbers(reply)?.all;
+    let numbers = numbers(reply)?.all;
     Ok(v1::DeleteJobsResponse { header, numbers })
+}
+
+pub(crate) async fn rank(
+    context: &ServiceContext,
+    request: v1::RankJobsRequest,
+) -> Result<v1::RankJobsResponse, ApiError> {
+    let numbers = few(request.numbers)?;
+    let (header, found, _) = jobs(context, Query::Numbers(numbers.clone())).await?;
+    let found = BTreeMap::from_iter(found.iter().map(|job| (job.number, job.deletion_rank())));
+    let rank = |number| found.get(number).copied().unwrap_or(0);
+    let ranks = numbers.iter().map(rank).collect();
+    Ok(v1::RankJobsResponse { header, ranks })
 }
 
 pub(crate) async fn redrive(

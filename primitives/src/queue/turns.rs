@@ -1,0 +1,86 @@
+//! Stores the turn of each group of a fair queue, which is the moment of its last claim.
+//!
+//! A claim stamps the turn on its job. When the job with the latest stamp leaves, another job of the
+//! group inherits it. A turn thus needs no record or space of its own, and goes with the group's
+//! last job. Dead jobs count too, since the end of a session can kill a job but stamp no other.
+
+use std::mem;
+
+use conclave_core::{apply_version::GROUP_TURNS_SINCE, ids::SessionId, planted};
+use conclave_proto::internal::{JobState, job_state::Turn};
+
+use super::{
+    claim_order::Pick, commands::Commands, entry::Entry, index::JobNumber, status::Status, stored,
+};
+
+impl<'a> Commands<'a, '_> {
+    /// Writes the state of a new claim, with its turn.
+    pub(super) fn write_claim(
+        &mut self,
+        pick: &Pick,
+        state: &mut JobState,
+        session: Option<SessionId>,
+    ) {
+        if self.has_version(GROUP_TURNS_SINCE) {
+            state.group_turn =
+                planted!(ForgetTheTurnOfAGroup, None, pick.turn.or(state.group_turn));
+            return self.write(pick.number, state, session);
+        }
+        // Earlier versions stamp the job and the next one, and each ranks by its own stamp.
+        state.turn = pick.turn;
+        self.write(pick.number, state, session);
+        if let Some(successor) = pick.turn.and_then(|_| self.successor(pick.number)) {
+            let stamped = JobState {
+                turn: pick.turn,
+                ..self.state(successor)
+            };
+            self.rewrite_unclaimed(successor, stamped);
+        }
+    }
+
+    fn successor(&self, number: JobNumber) -> Option<JobNumber> {
+        let entry = self.index.entry(number)?;
+        let group = self.index.queue(&entry.queue)?.group(entry.group())?;
+        group.waiting_after(number).map(|(next, _)| next)
+    }
+
+    /// The turn that puts a job behind all current ones, if this apply version moves jobs.
+    pub(super) fn turn_at_the_back(&self) -> Option<Turn> {
+        self.has_version(GROUP_TURNS_SINCE).then(|| Turn {
+            newest: self.newest(),
+            token: self.context.records.revision(),
+            position: 0,
+        })
+    }
+
+    /// Notes a job that leaves its group for good.
+    pub(super) fn leave_group(&mut self, entry: &'a Entry) {
+        if let Some(turn) = entry.group_turn() {
+            let queue = self.index.queue(&entry.queue);
+            let group = queue.and_then(|queue| queue.group(entry.group()));
+            let group = group.filter(|group| group.turn() == Some(turn));
+            self.unstamped.extend(group);
+        }
+    }
+
+    /// Stamps the groups that this command has deprived of their turn.
+    pub(super) fn pass_on_turns(&mut self) {
+        for group in mem::take(&mut self.unstamped) {
+            let stays = |number: &JobNumber| {
+                let job = self.context.records.get(&stored::job_key(*number));
+                job.is_some() && !matches!(Status::of(&self.state(*number)), Status::Done(_))
+            };
+            let Some(heir) = group.members().find(stays) else {
+                continue;
+            };
+            let state = JobState {
+                group_turn: group.turn(),
+                ..self.state(heir)
+            };
+            match Status::of(&state).is_claimed() {
+                true => self.rewrite_claimed(heir, &state),
+                false => self.rewrite_unclaimed(heir, state),
+            }
+        }
+    }
+}
