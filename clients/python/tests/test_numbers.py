@@ -23,7 +23,7 @@ def test_of_jobs_with_one_key_only_the_later_are_duplicates(client: Client, name
     assert [it.duplicate for it in numbers] == [False, True, True, False, True, True, False]
 
 
-def test_merged_puts_have_one_original_per_key(cluster: Cluster, name: str) -> None:
+def test_concurrent_puts_have_one_original_per_key(cluster: Cluster, name: str) -> None:
     async def main() -> None:
         async with aio.connect(cluster.endpoints) as client:
             queue = client.queue(name)

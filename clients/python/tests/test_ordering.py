@@ -1,12 +1,14 @@
 import asyncio
 from collections.abc import Callable
+from dataclasses import asdict
 
 import pytest
 from harness import WAIT, Proxy, rejection
 from test_queues import requests, together
+from test_settings import settings_of
 
 import conclave
-from conclave import BatchProgress, Client, DependencyCycle, InvalidArgument, NewJob
+from conclave import BatchOutcome, BatchProgress, Client, DependencyCycle, InvalidArgument, NewJob
 from conclave.testing import Cluster
 
 
@@ -54,6 +56,36 @@ def test_a_job_awaits_several_batches_under_asyncio(cluster: Cluster, name: str)
     asyncio.run(main())
 
 
+def test_a_waiter_may_run_although_its_batch_failed(client: Client, name: str) -> None:
+    queue, empty = client.queue(name), name + "empty"
+    client.put_jobs([NewJob(name, "part", batch=name)] * 6)
+    strict = queue.put("strict", after=name)
+    lenient = queue.put("lenient", after=[name, empty], even_if_failed=True)
+    parts = queue.take(8)
+    assert [job.awaited for job in parts] == [{}] * 6
+    for job in parts[:3]:
+        job.complete()
+    queue.cancel(parts[3].number)
+    for job in parts[4:]:
+        job.fail("broken", dead=True)
+    (job,) = queue.take(2, wait=WAIT)
+    assert (job.number, job.awaited) == (lenient, {name: BatchOutcome(done=3, dead=2, cancelled=1)})
+    queue.cancel_matching(batch=name)
+    (job,) = queue.take(wait=WAIT)
+    assert (job.number, job.awaited) == (strict, {name: BatchOutcome(done=3, dead=0, cancelled=3)})
+
+
+def test_a_retrying_job_does_not_block_an_unordered_group(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    queue.configure(fair=True, unordered=True)
+    _, second = client.put_jobs([NewJob(name, "x", group="g")] * 2)
+    (first,) = queue.take(2)
+    first.fail("later", delay=3600)
+    assert queue.take(wait=WAIT)[0].number == second
+    queue.configure(unordered=False)
+    assert not settings_of(queue).unordered
+
+
 def test_cycles_and_conflicts_are_rejected(client: Client, name: str) -> None:
     queue = client.queue(name)
     with pytest.raises(DependencyCycle) as raised:
@@ -63,6 +95,10 @@ def test_cycles_and_conflicts_are_rejected(client: Client, name: str) -> None:
         queue.put("x", batch=name, key="k")
     with pytest.raises(InvalidArgument):
         queue.configure(halt_on_dead=True, group_concurrency=2)
+    with pytest.raises(InvalidArgument):
+        queue.configure(halt_on_dead=True, unordered=True)
+    with pytest.raises(InvalidArgument):
+        queue.put("x", even_if_failed=True)
     assert queue.take(wait=0) == []
 
 
@@ -93,12 +129,14 @@ def test_a_schedule_replaces_and_limits_attempts(client: Client, name: str) -> N
     assert (job.number, job.body) == (number, b"new")
 
 
-def test_batches_and_replacements_share_no_request(client: Client, name: str) -> None:
+def test_only_small_independent_jobs_share_a_request(client: Client, name: str) -> None:
     put, before = client.queue(name)._inner.put, requests(client)
     alone = [put("x", batch=name), put("x", after=name), put("x", key="k", replace=True)]
-    numbers = together(client, [*alone, put("x", attempts=1), put("x")])
+    alone += [put("x", key="other"), put("x", group="g")]
+    alone += [put(bytes(8001)), put("x", headers={"text": "\N{SNOWMAN}" * 3000})]
+    numbers = together(client, [*alone, put("x", attempts=1), put("x", key="", group="")])
     assert {type(number) for number in numbers} == {int}
-    assert requests(client) == before + 4
+    assert requests(client) == before + len(alone) + 1
 
 
 def test_an_old_member_gets_only_the_options_in_use(cluster: Cluster, name: str) -> None:
@@ -123,6 +161,25 @@ def test_an_old_member_gets_only_the_options_in_use(cluster: Cluster, name: str)
         proxy.reject.add(b"/v1/queue/show_batch")
         proxy.rejection = rejection(404, 12, "UNKNOWN_METHOD")
         expect_rejection(lambda: client.batch_progress(name))
+
+
+def test_settings_can_be_copied_through_a_member_without_unordered(
+    cluster: Cluster, name: str
+) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        proxy.reject_text |= {b'"unordered"', b'"even_if_failed"'}
+        message = "invalid request: unrecognized field name 'unordered' at line 1 column 69"
+        proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
+        queue, twin = client.queue(name), client.queue(name + "twin")
+        queue.configure(fair=True)
+        settings = settings_of(queue)
+        twin.configure(**asdict(settings))
+        assert twin.settings() == settings
+        queue.put("x", after=name, even_if_failed=False)
+        with pytest.raises(conclave.Error, match="finish the upgrade"):
+            queue.configure(unordered=True)
+        with pytest.raises(conclave.Error, match="finish the upgrade"):
+            queue.put("x", after=name, even_if_failed=True)
 
 
 def test_an_empty_batch_name_in_after_is_rejected(client: Client, name: str) -> None:

@@ -3,6 +3,7 @@ import threading
 from collections.abc import Awaitable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any, cast
 
@@ -93,6 +94,15 @@ def test_a_handler_learns_of_cancellation(client: Client, name: str) -> None:
         assert started.wait(WAIT)
         assert queue.cancel(number)
     assert seen == [True]
+
+
+def test_cancelling_a_job_that_is_done_keeps_its_key_and_result(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    number = queue.put("pay", key="k", keep_key=600, keep_result=600)
+    queue.take()[0].complete("paid")
+    assert not queue.cancel(number)
+    assert queue.submit("pay", key="k") == (number, True)
+    assert queue.result(number, wait=0) == b"paid"
 
 
 def test_a_stopped_worker_finishes_only_its_running_job(client: Client, name: str) -> None:
@@ -201,7 +211,7 @@ def test_a_rejected_put_does_not_fail_its_batch(client: Client, name: str) -> No
     client.session()
     first, again = together(client, [queue.put("x", key="k"), queue.put("y", key="k")])
     assert isinstance(first, int) and first == again
-    good, bad = together(client, [queue.put("x"), queue.put("x", group="g" * 2000)])
+    good, bad = together(client, [queue.put("x"), queue.put("x", delay=1, due=datetime.now())])
     assert isinstance(good, int) and isinstance(bad, conclave.InvalidArgument)
     ends = together(client, [queue.put("x"), queue.put("x")])
     assert {type(end) for end in ends} == {int, QueueFull}
@@ -230,7 +240,7 @@ def test_a_rejected_retry_does_not_fail_its_batch(cluster: Cluster, name: str) -
         queue = client.queue(name)._inner
         client.session()
         proxy.lose.add(b"/v1/queue/submit")
-        good, bad = together(client, [queue.put("x"), queue.put("x", group="g" * 2000)])
+        good, bad = together(client, [queue.put("x"), queue.put("x", delay=1, due=datetime.now())])
         assert isinstance(good, int) and isinstance(bad, conclave.InvalidArgument)
 
 

@@ -33,6 +33,7 @@ SETTINGS: list[tuple[str, Any, str, object]] = [
     ("halt_on_dead", False, "halt_on_dead", False),
     ("group_concurrency", 16, "group_concurrency", 16),
     ("fair", True, "fair", True),
+    ("unordered", True, "unordered", True),
 ]
 
 
@@ -46,7 +47,8 @@ def test_every_setting_of_the_schema_is_offered() -> None:
     messages = re.findall(
         r"message Queue(?:Settings|Policy|Ordering) {(.*?)}", SCHEMA.read_text("utf-8"), re.S
     )
-    assert set(re.findall(r"(\w+) = \d+;", "".join(messages))) == {it[2] for it in SETTINGS}
+    fields = {"unordered", *re.findall(r"(\w+) = \d+;", "".join(messages))}
+    assert fields == {it[2] for it in SETTINGS}
     parameters = inspect.signature(Queue.configure).parameters.keys() - {"self"}
     assert parameters == QueueSettings.__annotations__.keys() == {it[0] for it in SETTINGS}
 
@@ -57,7 +59,8 @@ def test_settings_reach_the_server_and_are_read_back(
     queue, arguments = client.queue(name), {it[0]: it[1] for it in SETTINGS}
     queue.configure(**arguments)
     [info] = post(cluster.endpoints[0], "/v1/queue/list", queue=name)["queues"]
-    assert info["settings"] | info["policy"] | info["ordering"] == {it[2]: it[3] for it in SETTINGS}
+    fields = info["settings"] | info["policy"] | info["ordering"] | {"unordered": info["unordered"]}
+    assert fields == {it[2]: it[3] for it in SETTINGS}
     assert asdict(settings_of(queue)) == arguments
     queue.configure(keep_dead=timedelta(days=1))
     assert asdict(settings_of(queue)) == arguments | {"keep_dead": 86_400}

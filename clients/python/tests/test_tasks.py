@@ -234,6 +234,21 @@ def test_options_of_jobs(app: App, name: str) -> None:
     assert first.cancel() and "cancelled" in error_of(first)
 
 
+def test_a_task_learns_the_outcome_of_its_batch(app: App, name: str) -> None:
+    @app.task(queue=name, batch=name)
+    def part() -> None:
+        raise Permanent("broken")
+
+    @app.task(queue=name, after=name, even_if_failed=True)
+    def count_dead() -> int:
+        return current().awaited[name].dead
+
+    part.enqueue()
+    result = count_dead.enqueue()
+    app.work(drain=True)
+    assert result.get(timeout=WAIT) == 1
+
+
 def test_async_tasks_share_the_loop_and_are_cancelled_with_their_job(app: App, name: str) -> None:
     async def main() -> None:
         started, cancelled = asyncio.Event(), asyncio.Event()

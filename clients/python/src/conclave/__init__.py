@@ -22,11 +22,12 @@ from ._blocking import (
 from ._counting import Passage, SequenceKey
 from ._deadlines import deadline
 from ._elections import Leader
-from ._jobs import JobOptions, NewJob, Submitted
+from ._jobs import BatchOutcome, JobOptions, NewJob, Submitted
 from ._keys import Event, KeyValue
 from ._locks import LockSpec
 from ._queue_settings import QueueSettings
 from ._queues import BatchProgress, QueueStats
+from ._searches import JobConditions, JobInfo, Matches
 from ._services import Instance
 from ._settings import Options
 from ._wire import Guard
@@ -51,6 +52,7 @@ from .errors import (
 
 __all__ = [
     "Barrier",
+    "BatchOutcome",
     "BatchProgress",
     "ClaimLost",
     "Client",
@@ -67,7 +69,9 @@ __all__ = [
     "Instance",
     "InvalidArgument",
     "Job",
+    "JobConditions",
     "JobFailed",
+    "JobInfo",
     "JobOptions",
     "KeyValue",
     "Keys",
@@ -76,6 +80,7 @@ __all__ = [
     "LockLost",
     "LockSpec",
     "Loss",
+    "Matches",
     "NewJob",
     "Options",
     "Passage",

@@ -24,7 +24,8 @@ class Batches:
 
     async def submit(self, queue: str, item: Json) -> tuple[Json, int]:
         """Returns the response and the index of the item. Cancelling drops an unsent item."""
-        if len(repr(item)) <= ITEM_BYTES_MAX:
+        # With escapes, since the limit is on bytes and a character may have several.
+        if len(ascii(item)) <= ITEM_BYTES_MAX:
             if queue not in self._open or len(self._open[queue][0]) == ITEMS_MAX:
                 items: list[Json] = []
                 self._open[queue] = items, self._tasks.spawn(self._send(queue, items))

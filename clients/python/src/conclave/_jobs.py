@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple, TypedDict, Unpack
 
@@ -69,6 +70,8 @@ class JobOptions(TypedDict, total=False):
     An empty batch is finished, so enqueue this job last or in the same call. Raises
     `DependencyCycle` if jobs could wait for each other. Not with `group`, and not in a schedule.
     """
+    even_if_failed: bool
+    """Dead jobs of the batches in `after` count as finished. `Job.awaited` tells how many died."""
     replace: bool
     """The job with this `key` gets the new body, headers, delay and options, and new attempts.
 
@@ -101,6 +104,7 @@ class NewJob:
             # Defaults are omitted, since an old member rejects these fields whatever their value.
             batch=options.get("batch") or None,
             after=([after] if isinstance(after, str) else list(after or ())) or None,
+            even_if_failed=options.get("even_if_failed") or None,
             replace=options.get("replace") or None,
             attempts_max=options.get("attempts") or None,
         )
@@ -123,10 +127,22 @@ def submitted(response: Json, index: int) -> Submitted:
     return Submitted(int(numbers[index]), is_duplicate)
 
 
+@dataclass(frozen=True, kw_only=True)
+class BatchOutcome:
+    """What had become of a batch's jobs when it stopped holding a job."""
+
+    done: int
+    dead: int
+    """Above 0 only for a job with `even_if_failed`."""
+    cancelled: int
+
+
 class JobFields:
     """The content of a claimed job. `attempt` counts from 1. `batch` is empty if it is in none.
 
     `scheduled_for` is the run time, in UTC, for which a schedule enqueued the job, or else None.
+    `awaited` has the outcome of each batch in `after`, by name. A batch that had finished before
+    the job was enqueued, or before all members ran 0.1.4, is absent.
     """
 
     def __init__(self, taken: Json) -> None:
@@ -143,6 +159,12 @@ class JobFields:
         self.batch: str = job.get("batch", "")
         scheduled = int(job.get("scheduled_ms", 0))
         self.scheduled_for: datetime | None = from_unix_millis(scheduled) if scheduled else None
+        self.awaited: dict[str, BatchOutcome] = {
+            it["batch"]: BatchOutcome(
+                done=int(it["done"]), dead=int(it["dead"]), cancelled=int(it["cancelled"])
+            )
+            for it in job.get("awaited", ())
+        }
 
     def __repr__(self) -> str:
         return f"<Job {self.number} of {self.queue!r}, attempt {self.attempt}>"

@@ -40,6 +40,7 @@ class QueueSettings:
     halt_on_dead: bool
     group_concurrency: int
     fair: bool
+    unordered: bool = False
 
 
 def decode_settings(info: Json) -> QueueSettings:
@@ -68,4 +69,5 @@ def decode_settings(info: Json) -> QueueSettings:
         halt_on_dead=fields.get("halt_on_dead", False),
         group_concurrency=number("group_concurrency") or 1,
         fair=fields.get("fair", False),
+        unordered=info.get("unordered", False),
     )

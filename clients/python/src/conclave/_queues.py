@@ -15,6 +15,7 @@ from ._engine import Engine, Link, Remote, remote
 from ._handlers import TaskHandlers, check_handler
 from ._jobs import Job, JobOptions, NewJob, Submitted, submitted
 from ._queue_settings import QueueSettings, decode_settings
+from ._searches import JobConditions, JobInfo, Matches, Search
 from ._tasks import Stop
 from ._tracing import send_traced
 from ._transport import SILENCE_MAX
@@ -34,6 +35,11 @@ from ._wire import (
 )
 from ._worker import GRACE, Worker
 from .errors import Error, JobFailed, PermissionDenied, WaitTimeout
+
+# Jobs with these fields get a request of their own. Keys and batches are judged per request, so
+# its other jobs could change the result. And a shared request is retried after a caller has left,
+# so that caller's job could overtake a later one of its group.
+UNMERGED = ("key", "replace", "group", "batch", "after")
 
 
 @dataclass(frozen=True)
@@ -100,8 +106,7 @@ class Queue(Remote):
                 response, index = await session.puts.submit(self.name, jobs[0])
             return [submitted(response, index)]
 
-        # Batches and replacements depend on the other jobs of their request.
-        if guard is not None or put.jobs[0].keys() & {"batch", "after", "replace"}:
+        if guard is not None or any(map(put.jobs[0].get, UNMERGED)):
             return (await put_jobs(self._engine, put, guard))[0]
         put.submitted = await send_traced(put.trace, put.jobs, merge)
         return put.submitted[0]
@@ -201,10 +206,41 @@ class Queue(Remote):
 
     @remote
     async def cancel(self, number: int) -> bool:
-        """Deletes a job, and tells its worker if it has one. Returns whether it was unfinished."""
+        """Deletes a job, and tells its worker if it has one. Returns whether it was unfinished.
+
+        A job that is done keeps its key and its result, once all members run 0.1.4.
+        """
         body = {"numbers": [number]}
         response = await self._engine.transport.call("/v1/queue/cancel", body, idempotent=False)
         return bool(response["numbers"])
+
+    @remote
+    async def find(
+        self, *, limit: int | None = None, **conditions: Unpack[JobConditions]
+    ) -> list[JobInfo]:
+        """The jobs that meet all `JobConditions`, oldest first, and at most `limit`.
+
+        That includes jobs that are done and keep their key.
+        """
+        return await Search(self._engine.transport, self.name, conditions).find(limit)
+
+    @remote
+    async def cancel_matching(self, **conditions: Unpack[JobConditions]) -> Matches:
+        """Cancels the unfinished jobs that meet all `JobConditions`, of which it needs one.
+
+        No match starts because the job that held it back went first. It is atomic only for up to
+        1,000 jobs, so after an error call it again for the rest.
+        """
+        return await Search(self._engine.transport, self.name, conditions).cancel()
+
+    @remote
+    async def redrive_matching(self, **conditions: Unpack[JobConditions]) -> Matches:
+        """Requeues the dead jobs that meet all `JobConditions`, as if they had never run.
+
+        It needs a condition; `dead_only=True` selects all. A job whose key another job has stays
+        dead, and is `skipped`.
+        """
+        return await Search(self._engine.transport, self.name, conditions).redrive()
 
     @remote
     async def schedule(
@@ -255,6 +291,7 @@ class Queue(Remote):
         max_waiting: Seconds | None = None,
         keep_dead: Seconds | None = None,
         burst: int | None = None,
+        unordered: bool | None = None,
     ) -> None:
         """Changes the given settings for all workers. Zero restores a default.
 
@@ -264,6 +301,11 @@ class Queue(Remote):
         With `halt_on_dead`, a dead job blocks its group until it is redriven, replaced or deleted.
         `group_concurrency` jobs of a group may run at a time. Both apply to jobs that are enqueued
         from now on, and they exclude each other. In a `fair` queue, groups take turns.
+
+        With `unordered`, groups serve only `fair` and `group_concurrency`: a delayed or retrying
+        job blocks nothing, and priorities apply within a group. It also applies to jobs that are
+        enqueued from now on, and excludes `halt_on_dead`. A group's ordered and unordered jobs do
+        not wait for each other.
         """
         settings = present(
             attempts_max=attempts,
@@ -288,8 +330,18 @@ class Queue(Remote):
             halt_on_dead=halt_on_dead, group_concurrency=group_concurrency, fair=fair
         )
         body = present(queue=self.name, settings=settings, policy=policy, ordering=ordering or None)
-        with needing_upgrade("these queue settings"):
-            await self._engine.transport.call("/v1/queue/set_policy", body)
+
+        async def send(request: Json) -> None:
+            with needing_upgrade("these queue settings"):
+                await self._engine.transport.call("/v1/queue/set_policy", request)
+
+        try:
+            await send(body | present(unordered=unordered))
+        except Error as error:
+            # A cluster that lacks the option has no unordered queue, so copied settings still work.
+            if unordered is not False or error.reason != "UPGRADE_UNFINISHED":
+                raise
+            await send(body)
 
     @remote
     async def settings(self) -> QueueSettings | None:

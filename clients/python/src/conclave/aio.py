@@ -5,11 +5,12 @@ from ._counting import Barrier, Counter, Passage, Sequence, SequenceKey
 from ._deadlines import deadline
 from ._elections import Election, Leader, Leadership
 from ._grants import Contention
-from ._jobs import Job, JobOptions, NewJob, Submitted
+from ._jobs import BatchOutcome, Job, JobOptions, NewJob, Submitted
 from ._keys import Event, Keys, KeyValue
 from ._locks import Grant, LockSpec
 from ._queue_settings import QueueSettings
 from ._queues import BatchProgress, Queue, QueueStats
+from ._searches import JobConditions, JobInfo, Matches
 from ._services import Instance, Registration, Service
 from ._settings import Options
 from ._streams import Stream
@@ -17,6 +18,7 @@ from ._wire import Guard
 
 __all__ = [
     "Barrier",
+    "BatchOutcome",
     "BatchProgress",
     "Client",
     "Contention",
@@ -27,12 +29,15 @@ __all__ = [
     "Guard",
     "Instance",
     "Job",
+    "JobConditions",
+    "JobInfo",
     "JobOptions",
     "KeyValue",
     "Keys",
     "Leader",
     "Leadership",
     "LockSpec",
+    "Matches",
     "NewJob",
     "Options",
     "Passage",

@@ -11,7 +11,7 @@ from typing import Any
 
 from .._clock import now
 from .._handlers import Handlers, MixedHandlers, Outcome, TaskHandlers, ThreadHandlers, check_ran
-from .._jobs import RESULT_BYTES_MAX, Job
+from .._jobs import RESULT_BYTES_MAX, BatchOutcome, Job
 from .._task_format import decode_call, unknown_task
 from .._tasks import log
 from .._wire import Seconds, millis, seconds
@@ -44,6 +44,11 @@ class Context:
     def cancelled(self) -> bool:
         """Whether the job was cancelled, timed out or lost its session. Makes no call."""
         return self._job is not None and self._job.cancelled
+
+    @property
+    def awaited(self) -> Mapping[str, BatchOutcome]:
+        """The outcomes of the batches in `after`, as in `Job.awaited`. Inline, there are none."""
+        return self._job.awaited if self._job else {}
 
 
 _current = ContextVar[Context]("conclave.task")

@@ -61,7 +61,7 @@ class Result(Generic[R]):
         return self._decode(await queue.result(self.number, wait=timeout))
 
     def cancel(self) -> bool:
-        """Deletes the job, or its result, and tells its worker. Returns whether there was one."""
+        """Deletes the job and tells its worker, unless it is done. Returns whether it did."""
         app, queue = self._task._app, self._task.queue
         return self._inline is None and app.client.queue(queue).cancel(self.number)
 
