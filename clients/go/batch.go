@@ -20,9 +20,16 @@ type BatchProgress struct {
 	AwaitedBy uint64
 }
 
+// BatchOutcome is what had become of a batch's jobs when it stopped holding a job; see [Job.Awaited].
+type BatchOutcome struct {
+	Batch string
+	// Dead is above 0 only for a job with [NewJob.EvenIfFailed].
+	Done, Dead, Cancelled uint64
+}
+
 // BatchProgress returns the progress of the batch with this name. It is linearizable.
 func (c *Client) BatchProgress(ctx context.Context, name string) (BatchProgress, error) {
-	batch, err := pb.NewQueueClient(c.reading().withOrdering("ShowBatch")).ShowBatch(ctx, &pb.ShowBatchRequest{Name: name})
+	batch, err := pb.NewQueueClient(c.reading().needing(featureOrdering, "ShowBatch")).ShowBatch(ctx, &pb.ShowBatchRequest{Name: name})
 	if err != nil {
 		return BatchProgress{}, err
 	}

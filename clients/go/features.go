@@ -10,11 +10,16 @@ const (
 	featureResults
 	// featureOrdering: batches, dependencies, replacing, attempts per job and a queue's ordering.
 	featureOrdering
+	// featureOutcomes: EvenIfFailed, unordered groups, and cancelling only dead jobs.
+	featureOutcomes
 )
 
-// withOrdering returns a connection that sends a method of the queue service only on a channel, under
-// a name that members without featureOrdering reject.
-func (c caller) withOrdering(method string) caller {
-	c.isMultiplexed, c.alias = true, "Queue/"+method+"@6"
+// applyVersions has the features that a member can reject only by a version in the name of a call.
+var applyVersions = map[feature]string{featureOrdering: "6", featureOutcomes: "7"}
+
+// needing returns a connection that sends a method of the queue service only on a channel, under a name
+// that members without the feature reject. The feature must be in applyVersions.
+func (c caller) needing(needs feature, method string) caller {
+	c.isMultiplexed, c.alias = true, "Queue/"+method+"@"+applyVersions[needs]
 	return c
 }

@@ -25,6 +25,9 @@ type Job struct {
 	Batch string
 	// ScheduledFor is the run time for which a schedule enqueued the job; otherwise zero.
 	ScheduledFor time.Time
+	// Awaited has the outcomes of the batches in [NewJob.After], sorted by name. A batch that had
+	// finished before the job was enqueued, or before all members ran 0.1.4, is absent.
+	Awaited []BatchOutcome
 
 	queue       Queue // fixed to the session of the claim
 	claim       *pb.JobClaim
@@ -51,6 +54,9 @@ func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
 	}
 	if ms := taken.Job.GetScheduledMs(); ms > 0 {
 		job.ScheduledFor = time.UnixMilli(int64(ms))
+	}
+	for _, it := range taken.Job.GetAwaited() {
+		job.Awaited = append(job.Awaited, BatchOutcome{Batch: it.Batch, Done: it.Done, Dead: it.Dead, Cancelled: it.Cancelled})
 	}
 	return job
 }

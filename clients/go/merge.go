@@ -17,7 +17,7 @@ const (
 	mergedItemsMax = 256
 	mergedBytesMax = 64 << 10
 	// itemBytesMax is the size of the largest item that is merged.
-	itemBytesMax = 4 << 10
+	itemBytesMax = 8000
 )
 
 // mergeKind is what the items of one call have in common.

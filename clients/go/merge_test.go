@@ -158,6 +158,16 @@ func TestKeyedGuardedAndOtherQueuesPutsAreNotHeldBack(t *testing.T) {
 	s.proxy.cut()
 }
 
+func TestOnlySmallPutsWithoutAGroupGather(t *testing.T) {
+	s := newStalled(t)
+	s.stallPuts(s.ctx)
+	s.gather(s.ctx, conclave.NewJob{Body: make([]byte, 7900)})
+	s.put(s.ctx, conclave.NewJob{Body: make([]byte, 8000)})
+	s.put(s.ctx, conclave.NewJob{Group: "group"})
+	eventually(t, func() bool { return s.info().Ready == conclave.MergedCallsMax+2 })
+	s.proxy.cut()
+}
+
 func TestFullQueueTakesTheMergedPutsThatFit(t *testing.T) {
 	s := newStalled(t)
 	const room = 3

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"slices"
 	"testing"
 	"time"
 
@@ -61,6 +62,38 @@ func TestJobIsHeldForABatchThatGrows(t *testing.T) {
 	equal(t, progress(), conclave.BatchProgress{Finished: true})
 }
 
+func TestWaiterMayRunAlthoughItsBatchFailed(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	parts := must(q.PutAll(ctx, slices.Repeat([]conclave.NewJob{{Batch: name, Attempts: 1}}, 6)...))(t)
+	waiter := must(q.Put(ctx, conclave.NewJob{After: []string{name, name + "-empty"}, EvenIfFailed: true}))(t)
+	must(q.Cancel(ctx, parts[0]))(t)
+	jobs, broken := step(t, ctx, q, 1), errors.New("broken")
+	for _, verdict := range []error{nil, broken, nil, nil, broken} {
+		part := receive(t, jobs)
+		equal(t, len(part.Awaited), 0)
+		part.verdict <- verdict
+	}
+	last := receive(t, jobs)
+	equal(t, last.Number, waiter)
+	same(t, last.Awaited, conclave.BatchOutcome{Batch: name, Done: 3, Dead: 2, Cancelled: 1})
+}
+
+func TestRetryingJobDoesNotBlockAnUnorderedGroup(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	ok(t, q.SetOrdering(ctx, &pb.QueueOrdering{Fair: new(true)}))
+	ok(t, q.SetUnordered(ctx, true))
+	equal(t, must(q.Info(ctx))(t).Unordered, true)
+	is(t, q.SetOrdering(ctx, &pb.QueueOrdering{HaltOnDead: new(true)}), conclave.ErrInvalid)
+	numbers := must(q.PutAll(ctx, conclave.NewJob{Group: "g"}, conclave.NewJob{Group: "g"}))(t)
+	jobs := step(t, ctx, q, 2)
+	receive(t, jobs).verdict <- conclave.RetryAfter(time.Hour, errors.New("later"))
+	equal(t, receive(t, jobs).Number, numbers[1])
+	ok(t, q.SetUnordered(ctx, false))
+	equal(t, must(q.Info(ctx))(t).Unordered, false)
+}
+
 func TestCyclesAndConflictsChangeNothing(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
@@ -68,6 +101,7 @@ func TestCyclesAndConflictsChangeNothing(t *testing.T) {
 	is(t, err, conclave.ErrDependencyCycle)
 	equal(t, err.(*conclave.Error).Metadata["batch"], name)
 	is(t, errOf(q.Put(ctx, conclave.NewJob{Batch: name, Key: "key"})), conclave.ErrInvalid)
+	is(t, errOf(q.Put(ctx, conclave.NewJob{EvenIfFailed: true})), conclave.ErrInvalid)
 	is(t, q.SetOrdering(ctx, &pb.QueueOrdering{HaltOnDead: new(true), GroupConcurrency: new(uint32(2))}), conclave.ErrInvalid)
 	is(t, q.Guarded(conclave.Guard{Name: name, Token: 1}).SetOrdering(ctx, &pb.QueueOrdering{HaltOnDead: new(true)}), conclave.ErrInvalid)
 	info := must(q.Info(ctx))(t)
@@ -137,23 +171,26 @@ func TestLargeJobsOfABatchFitInTheirFrames(t *testing.T) {
 	equal(t, must(client.BatchProgress(ctx, name))(t).Total, 6)
 }
 
-// ageing raises the version in the names of calls, so that the member is too old for them.
-type ageing struct{ io.Writer }
+// ageing raises one version in the names of calls, so that the member is too old for them.
+type ageing struct {
+	io.Writer
+	version string
+}
 
 func (a ageing) Write(data []byte) (int, error) {
-	for _, method := range []string{"Put", "Finish", "Schedule", "SetPolicy", "ShowBatch"} {
-		data = bytes.ReplaceAll(data, []byte("Queue/"+method+"@6"), []byte("Queue/"+method+"@9"))
+	for _, method := range []string{"Put", "Finish", "Schedule", "SetPolicy", "ShowBatch", "Cancel"} {
+		data = bytes.ReplaceAll(data, []byte("Queue/"+method+"@"+a.version), []byte("Queue/"+method+"@9"))
 	}
 	return a.Writer.Write(data)
 }
 
-func connectToOldMember(t *testing.T) *conclave.Client {
+func connectToOldMember(t *testing.T, lacking string) *conclave.Client {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	t.Cleanup(func() { _ = listener.Close() })
 	go func() {
 		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
 			if member, err := net.Dial("tcp", shared.Config.Endpoints[0]); err == nil {
-				go func() { _, _ = io.Copy(ageing{member}, client); _ = member.Close() }()
+				go func() { _, _ = io.Copy(ageing{member, lacking}, client); _ = member.Close() }()
 				go func() { _, _ = io.Copy(client, member); _ = client.Close() }()
 			}
 		}
@@ -161,9 +198,25 @@ func connectToOldMember(t *testing.T) *conclave.Client {
 	return connect(t, conclave.Config{Endpoints: []string{listener.Addr().String()}})
 }
 
+func TestOldMemberNeverDropsUnorderedOrEvenIfFailed(t *testing.T) {
+	ctx, name := begin(t)
+	q := connectToOldMember(t, "7").Queue(name)
+	is(t, q.SetUnordered(ctx, true), conclave.ErrUpgradeUnfinished)
+	ok(t, q.SetUnordered(ctx, false))
+	waiter := conclave.NewJob{After: []string{name}, EvenIfFailed: true}
+	is(t, errOf(q.PutAll(ctx, waiter, conclave.NewJob{Batch: name})), conclave.ErrUpgradeUnfinished)
+
+	number := must(q.Put(ctx, conclave.NewJob{Attempts: 1}))(t)
+	job := receive(t, step(t, ctx, q, 1))
+	job.Then(waiter)
+	job.verdict <- nil
+	is(t, errOf(q.Result(ctx, number)), conclave.ErrJobDead)
+	equal(t, must(q.Info(ctx))(t).Totals.Put, 1)
+}
+
 func TestOldMemberNeverDropsAnOrderingOption(t *testing.T) {
 	ctx, name := begin(t)
-	client := connectToOldMember(t)
+	client := connectToOldMember(t, "6")
 	q := client.Queue(name)
 	for _, job := range []conclave.NewJob{
 		{Batch: name}, {After: []string{name}}, {Key: "k", Replace: true}, {Attempts: 1},

@@ -48,6 +48,10 @@ type NewJob struct {
 	Replace bool
 	// Attempts limits the job's attempts. The default is the queue's.
 	Attempts uint32
+
+	// EvenIfFailed lets dead jobs of the batches in After count as finished; [Job.Awaited] tells how
+	// many died. Until all members run 0.1.4, it fails with [ErrUpgradeUnfinished].
+	EvenIfFailed bool
 }
 
 // Put enqueues a job and returns its number. It enqueues it once, even if responses are lost.
@@ -140,8 +144,8 @@ func newPutMerger(s *Session) *merger[mergedJob, *pb.PutJobsResponse] {
 func sendPut(ctx context.Context, r request, put *pb.PutJobsRequest, needs feature) (*pb.PutJobsResponse, error) {
 	put.SessionId, put.Number = r.session.id, r.number
 	switch needs {
-	case featureOrdering:
-		r.caller = r.withOrdering("Put")
+	case featureOrdering, featureOutcomes:
+		r.caller = r.needing(needs, "Put")
 	case featureResults:
 		return pb.NewQueueClient(r).Submit(ctx, put)
 	}
@@ -159,6 +163,7 @@ func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, needs feature, e
 			DelayMs: millis(job.Delay), Group: job.Group, Key: job.Key, KeyKeptMs: millis(job.KeepKey),
 			AttemptTimeoutMs: millis(job.AttemptTimeout), ResultKeptMs: millis(job.KeepResult),
 			Batch: job.Batch, After: job.After, Replace: job.Replace, AttemptsMax: job.Attempts,
+			EvenIfFailed: job.EvenIfFailed,
 		}
 		if !job.Due.IsZero() {
 			message.DueMs = uint64(max(job.Due.UnixMilli(), 1))
@@ -169,7 +174,9 @@ func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, needs feature, e
 }
 
 func (job NewJob) needs() feature {
-	if job.Batch != "" || len(job.After) > 0 || job.Replace || job.Attempts > 0 {
+	if job.EvenIfFailed {
+		return featureOutcomes
+	} else if job.Batch != "" || len(job.After) > 0 || job.Replace || job.Attempts > 0 {
 		return featureOrdering
 	} else if job.AttemptTimeout > 0 || job.KeepResult > 0 {
 		return featureResults

@@ -22,7 +22,8 @@ func (sc scope) Queue(name string) Queue { return Queue{scope: sc, name: name} }
 
 // Guarded returns a handle that enqueues and completes jobs only while the guard passes. Its
 // worker stops with [ErrNotHolder] once a completion fails the guard. The cluster cannot guard
-// Cancel, Configure, SetOrdering, Schedule and Unschedule, so the handle rejects them.
+// Cancel, CancelMatching, RedriveMatching, Configure, SetOrdering, SetUnordered, Schedule and
+// Unschedule, so the handle rejects them.
 func (q Queue) Guarded(guard Guard) Queue {
 	q.guard = guard.message()
 	return q
@@ -64,7 +65,7 @@ func (q Queue) Result(ctx context.Context, number uint64) ([]byte, error) {
 }
 
 // Cancel deletes a job, which ends the context of its handler. It reports whether the job was
-// unfinished.
+// unfinished. A job that is done keeps its key and its result, once all members run 0.1.4.
 func (q Queue) Cancel(ctx context.Context, number uint64) (bool, error) {
 	if err := q.rejectGuard("Cancel"); err != nil {
 		return false, err
@@ -92,7 +93,23 @@ func (q Queue) SetOrdering(ctx context.Context, ordering *pb.QueueOrdering) erro
 		return err
 	}
 	request := &pb.SetQueuePolicyRequest{Queue: q.name, Ordering: ordering}
-	_, err := pb.NewQueueClient(q.scope.client.once().withOrdering("SetPolicy")).SetPolicy(ctx, request)
+	_, err := pb.NewQueueClient(q.scope.client.once().needing(featureOrdering, "SetPolicy")).SetPolicy(ctx, request)
+	return err
+}
+
+// SetUnordered makes groups serve only Fair and GroupConcurrency of [Queue.SetOrdering]: a delayed or
+// retrying job blocks nothing, and priorities apply within a group. It applies to jobs that are enqueued
+// from now on, and a group's ordered and unordered jobs do not wait for each other. With HaltOnDead it
+// fails with [ErrInvalid], and until all members run 0.1.4 with [ErrUpgradeUnfinished].
+func (q Queue) SetUnordered(ctx context.Context, unordered bool) error {
+	if err := q.rejectGuard("SetUnordered"); err != nil {
+		return err
+	}
+	conn := q.scope.client.once()
+	if unordered { // An old member may drop a false, since its cluster has no unordered queue.
+		conn = conn.needing(featureOutcomes, "SetPolicy")
+	}
+	_, err := pb.NewQueueClient(conn).SetPolicy(ctx, &pb.SetQueuePolicyRequest{Queue: q.name, Unordered: &unordered})
 	return err
 }
 

@@ -213,6 +213,21 @@ func TestGuardedWorkerStopsWhenItsGuardFails(t *testing.T) {
 	equal(t, must(q.Info(ctx))(t).Ready, 3)
 }
 
+func TestCancellingAJobThatIsDoneKeepsItsKeyAndResult(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	job := conclave.NewJob{Key: "key", KeepKey: time.Hour, KeepResult: time.Hour}
+	number := must(q.Put(ctx, job))(t)
+	work(t, ctx, q, func(_ context.Context, job *conclave.Job) error {
+		job.SetResult([]byte("paid"))
+		return nil
+	})
+	must(q.Result(ctx, number))(t)
+	equal(t, must(q.Cancel(ctx, number))(t), false)
+	equal(t, must(q.Put(ctx, job))(t), number)
+	equal(t, string(must(q.Result(ctx, number))(t)), "paid")
+}
+
 func TestGuardedQueueMakesNoUnguardedChange(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
@@ -221,6 +236,9 @@ func TestGuardedQueueMakesNoUnguardedChange(t *testing.T) {
 	is(t, errOf(guarded.Cancel(ctx, number)), conclave.ErrInvalid)
 	is(t, guarded.Configure(ctx, &pb.QueueSettings{Paused: new(true)}, nil), conclave.ErrInvalid)
 	is(t, errOf(guarded.Schedule(ctx, conclave.Schedule{Name: name, Every: time.Hour})), conclave.ErrInvalid)
+	is(t, errOf(guarded.CancelMatching(ctx, conclave.DeadOnly())), conclave.ErrInvalid)
+	is(t, errOf(guarded.RedriveMatching(ctx, conclave.DeadOnly())), conclave.ErrInvalid)
+	is(t, guarded.SetUnordered(ctx, true), conclave.ErrInvalid)
 	is(t, guarded.Unschedule(ctx, name), conclave.ErrInvalid)
 	equal(t, must(q.Info(ctx))(t).Ready, 1)
 }

@@ -123,8 +123,8 @@ func (j *Job) outcome(response *pb.FinishJobsResponse, err error) error {
 func sendFinish(ctx context.Context, r request, finish *pb.FinishJobsRequest, needs feature) (*pb.FinishJobsResponse, error) {
 	finish.SessionId, finish.Number = r.session.id, r.number
 	switch needs {
-	case featureOrdering:
-		r.caller = r.withOrdering("Finish")
+	case featureOrdering, featureOutcomes:
+		r.caller = r.needing(needs, "Finish")
 	case featureResults:
 		return pb.NewQueueClient(r).Complete(ctx, finish)
 	}

@@ -33,8 +33,8 @@ func (q Queue) Schedule(ctx context.Context, schedule Schedule) ([]time.Time, er
 	conn := q.scope.client.idempotent()
 	declare := pb.NewQueueClient(conn).Schedule
 	switch needs {
-	case featureOrdering:
-		declare = pb.NewQueueClient(conn.withOrdering("Schedule")).Schedule
+	case featureOrdering, featureOutcomes:
+		declare = pb.NewQueueClient(conn.needing(needs, "Schedule")).Schedule
 	case featureResults:
 		declare = pb.NewQueueClient(conn).Declare
 	}

@@ -75,7 +75,7 @@ func (x WaitJobResponse_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WaitJobResponse_Outcome.Descriptor instead.
 func (WaitJobResponse_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26, 0}
 }
 
 type WaitClaimResponse_State int32
@@ -134,7 +134,7 @@ func (x WaitClaimResponse_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WaitClaimResponse_State.Descriptor instead.
 func (WaitClaimResponse_State) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type ShowJobsRequest_Which int32
@@ -186,7 +186,7 @@ func (x ShowJobsRequest_Which) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ShowJobsRequest_Which.Descriptor instead.
 func (ShowJobsRequest_Which) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{53, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{56, 0}
 }
 
 type JobInfo_Status int32
@@ -256,7 +256,7 @@ func (x JobInfo_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JobInfo_Status.Descriptor instead.
 func (JobInfo_Status) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{59, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{62, 0}
 }
 
 type NewJob struct {
@@ -295,7 +295,10 @@ type NewJob struct {
 	// that claim ends. A key that a completed job retains is taken over by a new job. Not with `after`.
 	Replace bool `protobuf:"varint,14,opt,name=replace,proto3" json:"replace,omitempty"`
 	// Overrides QueueSettings.attempts_max; 0: the queue's value.
-	AttemptsMax   uint32 `protobuf:"varint,15,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
+	AttemptsMax uint32 `protobuf:"varint,15,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
+	// Dead jobs of the batches in `after` count as finished for this job. Needs apply version 7, and
+	// in a channel call the name `METHOD@7`.
+	EvenIfFailed  bool `protobuf:"varint,16,opt,name=even_if_failed,json=evenIfFailed,proto3" json:"even_if_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -435,6 +438,13 @@ func (x *NewJob) GetAttemptsMax() uint32 {
 	return 0
 }
 
+func (x *NewJob) GetEvenIfFailed() bool {
+	if x != nil {
+		return x.EvenIfFailed
+	}
+	return false
+}
+
 // A job as seen by workers and operators.
 type Job struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -452,7 +462,10 @@ type Job struct {
 	// The batch that it belongs to; empty: none.
 	Batch string `protobuf:"bytes,10,opt,name=batch,proto3" json:"batch,omitempty"`
 	// The job's own limit; 0: the queue's.
-	AttemptsMax   uint32 `protobuf:"varint,11,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
+	AttemptsMax uint32 `protobuf:"varint,11,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
+	// The batches that have released it, sorted by name. One that had finished before the job was
+	// enqueued, or before apply version 7, is absent.
+	Awaited       []*BatchOutcome `protobuf:"bytes,12,rep,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -564,6 +577,84 @@ func (x *Job) GetAttemptsMax() uint32 {
 	return 0
 }
 
+func (x *Job) GetAwaited() []*BatchOutcome {
+	if x != nil {
+		return x.Awaited
+	}
+	return nil
+}
+
+// What had become of a batch's jobs when it stopped holding a job.
+type BatchOutcome struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Batch string                 `protobuf:"bytes,1,opt,name=batch,proto3" json:"batch,omitempty"`
+	Done  uint64                 `protobuf:"varint,2,opt,name=done,proto3" json:"done,omitempty"`
+	// Above 0 only for a job with `even_if_failed`.
+	Dead uint64 `protobuf:"varint,3,opt,name=dead,proto3" json:"dead,omitempty"`
+	// Cancelled or purged.
+	Cancelled     uint64 `protobuf:"varint,4,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchOutcome) Reset() {
+	*x = BatchOutcome{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchOutcome) ProtoMessage() {}
+
+func (x *BatchOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchOutcome.ProtoReflect.Descriptor instead.
+func (*BatchOutcome) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *BatchOutcome) GetBatch() string {
+	if x != nil {
+		return x.Batch
+	}
+	return ""
+}
+
+func (x *BatchOutcome) GetDone() uint64 {
+	if x != nil {
+		return x.Done
+	}
+	return 0
+}
+
+func (x *BatchOutcome) GetDead() uint64 {
+	if x != nil {
+		return x.Dead
+	}
+	return 0
+}
+
+func (x *BatchOutcome) GetCancelled() uint64 {
+	if x != nil {
+		return x.Cancelled
+	}
+	return 0
+}
+
 type PutJobsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 0: no session, so the call has no request ID and is not safe to retry.
@@ -578,7 +669,7 @@ type PutJobsRequest struct {
 
 func (x *PutJobsRequest) Reset() {
 	*x = PutJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[2]
+	mi := &file_conclave_v1_queue_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -590,7 +681,7 @@ func (x *PutJobsRequest) String() string {
 func (*PutJobsRequest) ProtoMessage() {}
 
 func (x *PutJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[2]
+	mi := &file_conclave_v1_queue_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -603,7 +694,7 @@ func (x *PutJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutJobsRequest.ProtoReflect.Descriptor instead.
 func (*PutJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{2}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PutJobsRequest) GetSessionId() int64 {
@@ -647,7 +738,7 @@ type PutJobsResponse struct {
 
 func (x *PutJobsResponse) Reset() {
 	*x = PutJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[3]
+	mi := &file_conclave_v1_queue_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -659,7 +750,7 @@ func (x *PutJobsResponse) String() string {
 func (*PutJobsResponse) ProtoMessage() {}
 
 func (x *PutJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[3]
+	mi := &file_conclave_v1_queue_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -672,7 +763,7 @@ func (x *PutJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutJobsResponse.ProtoReflect.Descriptor instead.
 func (*PutJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{3}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PutJobsResponse) GetHeader() *ResponseHeader {
@@ -718,7 +809,7 @@ type TakeJobsRequest struct {
 
 func (x *TakeJobsRequest) Reset() {
 	*x = TakeJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[4]
+	mi := &file_conclave_v1_queue_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -730,7 +821,7 @@ func (x *TakeJobsRequest) String() string {
 func (*TakeJobsRequest) ProtoMessage() {}
 
 func (x *TakeJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[4]
+	mi := &file_conclave_v1_queue_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -743,7 +834,7 @@ func (x *TakeJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeJobsRequest.ProtoReflect.Descriptor instead.
 func (*TakeJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{4}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TakeJobsRequest) GetQueue() string {
@@ -799,7 +890,7 @@ type TakeJobsResponse struct {
 
 func (x *TakeJobsResponse) Reset() {
 	*x = TakeJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[5]
+	mi := &file_conclave_v1_queue_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +902,7 @@ func (x *TakeJobsResponse) String() string {
 func (*TakeJobsResponse) ProtoMessage() {}
 
 func (x *TakeJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[5]
+	mi := &file_conclave_v1_queue_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +915,7 @@ func (x *TakeJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeJobsResponse.ProtoReflect.Descriptor instead.
 func (*TakeJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{5}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *TakeJobsResponse) GetHeader() *ResponseHeader {
@@ -855,7 +946,7 @@ type TakenJob struct {
 
 func (x *TakenJob) Reset() {
 	*x = TakenJob{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[6]
+	mi := &file_conclave_v1_queue_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -867,7 +958,7 @@ func (x *TakenJob) String() string {
 func (*TakenJob) ProtoMessage() {}
 
 func (x *TakenJob) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[6]
+	mi := &file_conclave_v1_queue_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -880,7 +971,7 @@ func (x *TakenJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakenJob.ProtoReflect.Descriptor instead.
 func (*TakenJob) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{6}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *TakenJob) GetNumber() uint64 {
@@ -921,7 +1012,7 @@ type JobClaim struct {
 
 func (x *JobClaim) Reset() {
 	*x = JobClaim{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[7]
+	mi := &file_conclave_v1_queue_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -933,7 +1024,7 @@ func (x *JobClaim) String() string {
 func (*JobClaim) ProtoMessage() {}
 
 func (x *JobClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[7]
+	mi := &file_conclave_v1_queue_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -946,7 +1037,7 @@ func (x *JobClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobClaim.ProtoReflect.Descriptor instead.
 func (*JobClaim) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{7}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *JobClaim) GetNumber() uint64 {
@@ -988,7 +1079,7 @@ type FinishJobsRequest struct {
 
 func (x *FinishJobsRequest) Reset() {
 	*x = FinishJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[8]
+	mi := &file_conclave_v1_queue_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1000,7 +1091,7 @@ func (x *FinishJobsRequest) String() string {
 func (*FinishJobsRequest) ProtoMessage() {}
 
 func (x *FinishJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[8]
+	mi := &file_conclave_v1_queue_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1013,7 +1104,7 @@ func (x *FinishJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobsRequest.ProtoReflect.Descriptor instead.
 func (*FinishJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{8}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FinishJobsRequest) GetSessionId() int64 {
@@ -1100,7 +1191,7 @@ type JobResult struct {
 
 func (x *JobResult) Reset() {
 	*x = JobResult{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[9]
+	mi := &file_conclave_v1_queue_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1112,7 +1203,7 @@ func (x *JobResult) String() string {
 func (*JobResult) ProtoMessage() {}
 
 func (x *JobResult) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[9]
+	mi := &file_conclave_v1_queue_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1125,7 +1216,7 @@ func (x *JobResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobResult.ProtoReflect.Descriptor instead.
 func (*JobResult) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{9}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *JobResult) GetClaim() *JobClaim {
@@ -1159,7 +1250,7 @@ type JobSnooze struct {
 
 func (x *JobSnooze) Reset() {
 	*x = JobSnooze{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[10]
+	mi := &file_conclave_v1_queue_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1262,7 @@ func (x *JobSnooze) String() string {
 func (*JobSnooze) ProtoMessage() {}
 
 func (x *JobSnooze) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[10]
+	mi := &file_conclave_v1_queue_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1275,7 @@ func (x *JobSnooze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobSnooze.ProtoReflect.Descriptor instead.
 func (*JobSnooze) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{10}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *JobSnooze) GetClaim() *JobClaim {
@@ -1216,7 +1307,7 @@ type JobNack struct {
 
 func (x *JobNack) Reset() {
 	*x = JobNack{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[11]
+	mi := &file_conclave_v1_queue_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1228,7 +1319,7 @@ func (x *JobNack) String() string {
 func (*JobNack) ProtoMessage() {}
 
 func (x *JobNack) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[11]
+	mi := &file_conclave_v1_queue_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1241,7 +1332,7 @@ func (x *JobNack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobNack.ProtoReflect.Descriptor instead.
 func (*JobNack) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{11}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *JobNack) GetClaim() *JobClaim {
@@ -1283,7 +1374,7 @@ type JobExtension struct {
 
 func (x *JobExtension) Reset() {
 	*x = JobExtension{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[12]
+	mi := &file_conclave_v1_queue_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1295,7 +1386,7 @@ func (x *JobExtension) String() string {
 func (*JobExtension) ProtoMessage() {}
 
 func (x *JobExtension) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[12]
+	mi := &file_conclave_v1_queue_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1308,7 +1399,7 @@ func (x *JobExtension) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobExtension.ProtoReflect.Descriptor instead.
 func (*JobExtension) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{12}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *JobExtension) GetClaim() *JobClaim {
@@ -1340,7 +1431,7 @@ type FinishJobsResponse struct {
 
 func (x *FinishJobsResponse) Reset() {
 	*x = FinishJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[13]
+	mi := &file_conclave_v1_queue_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +1443,7 @@ func (x *FinishJobsResponse) String() string {
 func (*FinishJobsResponse) ProtoMessage() {}
 
 func (x *FinishJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[13]
+	mi := &file_conclave_v1_queue_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +1456,7 @@ func (x *FinishJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobsResponse.ProtoReflect.Descriptor instead.
 func (*FinishJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{13}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FinishJobsResponse) GetHeader() *ResponseHeader {
@@ -1409,7 +1500,7 @@ type WorkRequest struct {
 
 func (x *WorkRequest) Reset() {
 	*x = WorkRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[14]
+	mi := &file_conclave_v1_queue_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1421,7 +1512,7 @@ func (x *WorkRequest) String() string {
 func (*WorkRequest) ProtoMessage() {}
 
 func (x *WorkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[14]
+	mi := &file_conclave_v1_queue_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1434,7 +1525,7 @@ func (x *WorkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkRequest.ProtoReflect.Descriptor instead.
 func (*WorkRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{14}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *WorkRequest) GetRequest() isWorkRequest_Request {
@@ -1494,7 +1585,7 @@ type WorkStart struct {
 
 func (x *WorkStart) Reset() {
 	*x = WorkStart{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[15]
+	mi := &file_conclave_v1_queue_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1506,7 +1597,7 @@ func (x *WorkStart) String() string {
 func (*WorkStart) ProtoMessage() {}
 
 func (x *WorkStart) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[15]
+	mi := &file_conclave_v1_queue_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1519,7 +1610,7 @@ func (x *WorkStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkStart.ProtoReflect.Descriptor instead.
 func (*WorkStart) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{15}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WorkStart) GetQueue() string {
@@ -1565,7 +1656,7 @@ type WorkResponse struct {
 
 func (x *WorkResponse) Reset() {
 	*x = WorkResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[16]
+	mi := &file_conclave_v1_queue_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1577,7 +1668,7 @@ func (x *WorkResponse) String() string {
 func (*WorkResponse) ProtoMessage() {}
 
 func (x *WorkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[16]
+	mi := &file_conclave_v1_queue_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1590,7 +1681,7 @@ func (x *WorkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkResponse.ProtoReflect.Descriptor instead.
 func (*WorkResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{16}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WorkResponse) GetResponse() isWorkResponse_Response {
@@ -1674,7 +1765,7 @@ type LostClaims struct {
 
 func (x *LostClaims) Reset() {
 	*x = LostClaims{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[17]
+	mi := &file_conclave_v1_queue_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1686,7 +1777,7 @@ func (x *LostClaims) String() string {
 func (*LostClaims) ProtoMessage() {}
 
 func (x *LostClaims) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[17]
+	mi := &file_conclave_v1_queue_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1699,7 +1790,7 @@ func (x *LostClaims) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostClaims.ProtoReflect.Descriptor instead.
 func (*LostClaims) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{17}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LostClaims) GetClaims() []*JobClaim {
@@ -1722,7 +1813,7 @@ type WorkRefusal struct {
 
 func (x *WorkRefusal) Reset() {
 	*x = WorkRefusal{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[18]
+	mi := &file_conclave_v1_queue_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1734,7 +1825,7 @@ func (x *WorkRefusal) String() string {
 func (*WorkRefusal) ProtoMessage() {}
 
 func (x *WorkRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[18]
+	mi := &file_conclave_v1_queue_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1747,7 +1838,7 @@ func (x *WorkRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkRefusal.ProtoReflect.Descriptor instead.
 func (*WorkRefusal) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{18}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WorkRefusal) GetReason() string {
@@ -1775,7 +1866,7 @@ type ConfigureQueueRequest struct {
 
 func (x *ConfigureQueueRequest) Reset() {
 	*x = ConfigureQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[19]
+	mi := &file_conclave_v1_queue_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1787,7 +1878,7 @@ func (x *ConfigureQueueRequest) String() string {
 func (*ConfigureQueueRequest) ProtoMessage() {}
 
 func (x *ConfigureQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[19]
+	mi := &file_conclave_v1_queue_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1800,7 +1891,7 @@ func (x *ConfigureQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureQueueRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{19}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ConfigureQueueRequest) GetQueue() string {
@@ -1840,7 +1931,7 @@ type QueueSettings struct {
 
 func (x *QueueSettings) Reset() {
 	*x = QueueSettings{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[20]
+	mi := &file_conclave_v1_queue_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1852,7 +1943,7 @@ func (x *QueueSettings) String() string {
 func (*QueueSettings) ProtoMessage() {}
 
 func (x *QueueSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[20]
+	mi := &file_conclave_v1_queue_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1865,7 +1956,7 @@ func (x *QueueSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueSettings.ProtoReflect.Descriptor instead.
 func (*QueueSettings) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{20}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *QueueSettings) GetAttemptsMax() uint32 {
@@ -1924,14 +2015,19 @@ type SetQueuePolicyRequest struct {
 	Policy   *QueuePolicy   `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
 	Settings *QueueSettings `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
 	// Needs apply version 6, like NewJob.batch.
-	Ordering      *QueueOrdering `protobuf:"bytes,4,opt,name=ordering,proto3" json:"ordering,omitempty"`
+	Ordering *QueueOrdering `protobuf:"bytes,4,opt,name=ordering,proto3" json:"ordering,omitempty"`
+	// Groups serve only `fair` and `group_concurrency`: a delayed or retrying job blocks nothing, and
+	// priorities apply within a group. Applies to jobs enqueued from now on, which do not wait for a
+	// group's ordered jobs either. Not with `halt_on_dead`. Absent: unchanged. Turning it on needs
+	// apply version 7, like NewJob.even_if_failed.
+	Unordered     *bool `protobuf:"varint,5,opt,name=unordered,proto3,oneof" json:"unordered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetQueuePolicyRequest) Reset() {
 	*x = SetQueuePolicyRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[21]
+	mi := &file_conclave_v1_queue_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1943,7 +2039,7 @@ func (x *SetQueuePolicyRequest) String() string {
 func (*SetQueuePolicyRequest) ProtoMessage() {}
 
 func (x *SetQueuePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[21]
+	mi := &file_conclave_v1_queue_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1956,7 +2052,7 @@ func (x *SetQueuePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuePolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetQueuePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{21}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SetQueuePolicyRequest) GetQueue() string {
@@ -1987,6 +2083,13 @@ func (x *SetQueuePolicyRequest) GetOrdering() *QueueOrdering {
 	return nil
 }
 
+func (x *SetQueuePolicyRequest) GetUnordered() bool {
+	if x != nil && x.Unordered != nil {
+		return *x.Unordered
+	}
+	return false
+}
+
 // How the groups of a queue are run.
 type QueueOrdering struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2004,7 +2107,7 @@ type QueueOrdering struct {
 
 func (x *QueueOrdering) Reset() {
 	*x = QueueOrdering{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[22]
+	mi := &file_conclave_v1_queue_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2119,7 @@ func (x *QueueOrdering) String() string {
 func (*QueueOrdering) ProtoMessage() {}
 
 func (x *QueueOrdering) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[22]
+	mi := &file_conclave_v1_queue_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2132,7 @@ func (x *QueueOrdering) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueOrdering.ProtoReflect.Descriptor instead.
 func (*QueueOrdering) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{22}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *QueueOrdering) GetHaltOnDead() bool {
@@ -2079,7 +2182,7 @@ type QueuePolicy struct {
 
 func (x *QueuePolicy) Reset() {
 	*x = QueuePolicy{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[23]
+	mi := &file_conclave_v1_queue_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2091,7 +2194,7 @@ func (x *QueuePolicy) String() string {
 func (*QueuePolicy) ProtoMessage() {}
 
 func (x *QueuePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[23]
+	mi := &file_conclave_v1_queue_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2104,7 +2207,7 @@ func (x *QueuePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueuePolicy.ProtoReflect.Descriptor instead.
 func (*QueuePolicy) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{23}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *QueuePolicy) GetBackoffMsMax() uint64 {
@@ -2174,7 +2277,7 @@ type WaitJobRequest struct {
 
 func (x *WaitJobRequest) Reset() {
 	*x = WaitJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	mi := &file_conclave_v1_queue_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2186,7 +2289,7 @@ func (x *WaitJobRequest) String() string {
 func (*WaitJobRequest) ProtoMessage() {}
 
 func (x *WaitJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	mi := &file_conclave_v1_queue_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2199,7 +2302,7 @@ func (x *WaitJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitJobRequest.ProtoReflect.Descriptor instead.
 func (*WaitJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{24}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WaitJobRequest) GetNumber() uint64 {
@@ -2232,7 +2335,7 @@ type WaitJobResponse struct {
 
 func (x *WaitJobResponse) Reset() {
 	*x = WaitJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	mi := &file_conclave_v1_queue_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2244,7 +2347,7 @@ func (x *WaitJobResponse) String() string {
 func (*WaitJobResponse) ProtoMessage() {}
 
 func (x *WaitJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	mi := &file_conclave_v1_queue_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2257,7 +2360,7 @@ func (x *WaitJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitJobResponse.ProtoReflect.Descriptor instead.
 func (*WaitJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WaitJobResponse) GetHeader() *ResponseHeader {
@@ -2306,7 +2409,7 @@ type WaitClaimRequest struct {
 
 func (x *WaitClaimRequest) Reset() {
 	*x = WaitClaimRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2421,7 @@ func (x *WaitClaimRequest) String() string {
 func (*WaitClaimRequest) ProtoMessage() {}
 
 func (x *WaitClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2434,7 @@ func (x *WaitClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimRequest.ProtoReflect.Descriptor instead.
 func (*WaitClaimRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WaitClaimRequest) GetClaim() *JobClaim {
@@ -2358,7 +2461,7 @@ type WaitClaimResponse struct {
 
 func (x *WaitClaimResponse) Reset() {
 	*x = WaitClaimResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2370,7 +2473,7 @@ func (x *WaitClaimResponse) String() string {
 func (*WaitClaimResponse) ProtoMessage() {}
 
 func (x *WaitClaimResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2383,7 +2486,7 @@ func (x *WaitClaimResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimResponse.ProtoReflect.Descriptor instead.
 func (*WaitClaimResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WaitClaimResponse) GetHeader() *ResponseHeader {
@@ -2412,7 +2515,7 @@ type WaitClaimsRequest struct {
 
 func (x *WaitClaimsRequest) Reset() {
 	*x = WaitClaimsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2424,7 +2527,7 @@ func (x *WaitClaimsRequest) String() string {
 func (*WaitClaimsRequest) ProtoMessage() {}
 
 func (x *WaitClaimsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2437,7 +2540,7 @@ func (x *WaitClaimsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimsRequest.ProtoReflect.Descriptor instead.
 func (*WaitClaimsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WaitClaimsRequest) GetClaims() []*JobClaim {
@@ -2465,7 +2568,7 @@ type WaitClaimsResponse struct {
 
 func (x *WaitClaimsResponse) Reset() {
 	*x = WaitClaimsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2477,7 +2580,7 @@ func (x *WaitClaimsResponse) String() string {
 func (*WaitClaimsResponse) ProtoMessage() {}
 
 func (x *WaitClaimsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2490,7 +2593,7 @@ func (x *WaitClaimsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimsResponse.ProtoReflect.Descriptor instead.
 func (*WaitClaimsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WaitClaimsResponse) GetHeader() *ResponseHeader {
@@ -2518,7 +2621,7 @@ type EndedClaim struct {
 
 func (x *EndedClaim) Reset() {
 	*x = EndedClaim{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2530,7 +2633,7 @@ func (x *EndedClaim) String() string {
 func (*EndedClaim) ProtoMessage() {}
 
 func (x *EndedClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2543,7 +2646,7 @@ func (x *EndedClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedClaim.ProtoReflect.Descriptor instead.
 func (*EndedClaim) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *EndedClaim) GetClaim() *JobClaim {
@@ -2569,7 +2672,7 @@ type ConfigureQueueResponse struct {
 
 func (x *ConfigureQueueResponse) Reset() {
 	*x = ConfigureQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2684,7 @@ func (x *ConfigureQueueResponse) String() string {
 func (*ConfigureQueueResponse) ProtoMessage() {}
 
 func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2697,7 @@ func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureQueueResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ConfigureQueueResponse) GetHeader() *ResponseHeader {
@@ -2620,7 +2723,7 @@ type RescheduleJobsRequest struct {
 
 func (x *RescheduleJobsRequest) Reset() {
 	*x = RescheduleJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2632,7 +2735,7 @@ func (x *RescheduleJobsRequest) String() string {
 func (*RescheduleJobsRequest) ProtoMessage() {}
 
 func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2748,7 @@ func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsRequest.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RescheduleJobsRequest) GetNumbers() []uint64 {
@@ -2687,7 +2790,7 @@ type RescheduleJobsResponse struct {
 
 func (x *RescheduleJobsResponse) Reset() {
 	*x = RescheduleJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2699,7 +2802,7 @@ func (x *RescheduleJobsResponse) String() string {
 func (*RescheduleJobsResponse) ProtoMessage() {}
 
 func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2712,7 +2815,7 @@ func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsResponse.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RescheduleJobsResponse) GetHeader() *ResponseHeader {
@@ -2741,7 +2844,7 @@ type RedriveQueueRequest struct {
 
 func (x *RedriveQueueRequest) Reset() {
 	*x = RedriveQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2856,7 @@ func (x *RedriveQueueRequest) String() string {
 func (*RedriveQueueRequest) ProtoMessage() {}
 
 func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2869,7 @@ func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueRequest.ProtoReflect.Descriptor instead.
 func (*RedriveQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RedriveQueueRequest) GetQueue() string {
@@ -2803,7 +2906,7 @@ type RedriveQueueResponse struct {
 
 func (x *RedriveQueueResponse) Reset() {
 	*x = RedriveQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2815,7 +2918,7 @@ func (x *RedriveQueueResponse) String() string {
 func (*RedriveQueueResponse) ProtoMessage() {}
 
 func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2828,7 +2931,7 @@ func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueResponse.ProtoReflect.Descriptor instead.
 func (*RedriveQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RedriveQueueResponse) GetHeader() *ResponseHeader {
@@ -2859,7 +2962,7 @@ func (x *RedriveQueueResponse) GetUpTo() uint64 {
 	return 0
 }
 
-type DeleteJobsRequest struct {
+type RankJobsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 1,000.
 	Numbers       []uint64 `protobuf:"varint,1,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
@@ -2867,9 +2970,110 @@ type DeleteJobsRequest struct {
 	sizeCache     protoimpl.SizeCache
 }
 
+func (x *RankJobsRequest) Reset() {
+	*x = RankJobsRequest{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RankJobsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RankJobsRequest) ProtoMessage() {}
+
+func (x *RankJobsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RankJobsRequest.ProtoReflect.Descriptor instead.
+func (*RankJobsRequest) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *RankJobsRequest) GetNumbers() []uint64 {
+	if x != nil {
+		return x.Numbers
+	}
+	return nil
+}
+
+type RankJobsResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// One per job, in order; below 2^63, and 0 for a job that does not exist.
+	Ranks         []uint64 `protobuf:"varint,2,rep,packed,name=ranks,proto3" json:"ranks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RankJobsResponse) Reset() {
+	*x = RankJobsResponse{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RankJobsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RankJobsResponse) ProtoMessage() {}
+
+func (x *RankJobsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RankJobsResponse.ProtoReflect.Descriptor instead.
+func (*RankJobsResponse) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *RankJobsResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *RankJobsResponse) GetRanks() []uint64 {
+	if x != nil {
+		return x.Ranks
+	}
+	return nil
+}
+
+type DeleteJobsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 1,000.
+	Numbers []uint64 `protobuf:"varint,1,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
+	// Spares the jobs that are not dead, such as one that was redriven since a search found it.
+	// Ignored before apply version 7.
+	DeadOnly      bool `protobuf:"varint,2,opt,name=dead_only,json=deadOnly,proto3" json:"dead_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
 func (x *DeleteJobsRequest) Reset() {
 	*x = DeleteJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2881,7 +3085,7 @@ func (x *DeleteJobsRequest) String() string {
 func (*DeleteJobsRequest) ProtoMessage() {}
 
 func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2894,7 +3098,7 @@ func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsRequest.ProtoReflect.Descriptor instead.
 func (*DeleteJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DeleteJobsRequest) GetNumbers() []uint64 {
@@ -2904,10 +3108,17 @@ func (x *DeleteJobsRequest) GetNumbers() []uint64 {
 	return nil
 }
 
+func (x *DeleteJobsRequest) GetDeadOnly() bool {
+	if x != nil {
+		return x.DeadOnly
+	}
+	return false
+}
+
 type DeleteJobsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// The jobs that existed and were unclaimed.
+	// The jobs that were deleted.
 	Numbers       []uint64 `protobuf:"varint,2,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2915,7 +3126,7 @@ type DeleteJobsResponse struct {
 
 func (x *DeleteJobsResponse) Reset() {
 	*x = DeleteJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2927,7 +3138,7 @@ func (x *DeleteJobsResponse) String() string {
 func (*DeleteJobsResponse) ProtoMessage() {}
 
 func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2940,7 +3151,7 @@ func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsResponse.ProtoReflect.Descriptor instead.
 func (*DeleteJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeleteJobsResponse) GetHeader() *ResponseHeader {
@@ -2973,7 +3184,7 @@ type PurgeQueueRequest struct {
 
 func (x *PurgeQueueRequest) Reset() {
 	*x = PurgeQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2985,7 +3196,7 @@ func (x *PurgeQueueRequest) String() string {
 func (*PurgeQueueRequest) ProtoMessage() {}
 
 func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2998,7 +3209,7 @@ func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueRequest.ProtoReflect.Descriptor instead.
 func (*PurgeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PurgeQueueRequest) GetQueue() string {
@@ -3049,7 +3260,7 @@ type PurgeQueueResponse struct {
 
 func (x *PurgeQueueResponse) Reset() {
 	*x = PurgeQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3272,7 @@ func (x *PurgeQueueResponse) String() string {
 func (*PurgeQueueResponse) ProtoMessage() {}
 
 func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3285,7 @@ func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueResponse.ProtoReflect.Descriptor instead.
 func (*PurgeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PurgeQueueResponse) GetHeader() *ResponseHeader {
@@ -3125,7 +3336,7 @@ type ScheduleJobRequest struct {
 
 func (x *ScheduleJobRequest) Reset() {
 	*x = ScheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3137,7 +3348,7 @@ func (x *ScheduleJobRequest) String() string {
 func (*ScheduleJobRequest) ProtoMessage() {}
 
 func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3150,7 +3361,7 @@ func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*ScheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ScheduleJobRequest) GetName() string {
@@ -3206,7 +3417,7 @@ type ScheduleJobResponse struct {
 
 func (x *ScheduleJobResponse) Reset() {
 	*x = ScheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3218,7 +3429,7 @@ func (x *ScheduleJobResponse) String() string {
 func (*ScheduleJobResponse) ProtoMessage() {}
 
 func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3231,7 +3442,7 @@ func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*ScheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ScheduleJobResponse) GetHeader() *ResponseHeader {
@@ -3257,7 +3468,7 @@ type UnscheduleJobRequest struct {
 
 func (x *UnscheduleJobRequest) Reset() {
 	*x = UnscheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3269,7 +3480,7 @@ func (x *UnscheduleJobRequest) String() string {
 func (*UnscheduleJobRequest) ProtoMessage() {}
 
 func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3282,7 +3493,7 @@ func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *UnscheduleJobRequest) GetName() string {
@@ -3301,7 +3512,7 @@ type UnscheduleJobResponse struct {
 
 func (x *UnscheduleJobResponse) Reset() {
 	*x = UnscheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3524,7 @@ func (x *UnscheduleJobResponse) String() string {
 func (*UnscheduleJobResponse) ProtoMessage() {}
 
 func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3537,7 @@ func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *UnscheduleJobResponse) GetHeader() *ResponseHeader {
@@ -3348,7 +3559,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3360,7 +3571,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3373,7 +3584,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListSchedulesRequest) GetAfter() string {
@@ -3403,7 +3614,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3415,7 +3626,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3428,7 +3639,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListSchedulesResponse) GetHeader() *ResponseHeader {
@@ -3465,7 +3676,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3477,7 +3688,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3490,7 +3701,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ScheduleInfo) GetSchedule() *ScheduleJobRequest {
@@ -3530,7 +3741,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3753,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3766,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListQueuesRequest) GetAfter() string {
@@ -3599,7 +3810,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3611,7 +3822,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3624,7 +3835,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListQueuesResponse) GetHeader() *ResponseHeader {
@@ -3683,14 +3894,16 @@ type QueueInfo struct {
 	// Jobs that wait for a batch. They also count as blocked or delayed.
 	Held uint64 `protobuf:"varint,18,opt,name=held,proto3" json:"held,omitempty"`
 	// Groups that a dead job blocks.
-	HaltedGroups  uint64 `protobuf:"varint,19,opt,name=halted_groups,json=haltedGroups,proto3" json:"halted_groups,omitempty"`
+	HaltedGroups uint64 `protobuf:"varint,19,opt,name=halted_groups,json=haltedGroups,proto3" json:"halted_groups,omitempty"`
+	// As in SetQueuePolicyRequest.
+	Unordered     bool `protobuf:"varint,20,opt,name=unordered,proto3" json:"unordered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueueInfo) Reset() {
 	*x = QueueInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3702,7 +3915,7 @@ func (x *QueueInfo) String() string {
 func (*QueueInfo) ProtoMessage() {}
 
 func (x *QueueInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3715,7 +3928,7 @@ func (x *QueueInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueInfo.ProtoReflect.Descriptor instead.
 func (*QueueInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *QueueInfo) GetName() string {
@@ -3851,6 +4064,13 @@ func (x *QueueInfo) GetHaltedGroups() uint64 {
 	return 0
 }
 
+func (x *QueueInfo) GetUnordered() bool {
+	if x != nil {
+		return x.Unordered
+	}
+	return false
+}
+
 type ShowBatchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -3860,7 +4080,7 @@ type ShowBatchRequest struct {
 
 func (x *ShowBatchRequest) Reset() {
 	*x = ShowBatchRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	mi := &file_conclave_v1_queue_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +4092,7 @@ func (x *ShowBatchRequest) String() string {
 func (*ShowBatchRequest) ProtoMessage() {}
 
 func (x *ShowBatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	mi := &file_conclave_v1_queue_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +4105,7 @@ func (x *ShowBatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBatchRequest.ProtoReflect.Descriptor instead.
 func (*ShowBatchRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ShowBatchRequest) GetName() string {
@@ -3921,7 +4141,7 @@ type ShowBatchResponse struct {
 
 func (x *ShowBatchResponse) Reset() {
 	*x = ShowBatchResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	mi := &file_conclave_v1_queue_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3933,7 +4153,7 @@ func (x *ShowBatchResponse) String() string {
 func (*ShowBatchResponse) ProtoMessage() {}
 
 func (x *ShowBatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	mi := &file_conclave_v1_queue_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3946,7 +4166,7 @@ func (x *ShowBatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBatchResponse.ProtoReflect.Descriptor instead.
 func (*ShowBatchResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{51}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ShowBatchResponse) GetHeader() *ResponseHeader {
@@ -4036,7 +4256,7 @@ type QueueTotals struct {
 
 func (x *QueueTotals) Reset() {
 	*x = QueueTotals{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[52]
+	mi := &file_conclave_v1_queue_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4048,7 +4268,7 @@ func (x *QueueTotals) String() string {
 func (*QueueTotals) ProtoMessage() {}
 
 func (x *QueueTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[52]
+	mi := &file_conclave_v1_queue_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4061,7 +4281,7 @@ func (x *QueueTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueTotals.ProtoReflect.Descriptor instead.
 func (*QueueTotals) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *QueueTotals) GetPut() uint64 {
@@ -4119,7 +4339,7 @@ type ShowJobsRequest struct {
 
 func (x *ShowJobsRequest) Reset() {
 	*x = ShowJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[53]
+	mi := &file_conclave_v1_queue_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4131,7 +4351,7 @@ func (x *ShowJobsRequest) String() string {
 func (*ShowJobsRequest) ProtoMessage() {}
 
 func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[53]
+	mi := &file_conclave_v1_queue_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4144,7 +4364,7 @@ func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsRequest.ProtoReflect.Descriptor instead.
 func (*ShowJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{53}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ShowJobsRequest) GetNumber() uint64 {
@@ -4208,7 +4428,7 @@ type ShowJobsResponse struct {
 
 func (x *ShowJobsResponse) Reset() {
 	*x = ShowJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[54]
+	mi := &file_conclave_v1_queue_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4220,7 +4440,7 @@ func (x *ShowJobsResponse) String() string {
 func (*ShowJobsResponse) ProtoMessage() {}
 
 func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[54]
+	mi := &file_conclave_v1_queue_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4233,7 +4453,7 @@ func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsResponse.ProtoReflect.Descriptor instead.
 func (*ShowJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{54}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ShowJobsResponse) GetHeader() *ResponseHeader {
@@ -4261,26 +4481,32 @@ func (x *ShowJobsResponse) GetMore() bool {
 type FindJobsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Queue string                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The body contains this, ignoring ASCII case. At most 1,024 bytes, like `error`.
+	// The body contains this, ignoring ASCII case, literally or with JSON's escapes. At most 1,024
+	// bytes, like `error`.
 	Body []byte `protobuf:"bytes,2,opt,name=body,proto3" json:"body,omitempty"`
 	// The job has these headers, with exactly these values.
 	Headers map[string]string `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The error of the last failed attempt contains this, ignoring ASCII case.
+	// The error of the last failed attempt contains this, in the same way.
 	Error    string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
 	DeadOnly bool   `protobuf:"varint,5,opt,name=dead_only,json=deadOnly,proto3" json:"dead_only,omitempty"`
 	// As in PurgeQueueRequest.
 	After uint64 `protobuf:"varint,6,opt,name=after,proto3" json:"after,omitempty"`
 	UpTo  uint64 `protobuf:"varint,7,opt,name=up_to,json=upTo,proto3" json:"up_to,omitempty"`
 	// As in ShowJobsRequest.
-	Limit         uint32 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"`
-	BodyBytesMax  uint32 `protobuf:"varint,9,opt,name=body_bytes_max,json=bodyBytesMax,proto3" json:"body_bytes_max,omitempty"`
+	Limit        uint32 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"`
+	BodyBytesMax uint32 `protobuf:"varint,9,opt,name=body_bytes_max,json=bodyBytesMax,proto3" json:"body_bytes_max,omitempty"`
+	// The job has exactly this group, batch or key; empty: any. A member before 0.1.4 rejects these
+	// three in JSON, but drops them from a gRPC call. So compare them with the returned jobs too.
+	Group         string `protobuf:"bytes,10,opt,name=group,proto3" json:"group,omitempty"`
+	Batch         string `protobuf:"bytes,11,opt,name=batch,proto3" json:"batch,omitempty"`
+	Key           string `protobuf:"bytes,12,opt,name=key,proto3" json:"key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FindJobsRequest) Reset() {
 	*x = FindJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[55]
+	mi := &file_conclave_v1_queue_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4292,7 +4518,7 @@ func (x *FindJobsRequest) String() string {
 func (*FindJobsRequest) ProtoMessage() {}
 
 func (x *FindJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[55]
+	mi := &file_conclave_v1_queue_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4305,7 +4531,7 @@ func (x *FindJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindJobsRequest.ProtoReflect.Descriptor instead.
 func (*FindJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{55}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FindJobsRequest) GetQueue() string {
@@ -4371,6 +4597,27 @@ func (x *FindJobsRequest) GetBodyBytesMax() uint32 {
 	return 0
 }
 
+func (x *FindJobsRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *FindJobsRequest) GetBatch() string {
+	if x != nil {
+		return x.Batch
+	}
+	return ""
+}
+
+func (x *FindJobsRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
 type FindJobsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -4387,7 +4634,7 @@ type FindJobsResponse struct {
 
 func (x *FindJobsResponse) Reset() {
 	*x = FindJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[56]
+	mi := &file_conclave_v1_queue_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4399,7 +4646,7 @@ func (x *FindJobsResponse) String() string {
 func (*FindJobsResponse) ProtoMessage() {}
 
 func (x *FindJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[56]
+	mi := &file_conclave_v1_queue_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4412,7 +4659,7 @@ func (x *FindJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindJobsResponse.ProtoReflect.Descriptor instead.
 func (*FindJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{56}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *FindJobsResponse) GetHeader() *ResponseHeader {
@@ -4469,7 +4716,7 @@ type RunScheduleRequest struct {
 
 func (x *RunScheduleRequest) Reset() {
 	*x = RunScheduleRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[57]
+	mi := &file_conclave_v1_queue_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4481,7 +4728,7 @@ func (x *RunScheduleRequest) String() string {
 func (*RunScheduleRequest) ProtoMessage() {}
 
 func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[57]
+	mi := &file_conclave_v1_queue_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4494,7 +4741,7 @@ func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
 func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{57}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RunScheduleRequest) GetName() string {
@@ -4530,7 +4777,7 @@ type RunScheduleResponse struct {
 
 func (x *RunScheduleResponse) Reset() {
 	*x = RunScheduleResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[58]
+	mi := &file_conclave_v1_queue_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4542,7 +4789,7 @@ func (x *RunScheduleResponse) String() string {
 func (*RunScheduleResponse) ProtoMessage() {}
 
 func (x *RunScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[58]
+	mi := &file_conclave_v1_queue_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4555,7 +4802,7 @@ func (x *RunScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleResponse.ProtoReflect.Descriptor instead.
 func (*RunScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{58}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RunScheduleResponse) GetHeader() *ResponseHeader {
@@ -4616,7 +4863,7 @@ type JobInfo struct {
 
 func (x *JobInfo) Reset() {
 	*x = JobInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[59]
+	mi := &file_conclave_v1_queue_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4628,7 +4875,7 @@ func (x *JobInfo) String() string {
 func (*JobInfo) ProtoMessage() {}
 
 func (x *JobInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[59]
+	mi := &file_conclave_v1_queue_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4641,7 +4888,7 @@ func (x *JobInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobInfo.ProtoReflect.Descriptor instead.
 func (*JobInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{59}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *JobInfo) GetNumber() uint64 {
@@ -4760,7 +5007,7 @@ var File_conclave_v1_queue_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\n" +
-	"\x17conclave/v1/queue.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\xfd\x03\n" +
+	"\x17conclave/v1/queue.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\xa3\x04\n" +
 	"\x06NewJob\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12:\n" +
@@ -4777,10 +5024,11 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x05batch\x18\f \x01(\tR\x05batch\x12\x14\n" +
 	"\x05after\x18\r \x03(\tR\x05after\x12\x18\n" +
 	"\areplace\x18\x0e \x01(\bR\areplace\x12!\n" +
-	"\fattempts_max\x18\x0f \x01(\rR\vattemptsMax\x1a:\n" +
+	"\fattempts_max\x18\x0f \x01(\rR\vattemptsMax\x12$\n" +
+	"\x0eeven_if_failed\x18\x10 \x01(\bR\fevenIfFailed\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x98\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcd\x03\n" +
 	"\x03Job\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x127\n" +
@@ -4793,10 +5041,16 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\fscheduled_ms\x18\t \x01(\x04R\vscheduledMs\x12\x14\n" +
 	"\x05batch\x18\n" +
 	" \x01(\tR\x05batch\x12!\n" +
-	"\fattempts_max\x18\v \x01(\rR\vattemptsMax\x1a:\n" +
+	"\fattempts_max\x18\v \x01(\rR\vattemptsMax\x123\n" +
+	"\aawaited\x18\f \x03(\v2\x19.conclave.v1.BatchOutcomeR\aawaited\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb6\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"j\n" +
+	"\fBatchOutcome\x12\x14\n" +
+	"\x05batch\x18\x01 \x01(\tR\x05batch\x12\x12\n" +
+	"\x04done\x18\x02 \x01(\x04R\x04done\x12\x12\n" +
+	"\x04dead\x18\x03 \x01(\x04R\x04dead\x12\x1c\n" +
+	"\tcancelled\x18\x04 \x01(\x04R\tcancelled\"\xb6\x01\n" +
 	"\x0ePutJobsRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x03R\tsessionId\x122\n" +
@@ -4908,12 +5162,15 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\n" +
 	"_bytes_maxB\x11\n" +
 	"\x0f_waiting_ms_maxB\x0e\n" +
-	"\f_dead_ms_max\"\xcf\x01\n" +
+	"\f_dead_ms_max\"\x80\x02\n" +
 	"\x15SetQueuePolicyRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x120\n" +
 	"\x06policy\x18\x02 \x01(\v2\x18.conclave.v1.QueuePolicyR\x06policy\x126\n" +
 	"\bsettings\x18\x03 \x01(\v2\x1a.conclave.v1.QueueSettingsR\bsettings\x126\n" +
-	"\bordering\x18\x04 \x01(\v2\x1a.conclave.v1.QueueOrderingR\bordering\"\xb1\x01\n" +
+	"\bordering\x18\x04 \x01(\v2\x1a.conclave.v1.QueueOrderingR\bordering\x12!\n" +
+	"\tunordered\x18\x05 \x01(\bH\x00R\tunordered\x88\x01\x01B\f\n" +
+	"\n" +
+	"_unordered\"\xb1\x01\n" +
 	"\rQueueOrdering\x12%\n" +
 	"\fhalt_on_dead\x18\x01 \x01(\bH\x00R\n" +
 	"haltOnDead\x88\x01\x01\x120\n" +
@@ -4995,9 +5252,15 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x1a\n" +
 	"\bredriven\x18\x02 \x01(\x04R\bredriven\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x13\n" +
-	"\x05up_to\x18\x04 \x01(\x04R\x04upTo\"-\n" +
+	"\x05up_to\x18\x04 \x01(\x04R\x04upTo\"+\n" +
+	"\x0fRankJobsRequest\x12\x18\n" +
+	"\anumbers\x18\x01 \x03(\x04R\anumbers\"]\n" +
+	"\x10RankJobsResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x14\n" +
+	"\x05ranks\x18\x02 \x03(\x04R\x05ranks\"J\n" +
 	"\x11DeleteJobsRequest\x12\x18\n" +
-	"\anumbers\x18\x01 \x03(\x04R\anumbers\"c\n" +
+	"\anumbers\x18\x01 \x03(\x04R\anumbers\x12\x1b\n" +
+	"\tdead_only\x18\x02 \x01(\bR\bdeadOnly\"c\n" +
 	"\x12DeleteJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\anumbers\x18\x02 \x03(\x04R\anumbers\"\x96\x01\n" +
@@ -5048,7 +5311,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x12ListQueuesResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12.\n" +
 	"\x06queues\x18\x02 \x03(\v2\x16.conclave.v1.QueueInfoR\x06queues\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x9b\x05\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xb9\x05\n" +
 	"\tQueueInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\x04R\x05ready\x12\x18\n" +
@@ -5069,7 +5332,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\rat_rate_limit\x18\x10 \x01(\bR\vatRateLimit\x126\n" +
 	"\bordering\x18\x11 \x01(\v2\x1a.conclave.v1.QueueOrderingR\bordering\x12\x12\n" +
 	"\x04held\x18\x12 \x01(\x04R\x04held\x12#\n" +
-	"\rhalted_groups\x18\x13 \x01(\x04R\fhaltedGroupsB\x12\n" +
+	"\rhalted_groups\x18\x13 \x01(\x04R\fhaltedGroups\x12\x1c\n" +
+	"\tunordered\x18\x14 \x01(\bR\tunorderedB\x12\n" +
 	"\x10_oldest_ready_ms\"&\n" +
 	"\x10ShowBatchRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xb2\x02\n" +
@@ -5108,7 +5372,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x10ShowJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x14.conclave.v1.JobInfoR\x04jobs\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\xd6\x02\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\x94\x03\n" +
 	"\x0fFindJobsRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12C\n" +
@@ -5118,7 +5382,11 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x05after\x18\x06 \x01(\x04R\x05after\x12\x13\n" +
 	"\x05up_to\x18\a \x01(\x04R\x04upTo\x12\x14\n" +
 	"\x05limit\x18\b \x01(\rR\x05limit\x12$\n" +
-	"\x0ebody_bytes_max\x18\t \x01(\rR\fbodyBytesMax\x1a:\n" +
+	"\x0ebody_bytes_max\x18\t \x01(\rR\fbodyBytesMax\x12\x14\n" +
+	"\x05group\x18\n" +
+	" \x01(\tR\x05group\x12\x14\n" +
+	"\x05batch\x18\v \x01(\tR\x05batch\x12\x10\n" +
+	"\x03key\x18\f \x01(\tR\x03key\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xce\x01\n" +
@@ -5168,7 +5436,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x04DONE\x10\x06\x12\v\n" +
 	"\aBLOCKED\x10\aB\n" +
 	"\n" +
-	"\b_left_ms2\xf8\x0e\n" +
+	"\b_left_ms2\xbd\x0f\n" +
 	"\x05Queue\x12@\n" +
 	"\x03Put\x12\x1b.conclave.v1.PutJobsRequest\x1a\x1c.conclave.v1.PutJobsResponse\x12C\n" +
 	"\x04Take\x12\x1c.conclave.v1.TakeJobsRequest\x1a\x1d.conclave.v1.TakeJobsResponse\x12I\n" +
@@ -5197,7 +5465,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\aDeclare\x12\x1f.conclave.v1.ScheduleJobRequest\x1a .conclave.v1.ScheduleJobResponse\x12J\n" +
 	"\tShowBatch\x12\x1d.conclave.v1.ShowBatchRequest\x1a\x1e.conclave.v1.ShowBatchResponse\x12C\n" +
 	"\x04Find\x12\x1c.conclave.v1.FindJobsRequest\x1a\x1d.conclave.v1.FindJobsResponse\x12P\n" +
-	"\vRunSchedule\x12\x1f.conclave.v1.RunScheduleRequest\x1a .conclave.v1.RunScheduleResponseb\x06proto3"
+	"\vRunSchedule\x12\x1f.conclave.v1.RunScheduleRequest\x1a .conclave.v1.RunScheduleResponse\x12C\n" +
+	"\x04Rank\x12\x1c.conclave.v1.RankJobsRequest\x1a\x1d.conclave.v1.RankJobsResponseb\x06proto3"
 
 var (
 	file_conclave_v1_queue_proto_rawDescOnce sync.Once
@@ -5212,7 +5481,7 @@ func file_conclave_v1_queue_proto_rawDescGZIP() []byte {
 }
 
 var file_conclave_v1_queue_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_conclave_v1_queue_proto_goTypes = []any{
 	(WaitJobResponse_Outcome)(0),   // 0: conclave.v1.WaitJobResponse.Outcome
 	(WaitClaimResponse_State)(0),   // 1: conclave.v1.WaitClaimResponse.State
@@ -5220,202 +5489,209 @@ var file_conclave_v1_queue_proto_goTypes = []any{
 	(JobInfo_Status)(0),            // 3: conclave.v1.JobInfo.Status
 	(*NewJob)(nil),                 // 4: conclave.v1.NewJob
 	(*Job)(nil),                    // 5: conclave.v1.Job
-	(*PutJobsRequest)(nil),         // 6: conclave.v1.PutJobsRequest
-	(*PutJobsResponse)(nil),        // 7: conclave.v1.PutJobsResponse
-	(*TakeJobsRequest)(nil),        // 8: conclave.v1.TakeJobsRequest
-	(*TakeJobsResponse)(nil),       // 9: conclave.v1.TakeJobsResponse
-	(*TakenJob)(nil),               // 10: conclave.v1.TakenJob
-	(*JobClaim)(nil),               // 11: conclave.v1.JobClaim
-	(*FinishJobsRequest)(nil),      // 12: conclave.v1.FinishJobsRequest
-	(*JobResult)(nil),              // 13: conclave.v1.JobResult
-	(*JobSnooze)(nil),              // 14: conclave.v1.JobSnooze
-	(*JobNack)(nil),                // 15: conclave.v1.JobNack
-	(*JobExtension)(nil),           // 16: conclave.v1.JobExtension
-	(*FinishJobsResponse)(nil),     // 17: conclave.v1.FinishJobsResponse
-	(*WorkRequest)(nil),            // 18: conclave.v1.WorkRequest
-	(*WorkStart)(nil),              // 19: conclave.v1.WorkStart
-	(*WorkResponse)(nil),           // 20: conclave.v1.WorkResponse
-	(*LostClaims)(nil),             // 21: conclave.v1.LostClaims
-	(*WorkRefusal)(nil),            // 22: conclave.v1.WorkRefusal
-	(*ConfigureQueueRequest)(nil),  // 23: conclave.v1.ConfigureQueueRequest
-	(*QueueSettings)(nil),          // 24: conclave.v1.QueueSettings
-	(*SetQueuePolicyRequest)(nil),  // 25: conclave.v1.SetQueuePolicyRequest
-	(*QueueOrdering)(nil),          // 26: conclave.v1.QueueOrdering
-	(*QueuePolicy)(nil),            // 27: conclave.v1.QueuePolicy
-	(*WaitJobRequest)(nil),         // 28: conclave.v1.WaitJobRequest
-	(*WaitJobResponse)(nil),        // 29: conclave.v1.WaitJobResponse
-	(*WaitClaimRequest)(nil),       // 30: conclave.v1.WaitClaimRequest
-	(*WaitClaimResponse)(nil),      // 31: conclave.v1.WaitClaimResponse
-	(*WaitClaimsRequest)(nil),      // 32: conclave.v1.WaitClaimsRequest
-	(*WaitClaimsResponse)(nil),     // 33: conclave.v1.WaitClaimsResponse
-	(*EndedClaim)(nil),             // 34: conclave.v1.EndedClaim
-	(*ConfigureQueueResponse)(nil), // 35: conclave.v1.ConfigureQueueResponse
-	(*RescheduleJobsRequest)(nil),  // 36: conclave.v1.RescheduleJobsRequest
-	(*RescheduleJobsResponse)(nil), // 37: conclave.v1.RescheduleJobsResponse
-	(*RedriveQueueRequest)(nil),    // 38: conclave.v1.RedriveQueueRequest
-	(*RedriveQueueResponse)(nil),   // 39: conclave.v1.RedriveQueueResponse
-	(*DeleteJobsRequest)(nil),      // 40: conclave.v1.DeleteJobsRequest
-	(*DeleteJobsResponse)(nil),     // 41: conclave.v1.DeleteJobsResponse
-	(*PurgeQueueRequest)(nil),      // 42: conclave.v1.PurgeQueueRequest
-	(*PurgeQueueResponse)(nil),     // 43: conclave.v1.PurgeQueueResponse
-	(*ScheduleJobRequest)(nil),     // 44: conclave.v1.ScheduleJobRequest
-	(*ScheduleJobResponse)(nil),    // 45: conclave.v1.ScheduleJobResponse
-	(*UnscheduleJobRequest)(nil),   // 46: conclave.v1.UnscheduleJobRequest
-	(*UnscheduleJobResponse)(nil),  // 47: conclave.v1.UnscheduleJobResponse
-	(*ListSchedulesRequest)(nil),   // 48: conclave.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),  // 49: conclave.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),           // 50: conclave.v1.ScheduleInfo
-	(*ListQueuesRequest)(nil),      // 51: conclave.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),     // 52: conclave.v1.ListQueuesResponse
-	(*QueueInfo)(nil),              // 53: conclave.v1.QueueInfo
-	(*ShowBatchRequest)(nil),       // 54: conclave.v1.ShowBatchRequest
-	(*ShowBatchResponse)(nil),      // 55: conclave.v1.ShowBatchResponse
-	(*QueueTotals)(nil),            // 56: conclave.v1.QueueTotals
-	(*ShowJobsRequest)(nil),        // 57: conclave.v1.ShowJobsRequest
-	(*ShowJobsResponse)(nil),       // 58: conclave.v1.ShowJobsResponse
-	(*FindJobsRequest)(nil),        // 59: conclave.v1.FindJobsRequest
-	(*FindJobsResponse)(nil),       // 60: conclave.v1.FindJobsResponse
-	(*RunScheduleRequest)(nil),     // 61: conclave.v1.RunScheduleRequest
-	(*RunScheduleResponse)(nil),    // 62: conclave.v1.RunScheduleResponse
-	(*JobInfo)(nil),                // 63: conclave.v1.JobInfo
-	nil,                            // 64: conclave.v1.NewJob.HeadersEntry
-	nil,                            // 65: conclave.v1.Job.HeadersEntry
-	nil,                            // 66: conclave.v1.FindJobsRequest.HeadersEntry
-	(*RequestNumber)(nil),          // 67: conclave.v1.RequestNumber
-	(*Guard)(nil),                  // 68: conclave.v1.Guard
-	(*ResponseHeader)(nil),         // 69: conclave.v1.ResponseHeader
+	(*BatchOutcome)(nil),           // 6: conclave.v1.BatchOutcome
+	(*PutJobsRequest)(nil),         // 7: conclave.v1.PutJobsRequest
+	(*PutJobsResponse)(nil),        // 8: conclave.v1.PutJobsResponse
+	(*TakeJobsRequest)(nil),        // 9: conclave.v1.TakeJobsRequest
+	(*TakeJobsResponse)(nil),       // 10: conclave.v1.TakeJobsResponse
+	(*TakenJob)(nil),               // 11: conclave.v1.TakenJob
+	(*JobClaim)(nil),               // 12: conclave.v1.JobClaim
+	(*FinishJobsRequest)(nil),      // 13: conclave.v1.FinishJobsRequest
+	(*JobResult)(nil),              // 14: conclave.v1.JobResult
+	(*JobSnooze)(nil),              // 15: conclave.v1.JobSnooze
+	(*JobNack)(nil),                // 16: conclave.v1.JobNack
+	(*JobExtension)(nil),           // 17: conclave.v1.JobExtension
+	(*FinishJobsResponse)(nil),     // 18: conclave.v1.FinishJobsResponse
+	(*WorkRequest)(nil),            // 19: conclave.v1.WorkRequest
+	(*WorkStart)(nil),              // 20: conclave.v1.WorkStart
+	(*WorkResponse)(nil),           // 21: conclave.v1.WorkResponse
+	(*LostClaims)(nil),             // 22: conclave.v1.LostClaims
+	(*WorkRefusal)(nil),            // 23: conclave.v1.WorkRefusal
+	(*ConfigureQueueRequest)(nil),  // 24: conclave.v1.ConfigureQueueRequest
+	(*QueueSettings)(nil),          // 25: conclave.v1.QueueSettings
+	(*SetQueuePolicyRequest)(nil),  // 26: conclave.v1.SetQueuePolicyRequest
+	(*QueueOrdering)(nil),          // 27: conclave.v1.QueueOrdering
+	(*QueuePolicy)(nil),            // 28: conclave.v1.QueuePolicy
+	(*WaitJobRequest)(nil),         // 29: conclave.v1.WaitJobRequest
+	(*WaitJobResponse)(nil),        // 30: conclave.v1.WaitJobResponse
+	(*WaitClaimRequest)(nil),       // 31: conclave.v1.WaitClaimRequest
+	(*WaitClaimResponse)(nil),      // 32: conclave.v1.WaitClaimResponse
+	(*WaitClaimsRequest)(nil),      // 33: conclave.v1.WaitClaimsRequest
+	(*WaitClaimsResponse)(nil),     // 34: conclave.v1.WaitClaimsResponse
+	(*EndedClaim)(nil),             // 35: conclave.v1.EndedClaim
+	(*ConfigureQueueResponse)(nil), // 36: conclave.v1.ConfigureQueueResponse
+	(*RescheduleJobsRequest)(nil),  // 37: conclave.v1.RescheduleJobsRequest
+	(*RescheduleJobsResponse)(nil), // 38: conclave.v1.RescheduleJobsResponse
+	(*RedriveQueueRequest)(nil),    // 39: conclave.v1.RedriveQueueRequest
+	(*RedriveQueueResponse)(nil),   // 40: conclave.v1.RedriveQueueResponse
+	(*RankJobsRequest)(nil),        // 41: conclave.v1.RankJobsRequest
+	(*RankJobsResponse)(nil),       // 42: conclave.v1.RankJobsResponse
+	(*DeleteJobsRequest)(nil),      // 43: conclave.v1.DeleteJobsRequest
+	(*DeleteJobsResponse)(nil),     // 44: conclave.v1.DeleteJobsResponse
+	(*PurgeQueueRequest)(nil),      // 45: conclave.v1.PurgeQueueRequest
+	(*PurgeQueueResponse)(nil),     // 46: conclave.v1.PurgeQueueResponse
+	(*ScheduleJobRequest)(nil),     // 47: conclave.v1.ScheduleJobRequest
+	(*ScheduleJobResponse)(nil),    // 48: conclave.v1.ScheduleJobResponse
+	(*UnscheduleJobRequest)(nil),   // 49: conclave.v1.UnscheduleJobRequest
+	(*UnscheduleJobResponse)(nil),  // 50: conclave.v1.UnscheduleJobResponse
+	(*ListSchedulesRequest)(nil),   // 51: conclave.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),  // 52: conclave.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),           // 53: conclave.v1.ScheduleInfo
+	(*ListQueuesRequest)(nil),      // 54: conclave.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),     // 55: conclave.v1.ListQueuesResponse
+	(*QueueInfo)(nil),              // 56: conclave.v1.QueueInfo
+	(*ShowBatchRequest)(nil),       // 57: conclave.v1.ShowBatchRequest
+	(*ShowBatchResponse)(nil),      // 58: conclave.v1.ShowBatchResponse
+	(*QueueTotals)(nil),            // 59: conclave.v1.QueueTotals
+	(*ShowJobsRequest)(nil),        // 60: conclave.v1.ShowJobsRequest
+	(*ShowJobsResponse)(nil),       // 61: conclave.v1.ShowJobsResponse
+	(*FindJobsRequest)(nil),        // 62: conclave.v1.FindJobsRequest
+	(*FindJobsResponse)(nil),       // 63: conclave.v1.FindJobsResponse
+	(*RunScheduleRequest)(nil),     // 64: conclave.v1.RunScheduleRequest
+	(*RunScheduleResponse)(nil),    // 65: conclave.v1.RunScheduleResponse
+	(*JobInfo)(nil),                // 66: conclave.v1.JobInfo
+	nil,                            // 67: conclave.v1.NewJob.HeadersEntry
+	nil,                            // 68: conclave.v1.Job.HeadersEntry
+	nil,                            // 69: conclave.v1.FindJobsRequest.HeadersEntry
+	(*RequestNumber)(nil),          // 70: conclave.v1.RequestNumber
+	(*Guard)(nil),                  // 71: conclave.v1.Guard
+	(*ResponseHeader)(nil),         // 72: conclave.v1.ResponseHeader
 }
 var file_conclave_v1_queue_proto_depIdxs = []int32{
-	64,  // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
-	65,  // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
-	67,  // 2: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
-	4,   // 3: conclave.v1.PutJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	68,  // 4: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
-	69,  // 5: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	67,  // 6: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
-	69,  // 7: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	10,  // 8: conclave.v1.TakeJobsResponse.jobs:type_name -> conclave.v1.TakenJob
-	5,   // 9: conclave.v1.TakenJob.job:type_name -> conclave.v1.Job
-	67,  // 10: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
-	11,  // 11: conclave.v1.FinishJobsRequest.acks:type_name -> conclave.v1.JobClaim
-	15,  // 12: conclave.v1.FinishJobsRequest.nacks:type_name -> conclave.v1.JobNack
-	16,  // 13: conclave.v1.FinishJobsRequest.extensions:type_name -> conclave.v1.JobExtension
-	4,   // 14: conclave.v1.FinishJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	68,  // 15: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
-	11,  // 16: conclave.v1.FinishJobsRequest.releases:type_name -> conclave.v1.JobClaim
-	13,  // 17: conclave.v1.FinishJobsRequest.results:type_name -> conclave.v1.JobResult
-	14,  // 18: conclave.v1.FinishJobsRequest.snoozes:type_name -> conclave.v1.JobSnooze
-	11,  // 19: conclave.v1.JobResult.claim:type_name -> conclave.v1.JobClaim
-	11,  // 20: conclave.v1.JobSnooze.claim:type_name -> conclave.v1.JobClaim
-	11,  // 21: conclave.v1.JobNack.claim:type_name -> conclave.v1.JobClaim
-	11,  // 22: conclave.v1.JobExtension.claim:type_name -> conclave.v1.JobClaim
-	69,  // 23: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	11,  // 24: conclave.v1.FinishJobsResponse.stale:type_name -> conclave.v1.JobClaim
-	19,  // 25: conclave.v1.WorkRequest.start:type_name -> conclave.v1.WorkStart
-	12,  // 26: conclave.v1.WorkRequest.finish:type_name -> conclave.v1.FinishJobsRequest
-	11,  // 27: conclave.v1.WorkStart.claims:type_name -> conclave.v1.JobClaim
-	9,   // 28: conclave.v1.WorkResponse.jobs:type_name -> conclave.v1.TakeJobsResponse
-	21,  // 29: conclave.v1.WorkResponse.lost:type_name -> conclave.v1.LostClaims
-	17,  // 30: conclave.v1.WorkResponse.finished:type_name -> conclave.v1.FinishJobsResponse
-	22,  // 31: conclave.v1.WorkResponse.refused:type_name -> conclave.v1.WorkRefusal
-	11,  // 32: conclave.v1.LostClaims.claims:type_name -> conclave.v1.JobClaim
-	24,  // 33: conclave.v1.ConfigureQueueRequest.settings:type_name -> conclave.v1.QueueSettings
-	27,  // 34: conclave.v1.SetQueuePolicyRequest.policy:type_name -> conclave.v1.QueuePolicy
-	24,  // 35: conclave.v1.SetQueuePolicyRequest.settings:type_name -> conclave.v1.QueueSettings
-	26,  // 36: conclave.v1.SetQueuePolicyRequest.ordering:type_name -> conclave.v1.QueueOrdering
-	69,  // 37: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	0,   // 38: conclave.v1.WaitJobResponse.outcome:type_name -> conclave.v1.WaitJobResponse.Outcome
-	11,  // 39: conclave.v1.WaitClaimRequest.claim:type_name -> conclave.v1.JobClaim
-	69,  // 40: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
-	1,   // 41: conclave.v1.WaitClaimResponse.state:type_name -> conclave.v1.WaitClaimResponse.State
-	11,  // 42: conclave.v1.WaitClaimsRequest.claims:type_name -> conclave.v1.JobClaim
-	69,  // 43: conclave.v1.WaitClaimsResponse.header:type_name -> conclave.v1.ResponseHeader
-	34,  // 44: conclave.v1.WaitClaimsResponse.ended:type_name -> conclave.v1.EndedClaim
-	11,  // 45: conclave.v1.EndedClaim.claim:type_name -> conclave.v1.JobClaim
-	1,   // 46: conclave.v1.EndedClaim.state:type_name -> conclave.v1.WaitClaimResponse.State
-	69,  // 47: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	69,  // 48: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	69,  // 49: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	69,  // 50: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	69,  // 51: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	4,   // 52: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
-	69,  // 53: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	69,  // 54: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	69,  // 55: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
-	50,  // 56: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
-	44,  // 57: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
-	69,  // 58: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
-	53,  // 59: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
-	24,  // 60: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
-	27,  // 61: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
-	56,  // 62: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
-	26,  // 63: conclave.v1.QueueInfo.ordering:type_name -> conclave.v1.QueueOrdering
-	69,  // 64: conclave.v1.ShowBatchResponse.header:type_name -> conclave.v1.ResponseHeader
-	2,   // 65: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
-	69,  // 66: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	63,  // 67: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
-	66,  // 68: conclave.v1.FindJobsRequest.headers:type_name -> conclave.v1.FindJobsRequest.HeadersEntry
-	69,  // 69: conclave.v1.FindJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	63,  // 70: conclave.v1.FindJobsResponse.jobs:type_name -> conclave.v1.JobInfo
-	67,  // 71: conclave.v1.RunScheduleRequest.number:type_name -> conclave.v1.RequestNumber
-	69,  // 72: conclave.v1.RunScheduleResponse.header:type_name -> conclave.v1.ResponseHeader
-	3,   // 73: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
-	5,   // 74: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
-	6,   // 75: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
-	8,   // 76: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
-	12,  // 77: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
-	18,  // 78: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
-	23,  // 79: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
-	36,  // 80: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
-	38,  // 81: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
-	40,  // 82: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
-	42,  // 83: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
-	44,  // 84: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
-	46,  // 85: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
-	48,  // 86: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
-	51,  // 87: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
-	57,  // 88: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
-	25,  // 89: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
-	40,  // 90: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
-	28,  // 91: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
-	30,  // 92: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
-	32,  // 93: conclave.v1.Queue.WaitClaims:input_type -> conclave.v1.WaitClaimsRequest
-	6,   // 94: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
-	12,  // 95: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
-	44,  // 96: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
-	54,  // 97: conclave.v1.Queue.ShowBatch:input_type -> conclave.v1.ShowBatchRequest
-	59,  // 98: conclave.v1.Queue.Find:input_type -> conclave.v1.FindJobsRequest
-	61,  // 99: conclave.v1.Queue.RunSchedule:input_type -> conclave.v1.RunScheduleRequest
-	7,   // 100: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
-	9,   // 101: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
-	17,  // 102: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
-	20,  // 103: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
-	35,  // 104: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
-	37,  // 105: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
-	39,  // 106: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
-	41,  // 107: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
-	43,  // 108: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
-	45,  // 109: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
-	47,  // 110: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
-	49,  // 111: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
-	52,  // 112: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
-	58,  // 113: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
-	35,  // 114: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
-	41,  // 115: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
-	29,  // 116: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
-	31,  // 117: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
-	33,  // 118: conclave.v1.Queue.WaitClaims:output_type -> conclave.v1.WaitClaimsResponse
-	7,   // 119: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
-	17,  // 120: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
-	45,  // 121: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
-	55,  // 122: conclave.v1.Queue.ShowBatch:output_type -> conclave.v1.ShowBatchResponse
-	60,  // 123: conclave.v1.Queue.Find:output_type -> conclave.v1.FindJobsResponse
-	62,  // 124: conclave.v1.Queue.RunSchedule:output_type -> conclave.v1.RunScheduleResponse
-	100, // [100:125] is the sub-list for method output_type
-	75,  // [75:100] is the sub-list for method input_type
-	75,  // [75:75] is the sub-list for extension type_name
-	75,  // [75:75] is the sub-list for extension extendee
-	0,   // [0:75] is the sub-list for field type_name
+	67,  // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
+	68,  // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
+	6,   // 2: conclave.v1.Job.awaited:type_name -> conclave.v1.BatchOutcome
+	70,  // 3: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	4,   // 4: conclave.v1.PutJobsRequest.jobs:type_name -> conclave.v1.NewJob
+	71,  // 5: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
+	72,  // 6: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	70,  // 7: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	72,  // 8: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	11,  // 9: conclave.v1.TakeJobsResponse.jobs:type_name -> conclave.v1.TakenJob
+	5,   // 10: conclave.v1.TakenJob.job:type_name -> conclave.v1.Job
+	70,  // 11: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	12,  // 12: conclave.v1.FinishJobsRequest.acks:type_name -> conclave.v1.JobClaim
+	16,  // 13: conclave.v1.FinishJobsRequest.nacks:type_name -> conclave.v1.JobNack
+	17,  // 14: conclave.v1.FinishJobsRequest.extensions:type_name -> conclave.v1.JobExtension
+	4,   // 15: conclave.v1.FinishJobsRequest.jobs:type_name -> conclave.v1.NewJob
+	71,  // 16: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
+	12,  // 17: conclave.v1.FinishJobsRequest.releases:type_name -> conclave.v1.JobClaim
+	14,  // 18: conclave.v1.FinishJobsRequest.results:type_name -> conclave.v1.JobResult
+	15,  // 19: conclave.v1.FinishJobsRequest.snoozes:type_name -> conclave.v1.JobSnooze
+	12,  // 20: conclave.v1.JobResult.claim:type_name -> conclave.v1.JobClaim
+	12,  // 21: conclave.v1.JobSnooze.claim:type_name -> conclave.v1.JobClaim
+	12,  // 22: conclave.v1.JobNack.claim:type_name -> conclave.v1.JobClaim
+	12,  // 23: conclave.v1.JobExtension.claim:type_name -> conclave.v1.JobClaim
+	72,  // 24: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	12,  // 25: conclave.v1.FinishJobsResponse.stale:type_name -> conclave.v1.JobClaim
+	20,  // 26: conclave.v1.WorkRequest.start:type_name -> conclave.v1.WorkStart
+	13,  // 27: conclave.v1.WorkRequest.finish:type_name -> conclave.v1.FinishJobsRequest
+	12,  // 28: conclave.v1.WorkStart.claims:type_name -> conclave.v1.JobClaim
+	10,  // 29: conclave.v1.WorkResponse.jobs:type_name -> conclave.v1.TakeJobsResponse
+	22,  // 30: conclave.v1.WorkResponse.lost:type_name -> conclave.v1.LostClaims
+	18,  // 31: conclave.v1.WorkResponse.finished:type_name -> conclave.v1.FinishJobsResponse
+	23,  // 32: conclave.v1.WorkResponse.refused:type_name -> conclave.v1.WorkRefusal
+	12,  // 33: conclave.v1.LostClaims.claims:type_name -> conclave.v1.JobClaim
+	25,  // 34: conclave.v1.ConfigureQueueRequest.settings:type_name -> conclave.v1.QueueSettings
+	28,  // 35: conclave.v1.SetQueuePolicyRequest.policy:type_name -> conclave.v1.QueuePolicy
+	25,  // 36: conclave.v1.SetQueuePolicyRequest.settings:type_name -> conclave.v1.QueueSettings
+	27,  // 37: conclave.v1.SetQueuePolicyRequest.ordering:type_name -> conclave.v1.QueueOrdering
+	72,  // 38: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	0,   // 39: conclave.v1.WaitJobResponse.outcome:type_name -> conclave.v1.WaitJobResponse.Outcome
+	12,  // 40: conclave.v1.WaitClaimRequest.claim:type_name -> conclave.v1.JobClaim
+	72,  // 41: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
+	1,   // 42: conclave.v1.WaitClaimResponse.state:type_name -> conclave.v1.WaitClaimResponse.State
+	12,  // 43: conclave.v1.WaitClaimsRequest.claims:type_name -> conclave.v1.JobClaim
+	72,  // 44: conclave.v1.WaitClaimsResponse.header:type_name -> conclave.v1.ResponseHeader
+	35,  // 45: conclave.v1.WaitClaimsResponse.ended:type_name -> conclave.v1.EndedClaim
+	12,  // 46: conclave.v1.EndedClaim.claim:type_name -> conclave.v1.JobClaim
+	1,   // 47: conclave.v1.EndedClaim.state:type_name -> conclave.v1.WaitClaimResponse.State
+	72,  // 48: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	72,  // 49: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	72,  // 50: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	72,  // 51: conclave.v1.RankJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	72,  // 52: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	72,  // 53: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	4,   // 54: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
+	72,  // 55: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	72,  // 56: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	72,  // 57: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
+	53,  // 58: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
+	47,  // 59: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
+	72,  // 60: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
+	56,  // 61: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
+	25,  // 62: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
+	28,  // 63: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
+	59,  // 64: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
+	27,  // 65: conclave.v1.QueueInfo.ordering:type_name -> conclave.v1.QueueOrdering
+	72,  // 66: conclave.v1.ShowBatchResponse.header:type_name -> conclave.v1.ResponseHeader
+	2,   // 67: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
+	72,  // 68: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	66,  // 69: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
+	69,  // 70: conclave.v1.FindJobsRequest.headers:type_name -> conclave.v1.FindJobsRequest.HeadersEntry
+	72,  // 71: conclave.v1.FindJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	66,  // 72: conclave.v1.FindJobsResponse.jobs:type_name -> conclave.v1.JobInfo
+	70,  // 73: conclave.v1.RunScheduleRequest.number:type_name -> conclave.v1.RequestNumber
+	72,  // 74: conclave.v1.RunScheduleResponse.header:type_name -> conclave.v1.ResponseHeader
+	3,   // 75: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
+	5,   // 76: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
+	7,   // 77: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
+	9,   // 78: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
+	13,  // 79: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
+	19,  // 80: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
+	24,  // 81: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
+	37,  // 82: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
+	39,  // 83: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
+	43,  // 84: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
+	45,  // 85: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
+	47,  // 86: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
+	49,  // 87: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
+	51,  // 88: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
+	54,  // 89: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
+	60,  // 90: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
+	26,  // 91: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
+	43,  // 92: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
+	29,  // 93: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
+	31,  // 94: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
+	33,  // 95: conclave.v1.Queue.WaitClaims:input_type -> conclave.v1.WaitClaimsRequest
+	7,   // 96: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
+	13,  // 97: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
+	47,  // 98: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
+	57,  // 99: conclave.v1.Queue.ShowBatch:input_type -> conclave.v1.ShowBatchRequest
+	62,  // 100: conclave.v1.Queue.Find:input_type -> conclave.v1.FindJobsRequest
+	64,  // 101: conclave.v1.Queue.RunSchedule:input_type -> conclave.v1.RunScheduleRequest
+	41,  // 102: conclave.v1.Queue.Rank:input_type -> conclave.v1.RankJobsRequest
+	8,   // 103: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
+	10,  // 104: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
+	18,  // 105: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
+	21,  // 106: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
+	36,  // 107: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
+	38,  // 108: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
+	40,  // 109: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
+	44,  // 110: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
+	46,  // 111: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
+	48,  // 112: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
+	50,  // 113: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
+	52,  // 114: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
+	55,  // 115: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
+	61,  // 116: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
+	36,  // 117: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
+	44,  // 118: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
+	30,  // 119: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
+	32,  // 120: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
+	34,  // 121: conclave.v1.Queue.WaitClaims:output_type -> conclave.v1.WaitClaimsResponse
+	8,   // 122: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
+	18,  // 123: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
+	48,  // 124: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
+	58,  // 125: conclave.v1.Queue.ShowBatch:output_type -> conclave.v1.ShowBatchResponse
+	63,  // 126: conclave.v1.Queue.Find:output_type -> conclave.v1.FindJobsResponse
+	65,  // 127: conclave.v1.Queue.RunSchedule:output_type -> conclave.v1.RunScheduleResponse
+	42,  // 128: conclave.v1.Queue.Rank:output_type -> conclave.v1.RankJobsResponse
+	103, // [103:129] is the sub-list for method output_type
+	77,  // [77:103] is the sub-list for method input_type
+	77,  // [77:77] is the sub-list for extension type_name
+	77,  // [77:77] is the sub-list for extension extendee
+	0,   // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_queue_proto_init() }
@@ -5424,31 +5700,32 @@ func file_conclave_v1_queue_proto_init() {
 		return
 	}
 	file_conclave_v1_session_proto_init()
-	file_conclave_v1_queue_proto_msgTypes[4].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[11].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[14].OneofWrappers = []any{
+	file_conclave_v1_queue_proto_msgTypes[5].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[12].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[15].OneofWrappers = []any{
 		(*WorkRequest_Start)(nil),
 		(*WorkRequest_Finish)(nil),
 	}
-	file_conclave_v1_queue_proto_msgTypes[16].OneofWrappers = []any{
+	file_conclave_v1_queue_proto_msgTypes[17].OneofWrappers = []any{
 		(*WorkResponse_Jobs)(nil),
 		(*WorkResponse_Lost)(nil),
 		(*WorkResponse_Finished)(nil),
 		(*WorkResponse_Refused)(nil),
 	}
-	file_conclave_v1_queue_proto_msgTypes[20].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[21].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[22].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[23].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[46].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[24].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[49].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[59].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[52].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[62].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_queue_proto_rawDesc), len(file_conclave_v1_queue_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   63,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -44,6 +44,7 @@ const (
 	Queue_ShowBatch_FullMethodName     = "/conclave.v1.Queue/ShowBatch"
 	Queue_Find_FullMethodName          = "/conclave.v1.Queue/Find"
 	Queue_RunSchedule_FullMethodName   = "/conclave.v1.Queue/RunSchedule"
+	Queue_Rank_FullMethodName          = "/conclave.v1.Queue/Rank"
 )
 
 // QueueClient is the client API for Queue service.
@@ -76,7 +77,8 @@ type QueueClient interface {
 	Reschedule(ctx context.Context, in *RescheduleJobsRequest, opts ...grpc.CallOption) (*RescheduleJobsResponse, error)
 	// Requeues all dead jobs of a queue as if never attempted, one batch per call; see Purge.
 	Redrive(ctx context.Context, in *RedriveQueueRequest, opts ...grpc.CallOption) (*RedriveQueueResponse, error)
-	// Deletes unclaimed jobs.
+	// Deletes unclaimed jobs, which frees a key that a completed job retains. For more jobs than fit
+	// in one call, see Rank.
 	Delete(ctx context.Context, in *DeleteJobsRequest, opts ...grpc.CallOption) (*DeleteJobsResponse, error)
 	// Deletes all unclaimed jobs of a queue, one batch per call: call again with the returned `after`
 	// and `up_to` until they are equal. Purged jobs are not retained.
@@ -94,7 +96,8 @@ type QueueClient interface {
 	Show(ctx context.Context, in *ShowJobsRequest, opts ...grpc.CallOption) (*ShowJobsResponse, error)
 	// Changes a queue's policy and settings atomically.
 	SetPolicy(ctx context.Context, in *SetQueuePolicyRequest, opts ...grpc.CallOption) (*ConfigureQueueResponse, error)
-	// Like Delete, but also deletes claimed jobs, which ends their claims.
+	// Like Delete, but also deletes claimed jobs, which ends their claims. From apply version 7 on,
+	// it spares completed jobs.
 	Cancel(ctx context.Context, in *DeleteJobsRequest, opts ...grpc.CallOption) (*DeleteJobsResponse, error)
 	// Waits until a job is done, dead or cancelled. Read-only and safe to retry.
 	Wait(ctx context.Context, in *WaitJobRequest, opts ...grpc.CallOption) (*WaitJobResponse, error)
@@ -120,6 +123,11 @@ type QueueClient interface {
 	// Enqueues a schedule's job now, without changing its run times. Fails with NOT_FOUND if there is
 	// no such schedule.
 	RunSchedule(ctx context.Context, in *RunScheduleRequest, opts ...grpc.CallOption) (*RunScheduleResponse, error)
+	// Returns the order in which to delete or cancel more jobs than fit in one call. Workers run
+	// between those calls, and must not get a job because the one that held it back went first. Rank
+	// all of the jobs, and then delete them by ascending rank. Members before 0.1.4 reject it as
+	// unimplemented.
+	Rank(ctx context.Context, in *RankJobsRequest, opts ...grpc.CallOption) (*RankJobsResponse, error)
 }
 
 type queueClient struct {
@@ -383,6 +391,16 @@ func (c *queueClient) RunSchedule(ctx context.Context, in *RunScheduleRequest, o
 	return out, nil
 }
 
+func (c *queueClient) Rank(ctx context.Context, in *RankJobsRequest, opts ...grpc.CallOption) (*RankJobsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RankJobsResponse)
+	err := c.cc.Invoke(ctx, Queue_Rank_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // QueueServer is the server API for Queue service.
 // All implementations must embed UnimplementedQueueServer
 // for forward compatibility.
@@ -413,7 +431,8 @@ type QueueServer interface {
 	Reschedule(context.Context, *RescheduleJobsRequest) (*RescheduleJobsResponse, error)
 	// Requeues all dead jobs of a queue as if never attempted, one batch per call; see Purge.
 	Redrive(context.Context, *RedriveQueueRequest) (*RedriveQueueResponse, error)
-	// Deletes unclaimed jobs.
+	// Deletes unclaimed jobs, which frees a key that a completed job retains. For more jobs than fit
+	// in one call, see Rank.
 	Delete(context.Context, *DeleteJobsRequest) (*DeleteJobsResponse, error)
 	// Deletes all unclaimed jobs of a queue, one batch per call: call again with the returned `after`
 	// and `up_to` until they are equal. Purged jobs are not retained.
@@ -431,7 +450,8 @@ type QueueServer interface {
 	Show(context.Context, *ShowJobsRequest) (*ShowJobsResponse, error)
 	// Changes a queue's policy and settings atomically.
 	SetPolicy(context.Context, *SetQueuePolicyRequest) (*ConfigureQueueResponse, error)
-	// Like Delete, but also deletes claimed jobs, which ends their claims.
+	// Like Delete, but also deletes claimed jobs, which ends their claims. From apply version 7 on,
+	// it spares completed jobs.
 	Cancel(context.Context, *DeleteJobsRequest) (*DeleteJobsResponse, error)
 	// Waits until a job is done, dead or cancelled. Read-only and safe to retry.
 	Wait(context.Context, *WaitJobRequest) (*WaitJobResponse, error)
@@ -457,6 +477,11 @@ type QueueServer interface {
 	// Enqueues a schedule's job now, without changing its run times. Fails with NOT_FOUND if there is
 	// no such schedule.
 	RunSchedule(context.Context, *RunScheduleRequest) (*RunScheduleResponse, error)
+	// Returns the order in which to delete or cancel more jobs than fit in one call. Workers run
+	// between those calls, and must not get a job because the one that held it back went first. Rank
+	// all of the jobs, and then delete them by ascending rank. Members before 0.1.4 reject it as
+	// unimplemented.
+	Rank(context.Context, *RankJobsRequest) (*RankJobsResponse, error)
 	mustEmbedUnimplementedQueueServer()
 }
 
@@ -541,6 +566,9 @@ func (UnimplementedQueueServer) Find(context.Context, *FindJobsRequest) (*FindJo
 }
 func (UnimplementedQueueServer) RunSchedule(context.Context, *RunScheduleRequest) (*RunScheduleResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method RunSchedule not implemented")
+}
+func (UnimplementedQueueServer) Rank(context.Context, *RankJobsRequest) (*RankJobsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Rank not implemented")
 }
 func (UnimplementedQueueServer) mustEmbedUnimplementedQueueServer() {}
 func (UnimplementedQueueServer) testEmbeddedByValue()               {}
@@ -1002,6 +1030,24 @@ func _Queue_RunSchedule_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Queue_Rank_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RankJobsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServer).Rank(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Queue_Rank_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServer).Rank(ctx, req.(*RankJobsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Queue_ServiceDesc is the grpc.ServiceDesc for Queue service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1104,6 +1150,10 @@ var Queue_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RunSchedule",
 			Handler:    _Queue_RunSchedule_Handler,
+		},
+		{
+			MethodName: "Rank",
+			Handler:    _Queue_Rank_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
