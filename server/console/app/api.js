@@ -118,6 +118,10 @@ export const isLoggedIn = () => sessionStorage.getItem(TOKEN) !== null;
 /** Whether the member asks for a login. @type {(error: unknown) => boolean} */
 export const needsLogin = (error) => error instanceof ApiError && error.status === 401;
 
+/** Whether the member is too old for a field of the request. @type {(error: unknown) => boolean} */
+export const isUnknownField = (error) =>
+  error instanceof ApiError && error.status === 400 && error.message.includes("unrecognized field name");
+
 /** A sentence about any error. @type {(error: unknown) => string} */
 export const messageOf = (error) => {
   const message = error instanceof Error ? error.message : String(error);

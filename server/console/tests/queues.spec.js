@@ -129,6 +129,91 @@ test("a job says which dead job, batch or earlier job it waits for", async ({ ui
   await expect(ui.main).not.toContainText("halted group");
 });
 
+test("an unordered queue says what its jobs wait for, and a waiter how its batch ended", async ({ ui, cluster }) => {
+  await cluster.call("v1/queue/set_policy", { queue: "pages", ordering: { fair: true }, unordered: true });
+  const page = { queue: "pages", group: "ann", batch: "book" };
+  const waiter = { queue: "books", after: ["book"], even_if_failed: true };
+  const { numbers } = await cluster.call("v1/queue/put", { jobs: [...Array(6).fill(page), waiter] });
+  await cluster.failJobs("pages", () => ({ dead: true }));
+  const claim = await cluster.claim("pages");
+  await ui.open("queue", { name: "pages" });
+  await expect(ui.main).toContainText(/only a limited number of jobs at a time.*Ordering\s*fair, unordered/s);
+  await ui.open("job", { number: numbers[2] });
+  await expect(ui.main).toContainText(`Behind job ${claim.number}`);
+  await expect(ui.main).not.toContainText("in order");
+
+  await ui.open("job", { number: numbers[6] });
+  await expect(ui.main).toContainText("Unless this job was put with --even-if-failed");
+  await expect(ui.card("Awaited batches")).toHaveCount(0);
+  await cluster.call("v1/queue/cancel", { numbers: numbers.slice(3, 6) });
+  await cluster.call("v1/queue/complete", { acks: [claim] });
+  await cluster.call("v1/queue/complete", { acks: [await cluster.claim("pages")] });
+  await expect(ui.row("book", "Awaited batches").getByRole("cell")).toHaveText([/book/, /2/, /1/, /3/]);
+  await ui.audit();
+
+  // Members before 0.1.4 omit the field.
+  await ui.page.route("**/queue/show", async (route) => {
+    const json = await (await route.fetch()).json();
+    json.jobs[0].job.awaited = undefined;
+    await route.fulfill({ json });
+  });
+  await ui.open("job", { number: numbers[6] });
+  await expect(ui.main).toContainText(/State\s*ready/);
+  await expect(ui.card("Awaited batches")).toHaveCount(0);
+  await ui.page.unrouteAll({ behavior: "wait" });
+});
+
+test("a retry says how many jobs it has skipped", async ({ ui, cluster }) => {
+  for (const [page, button] of [
+    ["queue", "Retry all dead jobs of queue"],
+    ["find", "Retry 3 dead jobs"],
+  ]) {
+    for (const key of ["a", "b", "c"]) await cluster.putJob(page, "", { key });
+    await cluster.failJobs(page, () => ({ dead: true }));
+    await cluster.putJob(page, "", { key: "b" });
+    await ui.open(page, { name: page });
+    await ui.act(button, page);
+    await expect(ui.page.getByText("Requeued 2 jobs. 1 stayed dead, because another job has")).toBeVisible();
+  }
+});
+
+test("deleting dead jobs warns of the halts that it lifts, even of one that is new", async ({ ui, cluster }) => {
+  for (const page of ["queue", "find", "job"]) {
+    await cluster.call("v1/queue/set_policy", { queue: page, ordering: { halt_on_dead: true } });
+    const job = { queue: page, group: "ann" };
+    const [number] = (await cluster.call("v1/queue/put", { jobs: [job, job] })).numbers;
+    const button = { queue: "Purge", find: "Cancel 2 jobs", job: `Cancel job ${number}` }[page];
+    await ui.open(page, { name: page, number });
+    await ui.click(button);
+    await expect(ui.dialog).not.toContainText("halt");
+    await cluster.failJobs(page, () => ({ dead: true }));
+    await ui.submit();
+    await expect(ui.dialog.getByRole("alert")).toContainText("This lifts the halt of 1 group.");
+    expect((await cluster.queue(page)).halted_groups).toBe("1");
+    await ui.submit();
+    await expect(ui.dialog).toHaveCount(0);
+    expect((await cluster.queue(page)).halted_groups).toBe("0");
+  }
+  await cluster.failJobs("queue", () => ({ dead: true }));
+  const [{ number }] = (await cluster.call("v1/queue/show", { queue: "queue", which: "DEAD" })).jobs;
+  for (const button of ["Purge", `Cancel job ${number}`]) {
+    await ui.open("queue", { name: "queue" });
+    await ui.click(button);
+    await expect(ui.dialog).toContainText("This lifts the halt of 1 group.");
+  }
+  await ui.audit();
+});
+
+test("cancelling a job that has finished meanwhile says so, and keeps its result", async ({ ui, cluster }) => {
+  const number = await cluster.putJob("mail", "", { result_kept_ms: 600_000 });
+  await ui.open("job", { number });
+  await ui.click(`Cancel job ${number}`);
+  await cluster.call("v1/queue/complete", { acks: [await cluster.claim("mail")] });
+  await ui.submit();
+  await expect(ui.dialog.getByRole("alert")).toContainText("already finished, so nothing was cancelled");
+  expect(await cluster.call("v1/queue/wait", { number })).toMatchObject({ outcome: "DONE" });
+});
+
 test.describe("in another time zone", () => {
   test.use({ timezoneId: "Asia/Tokyo", locale: "en-GB" });
 

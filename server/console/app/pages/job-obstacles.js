@@ -1,4 +1,4 @@
-// Why a job does not run: a dead job in its group, an unfinished batch, or an earlier job.
+// Why a job does not run: a dead job in its group, an unfinished batch, or another job of its group.
 
 import { ApiError, call } from "../api.js";
 import { html } from "../html.js";
@@ -48,7 +48,8 @@ const inGroup = ({ number, halted_by, behind, job }) => {
     return { tone: "danger", title: html`Halted by dead ${jobLink(halted_by)}`, detail };
   }
   if (behind === "0") return undefined;
-  const detail = html`The jobs of the group ${name(job.group)} start in order.`;
+  // This holds for unordered groups too. The queue's setting may have changed since the job was put.
+  const detail = html`It can start once it is next in the group ${name(job.group)}, and the group's concurrency allows.`;
   return { tone: "info", title: html`Behind ${jobLink(behind)}`, detail };
 };
 
@@ -60,13 +61,15 @@ const held = (batch, progress) => {
     return { tone: "info", title, detail: "The batch has finished, and is releasing its waiters." };
   const { total, done, cancelled, claimed, waiting, dead, first_dead } = progress;
   const hasDead = dead !== "0";
+  // A job does not say whether it has `even_if_failed`. If so, it is released once only dead jobs remain.
+  const isStuck = hasDead && claimed === "0" && waiting === "0";
   return {
-    tone: hasDead ? "danger" : "info",
+    tone: isStuck ? "danger" : hasDead ? "warning" : "info",
     title: html`${title}: ${count(BigInt(done) + BigInt(cancelled))} of ${count(total)} finished${hasDead && `, ${count(dead)} dead`}`,
     detail: [
       `${counted(claimed, "job")} running, ${count(waiting)} waiting.`,
       hasDead &&
-        html` The batch cannot finish until you retry or cancel its dead jobs, starting with ${jobLink(first_dead)}.`,
+        html` Unless this job was put with <code>--even-if-failed</code>, the batch holds it until you retry or cancel its dead jobs, starting with ${jobLink(first_dead)}.`,
     ],
   };
 };

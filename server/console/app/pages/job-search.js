@@ -1,10 +1,25 @@
 // A search of a queue's jobs. It runs in steps, independently of the page's polls.
 
-import { callIfKnown } from "../api.js";
+import { callIfKnown, isUnknownField } from "../api.js";
 import { redraw } from "../poller.js";
 
 const JOBS_KEPT = 100;
 const PREVIEW_BYTES = 200;
+
+/** @typedef {Pick<Api<"JobInfo">, "number" | "status" | "cancelled" | "halted_by">} Match */
+
+/** Keeps little, since a million jobs may match. @type {(job: Api<"JobInfo">) => Match} */
+export const matchOf = ({ number, status, cancelled, halted_by }) => ({ number, status, cancelled, halted_by });
+
+/** One step of a search. @type {(request: RequestOf<"queue/find">) => Promise<Api<"FindJobsResponse">>} */
+export const findJobs = async (request) => {
+  const found = await callIfKnown("queue/find", request).catch((error) => {
+    if (!isUnknownField(error)) throw error;
+    throw new Error("searching by group, batch or key needs a member that runs 0.1.4 or later");
+  });
+  if (!found) throw new Error("searching needs a member that runs 0.1.3 or later");
+  return found;
+};
 
 export class JobSearch {
   /** @type {"running" | "stopped" | "finished"} */
@@ -15,7 +30,7 @@ export class JobSearch {
   total = 0;
   /** The first matches. @type {Api<"JobInfo">[]} */
   jobs = [];
-  /** All matches, as they were when found. @type {Pick<Api<"JobInfo">, "number" | "status" | "cancelled">[]} */
+  /** All matches, as they were when found. @type {Match[]} */
   matches = [];
   #cursor = { after: "0", up_to: "0" };
   /** Identifies the loop that may continue. */
@@ -59,18 +74,16 @@ export class JobSearch {
     }
   }
 
-  async #step() {
+  #step() {
     // A limit of 0 would mean whole bodies.
     const body_bytes_max = this.jobs.length < JOBS_KEPT ? PREVIEW_BYTES : 1;
-    const found = await callIfKnown("queue/find", { ...this.request, ...this.#cursor, body_bytes_max });
-    if (!found) throw new Error("searching needs a member that runs 0.1.3 or later");
-    return found;
+    return findJobs({ ...this.request, ...this.#cursor, body_bytes_max });
   }
 
   /** @param {Api<"FindJobsResponse">} found */
   #add({ jobs, after, up_to, examined, total }) {
     this.jobs.push(...jobs.slice(0, JOBS_KEPT - this.jobs.length));
-    this.matches.push(...jobs.map(({ number, status, cancelled }) => ({ number, status, cancelled })));
+    this.matches.push(...jobs.map(matchOf));
     this.examined += Number(examined);
     // Jobs that were examined may have left the queue since.
     this.total = Math.max(Number(total), this.examined);

@@ -2,7 +2,7 @@ import { call } from "../api.js";
 import { html } from "../html.js";
 import { count, dateTime, duration } from "../text/format.js";
 import { badge, link, name, named, prose, sessionLink } from "../widgets/basics.js";
-import { card, empty, facts, findings, header, panel } from "../widgets/layout.js";
+import { card, empty, facts, findings, header, panel, table } from "../widgets/layout.js";
 import { valueView } from "../widgets/value.js";
 import { attemptsView, loadAttempts } from "./job-attempts.js";
 import { loadBatches, obstacles } from "./job-obstacles.js";
@@ -44,6 +44,7 @@ export const job = {
         actions: info && jobButtons(info),
       }),
       info ? [findings(obstacles(info, batches)), summary(info)] : panel(gone(Boolean(attempts?.events.length))),
+      info && awaitedView(info.job),
       attemptsView(attempts, info),
       info && contents(info),
     ];
@@ -61,6 +62,8 @@ const gone = (hasEvents) => {
 /** @type {(info: Api<"JobInfo">) => View} */
 const summary = (info) => {
   const { job } = info;
+  /** @type {(field: "group" | "batch" | "key") => View} */
+  const searchLink = (field) => job[field] && link("find", { name: job.queue, [field]: job[field] }, name(job[field]));
   return panel(
     facts([
       ["State", jobState(info)],
@@ -70,13 +73,26 @@ const summary = (info) => {
       ["Age", duration(info.age_ms)],
       [STATES[info.status][2], info.left_ms && duration(info.left_ms)],
       ["Priority", job.priority !== 0 && count(job.priority)],
-      ["Group", job.group && name(job.group)],
-      ["Batch", job.batch && name(job.batch)],
-      ["Key", job.key && name(job.key)],
+      ["Group", searchLink("group")],
+      ["Batch", searchLink("batch")],
+      ["Key", searchLink("key")],
       ["Scheduled for", job.scheduled_ms !== "0" && dateTime(job.scheduled_ms)],
     ]),
   );
 };
+
+/** How the batches ended that have released the job. Members before 0.1.4 do not say. @type {(job: Api<"Job">) => View} */
+const awaitedView = ({ awaited = [] }) =>
+  awaited.length > 0 &&
+  card(
+    "Awaited batches",
+    table(awaited, (it) => it.batch, [
+      ["Batch", (it) => name(it.batch)],
+      ["Done", (it) => count(it.done), "number"],
+      ["Dead", (it) => count(it.dead), "number"],
+      ["Cancelled", (it) => count(it.cancelled), "number"],
+    ]),
+  );
 
 /** @type {(info: Api<"JobInfo">) => View} */
 const contents = (info) => {

@@ -5,8 +5,37 @@ import { call } from "../api.js";
 import { html } from "../html.js";
 import { count, counted } from "../text/format.js";
 import { button, name } from "../widgets/basics.js";
-import { ask, choice, field, integer } from "../widgets/dialog.js";
+import { ask, choice, field, integer, Objection } from "../widgets/dialog.js";
 import { valueFields, valueOfFields } from "../widgets/value.js";
+
+/** @import { Match } from "./job-search.js" */
+
+/** Before apply version 7, cancelling a finished job deletes its result. @type {(job: Match) => boolean} */
+export const isUnfinished = (job) => job.status !== "DONE" && !job.cancelled;
+
+/** @type {(job: Match) => boolean} */
+export const haltsGroup = (job) => job.halted_by === job.number;
+
+/** For an action that deletes the dead jobs that halt this many groups. @type {(groups: number) => View} */
+export const haltWarning = (groups) =>
+  groups > 0 &&
+  html`<p><strong>This lifts the halt of ${counted(groups, "group")}.</strong> Later jobs that remain will run, although an earlier one never succeeded.</p>`;
+
+/**
+ * Returns a function that objects if an action would lift more halts than the user has been warned of.
+ * @type {(warnedOf: number) => (groups: number) => void}
+ */
+export const haltGuard = (warnedOf) => (groups) => {
+  if (groups <= warnedOf) return;
+  warnedOf = groups;
+  throw new Objection([html`<p>A job has died meanwhile.</p>`, haltWarning(groups)], "Delete anyway");
+};
+
+/** The outcome of retrying dead jobs. @type {(jobs: number, skipped: number) => string} */
+export const requeued = (jobs, skipped) => {
+  const rest = skipped > 0 ? ` ${count(skipped)} stayed dead, because another job has the same key.` : "";
+  return `Requeued ${counted(jobs, "job")}.${rest}`;
+};
 
 /** @type {(queue?: string) => void} */
 export const putJob = (queue) =>
@@ -64,6 +93,9 @@ const inBatches = async (step, progress) => {
   }
 };
 
+/** One of a queue's counts, as it is now. @type {(queue: string, field: "dead" | "halted_groups") => Promise<number>} */
+const loadCount = async (queue, field) => Number((await call("queue/list", { queue })).queues[0]?.[field] ?? 0);
+
 /** @type {(queue: Api<"QueueInfo">) => void} */
 export const redrive = ({ name: queue, dead }) =>
   ask({
@@ -71,16 +103,19 @@ export const redrive = ({ name: queue, dead }) =>
     body: html`<p>${counted(dead, "job")} will run again, with all their attempts.</p>`,
     confirm: "Retry all",
     async run(_, progress) {
+      const before = await loadCount(queue, "dead");
       const jobs = await inBatches(
         (cursor) => call("queue/redrive", { queue, ...cursor }).then((it) => [Number(it.redriven), it]),
         progress,
       );
-      return `Requeued ${counted(jobs, "job")}.`;
+      // The member does not count what it skips. Meanwhile, jobs may have died again, or been deleted.
+      return requeued(jobs, jobs < before ? Math.min(before - jobs, await loadCount(queue, "dead")) : 0);
     },
   });
 
-/** @type {(queue: string) => void} */
-export const purge = (queue) =>
+/** The member deletes the jobs before those that hold them back. @type {(queue: Api<"QueueInfo">) => void} */
+export const purge = ({ name: queue, halted_groups = "0" }) => {
+  const checkHalts = haltGuard(Number(halted_groups));
   ask({
     title: html`Purge ${name(queue)}?`,
     body: [
@@ -89,10 +124,12 @@ export const purge = (queue) =>
         ["dead", "Only dead jobs"],
         ["all", "All jobs that are not running"],
       ]),
+      haltWarning(Number(halted_groups)),
     ],
     confirm: "Purge",
     isRisky: true,
     async run(entered, progress) {
+      checkHalts(await loadCount(queue, "halted_groups"));
       const request = { queue, dead_only: entered("which") === "dead" };
       const jobs = await inBatches(
         (cursor) => call("queue/purge", { ...request, ...cursor }).then((it) => [Number(it.deleted), it]),
@@ -101,6 +138,7 @@ export const purge = (queue) =>
       return `Deleted ${counted(jobs, "job")}.`;
     },
   });
+};
 
 /** @type {(job: Api<"JobInfo">) => View} */
 export const jobButtons = (job) => {
@@ -109,7 +147,7 @@ export const jobButtons = (job) => {
   return [
     ["DEAD", "RETRYING", "DELAYED"].includes(job.status) &&
       button(job.status === "DELAYED" ? "Run now" : "Retry", () => retry(job), { about }),
-    job.status !== "DONE" && !job.cancelled && button("Cancel", () => cancel(job), { kind: "risky", about }),
+    isUnfinished(job) && button("Cancel", () => cancel(job), { kind: "risky", about }),
   ];
 };
 
@@ -126,15 +164,21 @@ const retry = ({ number, job }) =>
   });
 
 /** @type {(job: Api<"JobInfo">) => void} */
-const cancel = ({ number, job }) =>
+const cancel = (info) => {
+  const { number, job } = info;
+  const halts = Number(haltsGroup(info));
+  const checkHalts = haltGuard(halts);
   ask({
     title: html`Cancel job ${number} of ${name(job.queue)}?`,
-    body: html`<p>It is deleted for good. If it is running, its worker is told to stop.</p>`,
+    body: [html`<p>It is deleted for good. If it is running, its worker is told to stop.</p>`, haltWarning(halts)],
     confirm: "Cancel job",
     isRisky: true,
     async run() {
-      const { numbers } = await call("queue/cancel", { numbers: [number] });
-      if (numbers.length === 0) throw new Error("the job has already finished");
+      const open = (await call("queue/show", { number })).jobs.filter(isUnfinished);
+      checkHalts(open.filter(haltsGroup).length);
+      const isCancelled = open.length > 0 && (await call("queue/cancel", { numbers: [number] })).numbers.length > 0;
+      if (!isCancelled) throw new Error("the job has already finished, so nothing was cancelled");
       return `Cancelled job ${number}.`;
     },
   });
+};

@@ -108,7 +108,9 @@ const delivery = (queue) => {
   // A held job counts as blocked unless it is delayed, so this is a lower bound.
   const inGroups = Number(queue.blocked) - Number(queue.held);
   if (inGroups > 0 && queue.ready === "0" && queue.halted_groups === "0") {
-    const detail = "A group's jobs run in order, so one that runs or awaits a retry holds up the rest.";
+    const detail = queue.unordered
+      ? "A group runs only a limited number of jobs at a time."
+      : "A group's jobs run in order, so one that runs or awaits a retry holds up the rest.";
     return finding(
       queue,
       "blocked",

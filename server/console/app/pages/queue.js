@@ -47,7 +47,7 @@ export const queue = {
   view({ info, list, batches, changes }, { name: id = "", state = "all" }) {
     const controls = info && [
       info.settings.paused ? undefined : button("Pause", () => pause(id)),
-      button("Purge", () => purge(id), { kind: "risky" }),
+      button("Purge", () => purge(info), { kind: "risky" }),
     ];
     const heading = header({
       title: name(id),
@@ -133,7 +133,8 @@ const jobList = ({ jobs, more }, state, batches) => {
 };
 
 /** @type {(info: Api<"QueueInfo">) => View} */
-const settings = ({ settings, policy, ordering, totals, bytes, waiting, blocked, held, halted_groups }) => {
+const settings = (info) => {
+  const { settings, policy, totals, bytes, waiting, blocked, held, halted_groups } = info;
   /** @type {(millis: string) => View} */
   const time = (millis) => Number(millis) > 0 && duration(millis);
   return facts([
@@ -144,7 +145,7 @@ const settings = ({ settings, policy, ordering, totals, bytes, waiting, blocked,
     ["Concurrency limit", policy.concurrency_max > 0 && count(policy.concurrency_max)],
     ["Rate limit", policy.rate_max > 0 && `${count(policy.rate_max)} per ${duration(policy.rate_period_ms)}`],
     ["Jobs die after waiting", time(settings.waiting_ms_max)],
-    ["Ordering", orderingText(ordering)],
+    ["Ordering", orderingText(info)],
     ["Halted", halted_groups !== "0" && counted(halted_groups, "group")],
     ["Held for a batch", held !== "0" && counted(held, "job")],
     [`Blocked by their group${held === "0" ? "" : " or a batch"}`, blocked !== "0" && counted(blocked, "job")],

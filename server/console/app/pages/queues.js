@@ -10,11 +10,12 @@ import { putJob } from "./queue-actions.js";
 import { queueFindings } from "./queue-findings.js";
 import { remember, samplesOf } from "./queue-samples.js";
 
-/** The settings that differ from the defaults; empty if none does. @type {(ordering: Api<"QueueOrdering">) => string} */
-export const orderingText = ({ halt_on_dead, fair, group_concurrency }) =>
+/** The settings that differ from the defaults; empty if none does. @type {(queue: Api<"QueueInfo">) => string} */
+export const orderingText = ({ ordering: { halt_on_dead, fair, group_concurrency }, unordered }) =>
   [
     halt_on_dead && "halts on dead jobs",
     fair && "fair",
+    unordered && "unordered",
     group_concurrency > 1 && `${count(group_concurrency)} per group`,
   ]
     .filter(Boolean)
@@ -62,7 +63,7 @@ const jobs = (jobs) => (jobs === "0" ? muted("0") : count(jobs));
 /** @type {(rows: Api<"QueueInfo">[]) => View} */
 const queueTable = (rows) =>
   table(rows, (it) => it.name, [
-    ["Name", (it) => [named("queue", it.name), remark(orderingText(it.ordering))]],
+    ["Name", (it) => [named("queue", it.name), remark(orderingText(it))]],
     ["State", (it) => [state(it), stopped(it)], "medium"],
     ["Ready", (it) => jobs(it.ready), "number"],
     ["Running", (it) => jobs(it.claimed), "number"],
