@@ -8,8 +8,11 @@ import type { Data } from "./wire.js";
 
 export type Outcome = { value: unknown } | { error: unknown };
 
-/** Never rejects. If the cluster refuses the report, the session is abandoned, since only that frees the job. */
-export async function report(job: ClaimedJob, outcome: Outcome, isOverdue: boolean, logger: Logger): Promise<void> {
+/**
+ * Never rejects. If the cluster refuses the report, the session is abandoned, since only that frees the job.
+ * `overdue` is aborted when a stop times out, which may happen while the handler's own completion is in flight.
+ */
+export async function report(job: ClaimedJob, outcome: Outcome, overdue: AbortSignal, logger: Logger): Promise<void> {
   try {
     if (job.isReporting && (await job.isReported())) {
       const hasFailed = "error" in outcome && !(outcome.error instanceof GivenBack);
@@ -17,7 +20,7 @@ export async function report(job: ClaimedJob, outcome: Outcome, isOverdue: boole
     } else if (job.isCancelled) {
       logger.warn(describe(job.signal.reason));
       // Even a handler that returned may have skipped work, since it saw the signal.
-      if (isOverdue) await job.snooze(0);
+      if (overdue.aborted) await job.snooze(0);
     } else if ("error" in outcome) await fail(job, outcome.error, logger);
     else await succeed(job, outcome.value, logger);
   } catch (error) {

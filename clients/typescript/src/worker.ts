@@ -174,14 +174,14 @@ export class Worker implements AsyncDisposable {
       this.#completing.add(job);
       this.#madeRoom();
     }
-    if (outcome) return report(job, outcome, this.#overdue.signal.aborted, logger);
+    if (outcome) return report(job, outcome, this.#overdue.signal, logger);
     const limit = ++this.#stragglers > STRAGGLERS_MAX ? `; with ${this.#stragglers} of them, it takes fewer jobs` : "";
     logger.warn(`the handler of ${job} still runs, although the job was completed or aborted${limit}`);
     // After a stop the claim may be live, and no other worker must get the job while it runs here.
     void handling.then((late) => {
       this.#stragglers--;
       this.#madeRoom();
-      return report(job, late, this.#overdue.signal.aborted, logger);
+      return report(job, late, this.#overdue.signal, logger);
     });
   }
 

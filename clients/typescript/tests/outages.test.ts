@@ -156,6 +156,28 @@ test("a stop without a timeout outlasts an outage, and the job is completed", as
   assert.equal(`${await queue.result(number, { waitMs: 0 })}`, "done");
 });
 
+for (const isAwaited of [true, false]) {
+  test(`a completion that is rejected after a stop timed out gives the job back (awaited: ${isAwaited})`, async (t) => {
+    let reports = 0;
+    const endpoints = await proxy(t, cluster.endpoint, (path) =>
+      path.endsWith("/complete") && ++reports === 1 ? "hung" : undefined,
+    );
+    const queue = cluster.connect(t, { endpoints }).queue(`rejected-${isAwaited}`);
+    await cluster.cli("queue", "create", queue.name, "--jobs-max=1");
+    await queue.put("");
+    const enqueue = [1, 2].map(() => ({ queue: queue.name, body: "" }));
+    let rejected: Promise<void> | undefined;
+    const worker = queue.work((job) => {
+      rejected = assert.rejects(job.complete("", { enqueue }), { reason: "QUEUE_FULL" });
+      return isAwaited && rejected;
+    });
+    await eventually("the completion", () => reports > 0);
+    await worker.stop({ timeoutMs: 0 });
+    await rejected;
+    await cluster.jobs(queue.name, { claimed: 0, ready: 1 });
+  });
+}
+
 test("a worker takes a bounded number of jobs while completions are unconfirmed, and a stop waits for them", async (t) => {
   let [rejected, isRouted] = [0, false];
   const endpoints = await proxy(t, cluster.endpoint, (path) => {
