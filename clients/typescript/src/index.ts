@@ -16,10 +16,11 @@ export {
   WaitTimeout,
 } from "./errors.js";
 export type { Grant, WaitOptions } from "./grant.js";
-export type { Job } from "./job.js";
+export type { BatchOutcome, Job } from "./job.js";
 export type { Lock, LockMode, LockNames, LockOptions } from "./lock.js";
 export type { JobOptions, NewJob } from "./new-job.js";
-export type { PutOptions, Queue } from "./queue.js";
+export type { Ordering, PutOptions, Queue } from "./queue.js";
+export type { FoundJob, JobFilter, Redriven } from "./search.js";
 export type { ConnectOptions, Logger } from "./settings.js";
 export { type Route, router, Task, type TaskOptions } from "./tasks.js";
 export type { Data, Guard } from "./wire.js";

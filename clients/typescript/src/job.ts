@@ -6,6 +6,15 @@ import type { Logger } from "./settings.js";
 import { pause } from "./signals.js";
 import { type Data, encode, encodeGuard, type Guard, rejectUnknown } from "./wire.js";
 
+/** What had become of a batch's jobs when it stopped holding a job. */
+export interface BatchOutcome {
+  readonly done: number;
+  /** Above zero only for a job with `evenIfFailed`. */
+  readonly dead: number;
+  /** Cancelled or purged. */
+  readonly cancelled: number;
+}
+
 /** A claimed job. */
 export interface Job {
   readonly queue: string;
@@ -19,6 +28,8 @@ export interface Job {
   readonly key: string;
   /** The run time for which a schedule has enqueued it. */
   readonly scheduledFor: Date | undefined;
+  /** The batches of `after` that held it, by name. One that had finished before it was enqueued is absent. */
+  readonly awaited: ReadonlyMap<string, BatchOutcome>;
   /** Aborted with `ClaimLost` when the job is cancelled, times out or loses its session, or a stop times out. */
   readonly signal: AbortSignal;
   /**
@@ -37,7 +48,12 @@ export interface Claim {
 
 export interface TakenJob extends Claim {
   attempt: number;
-  job: Pick<Job, "queue" | "headers" | "group" | "key"> & { body: string; scheduled_ms: string };
+  job: Pick<Job, "queue" | "headers" | "group" | "key"> & {
+    body: string;
+    scheduled_ms: string;
+    /** Members before 0.1.4 omit it. */
+    awaited?: Record<"batch" | keyof BatchOutcome, string>[];
+  };
 }
 
 export interface Result {
@@ -75,6 +91,7 @@ export class ClaimedJob implements Job {
   readonly group: string;
   readonly key: string;
   readonly scheduledFor: Date | undefined;
+  readonly awaited = new Map<string, BatchOutcome>();
   readonly #claim: Claim;
   readonly #session: Session;
   readonly #results: Batcher<Result, boolean>;
@@ -92,6 +109,9 @@ export class ClaimedJob implements Job {
     this.attempt = attempt;
     this.body = Buffer.from(job.body, "base64");
     this.scheduledFor = job.scheduled_ms === "0" ? undefined : new Date(Number(job.scheduled_ms));
+    for (const { batch, done, dead, cancelled } of job.awaited ?? []) {
+      this.awaited.set(batch, { done: Number(done), dead: Number(dead), cancelled: Number(cancelled) });
+    }
     this.#claim = { number, token };
     this.#session = session;
     this.#results = results;

@@ -26,6 +26,8 @@ export interface JobOptions {
   batch?: string;
   /** Holds the job until these batches have no unfinished job. Enqueue it last, or in the same call. */
   after?: readonly string[];
+  /** Dead jobs of the batches in `after`, which it needs, count as finished. `Job.awaited` has their number. */
+  evenIfFailed?: boolean;
 }
 
 /** A job to enqueue with others, with the completion of another, or on a schedule. */
@@ -41,7 +43,7 @@ export function encodeJob({ queue, body, ...options }: NewJob): object {
 /** Throws if an option is unknown or invalid. */
 export function encodeOptions(options: JobOptions): object {
   const { headers, priority, delayMs, due, group, key, keepKeyMs, replace, ...more } = options;
-  const { attempts, attemptTimeoutMs, keepResultMs, batch, after, ...unknown } = more;
+  const { attempts, attemptTimeoutMs, keepResultMs, batch, after, evenIfFailed, ...unknown } = more;
   rejectUnknown(unknown);
   // JSON would turn NaN into null, which counts as omitted.
   if (![priority ?? 0, attempts ?? 0].every(Number.isInteger)) throw invalid("priority and attempts must be integers");
@@ -61,5 +63,7 @@ export function encodeOptions(options: JobOptions): object {
     result_kept_ms: millis(keepResultMs),
     batch,
     after,
+    // Older members reject the field even if it is false.
+    even_if_failed: evenIfFailed || undefined,
   };
 }

@@ -53,7 +53,13 @@ export interface WireError {
   metadata?: Record<string, string>;
 }
 
+/** A member has rejected a field or a method that it lacks. */
+export function tooOld(message: string): ConclaveError {
+  return new ConclaveError(`a member is too old for this call; finish the upgrade (${message})`, "UPGRADE_UNFINISHED");
+}
+
 export function decodeError(body: WireError): ConclaveError {
+  if (body.reason === "INVALID_ARGUMENT" && body.message.includes("unrecognized field")) return tooOld(body.message);
   const reason = body.reason || (ETCD_REASONS.get(body.message) ?? "");
   const byCode = TEMPORARY_CODES.includes(body.code) ? Unavailable : ConclaveError;
   const kind = reason in SESSION_ENDS ? SessionLost : (BY_REASON[reason] ?? byCode);

@@ -5,9 +5,9 @@ import type { TestContext } from "node:test";
 
 /**
  * `unrouted` responds with 404, and `hung` never. `cut` forwards the request, and closes the connection
- * instead of responding.
+ * instead of responding. An object is sent as a member's rejection.
  */
-type Fault = "unrouted" | "hung" | "cut" | undefined;
+type Fault = "unrouted" | "hung" | "cut" | { code: number; reason: string; message: string } | undefined;
 
 /** Starts an HTTP/1.1 proxy in front of a server, and returns its endpoint. */
 export async function proxy(t: TestContext, target: string, faultFor: (path: string) => Fault): Promise<string> {
@@ -17,6 +17,7 @@ export async function proxy(t: TestContext, target: string, faultFor: (path: str
     const fault = faultFor(path);
     if (fault === "hung") return incoming.resume();
     if (fault === "unrouted") return outgoing.writeHead(404).end("no route");
+    if (typeof fault === "object") return outgoing.writeHead(400).end(JSON.stringify(fault));
     const forwarded = request({ host: "127.0.0.1", port, method, path, headers, agent: false }, (response) => {
       if (fault === "cut") outgoing.destroy();
       else response.pipe(outgoing.writeHead(response.statusCode ?? 502));

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, type Handler, type Job, Permanent, router, Snooze, Task } from "conclave-client";
 import { aborted, Cluster, eventually, LONG, TIMEOUT } from "./harness.js";
+import { proxy } from "./http-proxy.js";
 
 const cluster = await Cluster.start();
 const keepResultMs = LONG;
@@ -18,6 +19,39 @@ test("concurrent puts get their own numbers and results, and a bad one fails alo
   await using _worker = queue.work((job) => job.body, { concurrency: 100 });
   for (const index of [0, 4, 5, 1004, 1005, 1199]) assert.equal(`${await queue.result(numbers[index])}`, bodies[index]);
   await cluster.jobs("many", { ready: 0, claimed: 0, retrying: 0 });
+});
+
+test("only small puts that are independent of others share a request", async (t) => {
+  let requests = 0;
+  const endpoints = await proxy(t, cluster.endpoint, (path) => {
+    if (path.endsWith("/submit")) requests++;
+    return undefined;
+  });
+  const queue = cluster.connect(t, { endpoints }).queue("merged");
+  const count = async (body: string, options: object): Promise<number> => {
+    requests = 0;
+    await Promise.all([1, 2, 3].map(() => queue.put(body, options)));
+    return requests;
+  };
+  assert.equal(await count("x".repeat(5000), { priority: 1, headers: { a: "b" }, after: [] }), 1);
+  assert.equal(await count("x".repeat(8001), {}), 3);
+  const others = [{ key: "k" }, { key: "k", replace: true }, { group: "g" }, { batch: "b" }, { after: ["b"] }];
+  for (const options of [...others, { headers: { a: "é".repeat(4001) } }]) assert.equal(await count("", options), 3);
+});
+
+test("results that together exceed the limit of a request are all kept", async (t) => {
+  const [client, result] = [cluster.connect(t), "x".repeat(60_000)];
+  const queue = client.queue("together");
+  const numbers = await client.putJobs(
+    Array.from({ length: 40 }, () => ({ queue: "together", body: "", keepResultMs })),
+  );
+  let [started, open] = [0, () => {}];
+  const gate = new Promise<string>((resolve) => {
+    open = () => resolve(result);
+  });
+  await using _worker = queue.work(() => ++started && gate, { concurrency: 40 });
+  await eventually("all jobs", () => started === 40).finally(open);
+  for (const number of numbers) assert.equal((await queue.result(number)).length, result.length);
 });
 
 test("however a handler ends, its job is reported", async (t) => {
@@ -220,6 +254,11 @@ test("every call rejects an unknown option", async (t) => {
     () => worker.stop(typo),
     () => queue.result(1n, typo),
     () => queue.cancel(1n, typo),
+    () => queue.find({}, typo).next(),
+    () => queue.cancelMatching({ dead: true }, typo),
+    () => queue.redriveMatching({ dead: true }, typo),
+    () => queue.setOrdering(typo),
+    () => queue.setOrdering({}, typo),
     () => queue.put("", { queue: "other" } as object),
     () => client.timestamp(typo),
     () => client.unschedule("typo", typo),
