@@ -24,7 +24,9 @@ record Contest(Client client, String method, String name, Map<String, Object> bo
             return attempt(session, party, left, kind);
           } catch (ConclaveException e) {
             // A member before 0.1.3 rejects the field.
-            if (party != null && e.is("INVALID_ARGUMENT") && e.getMessage().contains("party")) {
+            if (party != null
+                && e.is("INVALID_ARGUMENT", "UPGRADE_UNFINISHED")
+                && e.getMessage().contains("party")) {
               return attempt(session, null, left, kind);
             }
             throw e;

@@ -6,6 +6,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Instant;
 import java.util.ArrayList;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -72,6 +73,21 @@ public final class Job {
     return Optional.of(taken.at("/job/scheduled_ms").asLong())
         .filter(it -> it != 0)
         .map(Instant::ofEpochMilli);
+  }
+
+  /**
+   * The batches of {@link NewJob#after} that held it, by name. One that had finished before it was
+   * enqueued is absent.
+   */
+  public Map<String, BatchOutcome> awaited() {
+    var batches = new LinkedHashMap<String, BatchOutcome>();
+    for (JsonNode it : taken.at("/job/awaited")) {
+      batches.put(
+          it.path("batch").asText(),
+          new BatchOutcome(
+              it.path("done").asLong(), it.path("dead").asLong(), it.path("cancelled").asLong()));
+    }
+    return batches;
   }
 
   /** Whether it was cancelled, timed out, lost its session or outlasted a stop. Makes no call. */

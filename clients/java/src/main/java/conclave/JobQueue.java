@@ -85,9 +85,54 @@ public final class JobQueue {
             });
   }
 
-  /** Deletes a job unless it is finished. If it is running, its handler is interrupted. */
+  /**
+   * Deletes a job. If it is running, its handler is interrupted. A job that is done keeps its key
+   * and its result.
+   */
   public void cancel(long number) throws InterruptedException {
-    client.transport.call("queue/cancel", Wire.object("numbers", List.of(number)));
+    tryCancel(number);
+  }
+
+  /**
+   * Like {@link #cancel}, and returns false if the job is done or gone. It is also gone if this
+   * call has deleted it, lost the response and tried again.
+   */
+  public boolean tryCancel(long number) throws InterruptedException {
+    var body = Wire.object("numbers", List.of(number));
+    return !client.transport.call("queue/cancel", body).path("numbers").isEmpty();
+  }
+
+  /** The oldest {@code limit} matches among the jobs that the queue has when the search begins. */
+  public List<FoundJob> find(JobFilter filter, int limit) throws InterruptedException {
+    return new Search(this, filter).find(limit);
+  }
+
+  /**
+   * Cancels the matching jobs, including running and dead ones, and returns how many. None of them
+   * starts because another was cancelled first. After a failure, call it again for the rest.
+   *
+   * @throws IllegalArgumentException if the filter has no condition
+   */
+  public long cancelMatching(JobFilter filter) throws InterruptedException {
+    return new Search(this, filter).cancel();
+  }
+
+  /**
+   * Requeues the matching dead jobs as if never attempted, oldest first. After a failure, call it
+   * again for the rest.
+   *
+   * @throws IllegalArgumentException if the filter has no condition; {@link JobFilter#dead} is one
+   */
+  public Redriven redriveMatching(JobFilter filter) throws InterruptedException {
+    return new Search(this, filter).redrive();
+  }
+
+  /**
+   * Changes the given settings for all clients, and leaves the others. Every process may call it at
+   * its start.
+   */
+  public void setOrdering(Ordering ordering) throws InterruptedException {
+    client.transport.call("queue/set_policy", ordering.encode(name));
   }
 
   /**
@@ -162,13 +207,8 @@ public final class JobQueue {
             jobs.stream().map(it -> it.encode(name)).toList(),
             "guard",
             Guard.encode(guard));
-    var numbers = new ArrayList<Long>();
-    client
-        .session()
-        .ask("queue/submit", body, Transport.Kind.ORDINARY)
-        .path("numbers")
-        .forEach(it -> numbers.add(it.asLong()));
-    return numbers;
+    return Wire.longs(
+        client.session().ask("queue/submit", body, Transport.Kind.ORDINARY).path("numbers"));
   }
 
   private Optional<JsonNode> outcome(long number, long wait) throws InterruptedException {

@@ -98,6 +98,14 @@ public final class NewJob {
     return with("after", List.of(batches));
   }
 
+  /**
+   * Dead jobs of the batches in {@link #after}, which it needs, count as finished. {@link
+   * Job#awaited} has their number.
+   */
+  public NewJob evenIfFailed() {
+    return with("even_if_failed", true);
+  }
+
   Map<String, Object> encode(String defaultQueue) {
     return Wire.with(fields, "queue", fields.getOrDefault("queue", defaultQueue));
   }

@@ -5,9 +5,11 @@ import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.node.MissingNode;
 import java.net.URI;
+import java.util.ArrayList;
 import java.util.Base64;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Map;
 
 /** The JSON of requests, responses and errors. */
@@ -61,6 +63,12 @@ final class Wire {
     return strings;
   }
 
+  static List<Long> longs(JsonNode array) {
+    var longs = new ArrayList<Long>();
+    array.forEach(it -> longs.add(it.asLong()));
+    return longs;
+  }
+
   /** Makes what an unknown peer sent fit for one line of a log or a terminal. */
   static String printable(String text) {
     return text.replaceAll("\\s+", " ").replaceAll("\\p{Cc}", "?");
@@ -84,9 +92,18 @@ final class Wire {
     throw failure;
   }
 
+  /** A member has rejected a field or a method that it lacks. */
+  static ConclaveException tooOld(String message) {
+    return new ConclaveException(
+        "UPGRADE_UNFINISHED",
+        "a member is too old for this call; finish the upgrade (" + message + ")");
+  }
+
   private static ConclaveException serverError(int code, String reason, String message) {
     if (reason.startsWith("SESSION_")) {
       return new SessionLostException(reason, message);
+    } else if (reason.equals("INVALID_ARGUMENT") && message.contains("unrecognized field")) {
+      return tooOld(message);
     }
     return switch (reason) {
       case "NOT_HOLDER" -> new LockLostException(message);

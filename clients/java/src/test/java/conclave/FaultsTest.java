@@ -45,6 +45,21 @@ class FaultsTest {
   }
 
   @Test
+  void aCompletionThatIsRejectedAfterAnInterruptFreesItsJob() throws Exception {
+    JobQueue queue = client.queue("rejected");
+    client.transport.call(
+        "queue/configure", Wire.object("queue", "full", "settings", Wire.object("jobs_max", 1)));
+    client.queue("full").put("");
+    queue.put("");
+    Semaphore hung = relay.inject(HANG, "queue/complete", 1);
+    var working = run(queue.worker(1, job -> job.then(NewJob.of("").queue("full")))::run);
+    hung.acquire();
+    working.assertInterruptible();
+    eventually(() -> stats(client, "rejected").path("claimed").asInt() == 0);
+    assertEquals(1, stats(client, "rejected").at("/totals/failed").asInt());
+  }
+
+  @Test
   void aReleaseReportsARevokedSession(Client other) throws Exception {
     Grant grant = client.lock("revoked");
     revoke(other, grant);

@@ -1,0 +1,75 @@
+package conclave;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.util.HashMap;
+import java.util.Map;
+
+/**
+ * Selects the jobs for which all of its conditions hold. Immutable: each condition returns a copy.
+ * A condition that is empty or null is rejected, since it would match every job.
+ */
+public final class JobFilter {
+  /** Has only what was set, since older members may not know the other fields. */
+  final Map<String, Object> fields;
+
+  private final Map<String, String> headers;
+
+  /** A filter without a condition, which only {@link JobQueue#find} accepts. */
+  public JobFilter() {
+    this(Map.of(), Map.of());
+  }
+
+  private JobFilter(Map<String, Object> fields, Map<String, String> headers) {
+    this.fields = fields;
+    this.headers = headers;
+  }
+
+  /**
+   * The body contains this, ignoring ASCII case, literally or with JSON's escapes. At most 1,024
+   * bytes.
+   */
+  public JobFilter body(String part) {
+    return with("body", nonEmpty("body", part).getBytes(UTF_8));
+  }
+
+  /** The error of the last failed attempt contains this, in the same way as for {@link #body}. */
+  public JobFilter error(String part) {
+    return with("error", nonEmpty("error", part));
+  }
+
+  /** The job has this header, with exactly this value. Repeat it for several headers. */
+  public JobFilter header(String name, String value) {
+    var all = new HashMap<>(headers);
+    all.put(nonEmpty("header", name), value);
+    // The copy rejects a value of null.
+    return new JobFilter(Wire.with(fields, "headers", Map.copyOf(all)), all);
+  }
+
+  public JobFilter dead() {
+    return with("dead_only", true);
+  }
+
+  public JobFilter group(String group) {
+    return with("group", nonEmpty("group", group));
+  }
+
+  public JobFilter batch(String batch) {
+    return with("batch", nonEmpty("batch", batch));
+  }
+
+  public JobFilter key(String key) {
+    return with("key", nonEmpty("key", key));
+  }
+
+  private JobFilter with(String field, Object value) {
+    return new JobFilter(Wire.with(fields, field, value), headers);
+  }
+
+  private static String nonEmpty(String condition, String text) {
+    if (text == null || text.isEmpty()) {
+      throw new IllegalArgumentException("the condition " + condition + " is empty");
+    }
+    return text;
+  }
+}

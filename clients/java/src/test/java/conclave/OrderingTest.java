@@ -1,0 +1,200 @@
+package conclave;
+
+import static conclave.Checks.*;
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.Collections.nCopies;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import conclave.junit.ConclaveExtension;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.Function;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+@ExtendWith(ConclaveExtension.class)
+class OrderingTest {
+  private static final Duration LONG = Duration.ofHours(1);
+  private static final JobFilter ALL = new JobFilter();
+
+  @Test
+  void aSearchFindsJobsByEachConditionAcrossSteps(Client client) throws Exception {
+    JobQueue queue = client.queue("find");
+    long first =
+        queue.put(NewJob.of("\"J\\u00fcrgen\"").group("g").key("k").headers(Map.of("run", "7")));
+    bury(queue, 1);
+    queue.putAll(nCopies(1000, NewJob.of("other")));
+    queue.putAll(nCopies(1000, NewJob.of("other")));
+    var headers = Map.of("run", "7", "empty", "");
+    long last = queue.put(NewJob.of("Last").batch("b").headers(headers).delay(LONG));
+    for (JobFilter filter :
+        List.of(
+            ALL.body("jürgen"), ALL.error("BROKEN"), ALL.dead(), ALL.group("g"), ALL.key("k"))) {
+      assertEquals(List.of(first), numbers(queue, filter));
+    }
+    assertEquals(List.of(first, last), numbers(queue, ALL.header("run", "7")));
+    assertEquals(List.of(last), numbers(queue, ALL.header("empty", "").header("run", "7")));
+    assertEquals(List.of(), numbers(queue, ALL.group("g").batch("b")));
+    assertEquals(2002, numbers(queue, ALL).size());
+    assertEquals(1500, queue.find(ALL, 1500).size());
+    FoundJob dead = queue.find(ALL, 1).get(0);
+    assertEquals(
+        List.of(FoundJob.Status.DEAD, 1, "broken", "g", "k"),
+        List.of(dead.status(), dead.attempts(), dead.error(), dead.group(), dead.key()));
+    FoundJob delayed = queue.find(ALL.batch("b"), 1).get(0);
+    assertEquals(
+        List.of(FoundJob.Status.DELAYED, "Last", headers, "b"),
+        List.of(delayed.status(), delayed.text(), delayed.headers(), delayed.batch()));
+  }
+
+  @Test
+  void aFilterThatWouldSelectEveryJobByMistakeIsRejected(Client client) throws Exception {
+    JobQueue queue = client.queue("mistakes");
+    queue.put("");
+    bury(queue, 1);
+    queue.put("");
+    List<Function<String, JobFilter>> conditions =
+        List.of(ALL::body, ALL::error, ALL::group, ALL::batch, ALL::key, it -> ALL.header(it, ""));
+    for (var condition : conditions) {
+      assertThrows(IllegalArgumentException.class, () -> condition.apply(""));
+      assertThrows(IllegalArgumentException.class, () -> condition.apply(null));
+    }
+    assertThrows(NullPointerException.class, () -> ALL.header("run", null));
+    assertThrows(IllegalArgumentException.class, () -> queue.cancelMatching(ALL));
+    assertThrows(IllegalArgumentException.class, () -> queue.redriveMatching(ALL));
+    assertThrows(IllegalArgumentException.class, () -> queue.find(ALL, 0));
+    assertEquals(1, queue.cancelMatching(ALL.dead()));
+    assertEquals(List.of(FoundJob.Status.READY), statuses(queue));
+  }
+
+  @Test
+  void aCancelInSeveralStepsStartsNoneOfItsMatches(Client client) throws Exception {
+    JobQueue queue = client.queue("steps");
+    NewJob match = NewJob.of("match");
+    queue.setOrdering(new Ordering().haltOnDead(true));
+    queue.put(match.group("ann"));
+    bury(queue, 1);
+    queue.put(match.batch("steps").delay(LONG));
+    queue.putAll(nCopies(1000, match.group("ann")));
+    queue.putAll(nCopies(1000, match.delay(LONG)));
+    queue.putAll(List.of(match.group("ann"), match.after("steps")));
+    var started = new LinkedBlockingQueue<String>();
+    var working = run(queue.worker(1, job -> started.add(job.text()))::run);
+    eventually(() -> stats(client, "steps").path("waiting").asInt() == 1);
+    assertEquals(2004, queue.cancelMatching(ALL.body("match")));
+    queue.put("other");
+    assertEquals("other", started.take());
+    working.assertInterruptible();
+  }
+
+  @Test
+  void aCancelSparesAJobThatIsDone(Client client) throws Exception {
+    JobQueue queue = client.queue("spared");
+    NewJob keyed = kept("").key("k").keepKey(LONG);
+    long done = queue.put(keyed);
+    var working = run(queue.worker(1, job -> job.setResult("sent".getBytes(UTF_8)))::run);
+    queue.result(done);
+    working.assertInterruptible();
+    assertFalse(queue.tryCancel(done));
+    assertEquals(0, queue.cancelMatching(ALL.key("k")));
+    assertEquals(done, queue.put(keyed));
+    assertEquals("sent", new String(queue.result(done), UTF_8));
+    assertTrue(queue.tryCancel(queue.put(kept("").delay(LONG))));
+    assertEquals(List.of(FoundJob.Status.DONE), statuses(queue));
+  }
+
+  @Test
+  void aRedriveRequeuesOnlyDeadMatchesAndNamesThoseThatItSkips(Client client) throws Exception {
+    JobQueue queue = client.queue("redrive");
+    NewJob mail = NewJob.of("mail");
+    long keyed = queue.put(mail.key("k"));
+    queue.putAll(nCopies(1000, mail));
+    queue.putAll(List.of(mail, NewJob.of("other")));
+    bury(queue, 1003);
+    queue.put(mail.key("k").delay(LONG));
+    assertEquals(new Redriven(1001, List.of(keyed)), queue.redriveMatching(ALL.body("mail")));
+    assertEquals(2, stats(client, "redrive").path("dead").asInt());
+    assertEquals(1, stats(client, "redrive").path("delayed").asInt());
+  }
+
+  @Test
+  void anOrderingChangesOnlyWhatItNames(Client client) throws Exception {
+    JobQueue queue = client.queue("ordering");
+    queue.setOrdering(new Ordering().fair(true).unordered(true));
+    queue.setOrdering(new Ordering().groupConcurrency(4));
+    assertEquals(
+        Map.of("halt_on_dead", "false", "group_concurrency", "4", "fair", "true"),
+        Wire.strings(stats(client, "ordering").path("ordering")));
+    assertTrue(stats(client, "ordering").path("unordered").asBoolean());
+    queue.putAll(List.of(NewJob.of("").group("g").delay(LONG), NewJob.of("").group("g")));
+    assertEquals(List.of(FoundJob.Status.DELAYED, FoundJob.Status.READY), statuses(queue));
+    Ordering halting = new Ordering().haltOnDead(true).groupConcurrency(1);
+    assertEquals(
+        "INVALID_ARGUMENT",
+        assertThrows(ConclaveException.class, () -> queue.setOrdering(halting)).reason());
+    queue.setOrdering(halting.unordered(false));
+    assertThrows(IllegalArgumentException.class, () -> halting.groupConcurrency(0));
+  }
+
+  @Test
+  void aJobCanAwaitABatchThatFailsAndLearnsItsCounts(Client client) throws Exception {
+    JobQueue parts = client.queue("parts");
+    JobQueue whole = client.queue("whole");
+    NewJob part = NewJob.of("").batch("book");
+    parts.putAll(nCopies(2, part));
+    bury(parts, 2);
+    List<Long> rest = parts.putAll(nCopies(4, part));
+    whole.put(NewJob.of("strict").after("book"));
+    whole.put(NewJob.of("lenient").after("book", "unknown").evenIfFailed());
+    parts.cancel(rest.get(0));
+    var jobs = new LinkedBlockingQueue<Job>();
+    var workers =
+        List.of(run(parts.worker(1, job -> {})::run), run(whole.worker(1, jobs::add)::run));
+    assertEquals(Map.of("book", new BatchOutcome(3, 2, 1)), jobs.take().awaited());
+    whole.put("plain");
+    assertEquals(Map.of(), jobs.take().awaited());
+    workers.forEach(Running::assertInterruptible);
+    assertEquals(
+        "INVALID_ARGUMENT",
+        assertThrows(ConclaveException.class, () -> whole.put(NewJob.of("").evenIfFailed()))
+            .reason());
+  }
+
+  @Test
+  void aFieldThatTheMemberLacksNeedsAnUpgrade(Client client) {
+    var body = Wire.object("queue", "old", "from_the_future", true);
+    assertEquals(
+        "UPGRADE_UNFINISHED",
+        assertThrows(ConclaveException.class, () -> client.transport.call("queue/find", body))
+            .reason());
+  }
+
+  /** Makes so many ready jobs dead, with few calls. */
+  private static void bury(JobQueue queue, int count) throws InterruptedException {
+    while (count > 0) {
+      List<Job> jobs = queue.take(Math.min(count, 1000));
+      var nacks =
+          jobs.stream()
+              .map(it -> Wire.object("claim", it.claim, "error", "broken", "dead", true))
+              .toList();
+      queue
+          .client
+          .session()
+          .ask("queue/complete", Wire.object("nacks", nacks), Transport.Kind.REPORT);
+      count -= jobs.size();
+    }
+  }
+
+  private static List<Long> numbers(JobQueue queue, JobFilter filter) throws InterruptedException {
+    return queue.find(filter, Integer.MAX_VALUE).stream().map(FoundJob::number).toList();
+  }
+
+  private static List<FoundJob.Status> statuses(JobQueue queue) throws InterruptedException {
+    return queue.find(ALL, 10).stream().map(FoundJob::status).toList();
+  }
+}
