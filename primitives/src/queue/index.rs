@@ -225,7 +225,7 @@ impl Index {
         let decoded = state.map(stored::state);
         let mut entry = Entry::new(self.name_of(&job.queue), job, decoded.as_ref());
         entry.set_state_bytes(state.map_or(0, Record::bytes));
-        self.link(number, entry, record.value.len() as u64);
+        self.link(number, entry, Some(record.value.len() as u64));
     }
 
     /// Accounts for a job that was replaced, or stripped down to retain its key.
@@ -247,7 +247,7 @@ impl Index {
         self.end_timers(number, &entry);
         self.batches.remove(number, &entry);
         self.change_jobs(&entry.queue, |queue, jobs| {
-            queue.bytes -= record.value.len() as u64;
+            queue.dismiss(number, record.value.len() as u64);
             queue.remove(number, &entry, jobs);
         });
         Some(Effect::Removed(number, entry.status))
@@ -266,20 +266,22 @@ impl Index {
             .remove(number, &entry, &self.jobs);
         entry.set_state(state);
         entry.set_state_bytes(record.bytes());
-        self.link(number, entry, 0);
+        self.link(number, entry, None);
         let has_ended = before.is_claimed() && !status.is_claimed() || !status.is_live();
         has_ended.then_some(Effect::Changed(number))
     }
 
-    /// Adds a job to all indexes, and `bytes` to the size of its queue.
-    fn link(&mut self, number: JobNumber, entry: Entry, bytes: u64) {
+    /// Adds a job to all indexes. A new one comes with the size of its record.
+    fn link(&mut self, number: JobNumber, entry: Entry, bytes: Option<u64>) {
         self.set_timers(number, &entry);
         self.batches.insert(number, &entry);
         let name = Arc::clone(&entry.queue);
         self.jobs.insert((number, entry));
         self.change_jobs(&name, |queue, jobs| {
             let (_, entry) = jobs.get(&number).expect("just inserted");
-            queue.bytes += bytes;
+            if let Some(bytes) = bytes {
+                queue.admit(number, bytes);
+            }
             queue.insert(number, entry, jobs);
         });
     }

@@ -58,10 +58,20 @@ pub(super) struct QueueIndex {
 }
 
 impl QueueIndex {
-    /// Adds a job, which `entries` must contain.
+    /// Counts a new job whose record has this size. A change of its state does not affect this.
+    pub(super) fn admit(&mut self, number: JobNumber, bytes: u64) {
+        self.jobs.insert(number);
+        self.bytes += bytes;
+    }
+
+    pub(super) fn dismiss(&mut self, number: JobNumber, bytes: u64) {
+        self.jobs.remove(&number);
+        self.bytes -= bytes;
+    }
+
+    /// Indexes the state of a job, which `entries` must contain.
     pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry, entries: &Entries) {
         *self.counts.of(entry.status) += 1;
-        self.jobs.insert(number);
         self.record_bytes += entry.record_bytes();
         self.uncounted_bytes += entry.uncounted_bytes();
         let (failures, deaths) = entry.failures_and_deaths();
@@ -86,7 +96,6 @@ impl QueueIndex {
 
     pub(super) fn remove(&mut self, number: JobNumber, entry: &Entry, entries: &Entries) {
         *self.counts.of(entry.status) -= 1;
-        self.jobs.remove(&number);
         self.record_bytes -= entry.record_bytes();
         self.uncounted_bytes -= entry.uncounted_bytes();
         let (failures, deaths) = entry.failures_and_deaths();
