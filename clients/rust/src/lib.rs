@@ -102,9 +102,10 @@ pub use client::{Client, ServerStatus};
 pub use conclave_proto::v1::history_event::Subject as HistorySubject;
 pub use conclave_proto::v1::job_info::Status as JobStatus;
 pub use conclave_proto::v1::{
-    BarrierInfo, CallerLoad, Clock, Contender, CounterInfo, Deadlock, DeadlockWait, ElectionInfo,
-    HistoryEvent, HistoryHolder, JobInfo, Leader, LockInfo, Member, QueueInfo, QueueOrdering,
-    QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, SessionInfo, StatusResponse, TakenJob,
+    BarrierInfo, BatchOutcome, CallerLoad, Clock, Contender, CounterInfo, Deadlock, DeadlockWait,
+    ElectionInfo, HistoryEvent, HistoryHolder, JobInfo, Leader, LockInfo, Member, QueueInfo,
+    QueueOrdering, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, SessionInfo,
+    SetQueuePolicyRequest, StatusResponse, TakenJob,
 };
 #[cfg(feature = "discovery")]
 pub use discovery::{
@@ -127,7 +128,7 @@ pub use primitives::election::{Campaign, Leadership, stand_by};
 pub use primitives::lock::{Deadlocks, LockGuard, LockRequest, LockSpec};
 pub use primitives::observe::{Observed, Observer};
 pub use primitives::sequence::{Numbered, Sequence};
-pub use queue::admin::{BatchProgress, JobSearch, QueueAdmin, Rule};
+pub use queue::admin::{BatchProgress, JobSearch, QueueAdmin, Redriven, Rule};
 pub use queue::job::{Claim, Job};
 pub use queue::outcome::{ClaimEnd, JobOutcome};
 pub use queue::trace::TraceContext;

@@ -21,7 +21,7 @@ pub use self::new_job::NewJob;
 use self::trace::TraceContext;
 use self::{
     job::{Claim, Finish},
-    new_job::{has_options, needs_version_6},
+    new_job::{has_options, version_of},
     work::Worker,
 };
 use crate::{
@@ -216,9 +216,10 @@ async fn attempt_put(
     jobs: Vec<v1::NewJob>,
     guard: Option<Guard>,
 ) -> Result<v1::PutJobsResponse, Failed> {
-    let method = match jobs.iter().any(needs_version_6) {
-        true => Some("Queue/Put@6"),
-        false => jobs.iter().any(has_options).then_some("Queue/Submit"),
+    let method = match version_of(&jobs) {
+        Some(6) => Some("Queue/Put@6"),
+        Some(_) => Some("Queue/Put@7"),
+        None => jobs.iter().any(has_options).then_some("Queue/Submit"),
     };
     let call = PutJobsRequest {
         session_id: core.id(),
@@ -455,9 +456,10 @@ impl Finish {
     async fn send_once(&self, core: &Core) -> Result<v1::FinishJobsResponse, Error> {
         let is_newer =
             self.results.len() + self.snoozes.len() > 0 || self.jobs.iter().any(has_options);
-        let method = match self.jobs.iter().any(needs_version_6) {
-            true => Some("Queue/Finish@6"),
-            false => is_newer.then_some("Queue/Complete"),
+        let method = match version_of(&self.jobs) {
+            Some(6) => Some("Queue/Finish@6"),
+            Some(_) => Some("Queue/Finish@7"),
+            None => is_newer.then_some("Queue/Complete"),
         };
         let attempt = |number| {
             let call = FinishJobsRequest {

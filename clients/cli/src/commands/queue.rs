@@ -10,6 +10,7 @@ mod obstacles;
 mod operate;
 mod put;
 mod render;
+mod surprises;
 mod wait;
 mod work;
 
@@ -37,7 +38,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> {
     namespace::forbid("job queues are cluster-wide")?;
     let command = match args.what {
-        Some(QueueCommand::Put(args)) => return traced(put::run(args, &global)).await,
+        Some(QueueCommand::Put(args)) => return traced(Box::pin(put::run(args, &global))).await,
         Some(QueueCommand::Work(args)) => return work::run(args, &global).await,
         Some(command) => command,
         None => QueueCommand::List,

@@ -7,7 +7,7 @@ use crate::common::{
     password::password,
 };
 use conclave_client::{Client, ClientBuilder, Error, Session, SessionOptions};
-use std::{ffi::OsString, time::Duration};
+use std::{ffi::OsString, sync::OnceLock, time::Duration};
 
 /// The least time for opening a session: enough to pass over one hung server.
 const OPEN_TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -69,11 +69,21 @@ pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
         let (name, password) = match (given, user.split_once(':')) {
             (Some(password), _) => (user.as_str(), password),
             (None, Some((name, password))) => (name, password.to_owned()),
-            (None, None) => (user.as_str(), password("Password: ")?),
+            (None, None) => (user.as_str(), prompted_password()?),
         };
         client = client.user(name, password);
     }
     Ok(client.connect()?.namespace(namespace::get()))
+}
+
+/// Asks only once, since a command may connect several times.
+fn prompted_password() -> Result<String, Failure> {
+    static PASSWORD: OnceLock<String> = OnceLock::new();
+    if let Some(known) = PASSWORD.get() {
+        return Ok(known.clone());
+    }
+    let entered = password("Password: ")?;
+    Ok(PASSWORD.get_or_init(|| entered).clone())
 }
 
 /// Opens a session. If no server responds, the session may still exist; it then expires unused.

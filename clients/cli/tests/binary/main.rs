@@ -41,6 +41,7 @@ mod overload;
 mod proxy_errors;
 mod queue_command;
 mod queue_merging;
+mod queue_operations;
 mod queue_ordering;
 mod queue_ordering_recovery;
 mod queue_policies;

@@ -14,31 +14,31 @@ use crate::{
 
 const TTL: Duration = Duration::from_secs(30);
 
-async fn value(cluster: &Cluster, line: &str) -> Value {
+pub async fn value(cluster: &Cluster, line: &str) -> Value {
     queue(cluster, &format!("{line} -o json")).await.json()
 }
 
 /// Claims the next job of `q`, which must have this body. Returns its number and token.
-async fn take(cluster: &Cluster, body: &str) -> String {
+pub async fn take(cluster: &Cluster, body: &str) -> String {
     let job = value(cluster, "take q --timeout 1h --wait 20s").await;
     assert_eq!(job["body"], body);
     format!("{} {}", job["number"], job["token"])
 }
 
 /// Takes the next job of `q`, and reports on it with `ack` or `nack`.
-async fn finish(cluster: &Cluster, body: &str, report: &str) {
+pub async fn finish(cluster: &Cluster, body: &str, report: &str) {
     let claim = take(cluster, body).await;
     ok(cluster, &format!("{report} {claim}")).await;
 }
 
-async fn fails(cluster: &Cluster, line: &str, code: i32, text: &str) {
+pub async fn fails(cluster: &Cluster, line: &str, code: i32, text: &str) {
     let ended = queue(cluster, line).await;
     assert_eq!(ended.code, code, "{line}: {ended:?}");
     assert!(ended.stderr.contains(text), "{line}: {ended:?}");
 }
 
 /// Asserts that a command succeeds and prints each text, on stdout or stderr.
-async fn prints(cluster: &Cluster, line: &str, texts: &[&str]) {
+pub async fn prints(cluster: &Cluster, line: &str, texts: &[&str]) {
     let ended = queue(cluster, line).await;
     let all = format!("{}{}", ended.stdout, ended.stderr);
     let has_all = texts.iter().all(|text| all.contains(text));

@@ -2,7 +2,10 @@
 
 use std::{path::Path, time::Duration};
 
-use conclave_client::{Client, NewJob, Put, QueueOrdering, QueuePolicy, QueueSettings};
+use conclave_client::{
+    Client, NewJob, Put, QueueOrdering, QueuePolicy, QueueSettings, SetQueuePolicyRequest,
+};
+use serde_json::json;
 
 use crate::{
     lock_sets::reason,
@@ -31,8 +34,8 @@ async fn assert_none_starts(cluster: &Cluster, name: &str) {
     assert_eq!(ended.code, 124, "{ended:?}");
 }
 
-/// Leaves a halted group, a fair queue within a round, a held job and a replaced claim, which it
-/// returns.
+/// Leaves a halted group, a fair queue within a round, an unordered group whose first jobs are
+/// delayed or cancelled, a failed batch, a held job and a replaced claim, which it returns.
 async fn prepare(cluster: &Cluster) -> String {
     for line in [
         "create ledger --halt-on-dead",
@@ -48,6 +51,15 @@ async fn prepare(cluster: &Cluster) -> String {
         "put pages two --batch book",
         "put books bind --after book",
         "put search v1 --unique doc",
+        "create mail --fair --unordered",
+        "put mail later --group a --delay 1h",
+        "put mail a1 --group a",
+        "put mail a2 --group a --unique a2",
+        "put mail a3 --group a",
+        "put mail b1 --group b",
+        "put parts bad --batch kit",
+        "put parts good --batch kit",
+        "put kits report --after kit --even-if-failed",
     ] {
         ok(cluster, line).await;
     }
@@ -55,6 +67,10 @@ async fn prepare(cluster: &Cluster) -> String {
     ok(cluster, &format!("nack {credit}")).await;
     complete(cluster, "renders", "a1").await;
     complete(cluster, "pages", "one").await;
+    complete(cluster, "mail", "a1").await;
+    ok(cluster, "find mail --unique a2 --cancel").await;
+    let (_, bad) = take(cluster, "parts").await;
+    ok(cluster, &format!("nack {bad} --dead")).await;
     let (_, claim) = take(cluster, "search").await;
     ok(cluster, "put search v2 --unique doc --replace").await;
     claim
@@ -75,6 +91,15 @@ async fn assert_order(cluster: &Cluster, replaced: &str) {
     assert_none_starts(cluster, "books").await;
     complete(cluster, "pages", "two").await;
     complete(cluster, "books", "bind").await;
+
+    complete(cluster, "mail", "b1").await;
+    complete(cluster, "mail", "a3").await;
+
+    assert_none_starts(cluster, "kits").await;
+    complete(cluster, "parts", "good").await;
+    let report = queue(cluster, "take kits --wait 20s -o json").await.json();
+    let counts = json!({ "kit": { "done": 1, "dead": 1, "cancelled": 0 } });
+    assert_eq!(report["awaited"], counts);
 
     // A restore has already ended this claim.
     queue(cluster, &format!("ack {replaced}")).await;
@@ -127,7 +152,7 @@ async fn the_order_survives_a_checkpoint_transfer() {
 }
 
 async fn is_upgraded(cluster: &Cluster) -> Option<()> {
-    (queue(cluster, "create probe --fair").await.code == 0).then_some(())
+    (queue(cluster, "create probe --unordered").await.code == 0).then_some(())
 }
 
 /// Asserts that a server rejects every new option, and enqueues nothing. It is made the leader,
@@ -187,5 +212,60 @@ async fn ordering_waits_for_the_last_member_and_then_follows_older_jobs() {
     assert_none_starts(&cluster, "older").await;
     ok(&cluster, &format!("ack {first}")).await;
     complete(&cluster, "older", "v2").await;
+    assert_equal(&mut cluster).await;
+}
+
+#[tokio::test]
+#[ignore = "needs .ci/released; .ci/soak runs it"]
+async fn unordered_groups_and_batch_outcomes_wait_for_the_last_member_of_0_1_3() {
+    let (old, current) = (released("0.1.3"), Path::new(env!("CARGO_BIN_EXE_conclave")));
+    let directory = Directory::new("unordered-upgrade");
+    let mut cluster = Cluster::start_programs(directory, &[&*old; 3], Box::new(|_, _| ()));
+    let is_ready =
+        || async { (queue(&cluster, "create older --fair").await.code == 0).then_some(()) };
+    eventually("apply version 6", is_ready).await;
+    for line in [
+        "put older a1 --group a --batch old",
+        "put older a2 --group a",
+        "put older b1 --group b --batch old",
+        "put older c1 --group c",
+        "put waiters w --after old",
+    ] {
+        ok(&cluster, line).await;
+    }
+    complete(&cluster, "older", "a1").await;
+    for node in [1, 2] {
+        replace(&mut cluster, node, current).await;
+    }
+    for node in [0, 1] {
+        make_leader(&cluster, node).await;
+        let client = Client::connect([&cluster.endpoints()[node]]).unwrap();
+        let session = cluster.session(&client, 4 * TIMEOUT).await;
+        let waiter = NewJob::new("x").after("old").even_if_failed();
+        assert_eq!(reason(session.queue("early").put(waiter).await), UNFINISHED);
+        let unordered = SetQueuePolicyRequest {
+            queue: "early".to_owned(),
+            unordered: Some(true),
+            ..SetQueuePolicyRequest::default()
+        };
+        let queues = client.queues();
+        assert_eq!(reason(queues.update(unordered).await), UNFINISHED);
+        // An old member ignores the group, and cannot rank jobs.
+        let cancelled = queues.find("older").group("c").cancel().await.unwrap();
+        assert_eq!(cancelled.len(), 1 - node);
+        let many = Vec::from_iter(1_000..3_000);
+        assert!(queues.cancel(&many).await.unwrap().is_empty());
+    }
+    ok(&cluster, "create older --unordered=false").await;
+
+    replace(&mut cluster, 0, current).await;
+    eventually("the new apply version", || is_upgraded(&cluster)).await;
+    complete(&cluster, "older", "b1").await;
+    complete(&cluster, "older", "a2").await;
+    let waiter = queue(&cluster, "take waiters --wait 20s -o json").await;
+    assert_eq!(waiter.json()["awaited"]["old"]["done"], 2);
+    let replaced = prepare(&cluster).await;
+    make_leader(&cluster, 0).await;
+    assert_order(&cluster, &replaced).await;
     assert_equal(&mut cluster).await;
 }

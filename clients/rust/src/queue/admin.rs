@@ -1,6 +1,7 @@
 //! Job queue calls that need no session: inspection, configuration, repair and schedules.
 
 mod claims;
+mod deletion;
 mod find;
 mod ordering;
 mod schedules;
@@ -12,9 +13,13 @@ use conclave_proto::v1::{
     queue_client::QueueClient, show_jobs_request::Which,
 };
 
-pub use self::{find::JobSearch, ordering::BatchProgress, schedules::Rule};
+pub use self::{
+    find::{JobSearch, Redriven},
+    ordering::BatchProgress,
+    schedules::Rule,
+};
 use crate::{
-    error::{Error, UPGRADE_UNFINISHED},
+    error::Error,
     namespace::Namespace,
     queue::{
         ms,
@@ -162,6 +167,7 @@ impl QueueAdmin {
     ) -> Result<(), Error> {
         let request = v1::SetQueuePolicyRequest {
             ordering: None,
+            unordered: None,
             queue: queue.to_owned(),
             policy: Some(policy),
             settings: Some(settings),
@@ -300,8 +306,8 @@ impl QueueAdmin {
         Ok(shown.jobs)
     }
 
-    /// Requeues all dead jobs in a queue and resets their attempt counts. Returns how many there
-    /// were.
+    /// Requeues all dead jobs in a queue and resets their attempt counts. Returns how many it
+    /// has requeued: a job stays dead if another one has taken its key.
     pub async fn redrive(&self, queue: &str) -> Result<u64, Error> {
         let mut request = v1::RedriveQueueRequest {
             queue: queue.to_owned(),
@@ -327,7 +333,7 @@ impl QueueAdmin {
 
     /// Reschedules jobs to run after `delay`; dead jobs restart with their attempt counts reset.
     /// With `claimed`, this includes claimed jobs, and later reports from their workers are
-    /// rejected. Returns the numbers of the rescheduled jobs.
+    /// rejected. Returns the numbers of the rescheduled jobs, in ascending order.
     ///
     /// # Errors
     /// [`Error::OutcomeUnknown`] if no server responded: some jobs may have been rescheduled.
@@ -337,7 +343,9 @@ impl QueueAdmin {
         delay: Duration,
         claimed: bool,
     ) -> Result<Vec<u64>, Error> {
-        let mut rescheduled = Vec::new();
+        // Oldest first, so that no job of a group starts before an earlier one is back.
+        let (mut numbers, mut rescheduled) = (numbers.to_vec(), Vec::new());
+        numbers.sort_unstable();
         for numbers in numbers.chunks(JOBS_MAX) {
             let request = v1::RescheduleJobsRequest {
                 numbers: numbers.to_vec(),
@@ -353,49 +361,5 @@ impl QueueAdmin {
             rescheduled.extend(done.numbers);
         }
         Ok(rescheduled)
-    }
-
-    /// Deletes jobs that are not claimed. Returns the numbers of the deleted jobs.
-    ///
-    /// # Errors
-    /// [`Error::OutcomeUnknown`] if no server responded: some jobs may have been deleted.
-    pub async fn delete_jobs(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
-        self.remove(numbers, false).await
-    }
-
-    /// Deletes jobs, including claimed ones, whose workers are notified to stop. Returns the
-    /// numbers of the deleted jobs. Until all members are upgraded, claimed jobs are kept.
-    ///
-    /// # Errors
-    /// As [`QueueAdmin::delete_jobs`].
-    pub async fn cancel(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
-        match self.remove(numbers, true).await {
-            Err(Error::Server { reason, .. }) if reason == UPGRADE_UNFINISHED => {
-                self.delete_jobs(numbers).await
-            }
-            cancelled => cancelled,
-        }
-    }
-
-    async fn remove(&self, numbers: &[u64], claimed: bool) -> Result<Vec<u64>, Error> {
-        let mut deleted = Vec::new();
-        for numbers in numbers.chunks(JOBS_MAX) {
-            let request = v1::DeleteJobsRequest {
-                numbers: numbers.to_vec(),
-            };
-            let call = |line| {
-                let request = request.clone();
-                async move {
-                    match claimed {
-                        true => QueueClient::new(line).cancel(request).await,
-                        false => QueueClient::new(line).delete(request).await,
-                    }
-                }
-            };
-            let done = self.transport()?.once(CALL_TIMEOUT, call).await;
-            let done = done.map_err(Error::of_newer_call)?;
-            deleted.extend(done.numbers);
-        }
-        Ok(deleted)
     }
 }

@@ -13,7 +13,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use conclave_proto::v1::{self, Guard, JobClaim, JobExtension, JobNack, JobResult, JobSnooze};
+use conclave_proto::v1::{
+    self, BatchOutcome, Guard, JobClaim, JobExtension, JobNack, JobResult, JobSnooze,
+};
 
 use crate::{
     error::Error,
@@ -131,6 +133,12 @@ impl Job {
     /// [batch](NewJob::batch) joins it before it can finish.
     pub fn batch(&self) -> &str {
         &self.job.batch
+    }
+
+    /// What had become of the jobs of each [awaited](NewJob::after) batch when it released this job,
+    /// sorted by name. A batch that had finished before this job was enqueued is absent.
+    pub fn awaited(&self) -> &[BatchOutcome] {
+        &self.job.awaited
     }
 
     /// The time for which a schedule enqueued the job. It may run much later.

@@ -107,7 +107,7 @@ impl NewJob {
     }
 
     /// Holds the job until every job of this batch is completed or cancelled. A dead one keeps it
-    /// held. Call this once for each batch, for up to 16.
+    /// held, unless it has [`NewJob::even_if_failed`]. Call this once for each batch, for up to 16.
     ///
     /// A batch without unfinished jobs is finished, so enqueue this job after the batch's jobs or
     /// in the same call. Excludes [`NewJob::group`] and [`NewJob::replace`], and cannot be
@@ -124,6 +124,13 @@ impl NewJob {
     /// ```
     pub fn after(mut self, batch: impl Into<String>) -> NewJob {
         self.0.after.push(batch.into());
+        self
+    }
+
+    /// Counts the dead jobs of the [awaited](NewJob::after) batches as finished. The handler learns
+    /// how many there were from [`Job::awaited`](crate::Job::awaited).
+    pub fn even_if_failed(mut self) -> NewJob {
+        self.0.even_if_failed = true;
         self
     }
 
@@ -165,7 +172,14 @@ pub(crate) fn has_options(job: &v1::NewJob) -> bool {
     job.attempt_timeout_ms != 0 || job.result_kept_ms != 0
 }
 
-/// Whether a job has fields that need a method name with `@6`.
-pub(crate) fn needs_version_6(job: &v1::NewJob) -> bool {
-    !job.batch.is_empty() || !job.after.is_empty() || job.replace || job.attempts_max != 0
+/// The version that a method name needs for these jobs, as in `Queue/Put@6`.
+pub(crate) fn version_of(jobs: &[v1::NewJob]) -> Option<u32> {
+    let of_one = |job: &v1::NewJob| {
+        let is_staged = !job.batch.is_empty() || !job.after.is_empty();
+        match job.even_if_failed {
+            true => Some(7),
+            false => (is_staged || job.replace || job.attempts_max != 0).then_some(6),
+        }
+    };
+    jobs.iter().filter_map(of_one).max()
 }

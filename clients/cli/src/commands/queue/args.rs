@@ -82,7 +82,7 @@ pub(crate) enum QueueCommand {
     RunSchedule(OneSchedule),
     /// Delete a schedule.
     Unschedule(OneSchedule),
-    /// Delete jobs, and stop those that are running.
+    /// Delete unfinished or dead jobs, and stop those that are running.
     Cancel(SomeJobs),
     /// Pause job delivery for a queue.
     Pause(OneQueue),
@@ -170,6 +170,9 @@ pub(crate) struct PutArgs {
     /// Hold the job until all jobs of this batch are done; repeatable.
     #[arg(long, value_name = "NAME", conflicts_with = "group", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) after: Vec<String>,
+    /// Count the dead jobs of the --after batches as finished.
+    #[arg(long, requires = "after")]
+    pub(crate) even_if_failed: bool,
     /// Maximum attempts before the job is dead-lettered; by default the queue's.
     #[arg(long, value_name = "N", value_parser = flags::positive)]
     pub(crate) attempts: Option<u32>,
@@ -213,8 +216,11 @@ pub(crate) struct WorkArgs {
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     pub(crate) jobs: u16,
     /// Enqueue the command's output in this queue.
-    #[arg(long, value_name = "QUEUE")]
+    #[arg(long, value_name = "QUEUE", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) then: Option<String>,
+    /// Give each --then job the group and batch of the job that it follows.
+    #[arg(long, requires = "then")]
+    pub(crate) inherit: bool,
     /// Exit once no job is ready or in progress.
     #[arg(long)]
     pub(crate) drain: bool,
@@ -427,6 +433,9 @@ pub(crate) struct CreateArgs {
     /// Within a priority, groups take turns, so one group's backlog does not delay the others.
     #[arg(long, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = flags::switch, value_name = "BOOL")]
     pub(crate) fair: Option<bool>,
+    /// A group's jobs start in any order, so one that is delayed or awaits a retry blocks no other.
+    #[arg(long, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = flags::switch, value_name = "BOOL")]
+    pub(crate) unordered: Option<bool>,
 }
 
 #[derive(Debug, Args)]

@@ -1,6 +1,7 @@
 //! `conclave queue find`: searches a queue, and redrives or cancels the matches.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsString,
     os::unix::ffi::OsStringExt as _,
     sync::{Arc, Mutex},
@@ -12,7 +13,7 @@ use conclave_client::{JobInfo, JobSearch, JobStatus, QueueAdmin};
 
 use super::{
     args::{OneQueue, header},
-    render, unknown,
+    obstacles, render, surprises, unknown,
 };
 use crate::common::{
     failure::{Failure, GENERAL, USAGE},
@@ -26,15 +27,24 @@ use crate::common::{
 pub(crate) struct FindArgs {
     #[command(flatten)]
     queue: OneQueue,
-    /// The body contains this, ignoring ASCII case.
+    /// The body contains this, ignoring ASCII case and JSON's escapes.
     #[arg(long, group = "condition", value_name = "TEXT", value_parser = flags::bytes())]
     body: Option<OsString>,
     /// The job has this header, with exactly this value.
     #[arg(long = "header", group = "condition", value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<(String, String)>,
-    /// The last error, of which 1,024 bytes are kept, contains this, ignoring ASCII case.
+    /// The last error, of which 1,024 bytes are kept, contains this, in the same way.
     #[arg(long, group = "condition", value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     error: Option<String>,
+    /// The job is in this group.
+    #[arg(long, group = "condition", value_parser = NonEmptyStringValueParser::new())]
+    group: Option<String>,
+    /// The job is a member of this batch.
+    #[arg(long, group = "condition", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    batch: Option<String>,
+    /// The job has this unique key.
+    #[arg(long = "unique", group = "condition", value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
+    key: Option<String>,
     /// The job is dead.
     #[arg(long, group = "condition")]
     dead: bool,
@@ -50,6 +60,8 @@ pub(crate) struct FindArgs {
 }
 
 const LISTED: usize = 100;
+/// Maximum jobs per call.
+const JOBS_MAX: usize = 1_000;
 
 /// What a search has done so far.
 #[derive(Clone, Copy, Default)]
@@ -96,7 +108,10 @@ pub(super) async fn run(
     }
     if args.changes() && tally.changed < tally.matched {
         let left = render::count((tally.matched - tally.changed) as u64);
-        let why = "finished or claimed meanwhile, or another job has the same key";
+        let why = match args.redrive {
+            true => "changed meanwhile, or another job has the same key",
+            false => "finished, cancelled or redriven meanwhile",
+        };
         return Err(Failure::new(GENERAL, format!("not {how}: {left}: {why}")));
     }
     Ok(0)
@@ -125,7 +140,10 @@ fn search(queues: &QueueAdmin, args: &FindArgs, format: Format) -> Result<JobSea
     let mut search = queues
         .find(&args.queue.queue)
         .body(args.body.clone().unwrap_or_default().into_vec())
-        .error(args.error.clone().unwrap_or_default());
+        .error(args.error.clone().unwrap_or_default())
+        .group(args.group.clone().unwrap_or_default())
+        .batch(args.batch.clone().unwrap_or_default())
+        .key(args.key.clone().unwrap_or_default());
     for (name, value) in &args.headers {
         search = search.header(name, value);
     }
@@ -146,36 +164,43 @@ async fn step_through(
     let _progress = progress(Arc::clone(shared));
     let default = if args.changes() { usize::MAX } else { LISTED };
     let limit = args.limit.map_or(default, |limit| limit as usize);
-    let (mut listed, mut tally) = (Vec::new(), Tally::default());
-    while let Some(mut jobs) = search.step().await? {
+    let (mut listed, mut doomed, mut halting) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let (mut tally, mut is_cut) = (Tally::default(), false);
+    while !is_cut && let Some(mut jobs) = search.step().await? {
         if args.cancel {
-            // Cancelling a finished job would delete its result, or free its key.
             jobs.retain(|job| job.status() != JobStatus::Done && !job.cancelled);
         }
-        let is_cut = jobs.len() > limit - tally.matched;
+        is_cut = jobs.len() > limit - tally.matched;
         jobs.truncate(limit - tally.matched);
         tally.matched += jobs.len();
         let numbers = Vec::from_iter(jobs.iter().map(|job| job.number));
         if args.redrive {
-            tally.changed += queues
-                .reschedule(&numbers, Duration::ZERO, false)
-                .await?
-                .len();
-        } else if args.cancel && args.dead {
-            // Spares a job that was redriven and claimed since this step.
-            tally.changed += queues.delete_jobs(&numbers).await?.len();
+            let redriven = queues.reschedule(&numbers, Duration::ZERO, false).await?;
+            tally.changed += redriven.len();
         } else if args.cancel {
-            tally.changed += queues.cancel(&numbers).await?.len();
+            // Not yet: a later match may be waiting for one of these.
+            doomed.extend(numbers);
+            halting.extend(obstacles::halting(&jobs));
         } else {
             listed.extend(jobs);
         }
         (tally.examined, tally.total) = search.progress();
         *shared.lock().expect("no holder panics") = tally;
-        if is_cut {
-            return Ok((listed, false));
-        }
     }
-    Ok((listed, true))
+    let mut lifted = 0;
+    for numbers in queues.deletion_order(&doomed).await?.chunks(JOBS_MAX) {
+        let cancelled = match args.dead {
+            true => queues.delete_dead(numbers).await?,
+            false => queues.cancel(numbers).await?,
+        };
+        lifted += cancelled.iter().filter(|it| halting.contains(it)).count();
+        shared.lock().expect("no holder panics").changed += cancelled.len();
+    }
+    // Otherwise the jobs behind them are gone too.
+    if args.dead || args.group.is_none() {
+        surprises::lifted_halts(lifted as u64);
+    }
+    Ok((listed, !is_cut))
 }
 
 fn progress(tally: Arc<Mutex<Tally>>) -> Progress {
@@ -184,8 +209,12 @@ fn progress(tally: Arc<Mutex<Tally>>) -> Progress {
             examined,
             total,
             matched,
-            ..
+            changed,
         } = *tally.lock().expect("no holder panics");
-        format!("searched {examined} of {total} jobs, {matched} match")
+        let searched = format!("searched {examined} of {total} jobs, {matched} match");
+        match changed {
+            0 => searched,
+            changed => format!("{searched}, {changed} changed"),
+        }
     })
 }

@@ -65,7 +65,9 @@ The command receives the job's body on stdin, and these environment variables:
   CONCLAVE_JOB          the job number
   CONCLAVE_JOB_TOKEN    the fencing token, which increases with each attempt
   CONCLAVE_JOB_ATTEMPT  1 for the first attempt, 2 for the second
+  CONCLAVE_JOB_GROUP    the group set with --group, or empty
   CONCLAVE_JOB_BATCH    the batch set with --batch, or empty
+  CONCLAVE_JOB_AWAITED  the done, dead and cancelled jobs of each --after batch, counted in JSON
   CONCLAVE_JOB_HEADERS  the headers set with --header, as JSON
   CONCLAVE_JOB_SCHEDULED  the run time of a scheduled job, such as 2026-12-24T18:00:00Z
   TRACEPARENT, TRACESTATE the job's trace context, which `conclave queue put` passes on
@@ -75,8 +77,9 @@ with exponential backoff, from one second up to an hour, and is dead after 25 at
 
 With --then, the command's stdout, even if empty, becomes a job in the next queue. It is enqueued
 atomically with the completion, so neither job is lost or duplicated. While the next queue is
-full, the job waits for space. The new job joins no batch. To extend a batch before it finishes,
-let the command run `conclave queue put --batch \"$CONCLAVE_JOB_BATCH\"`.
+full, the job waits for space. The new job has no group and joins no batch, unless you add
+--inherit, which needs write permission for the batch. The batch then finishes only after the new
+job.
 
 The command keeps its job for as long as the session is alive. Its entire process group is killed
 if the session is lost or `conclave` itself is killed. If the job is cancelled or exceeds its
@@ -113,7 +116,7 @@ A batch exists while it has unfinished jobs, in any queues. Afterwards it is sho
 without counts, as is a name that was never used. Using the name again starts a new batch.
 
 Cancelled and purged jobs count as finished. A dead job does not: the jobs that await the batch
-stay held until it is redriven and done, or cancelled.
+stay held until it is redriven and done, or cancelled, unless they have --even-if-failed.
 
 Example:
   seq 500 | conclave queue put pages --lines --batch book-7
@@ -129,8 +132,13 @@ pub(super) const FIND: &str = "\
 All conditions must hold. Searches the jobs that the queue has at the start, oldest first, in steps
 that do not hold up other clients. Try a search without --redrive or --cancel first.
 
+--cancel finds all matches before it deletes any, and deletes each before the matches that hold it
+back, so none of them starts. It spares those that are done. With -n it deletes the oldest matches,
+and later ones may then start. The exit code is 1 if a match could not be changed.
+
 Examples:
   conclave queue find orders --header customer=42
+  conclave queue find exports --group acme --cancel
   conclave queue find mail --error 'timed out' --redrive";
 
 pub(super) const SCHEDULE: &str = "\
@@ -155,7 +163,9 @@ Examples:
   conclave queue create events --jobs-max 10000 --waiting-max 1d --dead-max 7d
   conclave queue create ledger --halt-on-dead                   nothing overtakes a dead job
   conclave queue create exports --fair --group-concurrency 4    tenants share the workers
+  conclave queue create exports --unordered                     and a retry blocks no other job
 
-Groups are set with `conclave queue put --group`. --halt-on-dead and --group-concurrency apply to
-jobs enqueued from now on. --halt-on-dead excludes --waiting-max, --dead-max and a
---group-concurrency above 1. To turn a switch off, use --halt-on-dead=false or --fair=false.";
+Groups are set with `conclave queue put --group`. --halt-on-dead, --unordered and
+--group-concurrency apply to jobs enqueued from now on. --halt-on-dead excludes --unordered,
+--waiting-max, --dead-max and a --group-concurrency above 1. To turn a switch off, give it a value,
+as in --fair=false.";

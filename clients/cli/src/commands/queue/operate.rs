@@ -8,13 +8,14 @@ use std::{
 
 use conclave_client::{
     JobStatus, NewJob, PutJob, QueueAdmin, QueueOrdering, QueuePolicy, QueueSettings, Rule,
+    SetQueuePolicyRequest,
 };
 use serde_json::json;
 
 use super::{
-    args::{CreateArgs, QueueCommand, RedriveArgs, ScheduleArgs},
+    args::{CreateArgs, PurgeArgs, QueueCommand, RedriveArgs, ScheduleArgs},
     put::with_options,
-    render, unknown,
+    render, surprises, unknown,
 };
 use crate::common::{
     date,
@@ -44,12 +45,7 @@ pub(super) async fn run(
         QueueCommand::Pause(args) => pause(queues, &args.queue, true).await?,
         QueueCommand::Resume(args) => pause(queues, &args.queue, false).await?,
         QueueCommand::Create(args) => create(queues, args).await?,
-        QueueCommand::Purge(args) => {
-            let progress = Progress::default();
-            let queue = &args.queue.queue;
-            let deleted = queues.purge(queue, args.dead, |done| progress.report(done));
-            counted(queues, queue, deleted.await?, "deleted", format).await?;
-        }
+        QueueCommand::Purge(args) => purge(queues, args, format).await?,
         QueueCommand::Delete(args) => {
             let progress = Progress::default();
             if queues.stats(&args.queue).await?.is_none() {
@@ -61,6 +57,18 @@ pub(super) async fn run(
         _ => unreachable!("the other commands are handled elsewhere"),
     }
     Ok(0)
+}
+
+async fn purge(queues: &QueueAdmin, args: PurgeArgs, format: Format) -> Result<(), Failure> {
+    let (queue, progress) = (&args.queue.queue, Progress::default());
+    let before = surprises::before(queues, queue).await;
+    let deleted = queues.purge(queue, args.dead, |done| progress.report(done));
+    counted(queues, queue, deleted.await?, "deleted", format).await?;
+    match args.dead {
+        true => surprises::lifted_halts(before.halted_groups),
+        false => surprises::spared_by_purge(&before),
+    }
+    Ok(())
 }
 
 /// Prints the number of changed jobs. If it is zero, checks whether the queue exists.
@@ -104,8 +112,10 @@ async fn unschedule(queues: &QueueAdmin, name: &str) -> Result<(), Failure> {
 async fn redrive(queues: &QueueAdmin, args: RedriveArgs, format: Format) -> Result<u8, Failure> {
     let queue = &args.queue.queue;
     if args.numbers.is_empty() {
+        let before = surprises::before(queues, queue).await;
         let redriven = queues.redrive(queue).await?;
         counted(queues, queue, redriven, "redriven", format).await?;
+        surprises::skipped_by_redrive(&before, redriven);
         return Ok(0);
     }
     for number in &args.numbers {
@@ -156,13 +166,14 @@ async fn schedule(queues: &QueueAdmin, args: ScheduleArgs, format: Format) -> Re
     }?)
 }
 
-/// Prints the changed jobs and reports those that could not be changed.
+/// Prints the changed jobs, which must be sorted, and reports those that could not be changed.
 fn changed(requested: &[u64], done: &[u64], how: &str, format: Format) -> Result<u8, Failure> {
     match format {
         Format::Json => output::json(&json!({ "jobs": done }))?,
         Format::Table => output::text(&format!("{} {how}\n", render::count(done.len() as u64)))?,
     }
-    let left: Vec<_> = requested.iter().filter(|job| !done.contains(job)).collect();
+    let is_left = |job: &&u64| done.binary_search(job).is_err();
+    let left = Vec::from_iter(requested.iter().filter(is_left));
     let Some(first) = left.first() else {
         return Ok(0);
     };
@@ -171,7 +182,7 @@ fn changed(requested: &[u64], done: &[u64], how: &str, format: Format) -> Result
         more => format!(" and {} more", more - 1),
     };
     let why = match how {
-        "cancelled" => "not found, or claimed during a cluster upgrade",
+        "cancelled" => "not found, already done, or claimed during a cluster upgrade",
         _ => "not found, claimed, done, or dead while another job has the same key",
     };
     let text = format!("not {how}: job {first}{more}: {why}");
@@ -217,17 +228,27 @@ async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
         group_concurrency: args.group_concurrency,
         fair: args.fair,
     };
-    let queue = &args.queue.queue;
-    if ordering != QueueOrdering::default() {
-        return Ok(queues
-            .set_ordering(queue, ordering, policy, settings)
-            .await?);
+    let (ordering, policy) = (changed_only(ordering), changed_only(policy));
+    let change = SetQueuePolicyRequest {
+        queue: args.queue.queue,
+        settings: Some(settings),
+        policy,
+        ordering,
+        unordered: args.unordered,
+    };
+    let before = surprises::before(queues, &change.queue).await;
+    // The oldest call that has all options also works in a cluster with older members.
+    match (ordering.is_some() || change.unordered.is_some(), policy) {
+        (true, _) => queues.update(change.clone()).await?,
+        (false, Some(policy)) => queues.set_policy(&change.queue, policy, settings).await?,
+        (false, None) => queues.configure(&change.queue, settings).await?,
     }
-    // Without a policy, this also works in a cluster with older members.
-    match policy == QueuePolicy::default() {
-        true => Ok(queues.configure(queue, settings).await?),
-        false => Ok(queues.set_policy(queue, policy, settings).await?),
-    }
+    surprises::unchanged_backlog(&before, &change);
+    Ok(())
+}
+
+fn changed_only<T: Default + PartialEq>(options: T) -> Option<T> {
+    (options != T::default()).then_some(options)
 }
 
 /// Prints the progress of a long operation every second.

@@ -15,7 +15,7 @@ use tokio::io::{Stdin, stdin};
 use super::{
     args::{JobArgs, PutArgs},
     lines::{BODY_BYTES_MAX, Lines},
-    render, wait,
+    render, surprises, wait,
 };
 use crate::common::{
     connect::connect,
@@ -38,7 +38,7 @@ const JOBS_MAX: usize = 1_000;
 pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failure> {
     let guard = args.guard.grant()?;
     let queue = args.queue.queue.clone();
-    prepare_wait(&mut args, global).await?;
+    prepare(&mut args, global).await?;
     let mut bodies = match args.lines {
         true => Bodies::Lines {
             input: Lines::new(stdin()),
@@ -102,6 +102,14 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
         (false, false) => "; the job may have been enqueued".to_owned(),
     };
     Err(Failure::new(failure.code, format!("{failure}{put}")))
+}
+
+/// Does what has to happen before the first job is enqueued.
+async fn prepare(args: &mut PutArgs, global: &Global) -> Result<(), Failure> {
+    if !args.after.is_empty() {
+        surprises::empty_batches(&connect(global)?.queues(), &args.after).await;
+    }
+    prepare_wait(args, global).await
 }
 
 /// With `--wait`, ensures that the result is retained.
@@ -274,6 +282,9 @@ fn job(body: Vec<u8>, args: &PutArgs) -> NewJob {
     }
     for name in &args.after {
         job = job.after(name);
+    }
+    if args.even_if_failed {
+        job = job.even_if_failed();
     }
     if let Some(max) = args.attempts {
         job = job.attempts(max);

@@ -3,8 +3,8 @@
 use std::{collections::HashMap, io};
 
 use conclave_client::{
-    JobInfo, JobStatus, QueueInfo, QueueOrdering, QueuePolicy, QueueSettings, QueueTotals,
-    ScheduleInfo, TakenJob,
+    BatchOutcome, JobInfo, JobStatus, QueueInfo, QueueOrdering, QueuePolicy, QueueSettings,
+    QueueTotals, ScheduleInfo, TakenJob,
 };
 use serde_json::{Value, json};
 
@@ -164,6 +164,7 @@ fn ordering_lines(info: &QueueInfo) -> impl Iterator<Item = (&'static str, Strin
             above(ordering.group_concurrency().into(), 1),
         ),
         ("fair", yes(ordering.fair())),
+        ("unordered", yes(info.unordered)),
         ("groups halted", above(info.halted_groups, 0)),
         ("held", above(info.held, 0)),
     ];
@@ -208,6 +209,7 @@ fn queue(info: &QueueInfo, obstacles: &Obstacles) -> Value {
         "waiting": info.waiting,
         "bytes": info.bytes,
         "oldest_ready_ms": info.oldest_ready_ms,
+        "unordered": info.unordered,
         "held": info.held,
         "held_for": obstacles.held_for,
         "halted_groups": info.halted_groups,
@@ -297,6 +299,7 @@ pub(super) fn job(info: &JobInfo, format: Format) -> io::Result<()> {
         ("group", job.group.clone()),
         ("key", job.key.clone()),
         ("batch", job.batch.clone()),
+        ("awaited", awaited(&job.awaited)),
         ("headers", listed(&job.headers)),
         ("scheduled", if_set(job.scheduled_ms, date::show)),
         ("timeout", if_set(job.attempt_timeout_ms, duration::exact)),
@@ -306,6 +309,26 @@ pub(super) fn job(info: &JobInfo, format: Format) -> io::Result<()> {
     let known = lines.iter().filter(|(_, value)| !value.is_empty());
     let lines = known.map(|(name, value)| format!("{name:<9} {}\n", output::plain(value)));
     output::text(&lines.collect::<String>())
+}
+
+fn awaited(outcomes: &[BatchOutcome]) -> String {
+    let shown = outcomes.iter().map(|it| {
+        let (done, dead, cancelled) = (it.done, it.dead, it.cancelled);
+        format!(
+            "{}: {done} done, {dead} dead, {cancelled} cancelled",
+            it.batch
+        )
+    });
+    Vec::from_iter(shown).join("; ")
+}
+
+/// The counts of the awaited batches, as an object with their names as keys.
+pub(super) fn outcomes(outcomes: &[BatchOutcome]) -> Value {
+    let named = outcomes.iter().map(|it| {
+        let counts = json!({ "done": it.done, "dead": it.dead, "cancelled": it.cancelled });
+        (it.batch.clone(), counts)
+    });
+    Value::Object(named.collect())
 }
 
 fn if_set(ms: u64, show: fn(u64) -> String) -> String {
@@ -386,6 +409,7 @@ fn job_value(info: &JobInfo) -> Value {
         "batch": job.batch,
         "attempts_max": job.attempts_max,
         "held_for": info.held_for,
+        "awaited": outcomes(&job.awaited),
         "behind": (info.behind != 0).then_some(info.behind),
         "halted_by": (info.halted_by != 0).then_some(info.halted_by),
         "replaced": info.replaced,
@@ -406,7 +430,9 @@ pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
             "token": taken.token,
             "attempt": taken.attempt,
             "queue": job.queue,
+            "group": job.group,
             "batch": job.batch,
+            "awaited": outcomes(&job.awaited),
             "headers": job.headers,
             "scheduled_ms": job.scheduled_ms,
         });

@@ -1,7 +1,9 @@
 //! Searches the jobs of a queue.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use conclave_proto::v1::{self, JobInfo, queue_client::QueueClient};
+use conclave_proto::v1::{self, JobInfo, job_info::Status, queue_client::QueueClient};
 
 use super::QueueAdmin;
 use crate::{
@@ -20,19 +22,31 @@ impl_with_header! {
 /// # async fn example(queues: conclave_client::QueueAdmin) -> Result<(), conclave_client::Error> {
 /// let mut search = queues.find("mail").error("timed out").dead_only();
 /// while let Some(jobs) = search.step().await? {
-///     let numbers = Vec::from_iter(jobs.iter().map(|job| job.number));
-///     queues.reschedule(&numbers, std::time::Duration::ZERO, false).await?;
+///     jobs.iter().for_each(|job| println!("{}: {}", job.number, job.error));
 /// }
+///
+/// let cancelled = queues.find("exports").group("acme").cancel().await?;
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
-#[must_use = "it searches only in `step`"]
+#[must_use = "it searches only in `step`, `cancel` or `redrive`"]
 pub struct JobSearch {
     queues: QueueAdmin,
     request: v1::FindJobsRequest,
     examined: u64,
     /// Set by the first step.
     total: Option<u64>,
+    has_empty_condition: bool,
+}
+
+/// The result of [`JobSearch::redrive`]. Both lists have job numbers in ascending order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Redriven {
+    /// The jobs that run again.
+    pub requeued: Vec<u64>,
+    /// The matches whose key another job has taken, or that were changed since they were found.
+    pub skipped: Vec<u64>,
 }
 
 impl QueueAdmin {
@@ -47,14 +61,16 @@ impl QueueAdmin {
             },
             examined: 0,
             total: None,
+            has_empty_condition: false,
         }
     }
 }
 
 impl JobSearch {
-    /// The body contains this, ignoring ASCII case. At most 1,024 bytes.
+    /// The body contains this, ignoring ASCII case and JSON's escapes. At most 1,024 bytes.
     pub fn body(mut self, part: impl Into<Bytes>) -> JobSearch {
         self.request.body = part.into();
+        self.has_empty_condition |= self.request.body.is_empty();
         self
     }
 
@@ -64,10 +80,34 @@ impl JobSearch {
         self
     }
 
-    /// The error of the last failed attempt contains this, ignoring ASCII case.
+    /// The error of the last failed attempt contains this, as for [`JobSearch::body`].
     pub fn error(mut self, part: impl Into<String>) -> JobSearch {
-        self.request.error = part.into();
+        self.request.error = self.condition(part);
         self
+    }
+
+    /// The job is in this group.
+    pub fn group(mut self, group: impl Into<String>) -> JobSearch {
+        self.request.group = self.condition(group);
+        self
+    }
+
+    /// The job is a member of this batch.
+    pub fn batch(mut self, name: impl Into<String>) -> JobSearch {
+        self.request.batch = self.condition(name);
+        self
+    }
+
+    /// The job has this unique key.
+    pub fn key(mut self, key: impl Into<String>) -> JobSearch {
+        self.request.key = self.condition(key);
+        self
+    }
+
+    fn condition(&mut self, text: impl Into<String>) -> String {
+        let text = text.into();
+        self.has_empty_condition |= text.is_empty();
+        text
     }
 
     /// The job is dead.
@@ -89,11 +129,75 @@ impl JobSearch {
         };
         let transport = self.queues.transport()?;
         let found = transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-        let found = found.map_err(Error::of_newer_call)?;
+        let mut found = found.map_err(Error::of_newer_call)?;
         (self.request.after, self.request.up_to) = (found.after, found.up_to);
         self.examined += found.examined;
         self.total.get_or_insert(found.total);
+        found.jobs.retain(|info| self.has_labels(info));
         Ok(Some(found.jobs))
+    }
+
+    /// A server before 0.1.4 ignores these conditions.
+    fn has_labels(&self, info: &JobInfo) -> bool {
+        let has = |wanted: &str, label: &str| wanted.is_empty() || wanted == label;
+        info.job.as_ref().is_some_and(|job| {
+            has(&self.request.group, &job.group)
+                && has(&self.request.batch, &job.batch)
+                && has(&self.request.key, &job.key)
+        })
+    }
+
+    /// [Cancels](QueueAdmin::cancel) all remaining matches that have not finished, and returns their
+    /// numbers. None of them starts because another has gone.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the search has no condition or an empty one, which may be a
+    /// mistake that selects every job. After other errors, some jobs may have been cancelled.
+    pub async fn cancel(mut self) -> Result<Vec<u64>, Error> {
+        let numbers = self.unfinished().await?;
+        match self.request.dead_only {
+            true => self.queues.delete_dead(&numbers).await,
+            false => self.queues.cancel(&numbers).await,
+        }
+    }
+
+    /// Requeues all remaining matches that are dead, and resets their attempt counts.
+    ///
+    /// # Errors
+    /// As [`JobSearch::cancel`].
+    pub async fn redrive(mut self) -> Result<Redriven, Error> {
+        self.check_conditions()?;
+        self.request.dead_only = true;
+        let mut skipped = self.unfinished().await?;
+        let requeued = self.queues.reschedule(&skipped, Duration::ZERO, false);
+        let requeued = requeued.await?;
+        skipped.retain(|number| requeued.binary_search(number).is_err());
+        Ok(Redriven { requeued, skipped })
+    }
+
+    async fn unfinished(&mut self) -> Result<Vec<u64>, Error> {
+        self.check_conditions()?;
+        self.request.body_bytes_max = 1;
+        let mut numbers = Vec::new();
+        while let Some(jobs) = self.step().await? {
+            let unfinished = jobs.iter().filter(|it| it.status() != Status::Done);
+            numbers.extend(unfinished.map(|job| job.number));
+        }
+        Ok(numbers)
+    }
+
+    fn check_conditions(&self) -> Result<(), Error> {
+        let it = &self.request;
+        let texts = [&it.error, &it.group, &it.batch, &it.key];
+        let has_text = !it.body.is_empty() || texts.iter().any(|text| !text.is_empty());
+        if (has_text || it.dead_only || !it.headers.is_empty()) && !self.has_empty_condition {
+            return Ok(());
+        }
+        Err(Error::InvalidArgument {
+            reason: "INVALID_ARGUMENT".to_owned(),
+            message: "a search that changes jobs needs conditions, and none may be empty"
+                .to_owned(),
+        })
     }
 
     /// How many jobs were examined so far, and how many there were at the first step.

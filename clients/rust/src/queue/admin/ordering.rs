@@ -7,7 +7,10 @@ use conclave_proto::v1::{
 use super::QueueAdmin;
 use crate::{
     error::Error,
-    transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, impl_with_header, multiplexer::named_calls},
+    transport::{
+        ATTEMPT_TIMEOUT, CALL_TIMEOUT, impl_with_header,
+        multiplexer::{Renamed, named_calls},
+    },
 };
 
 named_calls! {
@@ -63,8 +66,8 @@ impl QueueAdmin {
     /// ```
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the queue would halt on dead jobs, and also have a group
-    /// concurrency above 1 or a maximum time for waiting or dead jobs. Nothing is changed.
+    /// [`Error::InvalidArgument`] if the queue would halt on dead jobs, and also be unordered, or
+    /// have a group concurrency above 1 or a maximum time for waiting or dead jobs. Nothing is changed.
     pub async fn set_ordering(
         &self,
         queue: &str,
@@ -72,12 +75,35 @@ impl QueueAdmin {
         policy: QueuePolicy,
         settings: QueueSettings,
     ) -> Result<(), Error> {
-        let request = || v1::SetQueuePolicyRequest {
+        let change = v1::SetQueuePolicyRequest {
             queue: queue.to_owned(),
             policy: Some(policy),
             settings: Some(settings),
             ordering: Some(ordering),
+            unordered: None,
         };
+        self.update(change).await
+    }
+
+    /// Atomically changes any of a queue's options, including those that the other methods lack.
+    ///
+    /// ```no_run
+    /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+    /// // A job that awaits a retry does not block its group.
+    /// let change = conclave_client::SetQueuePolicyRequest {
+    ///     queue: "mail".to_owned(),
+    ///     unordered: Some(true),
+    ///     ..Default::default()
+    /// };
+    /// client.queues().update(change).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`QueueAdmin::set_ordering`].
+    pub async fn update(&self, change: v1::SetQueuePolicyRequest) -> Result<(), Error> {
+        let method = change.unordered().then_some("Queue/SetPolicy@7");
+        let request = || Renamed(method, change.clone());
         let set = self.transport()?.retry_call(CALL_TIMEOUT, request).await;
         set.map(drop)
     }

@@ -7,7 +7,7 @@ use conclave_proto::v1::{self, ScheduleInfo, queue_client::QueueClient};
 use super::QueueAdmin;
 use crate::{
     error::Error,
-    queue::{NewJob, PutJob, has_options, ms, needs_version_6},
+    queue::{NewJob, PutJob, has_options, ms, version_of},
     transport::{
         ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, multiplexer::named_calls,
         pages,
@@ -111,7 +111,7 @@ impl QueueAdmin {
         request: &v1::ScheduleJobRequest,
     ) -> Result<v1::ScheduleJobResponse, Error> {
         let transport = self.transport()?;
-        if request.job.as_ref().is_some_and(needs_version_6) {
+        if version_of(request.job.as_slice()).is_some() {
             let attempt = || transport.call(LIST_TIMEOUT, request.clone());
             return transport.retry_until_response(CALL_TIMEOUT, attempt).await;
         }

@@ -25,7 +25,7 @@ use crate::{
         stat::Stat,
         watchdog::Watchdog,
     },
-    commands::queue::args::WorkArgs,
+    commands::queue::{args::WorkArgs, render},
     common::{
         date,
         failure::{Failure, LOST},
@@ -127,6 +127,12 @@ impl Runner {
             .env("CONCLAVE_JOB_TOKEN", job.token().to_string())
             .env("CONCLAVE_JOB_ATTEMPT", job.attempt().to_string())
             .env("CONCLAVE_JOB_BATCH", job.batch())
+            // A variable cannot hold a NUL, which only a group may have.
+            .env("CONCLAVE_JOB_GROUP", job.group().replace('\0', "\u{fffd}"))
+            .env(
+                "CONCLAVE_JOB_AWAITED",
+                render::outcomes(job.awaited()).to_string(),
+            )
             .env("CONCLAVE_JOB_HEADERS", headers)
             .env("CONCLAVE_JOB_SCHEDULED", scheduled)
             .stdin(Stdio::piped())
@@ -282,7 +288,10 @@ impl Runner {
             return claim.nack(long).await;
         }
         let output = conclave_client::Bytes::from(output);
-        let job = NewJob::new(output.clone()).queue(next);
+        let mut job = NewJob::new(output.clone()).queue(next);
+        if self.args.inherit {
+            job = job.group(claim.group()).batch(claim.batch());
+        }
         let mut signal_state = self.signal_state.clone();
         let mut is_reported = false;
         loop {
@@ -298,6 +307,16 @@ impl Runner {
                 Err(error @ Error::InvalidArgument { .. }) => {
                     self.record_failure(&claim, &error.to_string());
                     return claim.nack(error.to_string()).await;
+                }
+                // The worker ends, and its missing permission is no fault of the job.
+                Err(Error::Server { reason, message }) if reason == "PERMISSION_DENIED" => {
+                    let number = claim.number();
+                    output::report_line(&format!(
+                        "job {number} will run again: its follow-up job needs write permission \
+                         for the next queue, and with --inherit for its batch"
+                    ));
+                    claim.release().await.ok();
+                    return Err(Error::Server { reason, message });
                 }
                 finished => return finished.map(drop),
             }

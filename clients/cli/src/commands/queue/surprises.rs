@@ -1,0 +1,106 @@
+//! Warns when a command does less or more than its user may expect. Each warning needs a read, and
+//! is left out if that fails or is slow, so that it never keeps a command from working.
+
+use std::time::Duration;
+
+use conclave_client::{Error, QueueAdmin, QueueInfo, SetQueuePolicyRequest};
+use tokio::time::timeout;
+
+use super::render::{count, left};
+use crate::common::output;
+
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+async fn read<T>(call: impl Future<Output = Result<T, Error>>) -> Option<T> {
+    timeout(READ_TIMEOUT, call).await.ok()?.ok()
+}
+
+/// The queue before a command changes it; empty if it is unknown.
+pub(super) async fn before(queues: &QueueAdmin, queue: &str) -> QueueInfo {
+    let found = read(queues.queue(queue)).await;
+    found.flatten().unwrap_or_default()
+}
+
+pub(super) async fn empty_batches(queues: &QueueAdmin, names: &[String]) {
+    for name in names {
+        let Some(batch) = read(queues.batch(name)).await else {
+            return;
+        };
+        if batch.is_finished {
+            let name = output::plain(name);
+            output::report_line(&format!(
+                "the batch `{name}` has no unfinished jobs, so there is nothing to wait for; \
+                 enqueue its jobs first"
+            ));
+        }
+    }
+}
+
+pub(super) fn skipped_by_redrive(before: &QueueInfo, redriven: u64) {
+    if before.dead > redriven {
+        let skipped = count(before.dead - redriven);
+        output::report_line(&format!(
+            "not redriven: {skipped}: another job has the same key, or it was changed meanwhile; \
+             see `conclave queue dead`"
+        ));
+    }
+}
+
+/// For a command that has deleted the dead jobs which halted this many groups.
+pub(super) fn lifted_halts(groups: u64) {
+    let which = match groups {
+        0 => return,
+        1 => "1 halted group continues without its".to_owned(),
+        groups => format!("{groups} halted groups continue without their"),
+    };
+    output::report_line(&format!("{which} dead jobs"));
+}
+
+pub(super) fn spared_by_purge(before: &QueueInfo) {
+    if before.claimed > 0 {
+        let running = count(before.claimed);
+        output::report_line(&format!("not deleted, since claimed: {running}"));
+    }
+}
+
+/// Names the changed options that the current jobs do not get.
+pub(super) fn unchanged_backlog(before: &QueueInfo, change: &SetQueuePolicyRequest) {
+    fn differs<T: PartialEq>(new: Option<T>, old: Option<T>) -> bool {
+        new.is_some() && new != old
+    }
+    let [old, new] = [before.ordering, change.ordering].map(Option::unwrap_or_default);
+    let [was, is] = [before.settings, change.settings].map(Option::unwrap_or_default);
+    let concurrency = new.group_concurrency.map(|it| it.max(1));
+    let (live, dead) = (left(before) + before.claimed, before.dead);
+    let changes = [
+        (
+            "halt-on-dead",
+            differs(new.halt_on_dead, old.halt_on_dead),
+            live + dead,
+        ),
+        (
+            "unordered",
+            differs(change.unordered, Some(before.unordered)),
+            live + dead,
+        ),
+        (
+            "group-concurrency",
+            differs(concurrency, old.group_concurrency),
+            live + dead,
+        ),
+        (
+            "waiting-max",
+            differs(is.waiting_ms_max, was.waiting_ms_max),
+            live,
+        ),
+        ("dead-max", differs(is.dead_ms_max, was.dead_ms_max), dead),
+    ];
+    for (flag, is_changed, jobs) in changes {
+        if is_changed && jobs > 0 {
+            output::report_line(&format!(
+                "the change of --{flag} applies only to later jobs, not to the {} in the queue",
+                count(jobs)
+            ));
+        }
+    }
+}
