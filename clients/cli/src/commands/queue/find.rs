@@ -196,10 +196,7 @@ async fn step_through(
         lifted += cancelled.iter().filter(|it| halting.contains(it)).count();
         shared.lock().expect("no holder panics").changed += cancelled.len();
     }
-    // Otherwise the jobs behind them are gone too.
-    if args.dead || args.group.is_none() {
-        surprises::lifted_halts(lifted as u64);
-    }
+    surprises::lifted_halts(lifted as u64);
     Ok((listed, !is_cut))
 }
 

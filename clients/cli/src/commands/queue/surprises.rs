@@ -50,10 +50,12 @@ pub(super) fn skipped_by_redrive(before: &QueueInfo, redriven: u64) {
 pub(super) fn lifted_halts(groups: u64) {
     let which = match groups {
         0 => return,
-        1 => "1 halted group continues without its".to_owned(),
-        groups => format!("{groups} halted groups continue without their"),
+        1 => "1 halted group continues".to_owned(),
+        groups => format!("{groups} halted groups continue"),
     };
-    output::report_line(&format!("{which} dead jobs"));
+    output::report_line(&format!(
+        "{which}: any jobs behind the deleted ones now run"
+    ));
 }
 
 pub(super) fn spared_by_purge(before: &QueueInfo) {

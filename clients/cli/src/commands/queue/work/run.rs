@@ -312,7 +312,7 @@ impl Runner {
                 Err(Error::Server { reason, message }) if reason == "PERMISSION_DENIED" => {
                     let number = claim.number();
                     output::report_line(&format!(
-                        "job {number} will run again: its follow-up job needs write permission \
+                        "job {number} will run again: its follow-up job may need write permission \
                          for the next queue, and with --inherit for its batch"
                     ));
                     claim.release().await.ok();

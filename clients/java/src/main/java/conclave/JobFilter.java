@@ -7,7 +7,8 @@ import java.util.Map;
 
 /**
  * Selects the jobs for which all of its conditions hold. Immutable: each condition returns a copy.
- * A condition that is empty or null is rejected, since it would match every job.
+ * A condition that is empty or null is rejected, since it would match every job. So is a repeated
+ * one, which would replace the first.
  */
 public final class JobFilter {
   /** Has only what was set, since older members may not know the other fields. */
@@ -41,13 +42,15 @@ public final class JobFilter {
   /** The job has this header, with exactly this value. Repeat it for several headers. */
   public JobFilter header(String name, String value) {
     var all = new HashMap<>(headers);
-    all.put(nonEmpty("header", name), value);
+    if (all.put(nonEmpty("header", name), value) != null) {
+      throw new IllegalArgumentException("the header " + name + " is given twice");
+    }
     // The copy rejects a value of null.
     return new JobFilter(Wire.with(fields, "headers", Map.copyOf(all)), all);
   }
 
   public JobFilter dead() {
-    return with("dead_only", true);
+    return fields.containsKey("dead_only") ? this : with("dead_only", true);
   }
 
   public JobFilter group(String group) {
@@ -63,6 +66,9 @@ public final class JobFilter {
   }
 
   private JobFilter with(String field, Object value) {
+    if (fields.containsKey(field)) {
+      throw new IllegalArgumentException("the condition " + field + " is given twice");
+    }
     return new JobFilter(Wire.with(fields, field, value), headers);
   }
 

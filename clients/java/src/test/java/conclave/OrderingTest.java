@@ -65,6 +65,8 @@ class OrderingTest {
       assertThrows(IllegalArgumentException.class, () -> condition.apply(null));
     }
     assertThrows(NullPointerException.class, () -> ALL.header("run", null));
+    assertThrows(IllegalArgumentException.class, () -> ALL.body("a").body("b"));
+    assertThrows(IllegalArgumentException.class, () -> ALL.header("a", "1").header("a", "2"));
     assertThrows(IllegalArgumentException.class, () -> queue.cancelMatching(ALL));
     assertThrows(IllegalArgumentException.class, () -> queue.redriveMatching(ALL));
     assertThrows(IllegalArgumentException.class, () -> queue.find(ALL, 0));
