@@ -98,15 +98,23 @@ class Queue(Remote):
         with _spans.tracing.put([NewJob(self.name, body, **options)]) as put:
             return await self._put(put, guard)
 
+    def _put_message(self, body: Data, options: JobOptions) -> None:
+        """A blocking put whose `key` is used for no other job, so that it may share a request."""
+        with _spans.tracing.put([NewJob(self.name, body, **options)]) as put:
+            self._engine.block(self._put(put, None, key_is_unique=True))
+
     @remote
-    async def _put(self, put: _spans.Put, guard: Fence | None) -> Submitted:
+    async def _put(
+        self, put: _spans.Put, guard: Fence | None, key_is_unique: bool = False
+    ) -> Submitted:
         async def merge(jobs: list[Json]) -> list[Submitted]:
             with needing_upgrade("these job options"):
                 session = await self._engine.session()
                 response, index = await session.puts.submit(self.name, jobs[0])
             return [submitted(response, index)]
 
-        if guard is not None or any(map(put.jobs[0].get, UNMERGED)):
+        unmerged = UNMERGED[1:] if key_is_unique else UNMERGED
+        if guard is not None or any(map(put.jobs[0].get, unmerged)):
             return (await put_jobs(self._engine, put, guard))[0]
         put.submitted = await send_traced(put.trace, put.jobs, merge)
         return put.submitted[0]

@@ -32,7 +32,7 @@ class Channel(ConsumingChannel):
         with deadline(options["timeout"]) if options.get("timeout") else nullcontext():
             if not exchange:
                 body, settings = self._exchanges.job(message)
-                self._engine.block(self._client.queue(routing_key).put(body, **settings))
+                self._client.queue(routing_key)._put_message(body, settings)
             elif may_drop and "task" not in message["headers"]:
                 # A worker's loop must not wait for its events and replies.
                 self._engine.post(self._exchanges.publish_soon, exchange, message)
