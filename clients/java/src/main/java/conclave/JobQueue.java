@@ -108,8 +108,9 @@ public final class JobQueue {
   }
 
   /**
-   * Cancels the matching jobs, including running and dead ones, and returns how many. None of them
-   * starts because another was cancelled first. After a failure, call it again for the rest.
+   * Cancels the matching jobs, including running and dead ones, and returns how many. The order keeps
+   * them from starting meanwhile, with the exceptions in docs/reference/guarantees.md. After a
+   * failure, call it again for the rest.
    *
    * @throws IllegalArgumentException if the filter has no condition
    */
@@ -132,7 +133,13 @@ public final class JobQueue {
    * its start.
    */
   public void setOrdering(Ordering ordering) throws InterruptedException {
-    client.transport.call("queue/set_policy", ordering.encode(name));
+    Map<String, Object> body = ordering.encode(name);
+    if (Boolean.FALSE.equals(body.get("unordered"))) {
+      // A member that does not know the field has no unordered groups.
+      client.transport.callPreferring("unordered", "queue/set_policy", body);
+    } else {
+      client.transport.call("queue/set_policy", body);
+    }
   }
 
   /**

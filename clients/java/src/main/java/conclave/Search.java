@@ -5,7 +5,6 @@ import java.util.ArrayList;
 import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
-import java.util.Map;
 import java.util.Set;
 
 /** One use of a filter: finds the jobs of a queue, or cancels or redrives all matches. */
@@ -13,6 +12,7 @@ final class Search {
   private static final int PER_CALL = 1000;
 
   private final JobQueue queue;
+  private final Transport transport;
   private final JobFilter filter;
   private long after;
   private long upTo;
@@ -22,6 +22,7 @@ final class Search {
   Search(JobQueue queue, JobFilter filter) {
     this.queue = queue;
     this.filter = filter;
+    transport = queue.client.transport;
   }
 
   List<FoundJob> find(int limit) throws InterruptedException {
@@ -52,8 +53,11 @@ final class Search {
     }
     long count = 0;
     for (List<Long> part : parts(numbers)) {
-      var body = Wire.object("numbers", part, "dead_only", filter.fields.get("dead_only"));
-      count += write("queue/cancel", body).size();
+      // Older members ignore `dead_only`, and a cancel would then stop a redriven job that runs.
+      count +=
+          filter.fields.containsKey("dead_only")
+              ? changeDead("queue/delete", part).size()
+              : change(() -> transport.call("queue/cancel", Wire.object("numbers", part))).size();
     }
     return count;
   }
@@ -66,7 +70,7 @@ final class Search {
       List<Long> numbers =
           step("dead_only", true, "body_bytes_max", 1).stream().map(FoundJob::number).toList();
       if (!numbers.isEmpty()) {
-        Set<Long> requeued = Set.copyOf(write("queue/reschedule", Wire.object("numbers", numbers)));
+        Set<Long> requeued = Set.copyOf(changeDead("queue/reschedule", numbers));
         count += requeued.size();
         numbers.stream().filter(it -> !requeued.contains(it)).forEach(skipped::add);
       }
@@ -83,7 +87,7 @@ final class Search {
   /** The next matches, oldest first: at most 1,000, and perhaps none. */
   private List<FoundJob> step(Object... fields) throws InterruptedException {
     var body = Wire.with(filter.fields, "queue", queue.name, "after", after, "up_to", upTo);
-    JsonNode found = call("queue/find", Wire.with(body, fields));
+    JsonNode found = call(() -> transport.call("queue/find", Wire.with(body, fields)));
     after = found.path("after").asLong();
     upTo = found.path("up_to").asLong();
     isOver = after >= upTo;
@@ -96,7 +100,8 @@ final class Search {
   private void sortByRank(List<Long> numbers) throws InterruptedException {
     var ranks = new HashMap<Long, Long>();
     for (List<Long> part : parts(numbers)) {
-      JsonNode ranked = call("queue/rank", Wire.object("numbers", part)).path("ranks");
+      var body = Wire.object("numbers", part);
+      JsonNode ranked = call(() -> transport.call("queue/rank", body)).path("ranks");
       for (int i = 0; i < part.size(); i++) {
         ranks.put(part.get(i), ranked.get(i).asLong());
       }
@@ -104,16 +109,22 @@ final class Search {
     numbers.sort(Comparator.comparingLong(ranks::get));
   }
 
+  /** Spares the jobs that are no longer dead, if the cluster can. */
+  private List<Long> changeDead(String method, List<Long> numbers) throws InterruptedException {
+    var body = Wire.object("numbers", numbers, "dead_only", true);
+    return change(() -> transport.callPreferring("dead_only", method, body));
+  }
+
   /** Returns the jobs that were changed. */
-  private List<Long> write(String method, Map<String, Object> body) throws InterruptedException {
-    JsonNode changed = call(method, body).path("numbers");
+  private List<Long> change(Client.Calls<JsonNode> write) throws InterruptedException {
+    JsonNode changed = call(write).path("numbers");
     hasWritten = true;
     return Wire.longs(changed);
   }
 
-  private JsonNode call(String method, Map<String, Object> body) throws InterruptedException {
+  private JsonNode call(Client.Calls<JsonNode> call) throws InterruptedException {
     try {
-      return queue.client.transport.call(method, body);
+      return call.run();
     } catch (ConclaveException e) {
       ConclaveException failure = e.is("UNKNOWN_METHOD") ? Wire.tooOld(e.getMessage()) : e;
       failure.mayHaveApplied |= hasWritten;

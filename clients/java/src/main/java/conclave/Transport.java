@@ -126,6 +126,24 @@ final class Transport {
     return Time.within(timeout, () -> call(method, () -> body, Kind.ORDINARY, closed));
   }
 
+  /** Like {@link #call}, but repeats the call without this field if a member does not know it. */
+  JsonNode callPreferring(String field, String method, Map<String, Object> body)
+      throws InterruptedException {
+    try {
+      return call(method, body);
+    } catch (ConclaveException e) {
+      if (!e.is("UPGRADE_UNFINISHED") || !e.getMessage().contains(field)) {
+        throw e;
+      }
+      try {
+        return call(method, Wire.with(body, field, null));
+      } catch (ConclaveException again) {
+        again.mayHaveApplied |= e.mayHaveApplied;
+        throw again;
+      }
+    }
+  }
+
   /**
    * Retries until the thread's deadline, or fails with {@code CLIENT_CLOSED} once {@code end} is
    * done. The body is evaluated for each attempt, and not before the call's turn.
