@@ -10,7 +10,7 @@ const (
 	featureResults
 	// featureOrdering: batches, dependencies, replacing, attempts per job and a queue's ordering.
 	featureOrdering
-	// featureOutcomes: EvenIfFailed, unordered groups, and cancelling only dead jobs.
+	// featureOutcomes: EvenIfFailed and unordered groups.
 	featureOutcomes
 )
 

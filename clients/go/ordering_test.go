@@ -178,7 +178,7 @@ type ageing struct {
 }
 
 func (a ageing) Write(data []byte) (int, error) {
-	for _, method := range []string{"Put", "Finish", "Schedule", "SetPolicy", "ShowBatch", "Cancel"} {
+	for _, method := range []string{"Put", "Finish", "Schedule", "SetPolicy", "ShowBatch"} {
 		data = bytes.ReplaceAll(data, []byte("Queue/"+method+"@"+a.version), []byte("Queue/"+method+"@9"))
 	}
 	return a.Writer.Write(data)

@@ -99,8 +99,8 @@ func (q Queue) SetOrdering(ctx context.Context, ordering *pb.QueueOrdering) erro
 
 // SetUnordered makes groups serve only Fair and GroupConcurrency of [Queue.SetOrdering]: a delayed or
 // retrying job blocks nothing, and priorities apply within a group. It applies to jobs that are enqueued
-// from now on, and a group's ordered and unordered jobs do not wait for each other. With HaltOnDead it
-// fails with [ErrInvalid], and until all members run 0.1.4 with [ErrUpgradeUnfinished].
+// from now on. A group's older, ordered jobs go before them only while they are ready. Turning it on
+// fails with [ErrInvalid] under HaltOnDead, and with [ErrUpgradeUnfinished] until all members run 0.1.4.
 func (q Queue) SetUnordered(ctx context.Context, unordered bool) error {
 	if err := q.rejectGuard("SetUnordered"); err != nil {
 		return err

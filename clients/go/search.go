@@ -100,9 +100,12 @@ func (q Queue) Find(ctx context.Context, conditions ...Condition) iter.Seq2[*pb.
 }
 
 // CancelMatching cancels the unfinished jobs that meet all conditions, of which it needs at least one.
-// No match starts because the job that held it back went first. It is atomic only for up to 1,000
-// jobs: with an error it returns what it has done so far, and another call cancels the rest. Until all
-// members run 0.1.4, more jobs than that or [DeadOnly] may fail with [ErrUpgradeUnfinished].
+// It cancels a job before those that hold it back, so that it does not start; docs/reference/guarantees.md
+// has the exceptions. It is atomic only for up to 1,000 jobs: with an error it returns what it has done
+// so far, and another call cancels the rest.
+//
+// Until all members run 0.1.4, more jobs than that may fail with [ErrUpgradeUnfinished], and [DeadOnly]
+// spares a job that was redriven since the search only if it is claimed.
 func (q Queue) CancelMatching(ctx context.Context, conditions ...Condition) (Matches, error) {
 	search, err := q.searchToChange("CancelMatching", conditions)
 	if err != nil {
@@ -115,19 +118,21 @@ func (q Queue) CancelMatching(ctx context.Context, conditions ...Condition) (Mat
 	if err != nil {
 		return Matches{}, err
 	}
-	conn := q.scope.client.once()
+	stub := pb.NewQueueClient(q.scope.client.once())
+	remove := stub.Cancel
 	if search.DeadOnly {
-		conn = conn.needing(featureOutcomes, "Cancel")
+		remove = stub.Delete // An old member ignores the flag, and would cancel a redriven job that runs.
 	}
 	return changeAll(numbers, func(part []uint64) ([]uint64, error) {
-		response, err := pb.NewQueueClient(conn).Cancel(ctx, &pb.DeleteJobsRequest{Numbers: part, DeadOnly: search.DeadOnly})
+		response, err := remove(ctx, &pb.DeleteJobsRequest{Numbers: part, DeadOnly: search.DeadOnly})
 		return response.GetNumbers(), err
 	})
 }
 
 // RedriveMatching requeues the dead jobs that meet all conditions, oldest first and as if they had never
 // been attempted. It needs at least one condition; [DeadOnly] selects all. A job whose key another job
-// has stays dead, and is in [Matches.Skipped]. With an error it returns what it has done so far.
+// has stays dead, and is in [Matches.Skipped]. So is one that is no longer dead, once all members run
+// 0.1.4. With an error it returns what it has done so far.
 func (q Queue) RedriveMatching(ctx context.Context, conditions ...Condition) (Matches, error) {
 	search, err := q.searchToChange("RedriveMatching", conditions)
 	if err != nil {
@@ -139,7 +144,8 @@ func (q Queue) RedriveMatching(ctx context.Context, conditions ...Condition) (Ma
 		return Matches{}, err
 	}
 	return changeAll(numbers, func(part []uint64) ([]uint64, error) {
-		response, err := pb.NewQueueClient(q.scope.client.once()).Reschedule(ctx, &pb.RescheduleJobsRequest{Numbers: part})
+		request := &pb.RescheduleJobsRequest{Numbers: part, DeadOnly: true}
+		response, err := pb.NewQueueClient(q.scope.client.once()).Reschedule(ctx, request)
 		return response.GetNumbers(), err
 	})
 }

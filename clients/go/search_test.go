@@ -165,17 +165,25 @@ func (m oldMember) Find(ctx context.Context, search *pb.FindJobsRequest) (*pb.Fi
 }
 
 func (m oldMember) Cancel(ctx context.Context, request *pb.DeleteJobsRequest) (*pb.DeleteJobsResponse, error) {
-	return m.real.Cancel(ctx, request)
+	return m.real.Cancel(ctx, &pb.DeleteJobsRequest{Numbers: request.Numbers})
+}
+
+func (m oldMember) Delete(ctx context.Context, request *pb.DeleteJobsRequest) (*pb.DeleteJobsResponse, error) {
+	return m.real.Delete(ctx, &pb.DeleteJobsRequest{Numbers: request.Numbers})
+}
+
+func connectThrough(t *testing.T, member pb.QueueServer) *conclave.Client {
+	server, listener := grpc.NewServer(), must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	pb.RegisterQueueServer(server, member)
+	go func() { _ = server.Serve(listener) }()
+	t.Cleanup(server.Stop)
+	return connect(t, conclave.Config{Endpoints: []string{listener.Addr().String()}})
 }
 
 func TestOldMemberCancelsNeitherOtherJobsNorUnrankedOnes(t *testing.T) {
 	ctx, name := begin(t)
-	client, server := shared.Client(t), grpc.NewServer()
-	pb.RegisterQueueServer(server, oldMember{real: pb.NewQueueClient(client.Conn())})
-	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
-	go func() { _ = server.Serve(listener) }()
-	t.Cleanup(server.Stop)
-	q := connect(t, conclave.Config{Endpoints: []string{listener.Addr().String()}}).Queue(name)
+	client := shared.Client(t)
+	q := connectThrough(t, oldMember{real: pb.NewQueueClient(client.Conn())}).Queue(name)
 
 	many := putMany(t, ctx, client.Queue(name), slices.Repeat([]conclave.NewJob{{Group: "many"}}, 1001)...)
 	few := putMany(t, ctx, client.Queue(name), conclave.NewJob{Group: "x"}, conclave.NewJob{Batch: name}, conclave.NewJob{Key: "x"})
@@ -186,11 +194,31 @@ func TestOldMemberCancelsNeitherOtherJobsNorUnrankedOnes(t *testing.T) {
 	same(t, found(t, ctx, q), many...)
 }
 
-func TestOldMemberNeverDropsDeadOnlyFromACancel(t *testing.T) {
+// staleSearch finds jobs that were dead, as if they had been redriven right after the search.
+type staleSearch struct{ oldMember }
+
+func (m staleSearch) Find(ctx context.Context, search *pb.FindJobsRequest) (*pb.FindJobsResponse, error) {
+	search.DeadOnly = false
+	return m.real.Find(ctx, search)
+}
+
+func (m staleSearch) Reschedule(ctx context.Context, request *pb.RescheduleJobsRequest) (*pb.RescheduleJobsResponse, error) {
+	return m.real.Reschedule(ctx, request)
+}
+
+func TestJobThatIsNoLongerDeadIsSkipped(t *testing.T) {
 	ctx, name := begin(t)
-	q := connectToOldMember(t, "7").Queue(name)
-	number := put(t, ctx, q, "body")
+	client := shared.Client(t)
+	direct := client.Queue(name)
+	stale := connectThrough(t, staleSearch{oldMember{real: pb.NewQueueClient(client.Conn())}}).Queue(name)
+	dead := put(t, ctx, direct, "")
 	kill(t, ctx, name)
-	is(t, errOf(q.CancelMatching(ctx, conclave.DeadOnly())), conclave.ErrUpgradeUnfinished)
-	same(t, must(q.CancelMatching(ctx, conclave.BodyContains("body")))(t).Changed, number)
+	running := put(t, ctx, direct, "")
+	receive(t, step(t, ctx, direct, 1))
+	cancelled := must(stale.CancelMatching(ctx, conclave.DeadOnly()))(t)
+	same(t, cancelled.Changed, dead)
+	same(t, cancelled.Skipped, running)
+
+	delayed := must(direct.Put(ctx, conclave.NewJob{Delay: time.Hour}))(t)
+	same(t, must(stale.RedriveMatching(ctx, conclave.DeadOnly()))(t).Skipped, running, delayed)
 }

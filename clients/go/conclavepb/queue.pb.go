@@ -2017,9 +2017,9 @@ type SetQueuePolicyRequest struct {
 	// Needs apply version 6, like NewJob.batch.
 	Ordering *QueueOrdering `protobuf:"bytes,4,opt,name=ordering,proto3" json:"ordering,omitempty"`
 	// Groups serve only `fair` and `group_concurrency`: a delayed or retrying job blocks nothing, and
-	// priorities apply within a group. Applies to jobs enqueued from now on, which do not wait for a
-	// group's ordered jobs either. Not with `halt_on_dead`. Absent: unchanged. Turning it on needs
-	// apply version 7, like NewJob.even_if_failed.
+	// priorities apply within a group. Applies to jobs enqueued from now on. A group's older, ordered
+	// jobs go before them only while they are ready. Not with `halt_on_dead`. Absent: unchanged.
+	// Turning it on needs apply version 7, like NewJob.even_if_failed.
 	Unordered     *bool `protobuf:"varint,5,opt,name=unordered,proto3,oneof" json:"unordered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2716,7 +2716,9 @@ type RescheduleJobsRequest struct {
 	// A wall-clock time instead, in Unix milliseconds.
 	DueMs uint64 `protobuf:"varint,3,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	// Include claimed jobs; later reports from their workers are ignored.
-	Claimed       bool `protobuf:"varint,4,opt,name=claimed,proto3" json:"claimed,omitempty"`
+	Claimed bool `protobuf:"varint,4,opt,name=claimed,proto3" json:"claimed,omitempty"`
+	// Spares the jobs that are not dead, as in DeleteJobsRequest. Ignored before apply version 7.
+	DeadOnly      bool `protobuf:"varint,5,opt,name=dead_only,json=deadOnly,proto3" json:"dead_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2775,6 +2777,13 @@ func (x *RescheduleJobsRequest) GetDueMs() uint64 {
 func (x *RescheduleJobsRequest) GetClaimed() bool {
 	if x != nil {
 		return x.Claimed
+	}
+	return false
+}
+
+func (x *RescheduleJobsRequest) GetDeadOnly() bool {
+	if x != nil {
+		return x.DeadOnly
 	}
 	return false
 }
@@ -5235,12 +5244,13 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x05claim\x18\x01 \x01(\v2\x15.conclave.v1.JobClaimR\x05claim\x12:\n" +
 	"\x05state\x18\x02 \x01(\x0e2$.conclave.v1.WaitClaimResponse.StateR\x05state\"M\n" +
 	"\x16ConfigureQueueResponse\x123\n" +
-	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"}\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"\x9a\x01\n" +
 	"\x15RescheduleJobsRequest\x12\x18\n" +
 	"\anumbers\x18\x01 \x03(\x04R\anumbers\x12\x19\n" +
 	"\bdelay_ms\x18\x02 \x01(\x04R\adelayMs\x12\x15\n" +
 	"\x06due_ms\x18\x03 \x01(\x04R\x05dueMs\x12\x18\n" +
-	"\aclaimed\x18\x04 \x01(\bR\aclaimed\"g\n" +
+	"\aclaimed\x18\x04 \x01(\bR\aclaimed\x12\x1b\n" +
+	"\tdead_only\x18\x05 \x01(\bR\bdeadOnly\"g\n" +
 	"\x16RescheduleJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\anumbers\x18\x02 \x03(\x04R\anumbers\"V\n" +
