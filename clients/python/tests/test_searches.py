@@ -138,6 +138,44 @@ def test_a_job_that_is_redriven_after_a_search_for_dead_ones_is_spared(
         assert cancelling.result(WAIT) == Matches([dead], [revived])
 
 
+def test_a_redrive_spares_a_job_that_is_no_longer_dead(
+    cluster: Cluster, client: Client, name: str
+) -> None:
+    queue = client.queue(name)
+    number = queue.put("x")
+    queue.take()[0].fail("broken", dead=True)
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        ThreadPoolExecutor() as threads,
+        conclave.connect(proxy.endpoint) as slow,
+    ):
+        proxy.hold.add(b"/v1/queue/find")
+        redriving = threads.submit(slow.queue(name).redrive_matching, dead_only=True)
+        assert proxy.holding.wait(WAIT)
+        queue.redrive_matching(dead_only=True)
+        queue.take()[0].snooze(3600)
+        proxy.resume.set()
+        assert redriving.result(WAIT) == Matches([], [number])
+    assert queue.stats().ready == 0
+
+
+def test_dead_jobs_are_redriven_and_deleted_through_an_old_member(
+    cluster: Cluster, client: Client, name: str
+) -> None:
+    queue = client.queue(name)
+    redriven, deleted = queue.put("redriven"), queue.put("deleted")
+    for job in queue.take(2):
+        job.fail("broken", dead=True)
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as old:
+        proxy.reject.add(b"/v1/queue/cancel")
+        proxy.reject_text.add(b'{"numbers": [%d], "dead_only"' % redriven)
+        message = "invalid request: unrecognized field name 'dead_only' at line 1 column 29"
+        proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
+        assert old.queue(name).redrive_matching(body="redriven") == Matches([redriven], [])
+        assert old.queue(name).cancel_matching(dead_only=True) == Matches([deleted], [])
+        assert proxy.rejected == 1
+
+
 def test_a_redrive_tells_which_jobs_it_skipped(cluster: Cluster, name: str) -> None:
     async def main() -> None:
         async with conclave.aio.connect(cluster.endpoints) as client:

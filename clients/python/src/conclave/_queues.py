@@ -236,8 +236,8 @@ class Queue(Remote):
     async def cancel_matching(self, **conditions: Unpack[JobConditions]) -> Matches:
         """Cancels the unfinished jobs that meet all `JobConditions`, of which it needs one.
 
-        No match starts because the job that held it back went first. It is atomic only for up to
-        1,000 jobs, so after an error call it again for the rest.
+        A job goes before the one that holds it back, with the exceptions in Conclave's guarantees.
+        It is atomic only for up to 1,000 jobs, so after an error call it again for the rest.
         """
         return await Search(self._engine.transport, self.name, conditions).cancel()
 

@@ -1,11 +1,11 @@
 """Searches a queue, and cancels or redrives the matches."""
 
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TypedDict
 
 from ._transport import Transport
-from ._wire import Data, Json, decode, encode, invalid, needing_upgrade
+from ._wire import Data, Json, decode, encode, invalid, is_unknown_field, needing_upgrade
 from .errors import Error
 
 # The cluster's limit for the jobs of one call.
@@ -88,13 +88,12 @@ class Search:
         # Workers run between the calls, so a job must go before the one that holds it back.
         if len(numbers) > PER_CALL:
             numbers = await self._ranked(numbers)
-        fields = {"dead_only": True} if "dead_only" in self._conditions else {}
         with needing_upgrade("cancelling only dead jobs"):
-            return await self._change("/v1/queue/cancel", numbers, fields)
+            send = self._delete_dead if "dead_only" in self._conditions else self._cancel
+            return await _change(numbers, send)
 
     async def redrive(self) -> Matches:
-        numbers = await self._select({"dead_only": True})
-        return await self._change("/v1/queue/reschedule", numbers, {})
+        return await _change(await self._select({"dead_only": True}), self._redrive)
 
     async def _steps(self, fields: Json) -> AsyncIterator[list[Json]]:
         request = {"queue": self._queue} | self._conditions | fields
@@ -125,17 +124,34 @@ class Search:
             ranks.update(zip(part, map(int, response["ranks"]), strict=True))
         return sorted(numbers, key=ranks.__getitem__)
 
-    async def _change(self, path: str, numbers: list[int], fields: Json) -> Matches:
-        changed: set[int] = set()
-        for part in _parts(numbers):
-            request = fields | {"numbers": part}
-            try:
-                response = await self._transport.call(path, request, idempotent=False)
-            except Error as error:
-                error.may_have_applied |= bool(changed)
+    async def _cancel(self, request: Json) -> Json:
+        return await self._transport.call("/v1/queue/cancel", request, idempotent=False)
+
+    async def _delete_dead(self, request: Json) -> Json:
+        # A cluster that ignores the flag would let Cancel stop a job that was redriven and runs.
+        request = request | {"dead_only": True}
+        return await self._transport.call("/v1/queue/delete", request, idempotent=False)
+
+    async def _redrive(self, request: Json) -> Json:
+        path = "/v1/queue/reschedule"
+        try:
+            return await self._transport.call(path, request | {"dead_only": True}, idempotent=False)
+        except Error as error:
+            if not is_unknown_field(error, "dead_only"):
                 raise
-            changed.update(map(int, response["numbers"]))
-        return Matches(sorted(changed), sorted(set(numbers) - changed))
+        return await self._transport.call(path, request, idempotent=False)
+
+
+async def _change(numbers: list[int], send: Callable[[Json], Awaitable[Json]]) -> Matches:
+    changed: set[int] = set()
+    for part in _parts(numbers):
+        try:
+            response = await send({"numbers": part})
+        except Error as error:
+            error.may_have_applied |= bool(changed)
+            raise
+        changed.update(map(int, response["numbers"]))
+    return Matches(sorted(changed), sorted(set(numbers) - changed))
 
 
 def _parts(numbers: list[int]) -> Iterator[list[int]]:
