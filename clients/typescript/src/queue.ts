@@ -5,7 +5,7 @@ import { invalid, JobFailed, WaitTimeout } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
 import { encodeOptions, type JobOptions } from "./new-job.js";
 import { type FoundJob, type JobFilter, type Redriven, Search } from "./search.js";
-import { type Data, encode, encodeGuard, type Guard, millis, rejectUnknown } from "./wire.js";
+import { type Data, encode, encodeGuard, type Guard, millis, rejectUnknown, withOptional } from "./wire.js";
 import { type Handler, Worker, type WorkOptions } from "./worker.js";
 
 export interface PutOptions extends CallOptions {
@@ -119,8 +119,9 @@ export class Queue {
   }
 
   /**
-   * Cancels the matching jobs, including running and dead ones, and returns how many. None of them starts because
-   * another was cancelled first. The filter needs a condition. After a failure, call it again for the rest.
+   * Cancels the matching jobs, including running and dead ones, and returns how many. They go in an order in which,
+   * with the exceptions in the reference of guarantees, none starts because another was cancelled first.
+   * The filter needs a condition. After a failure, call it again for the rest.
    */
   async cancelMatching(filter: JobFilter, options: CallOptions = {}): Promise<number> {
     return new Search(this.#engine, this.name, filter, options).cancel();
@@ -142,7 +143,9 @@ export class Queue {
       throw invalid("the concurrency of a group must be a positive integer");
     }
     const encoded = { halt_on_dead: haltOnDead, group_concurrency: groupConcurrency, fair };
-    await this.#engine.call("/v1/queue/set_policy", { queue: this.name, ordering: encoded, unordered }, signal);
+    const send = (fields: object): Promise<void> =>
+      this.#engine.call("/v1/queue/set_policy", { queue: this.name, ordering: encoded, ...fields }, signal);
+    await (unordered === false ? withOptional({ unordered }, send) : send({ unordered }));
   }
 }
 

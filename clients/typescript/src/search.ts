@@ -2,7 +2,7 @@
 
 import type { CallOptions, Engine } from "./engine.js";
 import { ConclaveError, hasReason, invalid } from "./errors.js";
-import { type Data, encode, rejectUnknown, tooOld } from "./wire.js";
+import { type Data, encode, rejectUnknown, tooOld, withOptional } from "./wire.js";
 
 /** All conditions must hold. One that is empty, `undefined` or `null` is rejected, since it would match every job. */
 export interface JobFilter {
@@ -39,7 +39,7 @@ export interface FoundJob {
 export interface Redriven {
   /** How many jobs run again. */
   readonly count: number;
-  /** The other matches: another job has their key, or they were deleted or claimed meanwhile. */
+  /** The other matches: another job has their key, or they are no longer dead. */
   readonly skipped: readonly bigint[];
 }
 
@@ -82,10 +82,11 @@ export class Search {
       numbers.push(...jobs.filter((it) => it.status !== "DONE" && !it.cancelled).map((it) => it.number));
     }
     if (numbers.length > PER_CALL) numbers = await this.#ranked(numbers);
+    const { dead_only } = this.#conditions;
+    // The flag is ignored until an upgrade has finished, and a cancel would then stop a redriven job that runs.
+    const method = dead_only ? "delete" : "cancel";
     let count = 0;
-    for (const part of parts(numbers)) {
-      count += (await this.#write("cancel", { numbers: part, dead_only: this.#conditions.dead_only })).length;
-    }
+    for (const part of parts(numbers)) count += (await this.#write(method, { numbers: part, dead_only })).length;
     return count;
   }
 
@@ -95,7 +96,8 @@ export class Search {
     for await (const jobs of this.#steps({ dead_only: true, body_bytes_max: 1 })) {
       if (jobs.length === 0) continue;
       const numbers = jobs.map((it) => it.number);
-      const requeued = new Set(await this.#write("reschedule", { numbers }));
+      const requeue = (fields: object): Promise<string[]> => this.#write("reschedule", { numbers, ...fields });
+      const requeued = new Set(await withOptional({ dead_only: true }, requeue));
       redriven.count += requeued.size;
       redriven.skipped.push(...numbers.filter((it) => !requeued.has(it)).map(BigInt));
     }

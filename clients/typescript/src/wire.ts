@@ -3,6 +3,7 @@
 import {
   ClaimLost,
   ConclaveError,
+  hasReason,
   invalid,
   LockLost,
   type Loss,
@@ -56,6 +57,11 @@ export interface WireError {
 /** A member has rejected a field or a method that it lacks. */
 export function tooOld(message: string): ConclaveError {
   return new ConclaveError(`a member is too old for this call; finish the upgrade (${message})`, "UPGRADE_UNFINISHED");
+}
+
+/** Sends a request with `fields`, and repeats it without them if a member is too old to know them. */
+export function withOptional<T>(fields: object, send: (fields: object) => Promise<T>): Promise<T> {
+  return send(fields).catch((error) => (hasReason(error, "UPGRADE_UNFINISHED") ? send({}) : Promise.reject(error)));
 }
 
 export function decodeError(body: WireError): ConclaveError {

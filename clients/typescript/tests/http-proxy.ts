@@ -1,6 +1,7 @@
 import { once } from "node:events";
 import { createServer, request } from "node:http";
 import type { AddressInfo } from "node:net";
+import { text } from "node:stream/consumers";
 import type { TestContext } from "node:test";
 
 /**
@@ -10,12 +11,17 @@ import type { TestContext } from "node:test";
 type Fault = "unrouted" | "hung" | "cut" | { code: number; reason: string; message: string } | undefined;
 
 /** Starts an HTTP/1.1 proxy in front of a server, and returns its endpoint. */
-export async function proxy(t: TestContext, target: string, faultFor: (path: string) => Fault): Promise<string> {
+export async function proxy(
+  t: TestContext,
+  target: string,
+  faultFor: (path: string, body: string) => Fault | Promise<Fault>,
+): Promise<string> {
   const port = Number(target.split(":").at(-1));
-  const server = createServer((incoming, outgoing) => {
+  const server = createServer(async (incoming, outgoing) => {
     const { method, url: path = "", headers } = incoming;
-    const fault = faultFor(path);
-    if (fault === "hung") return incoming.resume();
+    const body = await text(incoming).catch(() => undefined);
+    const fault = body === undefined ? "hung" : await faultFor(path, body);
+    if (fault === "hung" || outgoing.destroyed) return;
     if (fault === "unrouted") return outgoing.writeHead(404).end("no route");
     if (typeof fault === "object") return outgoing.writeHead(400).end(JSON.stringify(fault));
     const forwarded = request({ host: "127.0.0.1", port, method, path, headers, agent: false }, (response) => {
@@ -23,7 +29,7 @@ export async function proxy(t: TestContext, target: string, faultFor: (path: str
       else response.pipe(outgoing.writeHead(response.statusCode ?? 502));
     });
     outgoing.on("close", () => forwarded.destroy());
-    return incoming.pipe(forwarded.on("error", () => outgoing.destroy()));
+    return forwarded.on("error", () => outgoing.destroy()).end(body);
   }).listen(0, "127.0.0.1");
   await once(server, "listening");
   t.after(() => server.close().closeAllConnections());

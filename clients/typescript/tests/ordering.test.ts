@@ -135,6 +135,37 @@ test("a failed step tells whether earlier ones had an effect, and an old member 
   assert.equal(await cancel(), 1000);
 });
 
+test("a redrive and a cancel of dead jobs spare a job that was redriven after the search", async (t) => {
+  const [direct, paths] = [cluster.connect(t).queue("revived"), [] as string[]];
+  const number = await direct.put("");
+  const endpoints = await proxy(t, cluster.endpoint, async (path) => {
+    if (!/reschedule|delete|cancel/.test(path)) return undefined;
+    paths.push(path);
+    await cluster.post("/v1/queue/reschedule", { numbers: [String(number)], delay_ms: LONG });
+    return undefined;
+  });
+  const queue = cluster.connect(t, { endpoints }).queue("revived");
+  await bury(direct, 1);
+  assert.deepEqual(await queue.redriveMatching({ dead: true }), { count: 0, skipped: [number] });
+  await cluster.post("/v1/queue/reschedule", { numbers: [String(number)] });
+  await bury(direct, 1);
+  assert.equal(await queue.cancelMatching({ dead: true }), 0);
+  assert.equal(paths.at(-1), "/v1/queue/delete");
+});
+
+test("a redrive and `unordered: false` work with a member that lacks their fields", async (t) => {
+  const unknown = { code: 3, reason: "INVALID_ARGUMENT", message: "invalid request: unrecognized field name 'x'" };
+  const endpoints = await proxy(t, cluster.endpoint, (path, body) =>
+    /reschedule.*dead_only|unordered/.test(path + body) ? unknown : undefined,
+  );
+  const queue = cluster.connect(t, { endpoints }).queue("lacking");
+  await queue.setOrdering({ fair: true, unordered: false });
+  await assert.rejects(queue.setOrdering({ unordered: true }), { reason: "UPGRADE_UNFINISHED" });
+  await queue.put("");
+  await bury(queue, 1);
+  assert.equal((await queue.redriveMatching({ dead: true })).count, 1);
+});
+
 test("an ordering changes only what it names, and an unordered group passes a delayed job", async (t) => {
   const queue = cluster.connect(t).queue("ordering");
   const ordering = async (): Promise<object> => {
