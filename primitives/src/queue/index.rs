@@ -25,6 +25,7 @@ use super::{
     batch_index::Batches,
     cost,
     entry::Entry,
+    group::Group,
     queue_index::QueueIndex,
     results::Results,
     status::Status,
@@ -466,6 +467,10 @@ impl Index {
 
     pub(super) fn entry(&self, number: JobNumber) -> Option<&Entry> {
         self.jobs.get(&number).map(|(_, entry)| entry)
+    }
+
+    pub(super) fn group_of(&self, entry: &Entry) -> Option<&Group> {
+        self.queue(&entry.queue)?.group(entry.group())
     }
 
     pub(super) fn find(&self, number: JobNumber) -> Option<(&str, Status)> {

@@ -37,12 +37,18 @@ impl Commands<'_, '_> {
             delay_ms,
             due_ms,
             claimed,
+            dead_only,
         } = reschedule;
+        let dead_only = dead_only && self.has_version(ORDERED_DELETES_SINCE);
+        let is_meant = |status: Status| match dead_only {
+            true => status.is_dead(),
+            false => claimed || !status.is_claimed(),
+        };
         let mut rescheduled = distinct(numbers);
         let mut growth = Growth::default();
         rescheduled.retain(|number| {
             let found = self.index.find(*number);
-            let may = found.is_some_and(|(_, status)| claimed || !status.is_claimed());
+            let may = found.is_some_and(|(_, status)| is_meant(status));
             may && self.requeue(*number, (delay_ms, due_ms), &mut growth)
         });
         self.record_jobs("rescheduled", &rescheduled);

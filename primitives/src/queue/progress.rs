@@ -135,7 +135,7 @@ pub(super) fn obstacles(
     state: &JobState,
 ) -> Option<JobObstacles> {
     let entry = index.entry(number)?;
-    let group = index.queue(&entry.queue)?.group(entry.group());
+    let group = index.group_of(entry);
     let has_to_start = (entry.status.is_waiting() && !entry.is_unordered()) || entry.is_halting();
     let halted_by = group.and_then(|group| group.halted_by());
     let blocking = group.filter(|_| index.is_blocked(number));

@@ -39,8 +39,7 @@ impl<'a> Commands<'a, '_> {
     }
 
     fn successor(&self, number: JobNumber) -> Option<JobNumber> {
-        let entry = self.index.entry(number)?;
-        let group = self.index.queue(&entry.queue)?.group(entry.group())?;
+        let group = self.index.group_of(self.index.entry(number)?)?;
         group.waiting_after(number).map(|(next, _)| next)
     }
 
@@ -56,8 +55,7 @@ impl<'a> Commands<'a, '_> {
     /// Notes a job that leaves its group for good.
     pub(super) fn leave_group(&mut self, entry: &'a Entry) {
         if let Some(turn) = entry.group_turn() {
-            let queue = self.index.queue(&entry.queue);
-            let group = queue.and_then(|queue| queue.group(entry.group()));
+            let group = self.index.group_of(entry);
             let group = group.filter(|group| group.turn() == Some(turn));
             self.unstamped.extend(group);
         }

@@ -393,6 +393,7 @@ impl World {
             delay_ms,
             due_ms: 0,
             claimed,
+            dead_only: false,
         });
         let (outcome, applied) = self.run(session, reschedule);
         let is_it = |job: &Job| job.number == number && (claimed || !job.is_claimed());

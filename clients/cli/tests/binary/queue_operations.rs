@@ -87,9 +87,15 @@ async fn a_search_selects_by_group_batch_key_and_escaped_text() {
         let numbers = Vec::from_iter(numbers.map(|it| it["number"].as_u64().unwrap()));
         assert_eq!(numbers, expected, "{conditions}");
     }
+    fails(&cluster, "find q --body one --body o --cancel", 64, "once").await;
     let queues = cluster.client().queues();
-    for everything in [queues.find("q"), queues.find("q").body("o").group("")] {
-        let cancelled = everything.cancel().await;
+    let twice = queues.find("q").body("one").body("o");
+    for too_wide in [
+        queues.find("q"),
+        queues.find("q").body("o").group(""),
+        twice,
+    ] {
+        let cancelled = too_wide.cancel().await;
         assert!(matches!(cancelled, Err(Error::InvalidArgument { .. })));
     }
     finish(&cluster, "one", "nack --dead").await;
@@ -97,6 +103,7 @@ async fn a_search_selects_by_group_batch_key_and_escaped_text() {
     ok(&cluster, "put q newer --unique k").await;
     let redriven = queues.find("q").dead_only().redrive().await.unwrap();
     assert_eq!((redriven.requeued, redriven.skipped), (vec![1], vec![2]));
+    assert_eq!(queues.redrive_jobs(&[1]).await.unwrap(), [0; 0]);
     assert_eq!(
         ok(&cluster, "find q --group acme --cancel").await,
         "2 jobs cancelled"

@@ -249,7 +249,7 @@ async fn unordered_groups_and_batch_outcomes_wait_for_the_last_member_of_0_1_3()
             ..SetQueuePolicyRequest::default()
         };
         let queues = client.queues();
-        assert_eq!(reason(queues.update(unordered).await), UNFINISHED);
+        assert_eq!(reason(queues.set_options(unordered).await), UNFINISHED);
         // An old member ignores the group, and cannot rank jobs.
         let cancelled = queues.find("older").group("c").cancel().await.unwrap();
         assert_eq!(cancelled.len(), 1 - node);

@@ -343,15 +343,39 @@ impl QueueAdmin {
         delay: Duration,
         claimed: bool,
     ) -> Result<Vec<u64>, Error> {
+        let how = v1::RescheduleJobsRequest {
+            delay_ms: ms(delay),
+            claimed,
+            ..v1::RescheduleJobsRequest::default()
+        };
+        self.requeue(numbers, how).await
+    }
+
+    /// Requeues those of these jobs that are dead, and resets their attempt counts. Returns their
+    /// numbers, in ascending order. Until all members run 0.1.4, waiting jobs become due too.
+    ///
+    /// # Errors
+    /// As [`QueueAdmin::reschedule`].
+    pub async fn redrive_jobs(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
+        let how = v1::RescheduleJobsRequest {
+            dead_only: true,
+            ..v1::RescheduleJobsRequest::default()
+        };
+        self.requeue(numbers, how).await
+    }
+
+    async fn requeue(
+        &self,
+        numbers: &[u64],
+        how: v1::RescheduleJobsRequest,
+    ) -> Result<Vec<u64>, Error> {
         // Oldest first, so that no job of a group starts before an earlier one is back.
         let (mut numbers, mut rescheduled) = (numbers.to_vec(), Vec::new());
         numbers.sort_unstable();
         for numbers in numbers.chunks(JOBS_MAX) {
             let request = v1::RescheduleJobsRequest {
                 numbers: numbers.to_vec(),
-                delay_ms: ms(delay),
-                due_ms: 0,
-                claimed,
+                ..how.clone()
             };
             let call = |line| {
                 let request = request.clone();

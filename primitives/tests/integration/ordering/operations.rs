@@ -8,7 +8,7 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{
     JobResult, NewJob, Queue, QueueCommand, QueueDelete, QueueFinish, QueueOrdering, QueuePurge,
-    QueueRedrive, queue_command::Command,
+    QueueRedrive, QueueReschedule, queue_command::Command,
 };
 
 use super::{
@@ -60,6 +60,25 @@ fn a_completed_job_can_be_deleted_but_not_cancelled() {
         assert!(!delete(&mut driver, 1, (false, true)));
         assert_eq!(delete(&mut driver, 1, (false, false)), version == 7);
         assert!(!driver.job(1).unwrap().finished.unwrap().cancelled);
+    }
+}
+
+#[test]
+fn a_job_is_redriven_by_its_number_only_once() {
+    for (version, expected) in [(6, [true, true]), (7, [true, false])] {
+        let mut driver = Driver::at_version(version);
+        driver.queue(put([job()])).unwrap();
+        let taken = take(&mut driver, 1);
+        bury(&mut driver, &taken[0]);
+        let mut redrive = || {
+            let redrive = QueueReschedule {
+                numbers: vec![1],
+                dead_only: true,
+                ..QueueReschedule::default()
+            };
+            driver.queue(Command::Reschedule(redrive)) != Ok(Reply::Numbers(Numbers::default()))
+        };
+        assert_eq!([redrive(), redrive()], expected);
     }
 }
 

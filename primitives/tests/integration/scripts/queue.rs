@@ -245,6 +245,7 @@ fn operator_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
             delay_ms: number_or_0(words, "delay"),
             due_ms: number_or_0(words, "due"),
             claimed: number_or_0(words, "claimed") == 1,
+            dead_only: false,
         }),
         "redrive" => Command::Redrive(QueueRedrive {
             queue: subject.to_owned(),

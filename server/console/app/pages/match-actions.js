@@ -34,7 +34,7 @@ const retry = ({ queue, search, conditions }, jobs) => {
     for await (const step of stillMatching({ ...search.request, dead_only: true }, jobs)) {
       progress(`${count(retried)} of ${count(jobs.length)}`);
       const numbers = step.map((it) => it.number).filter((it) => !tried.has(it));
-      if (numbers.length > 0) retried += (await call("queue/reschedule", { numbers })).numbers.length;
+      if (numbers.length > 0) retried += (await callForDead("queue/reschedule", numbers)).numbers.length;
       for (const number of numbers) tried.add(number);
     }
     const rest = jobs.length - tried.size;
@@ -64,7 +64,8 @@ const cancel = ({ queue, search, conditions }, jobs) => {
     checkHalts(still.filter(haltsGroup).length);
     for (const numbers of perCall(await blockersLast(still, progress))) {
       progress(`${count(cancelled)} of ${count(jobs.length)}`);
-      const deleted = await (search.request.dead_only ? deleteDead(numbers) : call("queue/cancel", { numbers }));
+      const { dead_only } = search.request;
+      const deleted = await (dead_only ? callForDead("queue/delete", numbers) : call("queue/cancel", { numbers }));
       cancelled += deleted.numbers.length;
     }
     const rest = jobs.length - cancelled;
@@ -130,10 +131,10 @@ const perCall = (numbers) =>
 
 /**
  * Spares a job that was redriven meanwhile. A member before 0.1.4 does so only if it is running.
- * @type {(numbers: string[]) => Promise<Api<"DeleteJobsResponse">>}
+ * @type {(method: "queue/delete" | "queue/reschedule", numbers: string[]) => Promise<{numbers: string[]}>}
  */
-const deleteDead = (numbers) =>
-  call("queue/delete", { numbers, dead_only: true }).catch((error) => {
-    if (isUnknownField(error)) return call("queue/delete", { numbers });
+const callForDead = (method, numbers) =>
+  call(method, { numbers, dead_only: true }).catch((error) => {
+    if (isUnknownField(error)) return call(method, { numbers });
     throw error;
   });

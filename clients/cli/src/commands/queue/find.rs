@@ -5,7 +5,6 @@ use std::{
     ffi::OsString,
     os::unix::ffi::OsStringExt as _,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use clap::{ArgGroup, Args, builder::NonEmptyStringValueParser};
@@ -29,22 +28,22 @@ pub(crate) struct FindArgs {
     queue: OneQueue,
     /// The body contains this, ignoring ASCII case and JSON's escapes.
     #[arg(long, group = "condition", value_name = "TEXT", value_parser = flags::bytes())]
-    body: Option<OsString>,
+    body: Vec<OsString>,
     /// The job has this header, with exactly this value.
     #[arg(long = "header", group = "condition", value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<(String, String)>,
     /// The last error, of which 1,024 bytes are kept, contains this, in the same way.
     #[arg(long, group = "condition", value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
-    error: Option<String>,
+    error: Vec<String>,
     /// The job is in this group.
     #[arg(long, group = "condition", value_parser = NonEmptyStringValueParser::new())]
-    group: Option<String>,
+    group: Vec<String>,
     /// The job is a member of this batch.
     #[arg(long, group = "condition", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
-    batch: Option<String>,
+    batch: Vec<String>,
     /// The job has this unique key.
     #[arg(long = "unique", group = "condition", value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
-    key: Option<String>,
+    key: Vec<String>,
     /// The job is dead.
     #[arg(long, group = "condition")]
     dead: bool,
@@ -125,7 +124,7 @@ impl FindArgs {
 
 fn search(queues: &QueueAdmin, args: &FindArgs, format: Format) -> Result<JobSearch, Failure> {
     // An unset shell variable must not select every job.
-    if args.body.as_ref().is_some_and(|body| body.is_empty()) {
+    if args.body.iter().any(|body| body.is_empty()) {
         return Err(Failure::new(USAGE, "--body must not be empty"));
     }
     let mut names = Vec::from_iter(args.headers.iter().map(|(name, _)| name));
@@ -139,11 +138,11 @@ fn search(queues: &QueueAdmin, args: &FindArgs, format: Format) -> Result<JobSea
         .with_short_bodies(if is_whole { 0 } else { render::BODY_BYTES });
     let mut search = queues
         .find(&args.queue.queue)
-        .body(args.body.clone().unwrap_or_default().into_vec())
-        .error(args.error.clone().unwrap_or_default())
-        .group(args.group.clone().unwrap_or_default())
-        .batch(args.batch.clone().unwrap_or_default())
-        .key(args.key.clone().unwrap_or_default());
+        .body(only("body", &args.body)?.into_vec())
+        .error(only("error", &args.error)?)
+        .group(only("group", &args.group)?)
+        .batch(only("batch", &args.batch)?)
+        .key(only("unique", &args.key)?);
     for (name, value) in &args.headers {
         search = search.header(name, value);
     }
@@ -152,6 +151,14 @@ fn search(queues: &QueueAdmin, args: &FindArgs, format: Format) -> Result<JobSea
     } else {
         search
     })
+}
+
+/// The value of a condition; empty without one. To ignore one of two would select too many jobs.
+fn only<T: Clone + Default + PartialEq>(flag: &str, values: &[T]) -> Result<T, Failure> {
+    if values.windows(2).any(|pair| pair[0] != pair[1]) {
+        return Err(Failure::new(USAGE, format!("give --{flag} only once")));
+    }
+    Ok(values.first().cloned().unwrap_or_default())
 }
 
 /// Changes the matches or returns them, and whether there are certainly no more.
@@ -175,8 +182,7 @@ async fn step_through(
         tally.matched += jobs.len();
         let numbers = Vec::from_iter(jobs.iter().map(|job| job.number));
         if args.redrive {
-            let redriven = queues.reschedule(&numbers, Duration::ZERO, false).await?;
-            tally.changed += redriven.len();
+            tally.changed += queues.redrive_jobs(&numbers).await?.len();
         } else if args.cancel {
             // Not yet: a later match may be waiting for one of these.
             doomed.extend(numbers);

@@ -77,9 +77,9 @@ with exponential backoff, from one second up to an hour, and is dead after 25 at
 
 With --then, the command's stdout, even if empty, becomes a job in the next queue. It is enqueued
 atomically with the completion, so neither job is lost or duplicated. While the next queue is
-full, the job waits for space. The new job has no group and joins no batch, unless you add
---inherit, which needs write permission for the batch. The batch then finishes only after the new
-job.
+full, the job waits for space. You need read and write permission for that queue. The new job has
+no group and joins no batch, unless you add --inherit, which needs write permission for the batch.
+The batch then finishes only after the new job.
 
 The command keeps its job for as long as the session is alive. Its entire process group is killed
 if the session is lost or `conclave` itself is killed. If the job is cancelled or exceeds its

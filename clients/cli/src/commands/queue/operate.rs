@@ -130,9 +130,7 @@ async fn redrive(queues: &QueueAdmin, args: RedriveArgs, format: Format) -> Resu
             return Err(Failure::new(GENERAL, other));
         }
     }
-    let done = queues
-        .reschedule(&args.numbers, Duration::ZERO, false)
-        .await?;
+    let done = queues.redrive_jobs(&args.numbers).await?;
     changed(&args.numbers, &done, "redriven", format)
 }
 
@@ -239,7 +237,7 @@ async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
     let before = surprises::before(queues, &change.queue).await;
     // The oldest call that has all options also works in a cluster with older members.
     match (ordering.is_some() || change.unordered.is_some(), policy) {
-        (true, _) => queues.update(change.clone()).await?,
+        (true, _) => queues.set_options(change.clone()).await?,
         (false, Some(policy)) => queues.set_policy(&change.queue, policy, settings).await?,
         (false, None) => queues.configure(&change.queue, settings).await?,
     }

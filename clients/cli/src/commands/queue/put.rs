@@ -106,9 +106,9 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
 
 /// Does what has to happen before the first job is enqueued.
 async fn prepare(args: &mut PutArgs, global: &Global) -> Result<(), Failure> {
-    if !args.after.is_empty() {
-        surprises::empty_batches(&connect(global)?.queues(), &args.after).await;
-    }
+    // This also reads a password from stdin, where it precedes the body.
+    let client = connect(global)?;
+    surprises::empty_batches(&client.queues(), &args.after).await;
     prepare_wait(args, global).await
 }
 

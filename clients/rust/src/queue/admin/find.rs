@@ -1,6 +1,6 @@
 //! Searches the jobs of a queue.
 
-use std::time::Duration;
+use std::mem;
 
 use bytes::Bytes;
 use conclave_proto::v1::{self, JobInfo, job_info::Status, queue_client::QueueClient};
@@ -16,7 +16,7 @@ impl_with_header! {
 }
 
 /// A search through the jobs that a queue has at its first step. Created by [`QueueAdmin::find`].
-/// All conditions must hold.
+/// All conditions must hold. One that is set again replaces the earlier one.
 ///
 /// ```no_run
 /// # async fn example(queues: conclave_client::QueueAdmin) -> Result<(), conclave_client::Error> {
@@ -36,7 +36,8 @@ pub struct JobSearch {
     examined: u64,
     /// Set by the first step.
     total: Option<u64>,
-    has_empty_condition: bool,
+    /// A condition is empty or has replaced another, so the search may be wider than was meant.
+    is_doubtful: bool,
 }
 
 /// The result of [`JobSearch::redrive`]. Both lists have job numbers in ascending order.
@@ -61,7 +62,7 @@ impl QueueAdmin {
             },
             examined: 0,
             total: None,
-            has_empty_condition: false,
+            is_doubtful: false,
         }
     }
 }
@@ -69,45 +70,39 @@ impl QueueAdmin {
 impl JobSearch {
     /// The body contains this, ignoring ASCII case and JSON's escapes. At most 1,024 bytes.
     pub fn body(mut self, part: impl Into<Bytes>) -> JobSearch {
-        self.request.body = part.into();
-        self.has_empty_condition |= self.request.body.is_empty();
+        self.is_doubtful |= !set_once(&mut self.request.body, part.into());
         self
     }
 
     /// The job has this header, with exactly this value.
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> JobSearch {
-        self.request.headers.insert(name.into(), value.into());
+        let earlier = self.request.headers.insert(name.into(), value.into());
+        self.is_doubtful |= earlier.is_some();
         self
     }
 
     /// The error of the last failed attempt contains this, as for [`JobSearch::body`].
     pub fn error(mut self, part: impl Into<String>) -> JobSearch {
-        self.request.error = self.condition(part);
+        self.is_doubtful |= !set_once(&mut self.request.error, part.into());
         self
     }
 
     /// The job is in this group.
     pub fn group(mut self, group: impl Into<String>) -> JobSearch {
-        self.request.group = self.condition(group);
+        self.is_doubtful |= !set_once(&mut self.request.group, group.into());
         self
     }
 
     /// The job is a member of this batch.
     pub fn batch(mut self, name: impl Into<String>) -> JobSearch {
-        self.request.batch = self.condition(name);
+        self.is_doubtful |= !set_once(&mut self.request.batch, name.into());
         self
     }
 
     /// The job has this unique key.
     pub fn key(mut self, key: impl Into<String>) -> JobSearch {
-        self.request.key = self.condition(key);
+        self.is_doubtful |= !set_once(&mut self.request.key, key.into());
         self
-    }
-
-    fn condition(&mut self, text: impl Into<String>) -> String {
-        let text = text.into();
-        self.has_empty_condition |= text.is_empty();
-        text
     }
 
     /// The job is dead.
@@ -151,9 +146,10 @@ impl JobSearch {
     /// numbers. None of them starts because another has gone.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the search has no condition or an empty one, which may be a
-    /// mistake that selects every job. After other errors, some jobs may have been cancelled.
+    /// [`Error::InvalidArgument`] if the search has no condition, an empty one or a repeated one,
+    /// which may be a mistake that selects too many jobs. After other errors, some jobs may have been cancelled.
     pub async fn cancel(mut self) -> Result<Vec<u64>, Error> {
+        self.check_conditions()?;
         let numbers = self.unfinished().await?;
         match self.request.dead_only {
             true => self.queues.delete_dead(&numbers).await,
@@ -169,14 +165,12 @@ impl JobSearch {
         self.check_conditions()?;
         self.request.dead_only = true;
         let mut skipped = self.unfinished().await?;
-        let requeued = self.queues.reschedule(&skipped, Duration::ZERO, false);
-        let requeued = requeued.await?;
+        let requeued = self.queues.redrive_jobs(&skipped).await?;
         skipped.retain(|number| requeued.binary_search(number).is_err());
         Ok(Redriven { requeued, skipped })
     }
 
     async fn unfinished(&mut self) -> Result<Vec<u64>, Error> {
-        self.check_conditions()?;
         self.request.body_bytes_max = 1;
         let mut numbers = Vec::new();
         while let Some(jobs) = self.step().await? {
@@ -190,12 +184,12 @@ impl JobSearch {
         let it = &self.request;
         let texts = [&it.error, &it.group, &it.batch, &it.key];
         let has_text = !it.body.is_empty() || texts.iter().any(|text| !text.is_empty());
-        if (has_text || it.dead_only || !it.headers.is_empty()) && !self.has_empty_condition {
+        if (has_text || it.dead_only || !it.headers.is_empty()) && !self.is_doubtful {
             return Ok(());
         }
         Err(Error::InvalidArgument {
             reason: "INVALID_ARGUMENT".to_owned(),
-            message: "a search that changes jobs needs conditions, and none may be empty"
+            message: "a search that changes jobs needs conditions, none of them empty or repeated"
                 .to_owned(),
         })
     }
@@ -204,4 +198,10 @@ impl JobSearch {
     pub fn progress(&self) -> (u64, u64) {
         (self.examined, self.total.unwrap_or(0))
     }
+}
+
+/// Returns whether the condition was unset before, and is set now.
+fn set_once<T: AsRef<[u8]>>(condition: &mut T, value: T) -> bool {
+    let earlier = mem::replace(condition, value);
+    earlier.as_ref().is_empty() && !condition.as_ref().is_empty()
 }

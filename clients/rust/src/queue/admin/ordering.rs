@@ -82,7 +82,7 @@ impl QueueAdmin {
             ordering: Some(ordering),
             unordered: None,
         };
-        self.update(change).await
+        self.set_options(change).await
     }
 
     /// Atomically changes any of a queue's options, including those that the other methods lack.
@@ -95,13 +95,13 @@ impl QueueAdmin {
     ///     unordered: Some(true),
     ///     ..Default::default()
     /// };
-    /// client.queues().update(change).await?;
+    /// client.queues().set_options(change).await?;
     /// # Ok(()) }
     /// ```
     ///
     /// # Errors
     /// As [`QueueAdmin::set_ordering`].
-    pub async fn update(&self, change: v1::SetQueuePolicyRequest) -> Result<(), Error> {
+    pub async fn set_options(&self, change: v1::SetQueuePolicyRequest) -> Result<(), Error> {
         let method = change.unordered().then_some("Queue/SetPolicy@7");
         let request = || Renamed(method, change.clone());
         let set = self.transport()?.retry_call(CALL_TIMEOUT, request).await;

@@ -74,6 +74,7 @@ pub(crate) async fn reschedule(
         delay_ms: request.delay_ms,
         due_ms: request.due_ms,
         claimed: request.claimed,
+        dead_only: request.dead_only,
     });
     let (header, reply) = execute(context, NOBODY, reschedule).await?;
     let numbers = numbers(reply)?.all;
