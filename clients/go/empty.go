@@ -59,7 +59,7 @@ func replaceInMembers(encoded []byte, valueOf func(i int, name string) reflect.V
 func membersOf(value reflect.Value) map[string]reflect.Value {
 	members := map[string]reflect.Value{}
 	if value.Kind() == reflect.Struct {
-		for name, field := range jsonFields(value.Type()) {
+		for name, field := range layoutOf(value.Type()).named {
 			members[name], _ = value.FieldByIndexErr(field.Index) // A nil embedded pointer has no members.
 		}
 		return members

@@ -5,11 +5,30 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 )
 
-// jsonFields returns the fields of a struct by the names that encoding/json gives them. Their Index
-// leads through embedded structs.
-func jsonFields(t reflect.Type) map[string]reflect.StructField {
+// layout describes how encoding/json treats the fields of a struct. Their Index leads through
+// embedded structs.
+type layout struct {
+	// named has the fields that are encoded, by their names in JSON.
+	named map[string]reflect.StructField
+	// omitted has the unexported fields and those that another one hides, unless their tag is "-".
+	omitted []reflect.StructField
+}
+
+var layouts sync.Map // by type
+
+func layoutOf(t reflect.Type) *layout {
+	known, ok := layouts.Load(t)
+	if !ok {
+		known, _ = layouts.LoadOrStore(t, newLayout(t))
+	}
+	return known.(*layout)
+}
+
+func newLayout(t reflect.Type) *layout {
+	var all []reflect.StructField
 	fields, ranks := map[string]reflect.StructField{}, map[string]int{}
 	var visit func(path []reflect.Type, index []int)
 	visit = func(path []reflect.Type, index []int) {
@@ -23,12 +42,14 @@ func jsonFields(t reflect.Type) map[string]reflect.StructField {
 			if tagged == "" {
 				rank++
 			}
-			switch {
-			case tag == "-" || !field.IsExported() && !isEmbedded:
-			case isEmbedded && tagged == "":
-				if !slices.Contains(path, inner) {
-					visit(append(path, inner), field.Index)
-				}
+			if tag == "-" {
+				continue
+			} else if isEmbedded && tagged == "" && !slices.Contains(path, inner) {
+				visit(append(path, inner), field.Index)
+				continue
+			}
+			switch all = append(all, field); {
+			case isEmbedded && tagged == "" || !isEmbedded && !field.IsExported():
 			case ranks[name] == 0 || rank < ranks[name]:
 				fields[name], ranks[name] = field, rank
 			case rank == ranks[name]:
@@ -37,5 +58,8 @@ func jsonFields(t reflect.Type) map[string]reflect.StructField {
 		}
 	}
 	visit([]reflect.Type{t}, nil)
-	return fields
+	for _, named := range fields {
+		all = slices.DeleteFunc(all, func(field reflect.StructField) bool { return slices.Equal(field.Index, named.Index) })
+	}
+	return &layout{named: fields, omitted: all}
 }

@@ -18,7 +18,7 @@ func parametersOf(args reflect.Type) parameters {
 		return nil
 	}
 	p := parameters{}
-	for name, field := range jsonFields(args) {
+	for name, field := range layoutOf(args).named {
 		p[name] = field.Type
 	}
 	return p

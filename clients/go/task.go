@@ -2,10 +2,13 @@ package conclave
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"reflect"
 	"slices"
+	"sync"
 	"time"
 	"unicode/utf8"
 )
@@ -19,6 +22,7 @@ type Task[Args, Result any] struct {
 	name, queue string
 	defaults    []JobOption
 	parameters  parameters
+	warning     *sync.Once // of a field that is not sent
 }
 
 // JobOption changes the job of a [Task]. It may set any field but Body. The job starts with the task's
@@ -37,7 +41,9 @@ func NewTask[Args, Result any](name, queue string, defaults ...JobOption) Task[A
 	if !holdsObject(args) {
 		panic(fmt.Sprintf("conclave: the arguments of task %q must be a struct or a map, not %v", name, args))
 	}
-	return Task[Args, Result]{name: name, queue: queue, defaults: slices.Clone(defaults), parameters: parametersOf(args)}
+	return Task[Args, Result]{
+		name: name, queue: queue, defaults: slices.Clone(defaults), parameters: parametersOf(args), warning: new(sync.Once),
+	}
 }
 
 // Name returns the name by which the task's jobs are routed.
@@ -47,15 +53,26 @@ func (t Task[Args, Result]) Name() string { return t.name }
 func (t Task[Args, Result]) Queue() string { return t.queue }
 
 // Job returns a job that runs the task, for [Queue.PutAll], [Job.Then], a [Schedule] or a guarded
-// queue. The options apply after the task's defaults. It fails with [ErrInvalid] unless args encodes
-// as a JSON object; nil counts as an empty one.
+// queue. The options apply after the task's defaults. Nil args count as an empty JSON object.
+//
+// It fails with [ErrInvalid] if args would not survive JSON: they do not encode as an object, do not
+// decode into Args again, or hold invalid UTF-8 or a struct with data but no exported field. Unexported
+// fields of other structs are not sent. The first that has a value is logged, unless its tag is
+// `json:"-"`: here to [slog.Default], and by [Task.Enqueue] to [Config.Logger].
 func (t Task[Args, Result]) Job(args Args, options ...JobOption) (NewJob, error) {
-	body, err := encodeTask(t.name, args)
+	return t.job(slog.Default(), args, options)
+}
+
+func (t Task[Args, Result]) job(log *slog.Logger, args Args, options []JobOption) (NewJob, error) {
+	body, err := t.encode(log, args)
 	if err != nil {
 		return NewJob{}, newError(ErrInvalid, "cannot encode the arguments of task %q: %v", t.name, err)
 	}
 	job := NewJob{Queue: t.queue, Headers: map[string]string{}, KeepResult: time.Hour}
 	for _, option := range slices.Concat(t.defaults, options) {
+		if option == nil {
+			continue
+		}
 		option(&job)
 		// The next option must not write to a map or slice that this one shares between jobs.
 		headers := map[string]string{}
@@ -66,10 +83,32 @@ func (t Task[Args, Result]) Job(args Args, options ...JobOption) (NewJob, error)
 	return job, nil
 }
 
+// encode returns the body of a job, if a worker would get the same arguments from it.
+func (t Task[Args, Result]) encode(log *slog.Logger, args Args) ([]byte, error) {
+	if t.name == "" {
+		return nil, errors.New("the task is not from NewTask")
+	}
+	encoded, err := encodeArgs(&args)
+	if err != nil {
+		return nil, err
+	}
+	var found inspection
+	if err := found.visit(reflect.ValueOf(&args), "an argument", 0); err != nil {
+		return nil, err
+	} else if err := t.parameters.decode(encoded, new(Args)); err != nil {
+		return nil, fmt.Errorf("a worker could not decode them: %w", err)
+	} else if found.omitted != "" {
+		t.warning.Do(func() {
+			log.Warn(`conclave: a field of a task's arguments is not sent; export it, or tag it json:"-"`, "task", t.name, "field", found.omitted)
+		})
+	}
+	return encodeTask(t.name, encoded)
+}
+
 // Enqueue puts the job that [Task.Job] returns, with the guarantees of [Queue.Put], and returns its
 // number.
 func (t Task[Args, Result]) Enqueue(ctx context.Context, client *Client, args Args, options ...JobOption) (uint64, error) {
-	job, err := t.Job(args, options...)
+	job, err := t.job(client.config.Logger, args, options)
 	if err != nil {
 		return 0, err
 	}

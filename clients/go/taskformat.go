@@ -16,22 +16,24 @@ func TaskName(body []byte) string {
 	return name
 }
 
-func encodeTask[Args any](name string, args Args) ([]byte, error) {
-	if name == "" {
-		return nil, errors.New("the task is not from NewTask")
-	}
-	encoded, err := encodeJSON(&args) // The pointer also finds a MarshalJSON that needs one.
+// encodeArgs takes a pointer, which also finds a MarshalJSON that needs one.
+func encodeArgs[Args any](args *Args) ([]byte, error) {
+	encoded, err := encodeJSON(args)
 	if err != nil {
 		return nil, err
 	} else if isNull(encoded) {
-		encoded = []byte("{}")
+		return []byte("{}"), nil
 	} else if encoded[0] != '{' {
-		return nil, fmt.Errorf("%T does not encode as a JSON object", args)
+		return nil, fmt.Errorf("%T does not encode as a JSON object", *args)
 	}
+	return encoded, nil
+}
+
+func encodeTask(name string, args []byte) ([]byte, error) {
 	return encodeJSON(struct {
 		Task string          `json:"task"`
 		Args json.RawMessage `json:"args"`
-	}{name, encoded})
+	}{name, args})
 }
 
 // decodeTask returns a body's task name, and its arguments as JSON of any type but null.

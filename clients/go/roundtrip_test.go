@@ -1,0 +1,66 @@
+package conclave_test
+
+import (
+	"errors"
+	"fmt"
+	"math/big"
+	"net/netip"
+	"testing"
+	"time"
+
+	"conclave.example/conclave"
+)
+
+func errOfJob[Args any](args Args) error {
+	return errOf(conclave.NewTask[Args, none]("t", "q").Job(args))
+}
+
+// oneWay encodes as something that it cannot be decoded from.
+type oneWay struct{ N int }
+
+func (oneWay) MarshalJSON() ([]byte, error) { return []byte(`"one way"`), nil }
+
+func TestArgumentsThatWouldNotArriveAreRejected(t *testing.T) {
+	for want, err := range map[string]error{
+		"To has a string that is not UTF-8":     errOfJob(map[string][]*letter{"a": {{To: "é"[:1]}}}),
+		"an argument has a string that is not":  errOfJob(map[string]int{"\xff": 1}),
+		"struct { to string } has no exported":  errOfJob(struct{ to string }{"ann"}),
+		"errors.errorString has no exported":    errOfJob(map[string]any{"cause": errors.New("lost")}),
+		"big.Int has no exported field":         errOfJob(map[string]big.Int{"a": *big.NewInt(1)}),
+		"of type fmt.Stringer":                  errOfJob(struct{ V fmt.Stringer }{time.Second}),
+		"of type conclave_test.oneWay":          errOfJob(struct{ V oneWay }{}),
+		"embedded pointer to unexported struct": errOfJob(struct{ *letter }{&letter{}}),
+	} {
+		is(t, err, conclave.ErrInvalid)
+		contains(t, err, want)
+	}
+}
+
+func TestArgumentsThatArriveAreAccepted(t *testing.T) {
+	ok(t, errOfJob(struct {
+		Sent    time.Time
+		Sum     big.Int
+		Address netip.Addr
+		Bytes   []byte
+		Absent  fmt.Stringer
+		Unset   struct{ hidden int }
+		Skipped string `json:"-"`
+	}{Sent: time.Now(), Sum: *big.NewInt(1), Address: netip.IPv6Loopback(), Bytes: []byte{0xff}, Skipped: "\xff"}))
+}
+
+func TestFieldThatIsNotSentIsLoggedOnce(t *testing.T) {
+	ctx, name := begin(t)
+	type order struct {
+		Item  string
+		cache int `json:"-"`
+		count int
+	}
+	client, log := logging(t, shared.Config)
+	task := conclave.NewTask[order, none]("order", name)
+	must(task.Enqueue(ctx, client, order{Item: "ink", cache: 1}))(t)
+	equal(t, log.count("is not sent"), 0)
+	for range 2 {
+		must(task.Enqueue(ctx, client, order{Item: "ink", count: 1}))(t)
+	}
+	equal(t, log.count("field=conclave_test.order.count"), 1)
+}
