@@ -41,6 +41,16 @@ type explained struct{ error }
 
 func (e explained) Unwrap() error { return e.error }
 
+// wrapper is an error whose text lacks that of its cause.
+type wrapper struct{ cause error }
+
+func (w wrapper) Error() string { return "outer" }
+func (w wrapper) Unwrap() error { return w.cause }
+
+type garbled struct{}
+
+func (garbled) Error() string { panic("the error has no text") }
+
 func main() {
 	ttl := millis(os.Getenv("DRIVER_TTL_MS"))
 	client, err := conclave.Connect(conclave.Config{Session: conclave.SessionOptions{TTL: ttl}})
@@ -131,6 +141,8 @@ func (d *driver) run(ctx context.Context, id, verb string, arguments []string) (
 		worker.abort()
 		<-worker.done
 		return "", nil
+	case "result":
+		return d.result(ctx, number(name), millis(arguments[1]))
 	case "try":
 		return d.try(ctx, name, millis(arguments[1]))
 	case "fill":
@@ -156,6 +168,10 @@ func (d *driver) serve(ctx context.Context, c *command, queue string, jobs int) 
 		switch verb, argument, _ := strings.Cut(string(job.Body), " "); verb {
 		case "fail":
 			return errors.New("the job failed")
+		case "wrap":
+			return wrapper{errors.New("inner")}
+		case "garble":
+			return garbled{}
 		case "crash":
 			panic("the job crashed")
 		case "hang":
@@ -171,6 +187,16 @@ func (d *driver) serve(ctx context.Context, c *command, queue string, jobs int) 
 		job.SetResult([]byte("done"))
 		return nil
 	}, conclave.Concurrency(jobs), conclave.AbortOn(c.forced))
+}
+
+func (d *driver) result(ctx context.Context, job uint64, timeout time.Duration) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	result, err := d.client.Queue("").Result(ctx, job) // A number is unique in the cluster.
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, errors.New("WAIT_TIMEOUT")
+	}
+	return string(result), err
 }
 
 func (d *driver) try(ctx context.Context, name string, timeout time.Duration) (any, error) {
