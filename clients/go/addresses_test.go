@@ -46,3 +46,16 @@ func TestClientLeavesTheHungFirstAddressOfAName(t *testing.T) {
 	ok(t, lock.Unlock(ctx))
 	must(connect(t, config).Lock(ctx, name))(t)
 }
+
+func TestLockSurvivesANewAddressOfAName(t *testing.T) {
+	ctx, name := begin(t)
+	before, after := startProxy(t), startProxy(t)
+	_, port, _ := net.SplitHostPort(before.config.Endpoints[0])
+	config := conclave.Config{Endpoints: []string{"project_conclave_1.localhost:" + port}}
+	config.Session.TTL = testTimeout
+	zone.Store(config.Endpoints[0], before.config.Endpoints)
+	lock := must(connect(t, config).Lock(ctx, name))(t)
+	zone.Store(config.Endpoints[0], after.config.Endpoints)
+	before.disconnect()
+	ok(t, lock.Unlock(ctx))
+}

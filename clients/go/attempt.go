@@ -2,9 +2,6 @@ package conclave
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"reflect"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
@@ -30,54 +27,48 @@ type attempt struct {
 	isSettling atomic.Bool
 }
 
-// process runs the handler and reports its outcome.
+// process runs the handler and reports its outcome, or gives the job back. Until it has decided, the
+// job is a chore of its session.
 func (w *worker) process(job *Job) {
-	if w.stopped.Err() != nil {
+	s := job.queue.scope.fixed
+	if w.stopped.Err() != nil || s.life.Err() != nil {
 		w.note(job, job.release())
+		s.chores.add(-1)
 		w.settle(job)
 		return
 	}
+	s.chores.add(-1)
 	a := &attempt{worker: w, job: job, returned: make(chan struct{})}
-	a.ctx, a.cancel = within(w.handlers, job.queue.scope.fixed.life)
+	a.ctx, a.cancel = within(w.handlers, s.life)
 	defer a.cancel(nil)
 	supervision := time.AfterFunc(superviseAfter, a.supervise)
+	var failure *verdict
+	hasReturned := false
 	// Deferred so that the job also fails if the handler ends its goroutine.
-	failure := &exited
 	defer func() {
-		if panicked := recover(); panicked != nil {
-			failure = judgePanic(panicked)
-			w.log.Error("conclave: a handler panicked", "job", job.Number, "panic", fmt.Sprint(panicked), "stack", string(debug.Stack()))
+		if !hasReturned {
+			crashed := newCrash(recover())
+			if failure = judgeCrash(crashed); crashed.panicked != nil {
+				w.log.Error("conclave: a handler panicked", "job", job.Number, "panic", failure.error, "stack", string(debug.Stack()))
+			}
 		}
 		supervision.Stop()
 		close(a.returned)
-		if !a.isSettling.Swap(true) {
-			defer w.settle(job)
-		}
-		// A handler that was abandoned at the stop timeout still has its claim.
-		w.note(job, w.conclude(job, failure, context.Cause(a.ctx)))
+		a.report(failure)
 	}()
-	failure = judge(w.handler(a.ctx, job))
+	failure, hasReturned = judge(w.handler(a.ctx, job)), true
 }
 
-var exited = verdict{error: errors.New("the handler exited without returning")}
-
-func judgePanic(panicked any) *verdict {
-	return &verdict{error: fmt.Errorf("the handler panicked: %v", panicked)}
-}
-
-// judge returns what a handler's error means for its job; nil is success. The error's methods are
-// the application's and may panic, so the verdict holds only its text.
-func judge(err error) *verdict {
-	if err == nil {
-		return nil
-	} else if value := reflect.ValueOf(err); value.Kind() == reflect.Pointer && value.IsNil() {
-		return &verdict{error: fmt.Errorf("the handler returned a nil %T, which is not a nil error", err)}
+// report sends the outcome of a handler that has ended.
+func (a *attempt) report(failure *verdict) {
+	w, job, chores := a.worker, a.job, &a.job.queue.scope.fixed.chores
+	if !a.isSettling.Swap(true) {
+		defer w.settle(job)
 	}
-	given := &verdict{}
-	errors.As(err, &given)
-	judged := *given
-	judged.error = errors.New(err.Error())
-	return &judged
+	chores.add(1)
+	defer chores.add(-1)
+	// A handler that was abandoned at the stop timeout still has its claim.
+	w.note(job, w.conclude(job, failure, context.Cause(a.ctx)))
 }
 
 // ending is what a worker reports about an attempt.

@@ -28,7 +28,7 @@ func TestJobFailsAndIsLoggedHoweverItsHandlerEnds(t *testing.T) {
 	endings := map[string]func() error{
 		"out of paper":                 func() error { return errors.New("out of paper") },
 		"a nil *conclave_test.fragile": func() error { return (*fragile)(nil) },
-		"nil pointer dereference":      func() error { return fmt.Errorf("wrapped: %w", (*fragile)(nil)) },
+		"wrapped: <nil>":               func() error { return fmt.Errorf("wrapped: %w", (*fragile)(nil)) },
 		"invalid memory address":       func() error { return conclave.Permanent(&fragile{}) },
 		"panicked: <nil>":              func() error { panic((*fragile)(nil)) },
 		"exited without returning":     func() error { runtime.Goexit(); return nil },

@@ -54,6 +54,6 @@ func (b Barrier) Wait(ctx context.Context) (Passage, error) {
 		return pb.NewBarrierClient(r).Wait(ctx, &pb.WaitBarrierRequest{
 			Name: b.name, SessionId: s.id, Number: r.number, Parties: b.parties, Party: b.party, WaitMs: r.waitMs,
 		})
-	}, nil)
+	})
 	return Passage{response.GetGeneration(), response.GetIndex()}, err
 }

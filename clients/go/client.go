@@ -87,7 +87,8 @@ func Connect(config Config) (*Client, error) {
 }
 
 // Close closes all of the client's sessions, which releases what they hold, and then its
-// connections. If the cluster does not confirm within [Config.Timeout], the sessions expire.
+// connections. If the cluster does not confirm within [Config.Timeout], the sessions expire. Further
+// calls wait for the first. [Session.Close] tells what becomes of jobs.
 func (c *Client) Close() error { return c.close() }
 
 func (c *Client) shutDown() error {

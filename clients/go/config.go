@@ -30,6 +30,7 @@ type Config struct {
 	// Session configures the session that the client's own methods share.
 	Session SessionOptions
 	// Logger receives long waits, and failures that no call can return; the default is [slog.Default].
+	// If its handler panics, the record is dropped.
 	Logger *slog.Logger
 }
 
@@ -49,7 +50,7 @@ func (c *Config) complete() error {
 		return newError(ErrInvalid, "a password needs a user")
 	}
 	c.Timeout = cmp.Or(c.Timeout, 10*time.Second)
-	c.Logger = cmp.Or(c.Logger, slog.Default())
+	c.Logger = slog.New(shielded{cmp.Or(c.Logger, slog.Default()).Handler()})
 	return c.parseEndpoints()
 }
 

@@ -1,6 +1,9 @@
 package conclave
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestEndpointsHaveADefaultPort(t *testing.T) {
 	for endpoint, want := range map[string]string{
@@ -14,5 +17,11 @@ func TestEndpointsHaveADefaultPort(t *testing.T) {
 		if got != want {
 			t.Errorf("%q: got %q, want %q", endpoint, got, want)
 		}
+	}
+}
+
+func TestLongHostNameLeavesRoomForTheProcessID(t *testing.T) {
+	if got, want := processName(strings.Repeat("é", 200), 12), strings.Repeat("é", 126)+"/12"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

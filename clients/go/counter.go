@@ -93,6 +93,6 @@ func (c Counter) Wait(ctx context.Context, atLeast int64) (int64, error) {
 		return pb.NewCounterClient(r).Wait(ctx, &pb.WaitCounterRequest{
 			Name: c.name, SessionId: s.id, Number: r.number, AtLeast: atLeast, WaitMs: r.waitMs,
 		})
-	}, nil)
+	})
 	return response.GetValue(), err
 }

@@ -48,9 +48,12 @@ func (e Election) Campaign(ctx context.Context, value []byte) (*Leadership, erro
 
 // Lead runs an active/standby service. It calls serve whenever it is elected, with a context that
 // ends with ctx or the leadership. After a loss it waits for serve to return and campaigns again,
-// also through outages. If serve returns while it leads, Lead resigns and returns its error. It
-// returns nil when ctx ends.
+// also through outages. If serve returns while it leads, Lead resigns and returns its error. When
+// ctx ends, it waits for serve, resigns and returns nil.
 func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Context, *Leadership) error) error {
+	if serve == nil {
+		return newError(ErrInvalid, "Lead needs a function")
+	}
 	for ctx.Err() == nil {
 		l, err := e.Campaign(ctx, value)
 		if err == nil {

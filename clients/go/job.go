@@ -88,6 +88,8 @@ type verdict struct {
 	error
 	delay             *uint64
 	isDead, isSnoozed bool
+	// text is what the cluster keeps; see [judge].
+	text string
 }
 
 func (v *verdict) Unwrap() error { return v.error }
@@ -115,4 +117,4 @@ func Snooze(delay time.Duration) error {
 }
 
 // IsSnooze reports whether a handler's error snoozes its job, which is not a failure.
-func IsSnooze(err error) bool { return err != nil && judge(err).isSnoozed }
+func IsSnooze(err error) bool { return err != nil && verdictIn(err).isSnoozed }

@@ -67,6 +67,9 @@ func (sc scope) TryLock(ctx context.Context, name string, options ...LockOption)
 // starts goroutines that contend with each other, give their Lock calls ctx instead, or else their
 // waits are reported as a deadlock. They are granted either way.
 func (sc scope) WithLock(ctx context.Context, name string, work func(context.Context, *Lock) error, options ...LockOption) error {
+	if work == nil {
+		return newError(ErrInvalid, "WithLock needs a function")
+	}
 	lock, err := sc.Lock(ctx, name, options...)
 	if err != nil {
 		return err
@@ -86,7 +89,9 @@ type contention func(context.Context, subject, func(request, *grant) error) (*gr
 func acquire(ctx context.Context, name string, options []LockOption, contend contention) (*Lock, error) {
 	wanted := lockRequest{locks: []*pb.LockSpec{{Name: name}}}
 	for _, option := range options {
-		option(&wanted)
+		if option != nil {
+			option(&wanted)
+		}
 	}
 	if wanted.isReentrant && wanted.owner == "" {
 		return nil, newError("INVALID_OWNER", "a reentrant lock needs an owner")

@@ -3,6 +3,7 @@ package conclave_test
 import (
 	"context"
 	"errors"
+	"os"
 	"slices"
 	"strconv"
 	"sync"
@@ -264,4 +265,12 @@ func TestLongWaitIsLoggedWithTheHolder(t *testing.T) {
 	}
 	eventually(t, func() bool { return log.count("lock="+name) > 0 })
 	equal(t, log.count("holder_name=deployer"), 1)
+}
+
+func TestSessionIsNamedAfterItsProcess(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	must(client.Lock(ctx, name))(t)
+	held := must(pb.NewLockClient(client.Conn()).List(ctx, &pb.ListLocksRequest{Name: name}))(t).Locks[0]
+	equal(t, held.Holder.SessionName, must(os.Hostname())(t)+"/"+strconv.Itoa(os.Getpid()))
 }

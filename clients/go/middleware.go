@@ -27,13 +27,17 @@ type middleware struct {
 // Use adds middleware to the workers that the client and its sessions start from now on. The first
 // that is added runs outermost.
 func (c *Client) Use(wrap Middleware) {
-	c.changeMiddleware(func(m *middleware) { m.handlers = append(slices.Clip(m.handlers), wrap) })
+	if wrap != nil {
+		c.changeMiddleware(func(m *middleware) { m.handlers = append(slices.Clip(m.handlers), wrap) })
+	}
 }
 
 // UsePut adds middleware to the puts that the client and its sessions start from now on. The first
 // that is added runs outermost.
 func (c *Client) UsePut(wrap PutMiddleware) {
-	c.changeMiddleware(func(m *middleware) { m.puts = append(slices.Clip(m.puts), wrap) })
+	if wrap != nil {
+		c.changeMiddleware(func(m *middleware) { m.puts = append(slices.Clip(m.puts), wrap) })
+	}
 }
 
 func (c *Client) changeMiddleware(change func(*middleware)) {
@@ -47,13 +51,16 @@ func (c *Client) changeMiddleware(change func(*middleware)) {
 }
 
 // wrapHandler adds the middleware, and passes a job's trace context through it to the jobs that follow.
+// It returns nil if a middleware does.
 func (m *middleware) wrapHandler(handler Handler) Handler {
 	wrapped := Handler(func(ctx context.Context, job *Job) error {
 		job.trace = traceOf(ctx)
 		return handler(ctx, job)
 	})
 	for _, wrap := range slices.Backward(m.handlers) {
-		wrapped = wrap(wrapped)
+		if wrapped = wrap(wrapped); wrapped == nil {
+			return nil
+		}
 	}
 	return func(ctx context.Context, job *Job) error {
 		// This also hides the trace context of the call that started the worker.
@@ -74,7 +81,9 @@ func (m *middleware) put(ctx context.Context, q Queue, jobs []NewJob) ([]uint64,
 	}
 	put := PutFunc(q.put)
 	for _, wrap := range slices.Backward(m.puts) {
-		put = wrap(put)
+		if put = wrap(put); put == nil {
+			return nil, newError(ErrInvalid, "a middleware returned no function")
+		}
 	}
 	return put(ctx, named)
 }

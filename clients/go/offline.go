@@ -45,7 +45,7 @@ func offlineRun(ctx context.Context, handler Handler, job *Job) offline.Report[N
 func callOffline(ctx context.Context, handler Handler, job *Job) (failure *verdict, err error) {
 	defer func() {
 		if panicked := recover(); panicked != nil {
-			failure = judgePanic(panicked)
+			failure = judgeCrash(newCrash(panicked))
 			err = failure.error
 		}
 	}()

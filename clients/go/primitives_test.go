@@ -63,11 +63,23 @@ func TestStoppedStandbyWithdrawsItsCandidacy(t *testing.T) {
 	client := shared.Client(t)
 	must(client.Election(name).Campaign(ctx, nil))(t)
 	standing, stop := context.WithCancel(ctx)
-	led := spawn(func() error { return client.Election(name).Lead(standing, nil, nil) })
+	serve := func(context.Context, *conclave.Leadership) error { return errors.New("it leads") }
+	led := spawn(func() error { return client.Election(name).Lead(standing, nil, serve) })
 	awaitWaiters(t, ctx, client, name, 1)
 	stop()
 	ok(t, receive(t, led))
 	awaitWaiters(t, ctx, client, name, 0)
+}
+
+func TestStoppedLeaderResigns(t *testing.T) {
+	ctx, name := begin(t)
+	election := shared.Client(t).Election(name)
+	leading, stop := context.WithCancel(ctx)
+	ok(t, election.Lead(leading, nil, func(ctx context.Context, _ *conclave.Leadership) error {
+		stop()
+		return ctx.Err()
+	}))
+	eventually(t, func() bool { return must(election.Leader(ctx))(t) == nil })
 }
 
 func TestCounter(t *testing.T) {

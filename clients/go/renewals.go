@@ -29,7 +29,7 @@ func (s *Session) keepAlive(opened time.Duration) {
 	ended := make(chan renewal)
 	silent := map[*link]int{} // renewals in flight
 	next, late := opened+interval, lateMin
-	for s.life.Err() == nil {
+	for s.afterlife.Err() == nil {
 		if now() >= next {
 			l := s.client.members.pickOther(silent)
 			silent[l]++
@@ -37,13 +37,13 @@ func (s *Session) keepAlive(opened time.Duration) {
 			next, late = now()+late, min(2*late, lateMax)
 		}
 		select {
-		case <-s.life.Done():
+		case <-s.afterlife.Done():
 		case <-time.After(min(next-now(), s.remaining(), clockPoll)):
 		case r := <-ended:
 			if silent[r.link]--; silent[r.link] == 0 {
 				delete(silent, r.link)
 			}
-			if r.failure == nil && s.life.Err() == nil {
+			if r.failure == nil && s.afterlife.Err() == nil {
 				s.confirm(r.sent)
 				next, late = max(next, r.sent+interval), min(max(lateMin, 2*(now()-r.sent)), lateMax)
 				s.failedRenewal.Store(nil)
@@ -53,7 +53,7 @@ func (s *Session) keepAlive(opened time.Duration) {
 				// The failure counts only if no other renewal has succeeded meanwhile.
 				next = min(next, now()+max(lateMin/2, 20*time.Millisecond))
 				s.failedRenewal.Store(r.failure)
-				s.client.noteFailure(r.link, s.life, r.failure)
+				s.client.noteFailure(r.link, s.afterlife, r.failure)
 			}
 			r.link.release()
 		}
@@ -62,7 +62,7 @@ func (s *Session) keepAlive(opened time.Duration) {
 
 // renew passes the link on with its outcome, or releases it.
 func (s *Session) renew(l *link, limit time.Duration, ended chan<- renewal) {
-	ctx, cancel := context.WithTimeout(s.life, limit)
+	ctx, cancel := context.WithTimeout(s.afterlife, limit)
 	defer cancel()
 	r := renewal{link: l, sent: now()}
 	request := &pb.RenewSessionRequest{SessionId: s.id, Attachment: attachment}
@@ -72,7 +72,7 @@ func (s *Session) renew(l *link, limit time.Duration, ended chan<- renewal) {
 	}
 	select {
 	case ended <- r:
-	case <-s.life.Done():
+	case <-s.afterlife.Done():
 		l.release()
 	}
 }

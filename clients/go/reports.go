@@ -4,16 +4,12 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
 	pb "conclave.example/conclave/conclavepb"
 )
 
-// The sizes that the cluster stores.
-const (
-	errorBytesMax  = 1024
-	resultBytesMax = 64 << 10
-)
+// resultBytesMax is the size of the largest result that the cluster stores.
+const resultBytesMax = 64 << 10
 
 // complete acknowledges the job, with its result and the jobs that follow it.
 func (j *Job) complete() error {
@@ -92,10 +88,7 @@ func (j *Job) fail(v *verdict) error {
 		snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: *v.delay}
 		return j.report(context.Background(), &pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, featureResults)
 	}
-	// Invalid UTF-8 could not be sent, which would leave the job claimed.
-	text := v.Error()
-	text = strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "?")
-	nack := &pb.JobNack{Claim: j.claim, Error: text, DelayMs: v.delay, Dead: v.isDead}
+	nack := &pb.JobNack{Claim: j.claim, Error: v.text, DelayMs: v.delay, Dead: v.isDead}
 	return j.report(context.Background(), &pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}}, featureBasic)
 }
 

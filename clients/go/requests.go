@@ -72,15 +72,15 @@ type request struct {
 
 // begin waits for room for a request that does not wait in the cluster.
 func (s *Session) begin(ctx context.Context, lane lane) (request, error) {
-	slot := s.room.calls
+	slot, life := s.room.calls, s.life
 	if lane == laneReleases {
-		slot = s.room.releases
+		slot, life = s.room.releases, s.afterlife
 	}
-	if err := s.occupy(ctx, slot); err != nil {
+	if err := s.occupy(ctx, life, slot); err != nil {
 		return request{}, err
 	}
 	r := s.number(slot)
-	r.lane = lane
+	r.lane, r.life = lane, life
 	return r, nil
 }
 
@@ -100,7 +100,7 @@ func (s *Session) number(slot slots) request {
 
 // releasing returns the request for the calls that clean up after it.
 func (r request) releasing() request {
-	r.waits, r.lane = false, laneReleases
+	r.waits, r.lane, r.life = false, laneReleases, r.session.afterlife
 	return r
 }
 
@@ -148,13 +148,13 @@ func executeIn[T any](ctx context.Context, sc scope, lane lane, call func(reques
 }
 
 // await is like execute for a call that waits in the cluster. If the call fails while it may still
-// wait, it is withdrawn. An outcome that was already decided is returned, or passed to undo if it
-// arrives too late for that.
-func await[T any](ctx context.Context, s *Session, wanted subject, call func(context.Context, request) (T, error), undo func(T)) (T, error) {
-	return waitFor(ctx, s, wanted, func(r request) (T, error) { return awaitRequest(ctx, r, call, undo) })
+// wait, it is withdrawn, and an outcome that was already decided is returned. A take waits for that
+// outcome as long as its session lasts, since it may hold claims.
+func await[T any](ctx context.Context, s *Session, wanted subject, call func(context.Context, request) (T, error)) (T, error) {
+	return waitFor(ctx, s, wanted, func(r request) (T, error) { return awaitRequest(ctx, r, wanted.kind == kindQueue, call) })
 }
 
-func awaitRequest[T any](ctx context.Context, r request, call func(context.Context, request) (T, error), undo func(T)) (T, error) {
+func awaitRequest[T any](ctx context.Context, r request, isTake bool, call func(context.Context, request) (T, error)) (T, error) {
 	response, err := call(ctx, r)
 	if !MayHaveApplied(err) {
 		r.finish(err)
@@ -164,8 +164,7 @@ func awaitRequest[T any](ctx context.Context, r request, call func(context.Conte
 		response T
 		err      error
 	}
-	outcomes, left := make(chan outcome), make(chan struct{})
-	defer close(left)
+	outcomes := make(chan outcome, 1)
 	go func() {
 		var o outcome
 		r := r.releasing()
@@ -173,14 +172,12 @@ func awaitRequest[T any](ctx context.Context, r request, call func(context.Conte
 			o.response, o.err = call(context.Background(), r)
 		}
 		r.finish(o.err)
-		select {
-		case outcomes <- o:
-		case <-left:
-			if o.err == nil && undo != nil {
-				undo(o.response)
-			}
-		}
+		outcomes <- o
 	}()
+	var expired <-chan time.Time
+	if !isTake {
+		expired = time.After(r.client.cleanupWait())
+	}
 	select {
 	case o := <-outcomes:
 		if o.err == nil {
@@ -188,7 +185,7 @@ func awaitRequest[T any](ctx context.Context, r request, call func(context.Conte
 		} else if errors.Is(o.err, errCancelled) {
 			err = withoutEffect(err)
 		}
-	case <-time.After(r.client.cleanupWait()):
+	case <-expired:
 	}
 	return response, err
 }

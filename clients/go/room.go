@@ -104,7 +104,7 @@ func (r *room) join(to subject) (front slots, leave func()) {
 }
 
 // occupy waits for a slot.
-func (s *Session) occupy(ctx context.Context, from slots) error {
+func (s *Session) occupy(ctx, life context.Context, from slots) error {
 	if from.tryTake() {
 		return nil
 	}
@@ -112,9 +112,9 @@ func (s *Session) occupy(ctx context.Context, from slots) error {
 	case from <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-	case <-s.life.Done():
+	case <-life.Done():
 	}
-	return s.client.explain(endedBy(ctx, s.life, false), nil)
+	return s.client.explain(endedBy(ctx, life, false), nil)
 }
 
 // waitFor makes a call that waits in the cluster, once there is room for it. Until then it repeats
@@ -128,7 +128,7 @@ func waitFor[T any](ctx context.Context, s *Session, wanted subject, call func(r
 	if wanted.isOrdered() && (len(room.waits) >= lineThreshold || room.inLine.Load() > 0) {
 		front, leave := room.join(wanted)
 		defer leave()
-		if err := s.occupy(ctx, front); err != nil {
+		if err := s.occupy(ctx, s.life, front); err != nil {
 			return none, err
 		}
 		defer func() { <-front }()

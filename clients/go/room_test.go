@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	"conclave.example/conclave"
 	pb "conclave.example/conclave/conclavepb"
@@ -36,6 +37,9 @@ func TestWaitersForOneLockDoNotBlockItsRelease(t *testing.T) {
 		return must(pb.NewLockClient(client.Conn()).List(ctx, &pb.ListLocksRequest{Name: name}))(t).Locks[0].WaitersTotal > 1024
 	})
 	must(client.Lock(ctx, "other"))(t)
+	short, cancel := context.WithTimeout(ctx, 50*time.Millisecond) // This wait queues in the client.
+	defer cancel()
+	is(t, errOf(client.Lock(short, name)), context.DeadlineExceeded)
 	ok(t, lock.Unlock(ctx))
 	ok(t, receive(t, granted))
 }

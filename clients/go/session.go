@@ -1,9 +1,12 @@
 package conclave
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
+	"os"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,12 +17,14 @@ import (
 // attachment identifies the process that opened a session. This client never takes one over.
 const attachment = 1
 
+const sessionNameBytesMax = 256
+
 // SessionOptions configures a session.
 type SessionOptions struct {
 	// TTL is how long the cluster keeps the session without a renewal: 500 ms to 24 h, by default
 	// 10 s. Below 3 s, a session may not survive the election of a new leader.
 	TTL time.Duration
-	// Name and Metadata are shown in listings.
+	// Name and Metadata are shown in listings. The default name is HOST/PID.
 	Name     string
 	Metadata map[string]string
 }
@@ -31,11 +36,16 @@ type Session struct {
 	id       int64
 	ttl      time.Duration
 	deadline atomic.Int64 // on the clock of now
-	life     context.Context
-	end      context.CancelCauseFunc
-	room     *room
-	puts     *merger[mergedJob, *pb.PutJobsResponse]
-	acks     *merger[*pb.JobResult, *pb.FinishJobsResponse]
+	// afterlife bounds renewals and releases. It outlasts life only while Close waits for the chores.
+	life, afterlife context.Context
+	// retire ends life, and end ends both.
+	retire, end context.CancelCauseFunc
+	// chores counts what would cost a job an attempt if the session closed now: the takes in flight, the
+	// jobs that have not started, and the outcomes that are being reported.
+	chores tally
+	room   *room
+	puts   *merger[mergedJob, *pb.PutJobsResponse]
+	acks   *merger[*pb.JobResult, *pb.FinishJobsResponse]
 	// failedRenewal is the last failure since a renewal was confirmed.
 	failedRenewal atomic.Pointer[Error]
 
@@ -58,6 +68,10 @@ func (c *Client) newSession(ctx context.Context, conn caller, options SessionOpt
 	} else if c.isClosed() {
 		return nil, errClosed()
 	}
+	if options.Name == "" {
+		host, _ := os.Hostname()
+		options.Name = processName(cmp.Or(host, "unknown"), os.Getpid())
+	}
 	s, sent, err := openSession(ctx, conn, options)
 	if err != nil {
 		return nil, err
@@ -65,14 +79,21 @@ func (c *Client) newSession(ctx context.Context, conn caller, options SessionOpt
 	s.scope, s.room = scope{client: c, fixed: s}, newRoom()
 	s.puts, s.acks = newPutMerger(s), newAckMerger(s)
 	s.confirm(sent)
-	life, end := context.WithCancelCause(c.life)
-	s.life, s.end = &checked{life, s.checkDeadline}, end
+	afterlife, end := context.WithCancelCause(c.life)
+	life, retire := context.WithCancelCause(afterlife)
+	s.life, s.retire = &checked{life, s.checkDeadline}, retire
+	s.afterlife, s.end = &checked{afterlife, s.checkDeadline}, end
 	if !c.track(s) {
 		return nil, errors.Join(errClosed(), s.Close(ctx))
 	}
 	go s.keepAlive(sent)
 	go s.watch()
 	return s, nil
+}
+
+func processName(host string, pid int) string {
+	suffix := "/" + strconv.Itoa(pid)
+	return cut(host, sessionNameBytesMax-len(suffix)) + suffix
 }
 
 // openSession returns a new session, and a time from which the cluster keeps it for its TTL.
@@ -110,21 +131,32 @@ func (s *Session) Context() context.Context { return s.life }
 
 // Close ends the session's contexts, and then releases everything that it holds. If the cluster
 // does not confirm, the session expires after its TTL. Closing a lost session does nothing.
-// Like [Lock.Unlock], it is completed even if ctx has ended.
+// Like [Lock.Unlock], it is completed even if ctx has ended, and further calls wait for it too.
+//
+// Jobs that its workers have claimed and not started are given back without using an attempt, and
+// handlers that have returned are reported. A job whose handler still runs loses its attempt.
 func (s *Session) Close(ctx context.Context) error {
 	s.closing.Do(func() {
 		s.closed = func(context.Context) error { return nil }
 		if s.life.Err() == nil {
-			s.end(newError(ErrSessionClosed, "the session was closed"))
-			s.closed = s.client.background(s.sendClose)
+			s.retire(newError(ErrSessionClosed, "the session was closed"))
+			s.closed = s.client.background(s.shutDown)
 		}
 	})
 	return s.closed(ctx)
 }
 
-func (s *Session) sendClose() error {
+// shutDown gives the chores up to half of [Config.Timeout], and the closing the rest.
+func (s *Session) shutDown() error {
+	conn, started := s.client.control(), time.Now()
+	select {
+	case <-s.chores.zero():
+	case <-time.After(conn.timeout / 2):
+	}
+	s.end(context.Cause(s.life))
+	conn.timeout -= min(time.Since(started), conn.timeout/2)
 	request := &pb.CloseSessionRequest{SessionId: s.id, Attachment: attachment}
-	_, err := pb.NewSessionClient(s.client.control()).Close(context.Background(), request)
+	_, err := pb.NewSessionClient(conn).Close(context.Background(), request)
 	if errors.Is(err, ErrSessionLost) {
 		return nil
 	}
@@ -152,8 +184,9 @@ func (s *Session) checkDeadline() {
 
 // noteError ends the session if the cluster's response err says that it has ended.
 func (s *Session) noteError(err error) {
-	// An interrupted call may carry the loss of another session, whose context it was given.
-	if failure, ok := err.(*Error); ok && failure.Is(ErrSessionLost) && failure.cause == nil {
+	// An interrupted call may carry the loss of another session, whose context it was given. One
+	// that Close has ended must not end the chores.
+	if failure, ok := err.(*Error); ok && failure.Is(ErrSessionLost) && failure.cause == nil && s.life.Err() == nil {
 		s.end(newError(failure.Reason, "%s", failure.Message))
 	}
 }

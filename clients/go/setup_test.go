@@ -35,6 +35,7 @@ func TestMain(m *testing.M) {
 	for _, name := range []string{"NAMESPACE", "USER", "AUTH_JWT_TOKEN", "CACERT", "CERT", "KEY"} {
 		os.Unsetenv("CONCLAVE_" + name)
 	}
+	os.Setenv("NO_PROXY", "*") // Some tests make up host names.
 	os.Setenv("CONCLAVE_ENDPOINTS", strings.Join(shared.Config.Endpoints, ","))
 	slog.SetDefault(slog.New(slog.DiscardHandler))
 	m.Run()

@@ -22,7 +22,8 @@ const (
 )
 
 // Handler processes a job. If it returns nil, the job is done. If it returns an error or panics, the
-// job is retried after its backoff; see also [Permanent], [RetryAfter] and [Snooze].
+// job is retried after its backoff; see also [Permanent], [RetryAfter] and [Snooze]. The job keeps the
+// error's text, the place of a panic, and the causes that the text lacks, in up to 1,024 bytes.
 //
 // ctx ends when the claim does: the job was cancelled, its attempt timed out, or the session was
 // lost. [context.Cause] tells which. A job may run more than once, so make its effects idempotent.
@@ -62,7 +63,7 @@ type worker struct {
 
 	stopped  context.Context // ends when no more jobs are taken
 	stop     context.CancelFunc
-	fenced   atomic.Pointer[error] // the failure of the queue's guard
+	failure  atomic.Pointer[error] // why the worker stopped by itself
 	handlers context.Context       // ends at the stop timeout
 	overdue  context.Context       // ends abortWait later
 	claims   *claims
@@ -70,22 +71,28 @@ type worker struct {
 	// abandoned for each such handler.
 	busy, abandoned slots
 	// unsettled counts the attempts that Work waits for.
-	unsettled      sync.WaitGroup
-	unsettledCount atomic.Int64 // for the log
+	unsettled tally
 }
 
 // Work claims jobs and runs handler for each. When ctx ends, it stops claiming, waits for the
 // handlers that are not abandoned and returns nil. A [Client]'s worker continues through outages in a
 // new session; a [Session]'s fails with [ErrSessionLost]. Both fail if the cluster rejects them for good.
+//
+// Before it returns, it gives back the jobs that it claimed and did not start, which uses no attempt. It
+// waits for a take in flight for up to [Config.Timeout], unless [StopTimeout] or [AbortOn] ends that.
 func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption) error {
 	w := &worker{queue: q, handler: handler, log: q.scope.client.config.Logger.With("queue", q.name), concurrency: 1}
 	for _, option := range options {
-		option(w)
+		if option != nil {
+			option(w)
+		}
 	}
 	if handler == nil || w.concurrency < 1 || w.heartbeat < 0 {
 		return newError(ErrInvalid, "a worker needs a handler, a concurrency of at least 1, and no negative timeout")
 	}
-	w.handler = q.scope.client.middleware.Load().wrapHandler(handler)
+	if w.handler = q.scope.client.middleware.Load().wrapHandler(handler); w.handler == nil {
+		return newError(ErrInvalid, "a middleware returned no handler")
+	}
 	w.stopped, w.stop = context.WithCancel(ctx)
 	// Handlers run concurrently, so they are not one party to a deadlock.
 	handlers, abort := context.WithCancelCause(unnested{context.WithoutCancel(ctx)})
@@ -96,13 +103,20 @@ func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption)
 	go w.claims.run(handlers)
 	go w.abortWhenDue(abort)
 
-	err := w.claimJobs()
-	w.stop()
-	w.drain()
-	if fenced := w.fenced.Load(); fenced != nil {
-		return *fenced
+	claimed := make(chan struct{})
+	go func() {
+		defer close(claimed)
+		defer w.stop()
+		if err := w.claimJobs(); err != nil {
+			w.failure.CompareAndSwap(nil, &err)
+		}
+	}()
+	<-w.stopped.Done()
+	w.drain(claimed)
+	if failure := w.failure.Load(); failure != nil {
+		return *failure
 	}
-	return err
+	return nil
 }
 
 // abortWhenDue ends the handlers' contexts at the stop timeout, or with the context of [AbortOn].
@@ -120,38 +134,41 @@ func (w *worker) abortWhenDue(abort context.CancelCauseFunc) {
 	abort(newError(ErrWorkerStopped, "the worker was stopped"))
 }
 
-// drain waits until all attempts are settled, but only briefly after the stop timeout.
-func (w *worker) drain() {
-	settled := make(chan struct{})
-	go func() {
-		w.unsettled.Wait()
-		close(settled)
-	}()
+// drain waits until the last take has ended, which closes claimed, and until all attempts are settled.
+// After the stop timeout it waits only briefly.
+func (w *worker) drain(claimed <-chan struct{}) {
+	client := w.queue.scope.client
+	expired, expire := context.WithCancel(context.Background())
+	defer expire()
+	defer context.AfterFunc(w.overdue, func() { time.AfterFunc(client.cleanupWait(), expire) })()
+	// Otherwise an idle worker would wait out an outage for as long as its session lasts.
+	taking, cancel := context.WithTimeout(expired, max(client.config.Timeout, cleanupWait))
+	defer cancel()
 	select {
-	case <-settled:
-		return
-	case <-w.overdue.Done():
+	case <-claimed:
+	case <-taking.Done():
+		w.log.Warn("conclave: the worker stops before the cluster has confirmed the end of its take")
 	}
 	select {
-	case <-settled:
-	case <-time.After(w.queue.scope.client.cleanupWait()):
-		w.log.Warn("conclave: the worker stops before the cluster has confirmed all outcomes", "jobs", w.unsettledCount.Load())
+	case <-w.unsettled.zero():
+	case <-expired.Done():
+	}
+	if jobs := w.unsettled.add(0); jobs > 0 {
+		w.log.Warn("conclave: the worker stops before the cluster has confirmed all outcomes", "jobs", jobs)
 	}
 }
 
 // start runs a job in a slot that was reserved.
 func (w *worker) start(job *Job) {
 	job.freeSlot = sync.OnceFunc(func() { <-w.busy })
-	w.unsettled.Add(1)
-	w.unsettledCount.Add(1)
+	w.unsettled.add(1)
 	go w.process(job)
 }
 
 // settle ends the worker's wait for an attempt.
 func (w *worker) settle(job *Job) {
 	job.freeSlot()
-	w.unsettledCount.Add(-1)
-	w.unsettled.Done()
+	w.unsettled.add(-1)
 }
 
 func (w *worker) claimJobs() error {
@@ -212,11 +229,10 @@ func (w *worker) take(free int) ([]*Job, error) {
 		}
 		return jobs, err
 	}
-	return await(w.stopped, s, subject{kind: kindQueue, name: q.name}, call, func(jobs []*Job) {
-		for _, job := range jobs {
-			w.note(job, job.release())
-		}
-	})
+	s.chores.add(1)
+	jobs, err := await(w.stopped, s, subject{kind: kindQueue, name: q.name}, call)
+	s.chores.add(len(jobs) - 1)
+	return jobs, err
 }
 
 // conclude reports a handler's outcome. ended is why its context ended, if it did.
@@ -238,12 +254,12 @@ func (w *worker) conclude(job *Job, failure *verdict, ended error) error {
 		return err
 	case errors.Is(err, ErrNotHolder):
 		// Every further job would run, fail the guard and lose an attempt.
-		w.fenced.Store(&err)
+		w.failure.Store(&err)
 		w.stop()
 		return job.release()
 	}
 	// A retry would be rejected in the same way, and the job must not stay claimed.
-	return w.fail(job, &verdict{error: err})
+	return w.fail(job, judge(err))
 }
 
 // isClaimOver reports whether the cause of a handler's context also ended its claim.
@@ -260,7 +276,7 @@ func (w *worker) fail(job *Job, failure *verdict) error {
 func (w *worker) complete(job *Job) error {
 	err := job.complete()
 	for errors.Is(err, ErrQueueFull) {
-		if !sleep(w.stopped, min(retryPause, cmp.Or(w.heartbeat/3, retryPause))) {
+		if !w.awaitRoom(job) {
 			return job.release()
 		}
 		if err = job.Heartbeat(context.Background()); err == nil {
@@ -268,6 +284,13 @@ func (w *worker) complete(job *Job) error {
 		}
 	}
 	return err
+}
+
+// awaitRoom pauses, and reports whether both the worker and the job's session go on.
+func (w *worker) awaitRoom(job *Job) bool {
+	ctx, cancel := within(w.stopped, job.queue.scope.fixed.life)
+	defer cancel(nil)
+	return sleep(ctx, min(retryPause, cmp.Or(w.heartbeat/3, retryPause)))
 }
 
 func (w *worker) note(job *Job, err error) {
