@@ -112,6 +112,64 @@ def test_arguments_that_do_not_fit_are_not_enqueued(app: App, client: Client, na
     assert client.queue(name).stats().ready == 0
 
 
+@dataclass
+class Gift(Line):
+    note: str
+
+
+@dataclass(eq=False)
+class Doubled:
+    cents: int
+
+    def __post_init__(self) -> None:
+        self.cents *= 2
+
+
+class Order(pydantic.BaseModel):
+    coupon: str = pydantic.Field("", exclude=True)
+
+
+def echoing(app: App, kind: object) -> Any:
+    def echo(value: Any) -> None: ...
+
+    echo.__annotations__["value"] = kind
+    return app.task(echo)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "message"),
+    [
+        (list[float | None], [1.5, float("nan")], "float would arrive changed"),
+        (dict[int, list[str]], {1: [b"ann"]}, "Expected `str`, got `bytes`"),
+        (bytes, "abcd", "Expected `bytes`, got `str`"),
+        (list[Line], [Gift(Decimal(1), Color.RED, "hi")], "Gift would arrive without .*'note'"),
+        (Doubled, Doubled(1), "int would arrive changed"),
+        (Order, Order(coupon="free"), "str would arrive changed"),
+    ],
+)
+def test_an_argument_that_would_lose_something_is_rejected(
+    kind: object, value: object, message: str
+) -> None:
+    with pytest.raises(TypeError, match=f"argument 'value': .*{message}"):
+        echoing(App(), kind).job(value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (list[int], (1, 2)),
+        (Line, {"price": "0.1", "color": "red"}),
+        (dict[UUID, Path], {str(UUID(int=1)): "a"}),
+        (str, UUID(int=1)),
+        (Decimal, 0.1),
+        (dict, {1: float("nan"), "b": b"x", "c": datetime(2030, 1, 1)}),
+        (None, None),
+    ],
+)
+def test_an_argument_may_be_converted_to_its_annotation(kind: object, value: object) -> None:
+    echoing(App(), kind).job(value)
+
+
 def test_a_bad_job_is_dead_at_once_and_the_worker_continues(
     app: App, cluster: Cluster, client: Client, name: str
 ) -> None:
@@ -188,8 +246,8 @@ def test_a_task_fails_snoozes_or_gives_up(app: App, client: Client, name: str) -
     snoozed, hopeless, always = map(flaky.enqueue, ["snooze", "permanent", "always"])
     until(lambda: app.work(drain=True) or len(attempts) == 7)  # type: ignore[func-returns-value]
     assert snoozed.get(timeout=0) == 2
-    assert error_of(hopeless).endswith("is dead: no such customer")
-    assert error_of(always).endswith("is dead: OSError: try again")
+    assert "is dead: no such customer\n  at " in error_of(hopeless)
+    assert "is dead: OSError: try again\n  at " in error_of(always)
     with pytest.raises(LookupError):
         flaky("directly")
 

@@ -15,6 +15,8 @@ from contextlib import suppress
 from typing import NamedTuple, Protocol
 
 from . import _spans
+from ._error_text import describe as describe
+from ._error_text import explain
 from ._jobs import GivenBack, Job
 from ._tasks import log
 from ._threads import Callback, Threads
@@ -79,7 +81,8 @@ class ThreadHandlers:
                 outcome = self._outcomes.raised(job, error)
             return lambda: report(outcome)
 
-        self._threads.submit(run)
+        # Threads are reused, and a job must not see the context variables of an earlier one.
+        self._threads.submit(lambda: contextvars.Context().run(run))
 
     def interrupt(self, job: Job) -> None:
         pass
@@ -188,21 +191,12 @@ class _Outcomes:
 
     def raised(self, job: Job, error: BaseException) -> Outcome:
         # A broken log handler must not keep the job claimed.
-        with suppress(Exception):
+        with suppress(BaseException):
             if isinstance(error, Permanent):
                 log.error("%s is dead: %r", repr(job), str(error), exc_info=error.__cause__)
             elif not isinstance(error, GivenBack):
                 log.warning("%s failed", repr(job), exc_info=error)
-        return Outcome(error=describe(error), is_permanent=isinstance(error, Permanent))
-
-
-def describe(error: BaseException) -> str:
-    try:
-        if type(error) is Permanent and str(error):
-            return str(error)
-        return f"{type(error).__name__}: {error}"
-    except Exception:
-        return type(error).__name__
+        return Outcome(error=explain(error), is_permanent=isinstance(error, Permanent))
 
 
 def _is_from_signal(error: BaseException) -> bool:

@@ -8,7 +8,7 @@ from opentelemetry.trace import Link, Span, SpanContext, SpanKind, StatusCode, T
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from . import _spans
-from ._handlers import describe
+from ._error_text import describe
 from ._jobs import Job, NewJob
 from ._tracing import PARENT, STATE, TraceContext, trace_of
 from .errors import Error
@@ -125,7 +125,7 @@ def _record(span: Span, error: BaseException) -> None:
     reason = error.reason if isinstance(error, Error) else ""
     _fail(span, reason or type(error).__qualname__, describe(error))
     # An exception that cannot be printed must not be replaced with another.
-    with suppress(Exception):
+    with suppress(BaseException):
         span.record_exception(error)
 
 

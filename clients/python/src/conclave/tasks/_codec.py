@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from .._task_format import Call, check_size
+from ._round_trip import is_typed, losses
 
 Decoder = msgspec.json.Decoder[Any]
 # What msgspec raises for a value that does not fit.
@@ -53,8 +54,7 @@ class Codec:
         named = self.bind(args, kwargs)
         encoded = {name: self._encode(name, value) for name, value in named.items()}
         for name, value in encoded.items():
-            if isinstance(self._decode(name, value), str) and isinstance(named[name], bytes):
-                raise self._error(f"argument {name!r}: Expected `str`, got `bytes`")
+            self._check_round_trip(name, named[name], self._decode(name, value))
         return check_size(self._name, _encoder.encode(Call(self._name, encoded)))
 
     def decode_arguments(self, call: Call) -> dict[str, object]:
@@ -81,7 +81,7 @@ class Codec:
         if self._decoder(name).type is Any:
             # Without a type, a date or an object would arrive as a string or a dict.
             try:
-                json.dumps(value, allow_nan=False)
+                _plain_encoder.encode(value)
             except _MISFITS as error:
                 raise self._error(
                     f"argument {name!r} is not JSON, and has no type: {error}"
@@ -97,6 +97,11 @@ class Codec:
             return decoder.decode(value)
         except _MISFITS as error:
             raise self._error(f"argument {name!r}: {error}") from None
+
+    def _check_round_trip(self, name: str, sent: object, received: object) -> None:
+        loss = next(losses(sent, received), None)
+        if loss and (isinstance(sent, bytes) or is_typed(self._decoder(name).type)):
+            raise self._error(f"argument {name!r}: {loss}")
 
     def _decoder(self, name: str) -> Decoder:
         return self._decoders.get(name) or self._decoders[self._keywords or name]
@@ -164,4 +169,5 @@ def _decode_other(kind: Any, value: object) -> object:
     return value
 
 
+_plain_encoder = json.JSONEncoder(allow_nan=False)
 _encoder = msgspec.json.Encoder(enc_hook=_encode_other)
