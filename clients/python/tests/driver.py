@@ -13,6 +13,11 @@ class Crash(BaseException):
     pass
 
 
+class Garbled(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError("this error has no text")
+
+
 class Driver:
     def __init__(self, client: aio.Client) -> None:
         self.client = client
@@ -62,6 +67,8 @@ class Driver:
                 return await self.try_lock(name, int(millis) / 1000)
             case ["fill", name, size]:
                 return await self.client.queue(name).put(bytes(int(size)))
+            case ["result", number, millis]:
+                return await self.result(int(number), int(millis) / 1000)
             case ["lead", name]:
                 await self.client.election(name).lead(self.term)
             case ["nest", outer, inner, counter]:
@@ -116,6 +123,13 @@ class Driver:
                 await self.count(f"{job.queue}-ended")
             case [b"crash"]:
                 raise Crash
+            case [b"wrap"]:
+                try:
+                    raise ValueError("inner")
+                except ValueError as cause:
+                    raise RuntimeError("outer") from cause
+            case [b"garble"]:
+                raise Garbled
             case [b"hang"]:
                 while True:
                     with suppress(asyncio.CancelledError):
@@ -123,6 +137,13 @@ class Driver:
             case _:
                 raise ValueError("the job failed")
         return None
+
+    async def result(self, number: int, wait: float) -> str:
+        try:
+            # Jobs are numbered across queues.
+            return (await self.client.queue("any").result(number, wait=wait)).decode()
+        except conclave.WaitTimeout as error:
+            raise conclave.Error(str(error), "WAIT_TIMEOUT") from error
 
     async def try_lock(self, name: str, timeout: float) -> int:
         with aio.deadline(timeout):
@@ -148,8 +169,10 @@ def describe(loss: conclave.Loss | None) -> str:
 
 async def main() -> None:
     async with aio.connect(ttl=int(os.environ["DRIVER_TTL_MS"]) / 1000) as client:
-        driver = Driver(client)
-        while words := (await asyncio.to_thread(sys.stdin.readline)).split():
+        driver, lines = Driver(client), asyncio.StreamReader()
+        protocol = asyncio.StreamReaderProtocol(lines)
+        await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, sys.stdin)
+        while words := (await lines.readline()).decode().split():
             driver.commands[words[0]] = asyncio.create_task(driver.reply(*words))
     # `asyncio.run` would wait for the handlers that hang.
     os._exit(0)

@@ -1,9 +1,10 @@
-"""Times as `timedelta`s and files as paths."""
+"""Times as `timedelta`s, files as paths, and wrong arguments."""
 
 import asyncio
 import threading
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 from harness import WAIT, post
@@ -89,3 +90,20 @@ def test_files_may_be_paths(tmp_path: Path) -> None:
             assert client.timestamp()
         with pytest.raises(InvalidArgument, match=f"cannot load {tmp_path / 'missing'}: "):
             cluster.connect(token_file=tmp_path / "missing")
+
+
+def test_an_empty_owner_is_like_none(client: Client, name: str) -> None:
+    with client.lock(name, owner=""), pytest.raises(WaitTimeout):
+        client.lock(name, owner="", wait=0).acquire()
+    with pytest.raises(InvalidArgument, match="needs an owner"):
+        client.lock(name, owner="", reentrant=True)
+
+
+def test_wrong_types_change_nothing(client: Client, name: str) -> None:
+    untyped: Any = client
+    client.counter(name).set(5)
+    with pytest.raises(TypeError):
+        untyped.counter(name).set(None)
+    with pytest.raises(TypeError):
+        untyped.lock(name, owner=0)
+    assert client.counter(name).get() == 5

@@ -5,7 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable
 
 import pytest
-from harness import WAIT, contenders, run, until
+from harness import WAIT, Proxy, contenders, run, until
 
 import conclave
 from conclave import Client, aio
@@ -91,9 +91,44 @@ def test_waits_without_a_slot_time_out(cluster: Cluster, name: str) -> None:
             client.lock(name, shared=True, wait=0.1).acquire(),
             client.barrier(name, 2).wait(wait=0.1),
         ):
-            with pytest.raises(conclave.WaitTimeout):
+            with pytest.raises(conclave.WaitTimeout) as raised:
                 await wait
+            assert raised.value.reason == "WAIT_TIMED_OUT"
 
+    with_all_slots_taken(cluster, name, test)
+
+
+def test_a_wait_that_gets_no_turn_to_try_keeps_its_deadline(cluster: Cluster, name: str) -> None:
+    async def main(proxy: Proxy) -> None:
+        async with aio.connect(proxy.endpoint, max_waits=1, timeout=600) as client:
+            queue = client.queue(name)
+            number = await queue.put("x", keep_result=60)
+            proxy.reject.add(b"/v1/queue/wait")
+            others = [asyncio.create_task(queue.result(number)) for _ in range(100)]
+            await asyncio.sleep(0)
+            with pytest.raises(conclave.WaitTimeout):
+                await asyncio.wait_for(queue.result(number, wait=0.1), WAIT)
+            for other in others:
+                other.cancel()
+            await asyncio.wait(others)
+
+    with Proxy(cluster.endpoints[0]) as proxy:
+        asyncio.run(main(proxy))
+
+
+@pytest.mark.parametrize("limit", ["VISIT", "ARRIVALS_MAX"])
+def test_a_queued_party_keeps_its_deadline(
+    cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    async def test(client: aio.Client) -> None:
+        barrier = client.barrier(name, 3)
+        patient = asyncio.create_task(barrier.wait())
+        await asyncio.sleep(0)
+        with pytest.raises(conclave.WaitTimeout):
+            await barrier.wait(wait=0.1)
+        patient.cancel()
+
+    monkeypatch.setattr(f"conclave._waits.{limit}", 600 if limit == "VISIT" else 1)
     with_all_slots_taken(cluster, name, test)
 
 

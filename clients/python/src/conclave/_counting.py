@@ -55,6 +55,8 @@ class Counter(Remote):
         self, value: int, *, expected: int | None = None, guard: Fence | None = None
     ) -> None:
         """Sets the value, or raises `Conflict` if the current one is not `expected`."""
+        if value is None:
+            raise TypeError("the value must be an int, not None")
         body = present(name=self.name, value=value, expected=expected, guard=encode_guard(guard))
         await (await self._engine.session()).execute("/v1/counter/set", body)
 
@@ -104,7 +106,9 @@ class Barrier(Remote):
         millis(wait)
         session, waits = await self._engine.session(), self._engine.waits
         body = present(name=self.name, parties=self.parties, party=party or None)
-        arrival = session.wait("/v1/barrier/wait", body, wait, via=waits.attend)
+        arrival = session.wait(
+            "/v1/barrier/wait", body, wait, via=lambda it: waits.attend(it, wait)
+        )
         try:
             response = await waits.supervise(arrival, wait, f"the barrier {self.name!r}")
         except Error as error:

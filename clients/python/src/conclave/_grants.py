@@ -214,7 +214,7 @@ class Contention(Remote, Generic[H]):
         """`outer` has the grants that the caller cannot release while it waits."""
         session, service = await self._engine.session(), self._kind._SERVICE
         # Distinct owners make the threads and tasks of one session exclude each other.
-        owner = secrets.token_hex(8) if self._owner is None else self._owner
+        owner = self._owner or secrets.token_hex(8)
         contender = {"name": self._name, "owner": owner}
 
         async def cancel(request: int) -> None:

@@ -15,6 +15,8 @@ from .errors import Unavailable, WaitTimeout
 LOG_AFTER = 5.0
 # The least time between the tries of one wait without a slot, and between those of all.
 TRY_PAUSE, TRY_SPACING = 0.25, 0.01
+# How long after its end a wait may queue for a last try.
+LAST_TRY_GRACE = 1.0
 VISIT = 1.0
 # Half of a session's request IDs.
 ARRIVALS_MAX = 2048
@@ -31,8 +33,11 @@ class Waits:
         self._slots, self._share = asyncio.Semaphore(slots), max(slots // 4, 1)
         self._lines: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._spacing = asyncio.Lock()
+        # The other half is left to calls that do not wait.
+        self._tries = asyncio.Semaphore(transport.settings.max_calls // 2)
         self._arrivals = asyncio.Semaphore(ARRIVALS_MAX)
         self._visits = asyncio.Semaphore(self._share)
+        self._last_visits = asyncio.Semaphore(self._share)
 
     async def run(
         self, call: Call, wait: float | None, *, line: str = "", subject: str = ""
@@ -44,7 +49,13 @@ class Waits:
         millis(wait)
         end = math.inf if wait is None else now() + wait
         work = call(0) if wait == 0 else self._line_up(call, end, line)
-        return await self.supervise(work, wait, subject)
+        try:
+            return await self.supervise(work, wait, subject)
+        except WaitTimeout as error:
+            if wait and error.reason == "LOCK_HELD":
+                # A wait that has queued here ends with a try.
+                error.reason = "WAIT_TIMED_OUT"
+            raise
 
     async def supervise(self, work: Awaitable[Json], wait: float | None, subject: str) -> Json:
         """Logs a long wait for a `subject`, and ends a limited one that no server ends."""
@@ -59,25 +70,40 @@ class Waits:
             if notice:
                 notice.cancel()
 
-    async def attend(self, send: Callable[[], Awaitable[Json]]) -> Json:
+    async def attend(self, send: Callable[[], Awaitable[Json]], wait: float | None) -> Json:
         """For a barrier, where trying is useless because a party counts only while it waits.
 
         Its request outlives a connection, so without a slot it is repeated in brief visits.
         """
-        async with self._arrivals:
-            while self._slots.locked():
+        end = math.inf if wait is None else now() + wait
+        if not await acquire(self._arrivals, end - now()):
+            raise _timed_out()
+        try:
+            return await self._visit(send, end)
+        finally:
+            self._arrivals.release()
+
+    async def _visit(self, send: Callable[[], Awaitable[Json]], end: float) -> Json:
+        while self._slots.locked():
+            if not await acquire(self._visits, end - now()):
+                # The cluster ends the wait at once, so it must not queue behind longer ones.
+                async with self._last_visits:
+                    return await send()
+            try:
                 with suppress(Interrupted):
-                    async with self._visits, Scopes().enter(VISIT):
+                    async with Scopes().enter(VISIT):
                         return await send()
-            async with self._slots:
-                return await send()
+            finally:
+                self._visits.release()
+        async with self._slots:
+            return await send()
 
     async def _line_up(self, call: Call, end: float, line: str) -> Json:
         if not line:
             return await self._in_slot(call, end)
         front = self._lines.setdefault(line, asyncio.Semaphore(self._share))
         if not await acquire(front, end - now()):
-            return await call(0)
+            return await self._try(call, end + LAST_TRY_GRACE)
         try:
             return await self._in_slot(call, end)
         finally:
@@ -91,12 +117,23 @@ class Waits:
         try:
             while not slot.done() and now() < end:
                 with suppress(WaitTimeout, Unavailable):
-                    return await call(0)
+                    return await self._try(call, end)
                 await self._pause(slot, end)
-            return await call(_left(end))
+            if now() < end:
+                return await call(_left(end))
         finally:
             if not slot.cancel():
                 self._slots.release()
+        return await self._try(call, end + LAST_TRY_GRACE)
+
+    async def _try(self, call: Call, latest: float) -> Json:
+        """Makes the call without waiting in the cluster, if it gets a turn by then."""
+        if not await acquire(self._tries, latest - now()):
+            raise _timed_out()
+        try:
+            return await call(0)
+        finally:
+            self._tries.release()
 
     async def _pause(self, slot: asyncio.Task[object], end: float) -> None:
         async def until_next_try() -> None:
@@ -109,6 +146,10 @@ class Waits:
             await asyncio.wait([slot, next_try], timeout=_left(end), return_when="FIRST_COMPLETED")
         finally:
             next_try.cancel()
+
+
+def _timed_out() -> WaitTimeout:
+    return WaitTimeout("the wait timed out while it was queued in the client", "WAIT_TIMED_OUT")
 
 
 def _left(end: float) -> float | None:
