@@ -94,9 +94,10 @@ def line(process: subprocess.Popen[str]) -> str:
 class Proxy(socketserver.ThreadingTCPServer):
     """Forwards to a server, but loses or holds the next response to a path.
 
-    With `cut`, a held response is lost. Requests to the paths in `reject` are not forwarded,
-    and get `rejection` as their response. So do requests whose first packet contains one of
-    `reject_text`, and with `reset` the rest of a rejected request is not read.
+    With `cut`, a held response is lost, and one to a path in `truncate` lacks its end. Requests to
+    the paths in `reject` are not forwarded, and get `rejection` as their response. So do requests
+    whose first packet contains one of `reject_text`, and with `reset` the rest of a rejected
+    request is not read.
     """
 
     daemon_threads = True
@@ -107,6 +108,7 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.endpoint = f"127.0.0.1:{self.server_address[1]}"
         self.lose: set[bytes] = set()
         self.hold: set[bytes] = set()
+        self.truncate: set[bytes] = set()
         self.reject: set[bytes] = set()
         self.rejection = b""
         self.rejection_delay = 0.0
@@ -137,6 +139,10 @@ class Proxy(socketserver.ThreadingTCPServer):
                     continue
                 if path in self.lose:
                     self.lose.remove(path)
+                    return
+                if path in self.truncate:
+                    self.truncate.remove(path)
+                    request.sendall(data[:-5])
                     return
                 if path in self.hold:
                     self.hold.remove(path)

@@ -1,17 +1,22 @@
-"""Dropped clients, and programs whose tests patch the clock."""
+"""Dropped and closed clients, their threads, and programs whose tests patch the clock."""
 
 import gc
+import os
+import sys
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, suppress
 from unittest import mock
 
 import freezegun
 import pytest
 import time_machine
-from harness import free_port, post, run, until
+from harness import WAIT, Proxy, free_port, post, run, until
 
 import conclave
+from conclave import Client
+from conclave.tasks import App
 from conclave.testing import Cluster
 
 
@@ -79,3 +84,45 @@ def test_a_patched_clock_stops_no_renewal(
         threading.Event().wait(3.5)
         assert client.is_held(name, grant.token) and not grant.lost
         assert grant.wait_lost(0.01) is None
+
+
+@pytest.mark.parametrize("host", ["web_1", "é" * 200], ids=["short", "long"])
+def test_a_session_is_named_after_its_process(cluster: Cluster, host: str) -> None:
+    with mock.patch("socket.gethostname", return_value=host), cluster.connect() as client:
+        session = client.session().id
+        listed = post(cluster.endpoints[0], "/v1/session/list")["sessions"]
+    [name] = [it["name"] for it in listed if int(it["session_id"]) == session]
+    start, pid = name.split("/")
+    assert host.startswith(start) and start[:5] == host[:5] and int(pid) == os.getpid()
+
+
+@pytest.mark.parametrize("kind", ["app", "session"])
+def test_a_second_close_waits_for_the_first(
+    cluster: Cluster, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("conclave._engine.CLEANUP_TIMEOUT", WAIT)
+    with ThreadPoolExecutor() as threads, Proxy(cluster.endpoints[0]) as proxy:
+        app = App(proxy.endpoint, timeout=WAIT)
+        session = app.client.session()
+        close = app.close if kind == "app" else session.close
+        proxy.reject.add(b"/v1/session/close")
+        first = threads.submit(close)
+        until(lambda: proxy.rejected)
+        second = threads.submit(close)
+        assert not wait([first, second], 0.3).done
+        proxy.reject.clear()
+        second.result(WAIT)
+        app.close()
+
+
+def test_the_clients_thread_outlasts_an_exit(client: Client, name: str) -> None:
+    with client.lock(name) as grant:
+        client._inner._engine.post(sys.exit)
+        assert client.is_held(name, grant.token)
+
+
+def test_holders_learn_that_renewals_have_stopped(cluster: Cluster, name: str) -> None:
+    with cluster.connect(ttl=600) as client:
+        grant = client.lock(name).acquire()
+        with mock.patch("conclave._session.sleep", side_effect=MemoryError):
+            assert grant.wait_lost(WAIT) == conclave.Loss("abandoned", "its renewals have stopped")

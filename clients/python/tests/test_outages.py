@@ -6,6 +6,7 @@ import signal
 import socket
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -134,6 +135,28 @@ def test_calls_leave_the_hung_first_address_of_a_name(
         monkeypatch.setattr("conclave._transport.ATTEMPT_TIMEOUT", 0.5)
         with conclave.connect(f"localhost:{addresses[0][1]}") as client:
             assert client.timestamp()
+
+
+def test_renewals_follow_a_host_name_that_has_moved(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def resolve(*_: object, **__: object) -> object:
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port))]
+
+    def renews() -> bool:
+        attempt = transport.attempt(0, "/v1/session/renew", body, WAIT, pool=transport.unused)
+        with suppress(conclave.Unavailable):
+            return bool(client._inner._engine.block(attempt))
+        return False
+
+    monkeypatch.setattr("conclave._loop.Loop.getaddrinfo", resolve)
+    with conclave.connect("conclave_1:2379", ttl=600) as client:
+        with Proxy(cluster.endpoints[0]) as old:
+            port = old.server_address[1]
+            body, transport = {"session_id": client.session().id}, client._inner._engine.transport
+            assert renews()
+        port = int(cluster.endpoints[0].split(":")[1])
+        assert renews() or renews()
 
 
 def test_a_watch_leaves_a_hung_member_behind_one_address(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -191,7 +191,7 @@ def together(client: Client, calls: Iterable[Awaitable[object]]) -> list[Any]:
 
 
 def requests(client: Client) -> int:
-    return client.session()._inner._state._last_request
+    return client.session()._inner._state.requests.last
 
 
 def test_concurrent_calls_share_requests_and_apply_once(cluster: Cluster, name: str) -> None:

@@ -265,8 +265,7 @@ class Queue(Blocking[aio.Queue]):
         self, body: Data, *, guard: Fence | None = None, **options: Unpack[JobOptions]
     ) -> Submitted:
         """Like `put`, and also tells whether its `key` made it a duplicate."""
-        with _spans.tracing.put([NewJob(self._inner.name, body, **options)]) as put:
-            return self._inner._engine.block(self._inner._put(put, guard))
+        return self._inner._submit_blocking(NewJob(self._inner.name, body, **options), guard)
 
     take = wrapping(aio.Queue.take, _jobs)
     result = blocking(aio.Queue.result)

@@ -12,6 +12,7 @@ import functools
 import math
 import os
 import threading
+import time
 import warnings
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -22,10 +23,11 @@ from weakref import WeakSet, WeakValueDictionary
 from ._claims import Claims
 from ._clock import sleep
 from ._deadlines import current_deadline, no_deadline
+from ._direct import Direct
 from ._loop import Loop
 from ._session import Session
 from ._settings import Settings
-from ._tasks import SIGNAL_POLL, Tasks, log
+from ._tasks import SIGNAL_POLL, STOP_POLL, Tasks, log
 from ._threads import NativeThread, from_any_thread
 from ._transport import Transport
 from ._waits import Waits
@@ -62,6 +64,8 @@ class Engine:
         self.settings = settings
         self.pid = os.getpid()
         self.cleanups = Tasks()
+        # These still have the session, whose end would cost each claimed job an attempt.
+        self.before_close: set[Callable[[], Awaitable[None]]] = set()
         self.on_close: set[Callable[[], Awaitable[None]]] = set()
         self.calls: set[asyncio.Task[Any]] = set()
         self.is_closed = False
@@ -72,6 +76,7 @@ class Engine:
         self._session: asyncio.Task[Session] | None = None
         self._has_opened = False
         self._closing = asyncio.Event()
+        self.direct = Direct(self)
         self.loop = Loop()
         # Queued first, so that the transport exists before any call starts.
         self._main = self.loop.create_task(self._serve(), context=Context())
@@ -86,11 +91,15 @@ class Engine:
         """The client's session. Opens one at first use, and after a loss."""
         if self._closing.is_set():
             raise _closed()
-        if self._session is None or ((session := self._opened()) and session.loss):
+        if self._session is None or ((session := self.opened_session()) and session.loss):
             self._session = self.background.spawn(self._open())
         session = await asyncio.shield(self._session)
         session.has_ephemerals |= for_ephemeral
         return session
+
+    def opened_session(self) -> Session | None:
+        """The latest session, which may be lost. Runs on the loop."""
+        return self._session.result() if self._session and self._session.done() else None
 
     async def call(self, path: str, body: Json, retry_timeout: float | None = None) -> Json:
         """A call for `block`: other threads cannot use `transport`, which may not exist yet."""
@@ -110,6 +119,9 @@ class Engine:
 
     def post(self, callback: Callable[..., object], *arguments: object) -> bool:
         """Runs a callback on the loop, unless the client is closed."""
+        if self.is_closed:
+            # A signal handler may wait for the closing while its thread holds the lock.
+            return False
         with self._submitting:
             if not self.is_closed:
                 self.loop.call_soon_threadsafe(callback, *arguments)
@@ -167,7 +179,7 @@ class Engine:
         """Closes once nothing depends on the engine, since the program may still rely on a lock."""
 
         def is_needed() -> bool:
-            session = self._opened()
+            session = self.opened_session()
             holds = session and not session.loss and (session.holdings or session.has_ephemerals)
             return bool(holds or self.handles or self.calls or self.cleanups.running)
 
@@ -186,12 +198,9 @@ class Engine:
 
     def drop_callbacks(self) -> None:
         """At exit, giving up a grant is no loss. Runs on the loop."""
-        if session := self._opened():
+        if session := self.opened_session():
             for holding in session.holdings:
                 holding.on_lost.clear()
-
-    def _opened(self) -> Session | None:
-        return self._session.result() if self._session and self._session.done() else None
 
     async def _open(self) -> Session:
         try:
@@ -204,18 +213,30 @@ class Engine:
 
     def _run(self) -> None:
         try:
-            self.loop.run_until_complete(self._main)
+            while not self._main.done():
+                self._run_loop()
             self.loop.run_until_complete(self.loop.shutdown_asyncgens())
         finally:
             self.loop.close()
             _this_process().engines.discard(self)
 
+    def _run_loop(self) -> None:
+        """Outlasts a `SystemExit`, as from a log handler, since all callers would wait for ever."""
+        try:
+            self.loop.run_until_complete(self._main)
+        except BaseException:
+            with suppress(BaseException):
+                log.exception("the client's event loop was interrupted")
+            time.sleep(STOP_POLL)
+
     async def _serve(self) -> None:
         self.transport = Transport(self.settings)
         self.waits = Waits(self.transport)
         await self._closing.wait()
+        if self.before_close:
+            await asyncio.gather(*(prepare() for prepare in self.before_close))
         closers = [close() for close in self.on_close]
-        if session := self._opened():
+        if session := self.opened_session():
             closers.append(session.close())
         try:
             async with asyncio.timeout(min(CLEANUP_TIMEOUT, self.settings.timeout)):
@@ -317,19 +338,21 @@ class Link:
         """A function is called whenever an engine starts, which it then also does after `close`."""
         self._settings, self._is_closed = settings, False
         self._engine: Engine | None = None
+        self._closing: tuple[int, NativeThread] | None = None
 
     def current(self) -> Engine:
         return self._own() or self._start()
 
     def close(self) -> NativeThread | None:
-        """Starts closing this process's engine, and returns its thread."""
+        """Starts closing this process's engine. Returns its thread, also to a later caller."""
         with _this_process().starting:
             engine, self._is_closed = self._own(), not callable(self._settings)
+            if engine:
+                self._closing = engine.pid, engine.thread
+                engine.close()
             if not self._is_closed:
                 self._engine = None
-        if engine:
-            engine.close()
-        return engine.thread if engine else None
+            return self._closing[1] if self._closing and self._closing[0] == os.getpid() else None
 
     def __del__(self) -> None:
         # At exit the engine is closed, and this module's globals may be gone.

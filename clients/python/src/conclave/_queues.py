@@ -17,8 +17,8 @@ from ._jobs import Job, JobOptions, NewJob, Submitted, submitted
 from ._queue_settings import QueueSettings, decode_settings
 from ._searches import JobConditions, JobInfo, Matches, Search
 from ._tasks import Stop
-from ._tracing import send_traced
-from ._transport import SILENCE_MAX
+from ._tracing import may_fit_untraced, send_traced, traced
+from ._transport import LARGE_BODY, SILENCE_MAX
 from ._wire import (
     Data,
     Fence,
@@ -36,10 +36,10 @@ from ._wire import (
 from ._worker import GRACE, Worker
 from .errors import Error, JobFailed, PermissionDenied, WaitTimeout
 
-# Jobs with these fields get a request of their own. Keys and batches are judged per request, so
-# its other jobs could change the result. And a shared request is retried after a caller has left,
-# so that caller's job could overtake a later one of its group.
-UNMERGED = ("key", "replace", "group", "batch", "after")
+# Jobs with these fields, or with a key that others may have, get a request of their own. Keys and
+# batches are judged per request, so its other jobs could change the result. And a shared request is
+# retried after a caller has left, so that caller's job could overtake a later one of its group.
+UNMERGED = ("replace", "group", "batch", "after")
 
 
 @dataclass(frozen=True)
@@ -100,12 +100,19 @@ class Queue(Remote):
 
     def _put_message(self, body: Data, options: JobOptions) -> None:
         """A blocking put whose `key` is used for no other job, so that it may share a request."""
-        with _spans.tracing.put([NewJob(self.name, body, **options)]) as put:
-            self._engine.block(self._put(put, None, key_is_unique=True))
+        self._submit_blocking(NewJob(self.name, body, **options), None, key_is_unique=True)
+
+    def _submit_blocking(
+        self, job: NewJob, guard: Fence | None, *, key_is_unique: bool = False
+    ) -> Submitted:
+        engine = self._engine
+        with _spans.tracing.put([job]) as put, engine.direct.calling():
+            directly = _put_directly(engine, put, guard)
+            return directly or engine.block(self._put(put, guard, key_is_unique=key_is_unique))
 
     @remote
     async def _put(
-        self, put: _spans.Put, guard: Fence | None, key_is_unique: bool = False
+        self, put: _spans.Put, guard: Fence | None, *, key_is_unique: bool = False
     ) -> Submitted:
         async def merge(jobs: list[Json]) -> list[Submitted]:
             with needing_upgrade("these job options"):
@@ -113,8 +120,9 @@ class Queue(Remote):
                 response, index = await session.puts.submit(self.name, jobs[0])
             return [submitted(response, index)]
 
-        unmerged = UNMERGED[1:] if key_is_unique else UNMERGED
-        if guard is not None or any(map(put.jobs[0].get, unmerged)):
+        job = put.jobs[0]
+        has_shared_key = job.get("key") and not key_is_unique
+        if guard is not None or has_shared_key or any(map(job.get, UNMERGED)):
             return (await put_jobs(self._engine, put, guard))[0]
         put.submitted = await send_traced(put.trace, put.jobs, merge)
         return put.submitted[0]
@@ -380,6 +388,24 @@ async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list
 
     put.submitted = await send_traced(put.trace, put.jobs, submit)
     return put.submitted
+
+
+def _put_directly(engine: Engine, put: _spans.Put, guard: Fence | None) -> Submitted | None:
+    """Puts a single job from the caller's thread. Returns None if that is left to the engine."""
+    if len(put.jobs[0]["body"]) > LARGE_BODY:
+        return None
+    body = present(jobs=traced(put.trace, put.jobs), guard=encode_guard(guard))
+    try:
+        with needing_upgrade("these job options"):
+            response = engine.direct.execute("/v1/queue/submit", body)
+    except Error as error:
+        if put.trace and may_fit_untraced(error):
+            return None
+        raise
+    if response is None:
+        return None
+    put.submitted = [submitted(response, 0)]
+    return put.submitted[0]
 
 
 async def batch_progress(engine: Engine, name: str) -> BatchProgress:

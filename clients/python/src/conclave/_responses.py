@@ -20,20 +20,26 @@ def parse(text: bytes) -> Json:
 async def read_error(response: aiohttp.ClientResponse) -> Error:
     text = b""
     # A proxy may close the connection right after its status.
-    with suppress(Unavailable, aiohttp.ClientError):
-        body = parse(text := await response.read())
+    with suppress(aiohttp.ClientError):
+        text = await response.read()
+    return error_of(str(response.url), response.status, text)
+
+
+def error_of(url: str, status: int, text: bytes) -> Error:
+    with suppress(Unavailable):
+        body = parse(text)
         body = body["error"] if isinstance(body.get("error"), dict) else body
         # Some proxies also respond in JSON, but not with a gRPC code.
         if "message" in body and (body.get("code") or body.get("grpc_code")) in range(1, 17):
             return decode_error(body)
     page = " ".join(text[:200].decode(errors="replace").split())
-    message = f"{response.url}: HTTP {response.status} {page}"
-    if response.status == 413:
+    message = f"{url}: HTTP {status} {page}"
+    if status == 413:
         return invalid(message, "REQUEST_TOO_LARGE")
-    if response.status == 404:
+    if status == 404:
         return Unrouted(f"{message} (the server may be too old for the HTTP API)")
-    is_transient = response.status in (408, 429) or response.status >= 500
-    if is_transient and response.status not in (501, 505):
+    is_transient = status in (408, 429) or status >= 500
+    if is_transient and status not in (501, 505):
         return Unavailable(message, "", True)
     return Error(message)
 

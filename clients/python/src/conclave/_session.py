@@ -2,7 +2,9 @@
 
 import asyncio
 import math
+import os
 import secrets
+import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Self
@@ -11,6 +13,7 @@ from ._batches import Batches
 from ._clock import now, sleep
 from ._losses import LossCallbacks
 from ._pools import Pool
+from ._requests import Request, Requests
 from ._tasks import Interrupted, Scopes, Tasks, log, wait_for
 from ._transport import Transport
 from ._wire import SESSION_ENDS, Json, encode, is_unknown_field, millis, present
@@ -18,7 +21,7 @@ from .errors import Error, Loss, PermissionDenied, SessionLost, Unauthenticated,
 
 # The part of the TTL for which a renewal is trusted; the rest allows for clock drift.
 TRUSTED = 0.85
-UNFINISHED_MAX = 4096
+NAME_BYTES_MAX = 256
 RENEWAL_TIMEOUT_MAX = 15.0
 RELEASED = Loss("released")
 
@@ -42,7 +45,10 @@ class Holding:
 
 
 class Session:
-    """Lives on the engine's loop. Other threads use only `id`, `loss`, `remaining`, `on_lost`."""
+    """Lives on the engine's loop.
+
+    Other threads use only `id`, `loss`, `remaining`, `on_lost`, `requests` and `id_fields`.
+    """
 
     def __init__(self, transport: Transport, cleanups: Tasks, opened: Json, sent: float) -> None:
         self.id = int(opened["session_id"])
@@ -50,6 +56,7 @@ class Session:
         self.on_lost = LossCallbacks()
         self.was_closed_here = False
         self.holdings: set[Holding] = set()
+        self.requests = Requests()
         self.puts = Batches(lambda jobs: self.execute("/v1/queue/submit", {"jobs": jobs}))
         self.results = Batches(lambda it: self.execute("/v1/queue/complete", {"results": it}))
         # Whether a key or counter may end with the session.
@@ -58,19 +65,19 @@ class Session:
         self._ttl = int(opened["ttl_ms"]) / 1000
         self._confirmed = sent
         self._loss: Loss | None = None
-        self._last_request = 0
-        self._unfinished: dict[int, None] = {}
+        self._closing: asyncio.Task[None] | None = None
         self._early_losses: dict[int, Loss] = {}
         self._listed: tuple[int, set[int]] = (0, set())
         self._calls = Scopes()
         self._tasks = Tasks()
-        self._tasks.spawn(self._keep_alive())
+        self._tasks.spawn(self._keep_alive()).add_done_callback(self._on_renewals_ended)
         self._tasks.spawn(self._follow_events())
 
     @classmethod
     async def open(cls, transport: Transport, cleanups: Tasks, ttl: float) -> Self:
         settings = transport.settings
-        body = {"ttl_ms": millis(ttl), "name": settings.name, "metadata": settings.metadata}
+        name = settings.name or _default_name()
+        body = {"ttl_ms": millis(ttl), "name": name, "metadata": settings.metadata}
         body["secret"] = encode(secrets.token_bytes(16))
         sent = now()
         opened = await transport.call("/v1/session/open", body)
@@ -116,18 +123,19 @@ class Session:
 
         The session is left to expire, so that its other holders have time to stop.
         """
+        self.end(Loss("abandoned", str(rejection)))
         log.error(
             "abandoning session %x, since it cannot give something up: %s", self.id, rejection
         )
-        self.end(Loss("abandoned", str(rejection)))
 
     async def close(self) -> None:
-        was_lost = self.loss is not None
-        self.was_closed_here |= not was_lost
+        """A concurrent call also waits until the cluster has closed the session."""
+        if self.loss is None:
+            self.was_closed_here = True
+            self._closing = self._cleanups.spawn(self._send_close())
         self.end(Loss("session_closed"))
-        if not was_lost:
-            with suppress(SessionLost):
-                await self._transport.call("/v1/session/close", {"session_id": self.id})
+        if self._closing and not self._closing.done():
+            await asyncio.shield(self._closing)
 
     def hold(self, token: int, revision: int) -> Holding:
         """Tracks a grant. The news of its loss may have arrived before its response."""
@@ -138,20 +146,14 @@ class Session:
         self._check_listed(holding)
         return holding
 
-    async def execute(self, path: str, body: Json) -> Json:
+    async def execute(self, path: str, body: Json, begun: Request | None = None) -> Json:
         """Executes a request exactly once, retrying until the session ends."""
-        request = 0
-
-        def attempt() -> Json:
-            # A call that still queues in the client needs no ID.
-            nonlocal request
-            request = request or self._begin()
-            return body | self.id_fields(request)
-
+        request = begun or Request()
         try:
-            return await self.retry(path, attempt)
+            # A call that still queues in the client needs no ID.
+            return await self.retry(path, lambda: body | self.id_fields(self._number(request)))
         finally:
-            self._unfinished.pop(request, None)
+            self.requests.unfinished.pop(request, None)
 
     async def wait(
         self,
@@ -168,17 +170,15 @@ class Session:
         If it is abandoned, `undo` (by default `withdraw`) runs in the background. The fields in
         `advice` are left out for old members. `via` may send the request several times.
         """
-        wait_ms, started, request = millis(wait), now(), 0
+        wait_ms, started, request = millis(wait), now(), Request()
         is_advised = bool(advice) and not self._transport.lacks(path)
         was_sent = is_abandoned = False
 
         def attempt() -> Json:
-            nonlocal request
-            request = request or self._begin()
             # Zero means "do not wait", but the last attempt of a wait still has to.
             left = wait_ms and max(wait_ms - int((now() - started) * 1000), 1)
             fields = body | advice if advice and is_advised else body
-            return fields | self.id_fields(request) | present(wait_ms=left)
+            return fields | self.id_fields(self._number(request)) | present(wait_ms=left)
 
         async def send() -> Json:
             nonlocal is_advised, was_sent
@@ -196,7 +196,7 @@ class Session:
                 is_advised = False
 
         try:
-            return await via(send) | {"request": request}
+            return await via(send) | {"request": request.number}
         except asyncio.CancelledError:
             is_abandoned = True
             raise
@@ -204,10 +204,10 @@ class Session:
             is_abandoned = error.may_have_applied and _leaves_wait(error)
             raise
         finally:
-            if is_abandoned and request:
+            if is_abandoned and request.number:
                 self._cleanups.spawn(self._undo(request, undo or self.withdraw))
             else:
-                self._unfinished.pop(request, None)
+                self.requests.unfinished.pop(request, None)
 
     async def withdraw(self, request: int) -> None:
         await self.retry("/v1/session/withdraw", lambda: self.id_fields(request))
@@ -227,14 +227,7 @@ class Session:
 
     def id_fields(self, request: int) -> Json:
         """The fields that identify a request and acknowledge the finished ones."""
-        unfinished, acknowledged = list(self._unfinished), self._last_request
-        if len(unfinished) > UNFINISHED_MAX:
-            acknowledged = unfinished[UNFINISHED_MAX] - 1
-            del unfinished[UNFINISHED_MAX:]
-        while unfinished and unfinished[-1] == acknowledged:
-            acknowledged = unfinished.pop() - 1
-        number = {"request": request, "acknowledged": acknowledged, "unfinished": unfinished}
-        return {"session_id": self.id, "number": number}
+        return {"session_id": self.id, "number": self.requests.identify(request)}
 
     def error(self, may_have_applied: bool) -> SessionLost:
         assert self.loss is not None
@@ -242,22 +235,26 @@ class Session:
         cause = f" ({self._transport.cause})" if self.loss.reason == "session_expired" else ""
         return SessionLost(f"the session was lost: {self.loss}{cause}", reason, may_have_applied)
 
-    def _begin(self) -> int:
-        if not self._unfinished:
-            self._early_losses.clear()
-        self._last_request += 1
-        self._unfinished[self._last_request] = None
-        return self._last_request
+    def _number(self, request: Request) -> int:
+        if not request.number:
+            if not self.requests.unfinished:
+                self._early_losses.clear()
+            self.requests.begin(request)
+        return request.number
 
-    async def _undo(self, request: int, undo: Callable[[int], Awaitable[object]]) -> None:
+    async def _send_close(self) -> None:
+        with suppress(SessionLost):
+            await self._transport.call("/v1/session/close", {"session_id": self.id})
+
+    async def _undo(self, request: Request, undo: Callable[[int], Awaitable[object]]) -> None:
         try:
-            await undo(request)
+            await undo(request.number)
         except SessionLost:
             pass
         except Error as error:
             self.abandon(error)
         finally:
-            del self._unfinished[request]
+            del self.requests.unfinished[request]
 
     async def _keep_alive(self) -> None:
         # With a short TTL, renew earlier so that an election fits before the deadline.
@@ -271,6 +268,11 @@ class Session:
                 await self._renew()
         log.warning("session %x was lost: %s (%s)", self.id, self.loss, self._transport.cause)
         self.end(self.loss)
+
+    def _on_renewals_ended(self, _: object) -> None:
+        """Holders must learn of it whatever the cause, even a log handler's exception."""
+        if not self.ended.is_set():
+            self.end(Loss("abandoned", "its renewals have stopped"))
 
     async def _renew(self) -> None:
         """Asks one server after another, without giving up on those that are late."""
@@ -328,7 +330,7 @@ class Session:
 
     def _on_loss(self, lost: Json) -> None:
         token, loss = int(lost["grant"]["token"]), _loss_of(lost)
-        if self._unfinished:
+        if self.requests.unfinished:
             self._early_losses.setdefault(token, loss)
         for holding in self.holdings:
             if holding.token == token:
@@ -338,6 +340,12 @@ class Session:
         revision, tokens = self._listed
         if holding.revision <= revision and holding.token not in tokens:
             holding.lose(Loss("key_deleted"))
+
+
+def _default_name() -> str:
+    process = f"/{os.getpid()}"
+    host = socket.gethostname().encode(errors="replace")[: NAME_BYTES_MAX - len(process)]
+    return host.decode(errors="ignore") + process
 
 
 def _leaves_wait(error: Error) -> bool:

@@ -21,7 +21,7 @@ class Options(TypedDict, total=False):
     ttl: Seconds
     """How long locks and claims outlive this process if it dies; 30 by default."""
     name: str
-    """The session's name in listings."""
+    """The session's name in listings; by default `HOST/PID`."""
     metadata: Mapping[str, str]
     """The session's metadata in listings."""
     timeout: Seconds
@@ -56,6 +56,7 @@ class Settings:
     password: str = field(repr=False)
     token: str = field(repr=False)
     token_file: Reloading[str] | None
+    direct_calls: bool
 
 
 def resolve(endpoints: Endpoints, options: Options) -> Settings:
@@ -95,6 +96,7 @@ def resolve(endpoints: Endpoints, options: Options) -> Settings:
         password=options.get("password", password or _variable("PASSWORD")),
         token=options.get("token", _variable("AUTH_JWT_TOKEN")),
         token_file=Reloading(_token, token_file) if token_file else None,
+        direct_calls=_variable("DIRECT_CALLS") != "0",
     )
 
 

@@ -39,16 +39,22 @@ async def send_traced(
     trace: TraceContext | None, jobs: list[Json], send: Callable[[list[Json]], Awaitable[T]]
 ) -> T:
     """Sends jobs with the context, or without it if they would be too large."""
-    if trace:
-        traced = [job | {"headers": _headers(trace, job["headers"])} for job in jobs]
-        if sum(map(_job_bytes, traced)) <= TRACED_BYTES_MAX:
-            try:
-                return await send(traced)
-            except Error as error:
-                # A member or a proxy may have a lower limit.
-                if error.reason != "REQUEST_TOO_LARGE" or error.may_have_applied:
-                    raise
+    if trace and sum(map(_job_bytes, with_trace := traced(trace, jobs))) <= TRACED_BYTES_MAX:
+        try:
+            return await send(with_trace)
+        except Error as error:
+            if not may_fit_untraced(error):
+                raise
     return await send(jobs)
+
+
+def traced(trace: TraceContext | None, jobs: list[Json]) -> list[Json]:
+    return [job | {"headers": _headers(trace, job["headers"])} for job in jobs] if trace else jobs
+
+
+def may_fit_untraced(error: Error) -> bool:
+    """A member or a proxy may have a lower limit than the cluster's."""
+    return error.reason == "REQUEST_TOO_LARGE" and not error.may_have_applied
 
 
 def _headers(trace: TraceContext, own: dict[str, str]) -> dict[str, str]:

@@ -14,6 +14,7 @@ from typing import TypeVar
 import aiohttp
 
 from ._clock import now, sleep
+from ._connection import Credentials
 from ._pools import Pool
 from ._responses import lines, parse, read_error
 from ._settings import Settings
@@ -88,6 +89,11 @@ class Transport:
     async def close(self) -> None:
         for pool in (self._pool, self.renewals, self.unused):
             await pool.close()
+
+    def credentials(self) -> Credentials:
+        """Those for the next request. Their files may be read again."""
+        tls, file = self.settings.tls, self.settings.token_file
+        return Credentials(tls.get() if tls else None, file.get() if file else self._token)
 
     async def within(self, deadline: float, work: Awaitable[T]) -> T:
         """Cancels `work` at a time of `now`, and then raises `DeadlineExceeded`."""
@@ -282,6 +288,8 @@ class Transport:
             elif not isinstance(error, Interrupted):
                 # The client itself interrupts waits, which must not cause a failover.
                 self._failure = message
+                # This forgets the addresses of host names, so that renewals find a moved member.
+                self.unused.reset()
                 self._leave(server, moves)
             unsent = aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError
             raise Unavailable(message, "", not isinstance(error, unsent)) from error
@@ -296,7 +304,7 @@ class Transport:
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Yields a successful response. Tries a new token once if the token is rejected."""
         for is_last in (False, True):
-            token = self.settings.token_file.get() if self.settings.token_file else self._token
+            token = self.credentials().token
             async with self._send(server, path, body, token, pool, announce) as response:
                 if server == self.current:
                     self._last_response = now()

@@ -1,0 +1,47 @@
+"""The request IDs of a session."""
+
+import itertools
+
+from ._wire import Json
+
+UNFINISHED_MAX = 4096
+
+
+class Request:
+    """A request that runs once, however often and by whichever thread it is sent."""
+
+    number = 0
+    """Zero until it has begun."""
+    may_have_applied = False
+    """Whether an attempt on the caller's thread has an unknown outcome."""
+
+
+class Requests:
+    """Any thread may begin a request, and then removes it from `unfinished`.
+
+    There is no lock, since a signal handler could wait for the engine while its thread held it.
+    """
+
+    def __init__(self) -> None:
+        self.unfinished: dict[Request, None] = {}
+        self.last = 0
+        self._numbers = itertools.count(1)
+
+    def begin(self, request: Request) -> None:
+        # In this order, so that a number is never drawn without `identify` being able to tell.
+        self.unfinished[request] = None
+        self.last = request.number = next(self._numbers)
+
+    def identify(self, number: int) -> Json:
+        """The message that identifies a request and acknowledges the finished ones."""
+        acknowledged = self.last
+        numbers = sorted([it.number for it in self.unfinished.copy()])
+        if numbers and numbers[0] == 0:
+            # Another thread is about to record its number, which could be any.
+            acknowledged = 0
+        if len(numbers) > UNFINISHED_MAX:
+            acknowledged = min(acknowledged, numbers[UNFINISHED_MAX] - 1)
+        unfinished = [it for it in numbers if 0 < it <= acknowledged]
+        while unfinished and unfinished[-1] == acknowledged:
+            acknowledged = unfinished.pop() - 1
+        return {"request": number, "acknowledged": acknowledged, "unfinished": unfinished}
