@@ -7,7 +7,16 @@ import ts from "typescript";
 
 // Like instances of classes, these come from the client, so they may gain required members. Programs
 // build the values of all other types, which may accept more but must not require more.
-const RECEIVED = new Set(["BatchOutcome", "FoundJob", "Job", "Leader", "Loss", "Redriven"]);
+const RECEIVED = new Set([
+  "BatchOutcome",
+  "FoundJob",
+  "Job",
+  "Leader",
+  "Loss",
+  "QueueSettings",
+  "QueueStats",
+  "Redriven",
+]);
 
 const [released, current] = process.argv.slice(2).map((it) => resolve(it));
 const options = { strict: true, skipLibCheck: true, target: ts.ScriptTarget.ES2022, module: ts.ModuleKind.NodeNext };

@@ -1,5 +1,6 @@
-import { setImmediate } from "node:timers";
+import { detached } from "./context.js";
 import { ConclaveError, SessionLost, Unavailable } from "./errors.js";
+import { nextTurn } from "./timers.js";
 
 const ITEMS_MAX = 1000;
 // Well below the limits of proxies.
@@ -21,13 +22,13 @@ export class Batcher<I, R> {
 
   add(item: I, bytes: number): Promise<R> {
     if (this.#entries.length === ITEMS_MAX || this.#bytes + bytes > BYTES_MAX) this.#flush();
-    if (this.#entries.length === 0) setImmediate(() => this.#flush());
+    if (this.#entries.length === 0) void nextTurn().then(() => this.#flush());
     this.#bytes += bytes;
     return new Promise((resolve, reject) => this.#entries.push({ item, resolve, reject }));
   }
 
   #flush(): void {
-    if (this.#entries.length > 0) void this.#send(this.#entries);
+    if (this.#entries.length > 0) void detached(() => this.#send(this.#entries));
     this.#entries = [];
     this.#bytes = 0;
   }

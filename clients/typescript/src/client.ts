@@ -1,11 +1,13 @@
+import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
 import { Election } from "./election.js";
 import { type CallOptions, Engine } from "./engine.js";
-import { invalid } from "./errors.js";
+import { invalid, WaitTimeout } from "./errors.js";
 import { acquire, type Lock, type LockNames, type LockOptions } from "./lock.js";
-import { encodeJob, type NewJob } from "./new-job.js";
+import { encodeJob, encodeJobs, type NewJob } from "./new-job.js";
 import { type PutOptions, Queue, submit } from "./queue.js";
 import type { ConnectOptions } from "./settings.js";
-import { millis, rejectUnknown } from "./wire.js";
+import { enqueueTraced, type Spans } from "./tracing.js";
+import { millis } from "./wire.js";
 
 /** When a schedule runs: by a cron expression in a time zone (UTC by default), or at an interval. */
 export type ScheduleOptions = ({ cron: string; zone?: string } | { everyMs: number }) &
@@ -39,17 +41,35 @@ export class Client implements AsyncDisposable {
    */
   lock<T>(names: LockNames, callback: Callback<Lock, T>): Promise<T>;
   lock<T>(names: LockNames, options: Waiting, callback: Callback<Lock, T>): Promise<T>;
-  /** With `ifAvailable` it does not wait, and passes null if the lock is held. */
+  /**
+   * With `ifAvailable` it does not wait. If another holds the lock, **the callback still runs**, and gets null.
+   * `tryLock` skips it instead.
+   */
   lock<T>(names: LockNames, options: Trying, callback: Callback<Lock | null, T>): Promise<T>;
   /** Waits for a lock, which the caller must release, for example with `await using`. */
   lock(names: LockNames, options?: Waiting): Promise<Lock>;
   lock(names: LockNames, options: Trying): Promise<Lock | null>;
   async lock(names: LockNames, second?: Partial<Trying> | Callback<Lock, unknown>, third?: Callback<never, unknown>) {
-    const options = typeof second === "function" ? {} : (second ?? {});
-    const callback = (typeof second === "function" ? second : third) as Callback<Lock | null, unknown> | undefined;
+    const [options, callback] = lockArguments<Partial<Trying>, Lock | null>(second, third);
     const lock = await acquire(this.#engine, names, options);
     if (!callback) return lock;
     return lock ? lock.hold(callback, options.signal) : callback(null);
+  }
+
+  /**
+   * Runs `callback` with the lock and returns true, or returns false without running it if another holds the
+   * lock. It waits only if `waitMs` is given. In other respects it is like `lock`.
+   */
+  tryLock(names: LockNames, callback: Callback<Lock, unknown>): Promise<boolean>;
+  tryLock(names: LockNames, options: LockOptions, callback: Callback<Lock, unknown>): Promise<boolean>;
+  async tryLock(names: LockNames, second: LockOptions | Callback<Lock, unknown>, third?: Callback<Lock, unknown>) {
+    const [options, callback] = lockArguments<LockOptions, Lock>(second, third);
+    if (!callback) throw invalid("tryLock needs a callback");
+    const lock = await acquire(this.#engine, names, { ...options, waitMs: options.waitMs ?? 0 }).catch((error) =>
+      error instanceof WaitTimeout ? null : Promise.reject(error),
+    );
+    await lock?.hold(callback, options.signal);
+    return lock !== null;
   }
 
   election(name: string): Election {
@@ -61,9 +81,12 @@ export class Client implements AsyncDisposable {
   }
 
   /** Enqueues up to 1,000 jobs in any queues atomically and in order, and returns their numbers. */
-  async putJobs(jobs: readonly NewJob[], { guard, signal, ...unknown }: PutOptions = {}): Promise<bigint[]> {
+  async putJobs(jobs: readonly NewJob[], options: PutOptions = {}): Promise<bigint[]> {
+    const { guard, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
-    return jobs.length === 0 ? [] : submit(this.#engine, jobs.map(encodeJob), { guard, signal });
+    const [engine, encoded] = [this.#engine, encodeJobs(jobs)];
+    if (encoded.length === 0) return [];
+    return enqueueTraced(engine.spans, encoded, (it) => submit(engine, it, { guard, signal }));
   }
 
   /**
@@ -72,32 +95,34 @@ export class Client implements AsyncDisposable {
    */
   async schedule(name: string, job: NewJob, options: ScheduleOptions): Promise<Date[]> {
     const all: CallOptions & { cron?: string; zone?: string; everyMs?: number; runMissed?: boolean } = options;
-    const { cron, zone, everyMs, runMissed, signal, ...unknown } = all;
+    const { cron, zone, everyMs, runMissed, signal, ...unknown } = checkOptions(all);
     rejectUnknown(unknown);
+    requireString("the name of a schedule", name);
     const body = { name, job: encodeJob(job), cron, zone, every_ms: millis(everyMs), run_missed: runMissed };
     const response = await this.#engine.call<{ next_ms: string[] }>("/v1/queue/declare", body, signal);
     return response.next_ms.map((ms) => new Date(Number(ms)));
   }
 
   /** Deletes a schedule. The jobs that it has enqueued remain. */
-  async unschedule(name: string, { signal, ...unknown }: CallOptions = {}): Promise<void> {
-    rejectUnknown(unknown);
-    await this.#engine.call("/v1/queue/unschedule", { name }, signal);
+  async unschedule(name: string, options: CallOptions = {}): Promise<void> {
+    requireString("the name of a schedule", name);
+    await this.#engine.call("/v1/queue/unschedule", { name }, onlySignal(options));
   }
 
   /**
    * A unique timestamp that exceeds all that any client received before this call. With a `count` of up
    * to 1,000,000, it is the first of so many consecutive ones.
    */
-  async timestamp({ count = 1, signal, ...unknown }: CallOptions & { count?: number } = {}): Promise<bigint> {
+  async timestamp(options: CallOptions & { count?: number } = {}): Promise<bigint> {
+    const { count = 1, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     if (!Number.isInteger(count) || count < 1) throw invalid("the count must be a positive integer");
     return BigInt((await this.#engine.call<{ first: string }>("/v1/oracle/get", { count }, signal)).first);
   }
 
   /**
-   * Ends all calls, and gives up all locks and claims. A job whose handler still runs loses an attempt.
-   * Returns within 5 seconds even without a server.
+   * Ends all calls, and gives up all locks and claims. A job whose handler still runs loses an attempt, but
+   * none that has not started. Every call resolves after the cleanup, and within 5 seconds even without a server.
    */
   close(): Promise<void> {
     return this.#engine.close();
@@ -106,4 +131,18 @@ export class Client implements AsyncDisposable {
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
+
+  /** @internal */
+  recordSpans(spans: Spans): void {
+    this.#engine.spans = spans;
+  }
+}
+
+/** A misplaced argument must not be ignored: the lock would be taken in another way, or never be released. */
+function lockArguments<O extends object, L>(second: unknown, third: unknown): [O, Callback<L, unknown> | undefined] {
+  const isShort = typeof second === "function";
+  if (isShort && third !== undefined) throw invalid("the options must come before the callback");
+  const [options, callback] = isShort ? [{}, second] : [second ?? {}, third];
+  if (callback !== undefined) requireFunction("the callback", callback);
+  return [checkOptions(options as O), callback as Callback<L, unknown> | undefined];
 }

@@ -1,8 +1,8 @@
 import { uptime } from "node:os";
 
-// A test's fake timers replace it later, and only in the main thread.
-const hrtime = process.hrtime.bigint;
-const monotonic = (): number => Number(hrtime() / 1000n) / 1000;
+// Unlike `process.hrtime` and `performance.now`, fake timers leave it alone. All threads share its origin.
+const processUptime = process.uptime;
+const monotonic = (): number => processUptime() * 1000;
 let wallOffset = Number.NEGATIVE_INFINITY;
 let suspended = process.platform === "linux" ? Number.NEGATIVE_INFINITY : 0;
 

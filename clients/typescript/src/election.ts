@@ -1,9 +1,10 @@
 import { EventEmitter, on } from "node:events";
-import type { CallOptions, Engine } from "./engine.js";
-import { describe, hasReason } from "./errors.js";
+import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
+import { type CallOptions, type Engine, STOP_TIMEOUT } from "./engine.js";
+import { describe, hasReason, safely } from "./errors.js";
 import { contend, Grant, type WaitOptions } from "./grant.js";
 import { onAbort, pause, scoped } from "./signals.js";
-import { type Data, encode, rejectUnknown } from "./wire.js";
+import { type Data, encode } from "./wire.js";
 
 /** A leader, and the value that it has proclaimed. */
 export interface Leader {
@@ -19,9 +20,8 @@ interface LeaderResponse {
 /** A won election. `token` is its term, and no term has two leaders. */
 export class Leadership extends Grant {
   /** Publishes a new value to observers. Rejects with `LockLost` if the term is over. */
-  async proclaim(value: Data, { signal, ...unknown }: CallOptions = {}): Promise<void> {
-    rejectUnknown(unknown);
-    await this.ask("proclaim", { value: encode(value) }, signal);
+  async proclaim(value: Data, options: CallOptions = {}): Promise<void> {
+    await this.ask("proclaim", { value: encode(value) }, onlySignal(options));
   }
 }
 
@@ -32,13 +32,14 @@ export class Election {
 
   /** @internal */
   constructor(engine: Engine, name: string) {
+    requireString("the name of an election", name);
     this.#engine = engine;
     this.name = name;
   }
 
   /** Waits until elected, and then proclaims `value`. A call that is aborted leaves no candidate behind. */
   async campaign(options: WaitOptions & { value?: Data } = {}): Promise<Leadership> {
-    const { value = "", signal, waitMs, ...unknown } = options;
+    const { value = "", signal, waitMs, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     const [{ name }, service] = [this, "election" as const];
     const body = { name, value: encode(value) };
@@ -53,20 +54,21 @@ export class Election {
    * the same, except that it campaigns again after an error of an outage, such as `Unavailable`.
    */
   async lead(serve: (leadership: Leadership) => unknown, options: CallOptions & { value?: Data } = {}): Promise<void> {
-    const { value, signal, ...unknown } = options;
+    requireFunction("serve", serve);
+    const { value, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     const engine = this.#engine;
     const loop = async (stop: AbortSignal): Promise<void> => {
       while (!stop.aborted && (await this.#term(serve, value, stop))) await pause(500, stop);
-      await engine.settle(1000);
+      await engine.settle(STOP_TIMEOUT);
     };
     if (signal?.aborted) return;
     return engine.busy(() => scoped([signal, engine.closed], Infinity, loop));
   }
 
   /** The current leader, if any. Linearizable. */
-  async leader({ signal, ...unknown }: CallOptions = {}): Promise<Leader | undefined> {
-    rejectUnknown(unknown);
+  async leader(options: CallOptions = {}): Promise<Leader | undefined> {
+    const signal = onlySignal(options);
     return decodeLeader(await this.#engine.call("/v1/election/leader", { name: this.name }, signal));
   }
 
@@ -74,8 +76,8 @@ export class Election {
    * Yields the current leader and then every change, in order. Outlasts outages. If the history was
    * compacted during one, it continues with the current leader.
    */
-  async *observe({ signal, ...unknown }: CallOptions = {}): AsyncGenerator<Leader | undefined, void> {
-    rejectUnknown(unknown);
+  async *observe(options: CallOptions = {}): AsyncGenerator<Leader | undefined, void> {
+    const signal = onlySignal(options);
     const [engine, changes, left] = [this.#engine, new EventEmitter(), new AbortController()];
     const request = { name: this.name, after_revision: "0" };
     const deliver = (response: LeaderResponse): void => {
@@ -116,7 +118,7 @@ export class Election {
       const isAbort =
         error === stop.reason ||
         hasReason(error, "CLIENT_CLOSED") ||
-        (error instanceof Error && error.name === "AbortError");
+        safely(() => (error as Error).name) === "AbortError";
       if (!wasLost && !this.#engine.isTransient(error) && !(stop.aborted && isAbort)) throw error;
       if (!stop.aborted)
         this.#engine.logger.warn(`campaigning again for ${JSON.stringify(this.name)}: ${describe(error)}`);

@@ -1,9 +1,11 @@
-import { clearInterval, setInterval } from "node:timers";
-import { ConclaveError, hasReason, SessionLost, Unavailable } from "./errors.js";
+import { MessageChannel, type MessagePort } from "node:worker_threads";
+import { detached } from "./context.js";
+import { ConclaveError, describe, hasReason, SessionLost, Unavailable } from "./errors.js";
 import { Renewer } from "./renewer.js";
 import { Session } from "./session.js";
 import { type ConnectOptions, type Logger, resolve } from "./settings.js";
 import { abortable, isTimeout, scoped, settles } from "./signals.js";
+import type { Spans } from "./tracing.js";
 import { Transport } from "./transport.js";
 import { Waits } from "./waits.js";
 
@@ -16,6 +18,8 @@ export interface CallOptions {
 }
 
 const CLOSE_TIMEOUT = 2000;
+/** How long a stop without a timeout of its own waits for the cluster to take back what is not in use. */
+export const STOP_TIMEOUT = 5000;
 const TRANSIENT = ["CANCELLED", "NO_SPACE", "PLACE_LOST", "UPGRADE_UNFINISHED"];
 const FULL = ["TOO_MANY_JOBS", "TOO_MANY_LOCKS", "TOO_MANY_WAITS"];
 
@@ -30,23 +34,30 @@ export class Engine {
   readonly transport: Transport;
   readonly waits = new Waits();
   readonly logger: Logger;
+  /** The loops in which workers take jobs. Once stopped, each has begun to give back what it has not started. */
+  readonly takers = new Set<Promise<void>>();
+  spans?: Spans;
   readonly #closed = new AbortController();
-  readonly #keepAlive = setInterval(() => {}, 2 ** 30).unref();
+  // An interval would not do under fake timers.
+  readonly #keepAlive: MessagePort;
   #calls = 0;
   #renewer?: Renewer;
   #session?: Session;
   #opening?: Promise<Session>;
+  #closingSession?: Promise<void>;
   #closing?: Promise<void>;
 
   constructor(options: ConnectOptions) {
     this.transport = new Transport(resolve(options));
-    const logger = options.logger ?? console;
+    this.#keepAlive = new MessageChannel().port1;
+    const logger = options.logger || console;
     this.logger = {
       async warn(message, ...error) {
         try {
           await logger.warn(`conclave: ${message}`, ...error);
         } catch {
-          // A broken logger must neither keep a job claimed nor end the process.
+          // A broken logger must neither keep a job claimed nor end the process. The error may be at fault.
+          if (error.length > 0) this.warn(`${message}: ${describe(error[0])}`);
         }
       },
     };
@@ -124,22 +135,17 @@ export class Engine {
     );
   }
 
-  /** Waits briefly for the releases and cancellations that continue in the background. */
+  /** Waits for the releases and cancellations that continue in the background. */
   async settle(ms: number): Promise<void> {
     await settles(Promise.allSettled(this.#session?.cleanups ?? []), ms);
   }
 
+  /** Also waits for an earlier call that has ended the session, but not yet told the cluster. */
   async closeSession(): Promise<void> {
     const session = this.#session;
     withSession.delete(this);
-    if (!session || session.check()) return;
-    await this.busy(async () => {
-      await this.settle(CLOSE_TIMEOUT);
-      session.end({ reason: "session_closed", detail: "" });
-      const body = { session_id: session.id };
-      // If this fails, the session expires.
-      await scoped([], CLOSE_TIMEOUT, (it) => this.transport.call("/v1/session/close", body, it)).catch(() => {});
-    });
+    if (session && !session.check()) this.#closingSession = this.busy(() => this.#giveUp(session));
+    await this.#closingSession;
   }
 
   close(): Promise<void> {
@@ -148,12 +154,22 @@ export class Engine {
       await this.closeSession();
       await this.#renewer?.close();
       this.transport.move(0);
-    }).finally(() => clearInterval(this.#keepAlive));
+    }).finally(() => this.#keepAlive.close());
     return this.#closing;
   }
 
+  async #giveUp(session: Session): Promise<void> {
+    // Ending the session would cost the jobs of a take in flight an attempt.
+    const withdrawn = Promise.allSettled(this.takers).then(() => Promise.allSettled(session.cleanups));
+    await settles(withdrawn, CLOSE_TIMEOUT);
+    session.end({ reason: "session_closed", detail: "" });
+    const body = { session_id: session.id };
+    // If this fails, the session expires.
+    await scoped([], CLOSE_TIMEOUT, (it) => this.transport.call("/v1/session/close", body, it)).catch(() => {});
+  }
+
   #sharedOpening(): Promise<Session> {
-    this.#opening ??= this.#open().finally(() => {
+    this.#opening ??= detached(() => this.#open()).finally(() => {
       this.#opening = undefined;
     });
     return this.#opening;

@@ -1,6 +1,9 @@
+// A minifier renames classes.
+const NAMES = new Map<unknown, string>();
+
 /** A call failed. Match on the class or on `reason`, never on the message. */
 export class ConclaveError extends Error {
-  override name = this.constructor.name;
+  override name = NAMES.get(this.constructor) ?? this.constructor.name;
 
   constructor(
     message: string,
@@ -46,6 +49,25 @@ export class Snooze extends Error {
   }
 }
 
+/** Ends a handler whose follow-up jobs found no space. That is no failure of its job. */
+export class GivenBack extends ClaimLost {}
+
+// A process may load this package both as an ES module and as CommonJS, so `instanceof` looks for a mark that
+// both copies share. It also never throws, whatever a handler has thrown.
+const failures = { ConclaveError, Unavailable, SessionLost, LockLost, ClaimLost, WaitTimeout, JobFailed };
+for (const [name, kind] of Object.entries({ ...failures, Permanent, Snooze, GivenBack })) {
+  const mark = Symbol.for(`conclave.${name}`);
+  NAMES.set(kind, name);
+  Object.defineProperty(kind.prototype, mark, { value: true });
+  Object.defineProperty(kind, Symbol.hasInstance, {
+    value(this: unknown, it: Record<symbol, unknown> | undefined): boolean {
+      // A subclass inherits this method.
+      if (this !== kind) return safely(() => Function.prototype[Symbol.hasInstance].call(this, it)) === true;
+      return safely(() => it?.[mark]) === true;
+    },
+  });
+}
+
 /** Why a session or grant ended. */
 export interface Loss {
   /** `abandoned`: the cluster refused to take something back, so the client let the session expire. */
@@ -70,26 +92,20 @@ export function invalid(message: string): ConclaveError {
   return new ConclaveError(message, "INVALID_ARGUMENT");
 }
 
-/** Describes any thrown value, even one that cannot be converted to a string. */
-export function describe(error: unknown): string {
+/** Reads from a thrown value, whose getters and conversions may throw in turn. */
+export function safely<T>(read: () => T): T | undefined {
   try {
-    const text = error instanceof Permanent && error.message ? String(error.message) : String(error);
-    // A plain object's other fields may be secret.
-    return text === "[object Object]" ? String((error as Partial<Error>).message ?? text) : text;
+    return read();
   } catch {
-    return "an error without a description";
+    return undefined;
   }
 }
 
-/** Like `describe`, followed by up to `depth` causes: an error of `fetch` says nothing without them. */
-export function describeWithCauses(error: unknown, depth = 3): string {
-  const text = describe(error);
-  try {
-    const cause = error instanceof AggregateError ? error.errors[0] : error instanceof Error && error.cause;
-    const detail = cause && depth > 0 ? describeWithCauses(cause, depth - 1) : "";
-    if (!text.includes(detail.replace(/^\w*Error: /, ""))) return `${text}, caused by ${detail}`;
-  } catch {
-    // A getter has thrown, which must not prevent the job's report.
-  }
-  return text;
+/** Describes any thrown value, even one that cannot be converted to a string. */
+export function describe(error: unknown): string {
+  const message = (): string => String((error as Partial<Error>).message ?? "");
+  const text = safely(() => (error instanceof Permanent && message()) || String(error));
+  if (text !== undefined && text !== "[object Object]") return text;
+  // A plain object's other fields may be secret.
+  return safely(message) || text || "an error without a description";
 }

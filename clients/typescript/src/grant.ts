@@ -2,12 +2,14 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
+import { onlySignal } from "./arguments.js";
+import { Context } from "./context.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { hasReason, LockLost, type Loss, SessionLost } from "./errors.js";
 import type { Holding } from "./holdings.js";
 import type { Session } from "./session.js";
 import { abortable, scoped, settles } from "./signals.js";
-import { millis, rejectUnknown } from "./wire.js";
+import { millis } from "./wire.js";
 
 export interface WaitOptions extends CallOptions {
   /** Rejects with `WaitTimeout` after this time. By default there is no limit. */
@@ -48,6 +50,8 @@ export abstract class Grant implements AsyncDisposable {
   readonly #granted: Granted;
   readonly #holding: Holding;
   readonly #ended = new AbortController();
+  /** The listeners of `signal` run in the holder's context, and not in that of whoever notices a loss. */
+  readonly #context = new Context();
   #loss?: Loss;
   #releasing?: Promise<void>;
 
@@ -84,8 +88,8 @@ export abstract class Grant implements AsyncDisposable {
    * Gives it up, and continues with that if the signal is aborted. Rejects with `LockLost` if it was
    * lost, or if its session is lost before the cluster confirms the release.
    */
-  async release({ signal, ...unknown }: CallOptions = {}): Promise<void> {
-    rejectUnknown(unknown);
+  async release(options: CallOptions = {}): Promise<void> {
+    const signal = onlySignal(options);
     const [releasing, { engine }] = [this.#startRelease(), this.#granted];
     if (engine.closed.aborted) return engine.busy(() => releasing);
     return engine.run(signal, Infinity, (it) => abortable(releasing, signal && it));
@@ -111,9 +115,9 @@ export abstract class Grant implements AsyncDisposable {
     });
   }
 
-  /** @internal Aborts `signal`, although it is still held. */
+  /** @internal Aborts `signal`, although it may still be held. */
   interrupt(reason: unknown): void {
-    this.#ended.abort(reason);
+    this.#context.runInAsyncScope(() => this.#ended.abort(reason));
   }
 
   /** @internal Makes a call as the holder. */
@@ -181,7 +185,7 @@ export abstract class Grant implements AsyncDisposable {
   #lose(loss: Loss): void {
     if (this.#loss) return;
     this.#loss = loss;
-    this.#ended.abort(this.#error());
+    this.interrupt(this.#error());
   }
 
   #error(): LockLost {

@@ -1,10 +1,14 @@
+import { checkOptions, onlySignal, rejectUnknown } from "./arguments.js";
 import type { Batcher } from "./batcher.js";
-import { ClaimLost, hasReason } from "./errors.js";
-import { encodeJob, type NewJob } from "./new-job.js";
+import { now } from "./clock.js";
+import { Context } from "./context.js";
+import type { CallOptions, Engine } from "./engine.js";
+import { ClaimLost, GivenBack, hasReason, invalid } from "./errors.js";
+import { encodeJobs, type NewJob } from "./new-job.js";
 import type { Session } from "./session.js";
-import type { Logger } from "./settings.js";
 import { pause } from "./signals.js";
-import { type Data, encode, encodeGuard, type Guard, rejectUnknown } from "./wire.js";
+import { currentTrace, sendTraced, type Trace, traceOf } from "./tracing.js";
+import { type Data, encode, encodeGuard, type Guard, isData, millis } from "./wire.js";
 
 /** What had become of a batch's jobs when it stopped holding a job. */
 export interface BatchOutcome {
@@ -39,6 +43,12 @@ export interface Job {
    * for the new jobs, it waits for 30 seconds or until a stop, gives the job back and rejects with `ClaimLost`.
    */
   complete(result?: Data, options?: { enqueue?: readonly NewJob[]; guard?: Guard }): Promise<void>;
+  /**
+   * A heartbeat: the claim now expires in `timeoutMs`, unless it is extended again. The attempt then fails, and
+   * `signal` is aborted. It does not extend `attemptTimeoutMs`. Rejects with `ClaimLost` or `SessionLost` if
+   * the claim has ended.
+   */
+  extend(timeoutMs: number, options?: CallOptions): Promise<void>;
 }
 
 export interface Claim {
@@ -64,8 +74,10 @@ export interface Result {
 
 /** What a job needs from its worker. */
 export interface Runner {
-  logger: Logger;
+  engine: Pick<Engine, "logger" | "spans" | "run">;
   stopping: AbortSignal;
+  /** How long a claim lasts unless it is extended; by default, as long as its session. */
+  heartbeatTimeoutMs: number | undefined;
 }
 
 const RESULT_BYTES_MAX = 64 * 1024;
@@ -73,12 +85,9 @@ const SPACE_RETRY_PAUSE = 1000;
 // How long a job waits for space, and then makes way for others, which may be what frees some.
 const SPACE_WAIT = 30_000;
 
-/** Ends a handler whose follow-up jobs found no space. That is no failure of its job. */
-export class GivenBack extends ClaimLost {}
-
 /** Sends reports, and returns the claims among them that had ended. */
-export async function sendReports(session: Session, body: object): Promise<Claim[]> {
-  return (await session.ask<{ stale: Claim[] }>("/v1/queue/complete", body)).stale;
+export async function sendReports(session: Session, body: object, signal?: AbortSignal): Promise<Claim[]> {
+  return (await session.ask<{ stale: Claim[] }>("/v1/queue/complete", body, signal)).stale;
 }
 
 /** A job as its worker sees it. */
@@ -98,6 +107,11 @@ export class ClaimedJob implements Job {
   readonly #runner: Runner;
   readonly #ended = new AbortController();
   readonly #onEnd: () => void;
+  /** Keeps what a handler enters into an `AsyncLocalStorage` from the jobs that start after it. */
+  readonly #context = new Context();
+  #trace: Trace | undefined;
+  /** The timeout of the claim as it was last set. */
+  #timeoutMs: number | undefined;
   #isCancelled = false;
   #report?: Promise<void>;
 
@@ -117,6 +131,8 @@ export class ClaimedJob implements Job {
     this.#results = results;
     this.#runner = runner;
     this.#onEnd = onEnd;
+    this.#trace = traceOf(job.headers);
+    this.#timeoutMs = runner.heartbeatTimeoutMs;
   }
 
   get signal(): AbortSignal {
@@ -145,30 +161,51 @@ export class ClaimedJob implements Job {
     return `job ${this.number} of ${JSON.stringify(this.queue)} (attempt ${this.attempt})`;
   }
 
+  /** Calls the handler with the job's trace context, in a span if those are recorded. */
+  run(handler: (job: Job) => unknown): unknown {
+    const { spans } = this.#runner.engine;
+    const handle = (trace = this.#trace): unknown => {
+      this.#trace = trace;
+      return trace === currentTrace.getStore() ? handler(this) : currentTrace.run(trace, handler, this);
+    };
+    return this.#context.runInAsyncScope(spans ? () => spans.process(this, handle) : handle);
+  }
+
   cancel(why: string): void {
     this.#isCancelled = true;
-    this.#ended.abort(new ClaimLost(`${this} ${why}`, "STALE_CLAIMS"));
+    this.#context.runInAsyncScope(() => this.#ended.abort(new ClaimLost(`${this} ${why}`, "STALE_CLAIMS")));
     this.#onEnd();
   }
 
   async complete(result: Data = "", options: Parameters<Job["complete"]>[1] = {}): Promise<void> {
-    const { enqueue = [], guard, ...unknown } = options;
+    const { enqueue = [], guard, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
-    const body = { results: [this.#result(result)], jobs: enqueue.map(encodeJob), guard: encodeGuard(guard) };
-    await this.#sendWithSpace(body);
+    const body = { results: [this.#result(result)], guard: encodeGuard(guard) };
+    await sendTraced(this.#trace, encodeJobs(enqueue), (jobs) => this.#sendWithSpace({ ...body, jobs }));
     this.#onEnd();
   }
 
+  async extend(timeoutMs: number, options: CallOptions = {}): Promise<void> {
+    const [timeout_ms, signal] = [millis(timeoutMs), onlySignal(options)];
+    if (!timeout_ms) throw invalid("the timeout must be positive");
+    const body = { extensions: [{ claim: this.#claim, timeout_ms }] };
+    const stale = await this.#runner.engine.run(signal, Infinity, (it) => sendReports(this.#session, body, it));
+    if (stale.length > 0) throw new ClaimLost(`${this} is no longer claimed`, "STALE_CLAIMS");
+    this.#timeoutMs = timeout_ms;
+  }
+
   async #sendWithSpace(body: object): Promise<void> {
-    const { logger, stopping } = this.#runner;
-    for (let tries = 1; tries === 1 || (!stopping.aborted && tries * SPACE_RETRY_PAUSE <= SPACE_WAIT); tries++) {
+    const [{ engine, stopping }, end] = [this.#runner, now() + SPACE_WAIT];
+    for (let tries = 1; tries === 1 || (!stopping.aborted && now() < end); tries++) {
       try {
         return await this.#send(async () => (await sendReports(this.#session, body)).length > 0);
       } catch (error) {
         if (!hasReason(error, "QUEUE_FULL") || error.metadata.cause !== "shared_space") throw error;
-        if (tries === 1) logger.warn(`${this} is waiting for space: ${error.message}`);
+        if (tries === 1) engine.logger.warn(`${this} is waiting for space: ${error.message}`);
       }
-      await pause(SPACE_RETRY_PAUSE, stopping);
+      // The handler cannot send heartbeats while it waits here.
+      if (this.#timeoutMs && !stopping.aborted) await this.extend(this.#timeoutMs);
+      await pause(Math.min(SPACE_RETRY_PAUSE, (this.#timeoutMs ?? Infinity) / 3), stopping);
     }
     await this.snooze(stopping.aborted ? 0 : SPACE_WAIT);
     throw new GivenBack(`${this} was given back, since there is no space`, "STALE_CLAIMS");
@@ -181,10 +218,7 @@ export class ClaimedJob implements Job {
   }
 
   fail(error: string, dead: boolean): Promise<void> {
-    // The conversion replaces unpaired surrogates, which the server rejects.
-    return this.#sendAlone({
-      nacks: [{ claim: this.#claim, error: Buffer.from(error.slice(0, 1024)).toString(), dead }],
-    });
+    return this.#sendAlone({ nacks: [{ claim: this.#claim, error, dead }] });
   }
 
   snooze(delayMs: number): Promise<void> {
@@ -198,9 +232,12 @@ export class ClaimedJob implements Job {
   }
 
   #result(result: Data | undefined): Result {
-    const bytes = Buffer.byteLength(result ?? "");
+    // `encode` rejects other values.
+    const bytes = isData(result) ? Buffer.byteLength(result) : 0;
     if (bytes > RESULT_BYTES_MAX) {
-      this.#runner.logger.warn(`the result of ${this} was dropped: it has ${bytes} bytes, and the limit is 64 KiB`);
+      this.#runner.engine.logger.warn(
+        `the result of ${this} was dropped: it has ${bytes} bytes, and the limit is 64 KiB`,
+      );
     }
     const dropped = result === undefined || bytes > RESULT_BYTES_MAX;
     return { claim: this.#claim, result: dropped ? "" : encode(result), dropped };

@@ -1,7 +1,8 @@
+import { checkOptional, checkOptions, onlySignal, rejectUnknown, requireString } from "./arguments.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid, WaitTimeout } from "./errors.js";
 import { contend, Grant, type WaitOptions } from "./grant.js";
-import { millis, rejectUnknown } from "./wire.js";
+import { millis } from "./wire.js";
 
 export interface LockMode {
   /** Exclusive by default. */
@@ -19,16 +20,18 @@ export type LockNames = string | readonly (string | (LockMode & { name: string }
 export interface LockOptions extends LockMode, WaitOptions {
   /** If the lock is lost and not released, nobody gets it for this long, so that work in flight can end. */
   lockDelayMs?: number;
-  /** Makes the lock reentrant among this client's calls with the same owner. Others exclude each other. */
+  /**
+   * Makes the lock reentrant among this client's calls with the same owner. Others exclude each other, and
+   * so do calls whose owner is empty or `null`.
+   */
   owner?: string;
 }
 
 /** A held lock, or several. */
 export class Lock extends Grant {
   /** Makes an exclusive grant shared, with the same token. There is no upgrade. */
-  async downgrade({ signal, ...unknown }: CallOptions = {}): Promise<void> {
-    rejectUnknown(unknown);
-    return this.ask("downgrade", {}, signal);
+  async downgrade(options: CallOptions = {}): Promise<void> {
+    return this.ask("downgrade", {}, onlySignal(options));
   }
 }
 
@@ -38,9 +41,13 @@ export async function acquire(
   names: LockNames,
   options: LockOptions & { ifAvailable?: boolean },
 ): Promise<Lock | null> {
-  const { signal, ifAvailable, waitMs, lockDelayMs, owner, ...more } = options;
+  const { signal, ifAvailable, waitMs, lockDelayMs, owner: given, ...more } = checkOptions(options);
+  checkOptional("ifAvailable", ifAvailable, "boolean");
+  checkOptional("the owner", given, "string");
+  const owner = given || undefined;
   const mode = knownMode(more);
   const list = typeof names === "string" ? [names] : names;
+  if (!Array.isArray(list)) throw invalid("a lock needs a name, or an array of names");
   const locks = list.map((it) => encodeSpec(typeof it === "string" ? { name: it, ...mode } : it));
   if (locks.length === 0) throw invalid("at least one lock is needed");
   const [{ name, shared, limit, permits }] = locks;
@@ -65,6 +72,7 @@ function knownMode({ mode, limit, permits, ...unknown }: LockMode): LockMode {
 }
 
 function encodeSpec(spec: LockMode & { name: string }): Omit<typeof spec, "mode"> & { shared: boolean } {
+  requireString("the name of a lock", spec?.name);
   const { name, mode = "exclusive", limit, permits, ...unknown } = spec;
   rejectUnknown(unknown);
   if (mode !== "exclusive" && mode !== "shared") throw invalid('the mode must be "exclusive" or "shared"');

@@ -1,5 +1,7 @@
+import { types } from "node:util";
+import { checkOptional, rejectUnknown, requireArray, requireObject, requireString } from "./arguments.js";
 import { invalid } from "./errors.js";
-import { type Data, encode, millis, rejectUnknown } from "./wire.js";
+import { type Data, encode, millis } from "./wire.js";
 
 export interface JobOptions {
   headers?: Readonly<Record<string, string>>;
@@ -36,7 +38,22 @@ export interface NewJob extends JobOptions {
   body: Data;
 }
 
-export function encodeJob({ queue, body, ...options }: NewJob): object {
+/** A job as it is sent. It has further fields. */
+export interface WireJob {
+  queue: string;
+  body: string;
+  headers?: Readonly<Record<string, string | undefined>>;
+}
+
+export function encodeJobs(jobs: readonly NewJob[]): WireJob[] {
+  requireArray("the jobs", jobs);
+  return Array.from(jobs, encodeJob);
+}
+
+export function encodeJob(job: NewJob): WireJob {
+  requireObject("a job", job);
+  const { queue, body, ...options } = job;
+  requireString("the queue of a job", queue);
   return { queue, body: encode(body), ...encodeOptions(options) };
 }
 
@@ -45,6 +62,14 @@ export function encodeOptions(options: JobOptions): object {
   const { headers, priority, delayMs, due, group, key, keepKeyMs, replace, ...more } = options;
   const { attempts, attemptTimeoutMs, keepResultMs, batch, after, evenIfFailed, ...unknown } = more;
   rejectUnknown(unknown);
+  if (headers !== undefined && headers !== null) checkHeaders(headers);
+  if (due !== undefined && due !== null && !types.isDate(due)) throw invalid("due must be a Date");
+  if (after !== undefined && after !== null) requireArray("after", after);
+  checkOptional("group", group, "string");
+  checkOptional("key", key, "string");
+  checkOptional("batch", batch, "string");
+  checkOptional("replace", replace, "boolean");
+  checkOptional("evenIfFailed", evenIfFailed, "boolean");
   // JSON would turn NaN into null, which counts as omitted.
   if (![priority ?? 0, attempts ?? 0].every(Number.isInteger)) throw invalid("priority and attempts must be integers");
   // The server would take zero for the queue's setting.
@@ -66,4 +91,11 @@ export function encodeOptions(options: JobOptions): object {
     // Older members reject the field even if it is false.
     even_if_failed: evenIfFailed || undefined,
   };
+}
+
+function checkHeaders(headers: object): void {
+  requireObject("the headers", headers);
+  for (const [name, value] of Object.entries(headers)) {
+    if (value !== undefined) requireString(`the header ${name}`, value);
+  }
 }

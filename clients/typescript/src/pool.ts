@@ -5,7 +5,8 @@ import type { Readable } from "node:stream";
 import type { SecureContext } from "node:tls";
 import { now } from "./clock.js";
 import { lookup } from "./names.js";
-import { after, onAbort } from "./signals.js";
+import { onAbort } from "./signals.js";
+import { after } from "./timers.js";
 
 export interface Request {
   url: string;

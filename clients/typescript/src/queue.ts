@@ -1,34 +1,27 @@
+import { checkOptions, onlySignal, rejectUnknown, requireString } from "./arguments.js";
 import { Batcher } from "./batcher.js";
 import { now } from "./clock.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid, JobFailed, WaitTimeout } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
-import { encodeOptions, type JobOptions } from "./new-job.js";
+import { encodeOptions, type JobOptions, type WireJob } from "./new-job.js";
+import {
+  decodeSettings,
+  decodeStats,
+  encodeSettings,
+  type Ordering,
+  type QueueInfo,
+  type QueueSettings,
+  type QueueStats,
+} from "./queue-info.js";
 import { type FoundJob, type JobFilter, type Redriven, Search } from "./search.js";
-import { type Data, encode, encodeGuard, type Guard, millis, rejectUnknown, withOptional } from "./wire.js";
+import { currentTrace, enqueueTraced } from "./tracing.js";
+import { type Data, encode, encodeGuard, encodeNumber, type Guard, millis, withOptional } from "./wire.js";
 import { type Handler, Worker, type WorkOptions } from "./worker.js";
 
 export interface PutOptions extends CallOptions {
   /** Enqueues only while this grant is held, and otherwise rejects with `LockLost`. */
   guard?: Guard;
-}
-
-/** How the groups of a queue are run. All but `fair` apply to jobs that are enqueued from then on. */
-export interface Ordering {
-  /**
-   * A dead job blocks its group and keeps its key until it is redriven, replaced or cancelled. Not with
-   * `unordered`, a `groupConcurrency` above 1, or a limit on how long jobs wait or stay dead.
-   */
-  haltOnDead?: boolean;
-  /** How many jobs of a group run at a time; at first, one. */
-  groupConcurrency?: number;
-  /** Within a priority, groups take turns. */
-  fair?: boolean;
-  /**
-   * Groups serve only `fair` and `groupConcurrency`: a delayed or retrying job blocks nothing, and
-   * priorities apply within a group. A group's jobs from before and after a change do not wait for each other.
-   */
-  unordered?: boolean;
 }
 
 interface WaitResponse {
@@ -50,6 +43,11 @@ export function submit(engine: Engine, jobs: object[], { guard, signal }: PutOpt
   });
 }
 
+function batcherOf(engine: Engine): Batcher<object, bigint> {
+  if (!batchers.has(engine)) batchers.set(engine, new Batcher((jobs: object[]) => submit(engine, jobs, {})));
+  return batchers.get(engine) as Batcher<object, bigint>;
+}
+
 /** A queue. Each job is delivered to one worker at a time, until it is completed. */
 export class Queue {
   readonly #engine: Engine;
@@ -57,19 +55,23 @@ export class Queue {
 
   /** @internal */
   constructor(engine: Engine, name: string) {
+    requireString("the name of a queue", name);
     this.#engine = engine;
     this.name = name;
   }
 
   /** Enqueues a job exactly once, and returns its number. Concurrent calls may apply in any order. */
-  async put(body: Data, { guard, signal, ...options }: JobOptions & PutOptions = {}): Promise<bigint> {
-    const [engine, job] = [this.#engine, { queue: this.name, body: encode(body), ...encodeOptions(options) }];
-    const bytes =
-      guard === undefined && !signal && mayMerge(options) ? Buffer.byteLength(JSON.stringify(job)) : Infinity;
-    if (bytes > MERGED_BYTES_MAX) return (await submit(engine, [job], { guard, signal }))[0];
-    const batcher = batchers.get(engine) ?? new Batcher((jobs: object[]) => submit(engine, jobs, {}));
-    batchers.set(engine, batcher);
-    return batcher.add(job, bytes);
+  async put(body: Data, options: JobOptions & PutOptions = {}): Promise<bigint> {
+    const { guard, signal, ...own } = checkOptions(options);
+    const [engine, job] = [this.#engine, { queue: this.name, body: encode(body), ...encodeOptions(own) }];
+    const isPlain = guard === undefined && !signal && mayMerge(own);
+    const send = (it: WireJob): Promise<bigint> => {
+      const bytes = isPlain ? Buffer.byteLength(JSON.stringify(it)) : Infinity;
+      if (bytes <= MERGED_BYTES_MAX) return batcherOf(engine).add(it, bytes);
+      return submit(engine, [it], { guard, signal }).then(([number]) => number);
+    };
+    if (!engine.spans && !currentTrace.getStore()) return send(job);
+    return (await enqueueTraced(engine.spans, [job], async ([it]) => [await send(it)]))[0];
   }
 
   /** Starts a worker, which keeps the process alive until it is stopped. A job runs at least once. */
@@ -81,13 +83,14 @@ export class Queue {
    * Waits for the result of a job that has `keepResultMs`. Rejects with `JobFailed` if it has none.
    * Without that option, a job that finishes during the wait gives an empty result.
    */
-  async result(number: bigint, { signal, waitMs, ...unknown }: WaitOptions = {}): Promise<Buffer> {
+  async result(number: bigint, options: WaitOptions = {}): Promise<Buffer> {
+    const { signal, waitMs, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
-    const { transport } = this.#engine;
+    const [{ transport }, encoded] = [this.#engine, encodeNumber(number)];
     return this.#engine.wait(signal, millis(waitMs) ?? Infinity, "", async (ms, it) => {
       const end = now() + ms;
       const body = (): object => ({
-        number: String(number),
+        number: encoded,
         wait_ms: Math.ceil(Math.min(Math.max(end - now(), 0), 45_000)),
       });
       do {
@@ -107,9 +110,8 @@ export class Queue {
    * Like `cancel`, and returns false if the job is done or gone. It is also gone if this call has deleted it, lost
    * the response and tried again.
    */
-  async tryCancel(number: bigint, { signal, ...unknown }: CallOptions = {}): Promise<boolean> {
-    rejectUnknown(unknown);
-    const body = { numbers: [String(number)] };
+  async tryCancel(number: bigint, options: CallOptions = {}): Promise<boolean> {
+    const [body, signal] = [{ numbers: [encodeNumber(number)] }, onlySignal(options)];
     return (await this.#engine.call<{ numbers: string[] }>("/v1/queue/cancel", body, signal)).numbers.length > 0;
   }
 
@@ -135,17 +137,39 @@ export class Queue {
     return new Search(this.#engine, this.name, filter, options).redrive();
   }
 
-  /** Changes the given settings for all clients, and leaves the others. Every process may call it at its start. */
-  async setOrdering(ordering: Ordering, { signal, ...unknown }: CallOptions = {}): Promise<void> {
-    const { haltOnDead, groupConcurrency, fair, unordered, ...others } = ordering;
-    rejectUnknown({ ...others, ...unknown });
-    if (groupConcurrency !== undefined && !(Number.isInteger(groupConcurrency) && groupConcurrency >= 1)) {
-      throw invalid("the concurrency of a group must be a positive integer");
-    }
-    const encoded = { halt_on_dead: haltOnDead, group_concurrency: groupConcurrency, fair };
+  /**
+   * Changes the given settings atomically for all clients, and leaves the others. Zero restores a default.
+   * Every process may call it at its start. The queue then exists even when it is empty.
+   */
+  async configure(settings: Partial<QueueSettings>, options: CallOptions = {}): Promise<void> {
+    const [{ unordered, ...parts }, signal] = [encodeSettings(settings), onlySignal(options)];
     const send = (fields: object): Promise<void> =>
-      this.#engine.call("/v1/queue/set_policy", { queue: this.name, ordering: encoded, ...fields }, signal);
+      this.#engine.call("/v1/queue/set_policy", { queue: this.name, ...parts, ...fields }, signal);
     await (unordered === false ? withOptional({ unordered }, send) : send({ unordered }));
+  }
+
+  /** Like `configure`, for the settings of groups. */
+  async setOrdering(ordering: Ordering, options: CallOptions = {}): Promise<void> {
+    if (ordering?.groupConcurrency === 0) throw invalid("the concurrency of a group must be a positive integer");
+    await this.configure(ordering, options);
+  }
+
+  /** The effective settings, unless the queue has no jobs and was not configured. Linearizable. */
+  async settings(options: CallOptions = {}): Promise<QueueSettings | undefined> {
+    const info = await this.#info(options);
+    return info && decodeSettings(info);
+  }
+
+  /** Counts the jobs. Linearizable. */
+  async stats(options: CallOptions = {}): Promise<QueueStats> {
+    return decodeStats(await this.#info(options));
+  }
+
+  async #info(options: CallOptions): Promise<QueueInfo | undefined> {
+    const [body, signal] = [{ queue: this.name }, onlySignal(options)];
+    const { queues } = await this.#engine.call<{ queues: QueueInfo[] }>("/v1/queue/list", body, signal);
+    // An empty name lists all queues.
+    return queues.find((it) => it.name === this.name);
   }
 }
 

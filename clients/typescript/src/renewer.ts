@@ -20,27 +20,33 @@ export type Notice = { kind: "ready" } | { kind: "moved"; server: number } | { k
 export class Renewer {
   /** Resolves once the thread can renew, which takes a while on a busy machine. */
   readonly ready: Promise<void>;
-  hasFailed = false;
   readonly #thread: Worker;
   #session?: Session;
+  #failure = "";
 
   constructor(private readonly transport: Transport) {
-    // The program's flags, such as `--input-type`, may not suit this thread.
-    this.#thread = new Worker(program, { eval: true, workerData: transport.settings, execArgv: [] });
+    // The application's flags and preloaded modules do not suit this thread: one may listen on a port.
+    const { NODE_OPTIONS: _, ...env } = process.env;
+    this.#thread = new Worker(program, { eval: true, workerData: transport.settings, execArgv: [], env });
     this.ready = new Promise((resolve, reject) => {
       this.#thread.on("message", (notice: Notice) => {
         if (notice.kind === "ready") resolve();
         else if (notice.kind === "moved") transport.move(notice.server);
         else if (notice.id === this.#session?.id) this.#session.end(notice.loss);
       });
-      this.#thread.on("error", (error) => {
-        const detail = `the renewal thread failed: ${describe(error)}`;
-        this.hasFailed = true;
-        this.#session?.end({ reason: "abandoned", detail });
-        reject(new ConclaveError(detail));
-      });
+      const fail = (why: string): void => {
+        this.#failure ||= `the renewal thread ${why}`;
+        this.#abandon();
+        reject(new ConclaveError(this.#failure));
+      };
+      this.#thread.on("error", (error) => fail(`failed: ${describe(error)}`));
+      this.#thread.on("exit", (code) => fail(`exited with code ${code}`));
     });
     this.#thread.unref();
+  }
+
+  get hasFailed(): boolean {
+    return this.#failure !== "";
   }
 
   /** Renews the session until its lease ends. */
@@ -48,10 +54,16 @@ export class Renewer {
     const [{ ttlMs, memory }, { current, credentials }] = [session.lease, this.transport];
     const order: Order = { id: session.id, ttlMs, memory, server: current, login: credentials.login, known };
     this.#session = session;
-    this.#thread.postMessage(order);
+    if (this.hasFailed) this.#abandon();
+    else this.#thread.postMessage(order);
   }
 
   async close(): Promise<void> {
     await this.#thread.terminate();
+  }
+
+  /** Tells the holders now, and not only when the session is about to expire. */
+  #abandon(): void {
+    this.#session?.end({ reason: "abandoned", detail: this.#failure });
   }
 }

@@ -1,10 +1,12 @@
 // Turns the end of a handler into the report of its job.
 
-import { ClaimLost, describe, describeWithCauses, Permanent, SessionLost, Snooze } from "./errors.js";
-import { type ClaimedJob, GivenBack } from "./job.js";
+import { types } from "node:util";
+import { ClaimLost, describe, GivenBack, Permanent, SessionLost, Snooze, safely } from "./errors.js";
+import { describeFailure } from "./failure.js";
+import type { ClaimedJob } from "./job.js";
 import { stringifyJson } from "./json.js";
 import type { Logger } from "./settings.js";
-import type { Data } from "./wire.js";
+import { type Data, isData } from "./wire.js";
 
 export type Outcome = { value: unknown } | { error: unknown };
 
@@ -34,17 +36,17 @@ function isLost(error: unknown): boolean {
 }
 
 function fail(job: ClaimedJob, error: unknown, logger: Logger): Promise<void> {
-  const delayMs = error instanceof Snooze ? Math.ceil(error.delayMs) : -1;
+  const delayMs = error instanceof Snooze ? (safely(() => Math.ceil(error.delayMs)) ?? -1) : -1;
   if (Number.isSafeInteger(delayMs) && delayMs >= 0) return job.snooze(delayMs);
   logger.warn(`${job} ${error instanceof Permanent ? "is dead" : "failed"}`, error);
-  return job.fail(describeWithCauses(error), error instanceof Permanent);
+  return job.fail(describeFailure(error), error instanceof Permanent);
 }
 
 async function succeed(job: ClaimedJob, value: unknown, logger: Logger): Promise<void> {
   let result: Data | undefined;
   try {
-    if (value instanceof ArrayBuffer) result = new Uint8Array(value);
-    else result = typeof value === "string" || value instanceof Uint8Array ? value : stringifyJson(value);
+    if (types.isArrayBuffer(value)) result = new Uint8Array(value);
+    else result = isData(value) ? value : stringifyJson(value);
   } catch (error) {
     logger.warn(`the result of ${job} was dropped: ${describe(error)}`);
   }

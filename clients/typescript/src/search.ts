@@ -1,8 +1,9 @@
 // Finds the jobs of a queue, and cancels or redrives all matches.
 
+import { onlySignal, rejectUnknown, requireObject } from "./arguments.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { ConclaveError, hasReason, invalid } from "./errors.js";
-import { type Data, encode, rejectUnknown, tooOld, withOptional } from "./wire.js";
+import { type Data, encode, isData, tooOld, withOptional } from "./wire.js";
 
 /** All conditions must hold. One that is empty, `undefined` or `null` is rejected, since it would match every job. */
 export interface JobFilter {
@@ -63,11 +64,10 @@ export class Search {
     private readonly engine: Engine,
     private readonly queue: string,
     filter: JobFilter,
-    { signal, ...unknown }: CallOptions,
+    options: CallOptions,
   ) {
-    rejectUnknown(unknown);
     this.#conditions = encodeFilter(filter);
-    this.#signal = signal;
+    this.#signal = onlySignal(options);
   }
 
   async *find(): AsyncGenerator<FoundJob, void> {
@@ -149,13 +149,13 @@ export class Search {
 
 /** Leaves out what is not set, which older members may not know. */
 function encodeFilter(filter: JobFilter): Conditions {
-  if (typeof filter !== "object" || filter === null) throw invalid("the filter must be an object");
+  requireObject("the filter", filter);
   const { body, error, headers, dead, group, batch, key, ...unknown } = filter;
   rejectUnknown(unknown);
   const isText = (it: unknown): boolean => typeof it === "string" && it !== "";
   const values = typeof headers === "object" ? Object.values(headers ?? {}) : [];
   const validity = {
-    body: isText(body) || (body instanceof Uint8Array && body.length > 0),
+    body: isData(body) && body.length > 0,
     error: isText(error),
     headers: values.length > 0 && values.every((it) => typeof it === "string"),
     dead: typeof dead === "boolean",

@@ -1,4 +1,4 @@
-import { onAbort } from "./signals.js";
+import { onAbort, scoped } from "./signals.js";
 
 /** Limits concurrent work in this process, in FIFO order. */
 export class Semaphore {
@@ -26,6 +26,20 @@ export class Semaphore {
       if (next) next();
       else this.#used--;
     }
+  }
+
+  /** Like `run`, but gives nothing if its turn does not come within `ms`. */
+  async runWithin<T>(ms: number, signal: AbortSignal, work: () => Promise<T>): Promise<{ value: T } | undefined> {
+    if (!this.isFull || ms === Infinity) return { value: await this.run(signal, work) };
+    let hadTurn = false;
+    const turn = async (): Promise<{ value: T }> => {
+      hadTurn = true;
+      return { value: await work() };
+    };
+    return scoped([signal], ms, (it) => this.run(it, turn)).catch((error) => {
+      if (hadTurn || signal.aborted) throw error;
+      return undefined;
+    });
   }
 
   #turn(signal: AbortSignal | undefined): Promise<void> {

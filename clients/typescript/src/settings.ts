@@ -1,5 +1,8 @@
+import { hostname } from "node:os";
+import { URL } from "node:url";
+import { checkOptional, kindOf, rejectUnknown, requireArray, requireFunction, requireString } from "./arguments.js";
 import { invalid } from "./errors.js";
-import { rejectUnknown } from "./wire.js";
+import { head } from "./failure.js";
 
 /** Receives failed jobs, lost sessions and outages. `console` is one. */
 export interface Logger {
@@ -14,7 +17,7 @@ export interface ConnectOptions {
   ttlMs?: number;
   /** How long a call without a session is retried, or a limited wait may be overdue; 15 s by default. */
   timeoutMs?: number;
-  /** The session's name in listings. */
+  /** The session's name in listings; `HOST/PID` by default. */
   name?: string;
   /** `NAME` or `NAME:PASSWORD`. */
   user?: string;
@@ -32,39 +35,64 @@ export interface ConnectOptions {
 /** Plain data, so that the renewal thread can have a copy. */
 export type Settings = Required<Omit<ConnectOptions, "endpoints" | "logger">> & { urls: string[] };
 
+const TEXTS = ["name", "user", "password", "token", "tokenFile", "cacert", "cert", "key"] as const;
+const NAME_BYTES_MAX = 256;
+
 const variable = (name: string): string => process.env[`CONCLAVE_${name}`] ?? "";
 
 /** Validates the options without contacting a server. */
 export function resolve(options: ConnectOptions): Settings {
-  if (Object.prototype.toString.call(options) !== "[object Object]") {
+  if (kindOf(options) !== "Object") {
     throw invalid('connect takes an object of options, such as { endpoints: "HOST:PORT" }');
   }
+  for (const it of TEXTS) checkOptional(it, options[it], "string");
+  const login = options.user ?? variable("USER");
   const {
     endpoints = variable("ENDPOINTS") || "127.0.0.1:2379",
     ttlMs = 30_000,
     timeoutMs = 15_000,
-    name = "",
-    user: login = variable("USER"),
+    name,
+    user: _,
     password = login.split(":").slice(1).join(":") || variable("PASSWORD"),
     token = options.user || options.tokenFile ? "" : variable("AUTH_JWT_TOKEN"),
     tokenFile = options.user || options.token ? "" : variable("AUTH_JWT_TOKEN_FILE"),
     cacert = variable("CACERT"),
     cert = variable("CERT"),
     key = variable("KEY"),
-    logger: _,
+    logger,
     ...unknown
   } = options;
   rejectUnknown(unknown);
+  if (logger) requireFunction("logger.warn", logger.warn);
   // Ignoring it would give this client other locks than the CLI next to it.
   if (variable("NAMESPACE")) throw invalid("CONCLAVE_NAMESPACE is not supported; unset it and use full names");
   if (!(ttlMs >= 500 && ttlMs <= 86_400_000)) throw invalid("ttlMs must be between 500 ms and 24 h");
   if (!(timeoutMs > 0)) throw invalid("timeoutMs must be positive");
   if (token && tokenFile) throw invalid("token and tokenFile exclude each other");
   const list = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
+  requireArray("the endpoints", list);
+  for (const it of list) requireString("an endpoint", it);
   if (list.length === 0) throw invalid("at least one endpoint is needed");
   const urls = list.map((it) => toUrl(it.trim(), cacert || cert ? "https" : "http"));
   const [user] = login.split(":");
-  return { urls, ttlMs: Math.ceil(ttlMs), timeoutMs, name, user, password, token, tokenFile, cacert, cert, key };
+  const times = { ttlMs: Math.ceil(ttlMs), timeoutMs: Math.ceil(timeoutMs) };
+  return {
+    urls,
+    ...times,
+    name: name || defaultName(),
+    user,
+    password,
+    token: token ?? "",
+    tokenFile,
+    cacert,
+    cert,
+    key,
+  };
+}
+
+function defaultName(): string {
+  const pid = `/${process.pid}`;
+  return head(Buffer.from(hostname()), NAME_BYTES_MAX - pid.length) + pid;
 }
 
 function toUrl(endpoint: string, scheme: string): string {

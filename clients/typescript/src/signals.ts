@@ -1,9 +1,9 @@
-// Cancellation. No timer here keeps the process alive; `Engine.run` does that for a call.
+// Cancellation.
 
-import { clearTimeout, setTimeout } from "node:timers";
+import { kindOf } from "./arguments.js";
+import { after } from "./timers.js";
 
 type Signal = AbortSignal | undefined;
-const TIMER_MAX = 2 ** 31 - 1;
 // One listener per signal: thousands of calls may share one, and Node.js warns at eleven.
 const callbacks = new WeakMap<AbortSignal, Set<() => void>>();
 
@@ -20,21 +20,6 @@ export function onAbort(signal: Signal, callback: () => void): () => void {
   }
   waiting.add(callback);
   return () => waiting.delete(callback);
-}
-
-/** Calls `callback` after `ms`, or never if that is infinite. Returns a function that cancels it. */
-export function after(ms: number, callback: () => void): () => void {
-  if (ms === Infinity) return () => {};
-  let cancel: () => void;
-  if (ms > TIMER_MAX) {
-    cancel = after(TIMER_MAX, () => {
-      cancel = after(ms - TIMER_MAX, callback);
-    });
-  } else {
-    const timer = setTimeout(callback, Math.max(ms, 0)).unref();
-    cancel = () => clearTimeout(timer);
-  }
-  return () => cancel();
 }
 
 /**
@@ -54,7 +39,7 @@ export async function scoped<T>(parents: Signal[], ms: number, work: (signal: Ab
 }
 
 export function isTimeout(error: unknown): boolean {
-  return error instanceof DOMException && error.name === "TimeoutError";
+  return kindOf(error) === "DOMException" && (error as DOMException).name === "TimeoutError";
 }
 
 /** Stops waiting for `work` when the signal is aborted. The work itself continues. */

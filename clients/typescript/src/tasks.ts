@@ -1,10 +1,12 @@
+import { TextDecoder, types } from "node:util";
+import { checkOptions, requireFunction, requireString } from "./arguments.js";
 import type { Client } from "./client.js";
 import { describe, invalid, Permanent } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
 import type { Job } from "./job.js";
-import { parseJson, stringifyJson } from "./json.js";
+import { parseJson, rejectLossy, stringifyJson } from "./json.js";
 import { encodeOptions, type JobOptions, type NewJob } from "./new-job.js";
-import type { PutOptions } from "./queue.js";
+import type { PutOptions, Queue } from "./queue.js";
 import type { Handler } from "./worker.js";
 
 /** The job options are defaults for each of the task's jobs. */
@@ -34,19 +36,26 @@ export class Task<A extends object, R = unknown> {
   /** Results are kept for an hour, unless `keepResultMs` says otherwise. */
   constructor(
     readonly name: string,
-    { queue = "tasks", parse, keepResultMs = 3_600_000, ...defaults }: TaskOptions<A>,
+    options: TaskOptions<A>,
   ) {
+    requireString("the name of a task", name);
+    const { queue = "tasks", parse, keepResultMs = 3_600_000, ...defaults } = checkOptions(options);
+    requireString("the queue of a task", queue);
+    requireFunction("parse", parse);
     this.queue = queue;
     this.#parse = parse;
     this.#defaults = { ...defaults, keepResultMs };
     encodeOptions(this.#defaults);
   }
 
-  /** The job for `putJobs`, `complete` or `schedule`. Throws if a worker would reject the arguments. */
+  /**
+   * The job for `putJobs`, `complete` or `schedule`. Throws if a worker would reject the arguments, or if JSON would
+   * lose one, such as a `Map` or `NaN`. `parse` gets a value with `toJSON`, such as a `Date`, in that form.
+   */
   job(args: A, options: JobOptions = {}): NewJob {
-    encodeOptions(options);
+    encodeOptions(checkOptions(options));
     try {
-      const body = stringifyJson({ task: this.name, args });
+      const body = stringifyJson({ task: this.name, args }, rejectLossy);
       this.#check(decodeCall(body).args);
       return { ...this.#defaults, ...options, queue: this.queue, body };
     } catch (error) {
@@ -55,17 +64,19 @@ export class Task<A extends object, R = unknown> {
   }
 
   /** Enqueues it exactly once, and returns the job's number. */
-  async enqueue(client: Client, args: A, { guard, signal, ...options }: JobOptions & PutOptions = {}): Promise<bigint> {
-    const { queue, body, ...rest } = this.job(args, options);
-    return client.queue(queue).put(body, { ...rest, guard, signal });
+  async enqueue(client: Client, args: A, options: JobOptions & PutOptions = {}): Promise<bigint> {
+    const [queue, { guard, signal, ...own }] = [queueOf(client, this.queue), checkOptions(options)];
+    const { queue: _, body, ...rest } = this.job(args, own);
+    return queue.put(body, { ...rest, guard, signal });
   }
 
   /** Waits for the result, whose type is not checked. Rejects with `JobFailed` if there is none. */
   async result(client: Client, number: bigint, options?: WaitOptions): Promise<R> {
-    return parseJson((await client.queue(this.queue).result(number, options)).toString() || "null");
+    return parseJson((await queueOf(client, this.queue).result(number, options)).toString() || "null");
   }
 
   handle(run: (args: A, job: Job) => R | Promise<R>): Route {
+    requireFunction("the handler", run);
     const check = (args: Record<string, unknown>): A => {
       try {
         return this.#check(args);
@@ -90,6 +101,7 @@ export class Task<A extends object, R = unknown> {
 
 /** The handler that runs these tasks. Any other job, or one whose arguments do not fit, is dead at once. */
 export function router(...routes: Route[]): Handler {
+  if (routes.some((it) => typeof it?.run !== "function")) throw invalid("each route must come from task.handle");
   const byName = new Map(routes.map((it) => [it.name, it]));
   if (byName.size < routes.length) throw invalid("two tasks have the same name");
   return async (job) => {
@@ -101,9 +113,14 @@ export function router(...routes: Route[]): Handler {
     }
     const value = await route.run(args, job);
     // The worker would store text and bytes as they are. In a task's JSON, bytes are base64.
-    if (value instanceof Uint8Array) return JSON.stringify(Buffer.from(value).toString("base64"));
+    if (types.isUint8Array(value)) return JSON.stringify(Buffer.from(value).toString("base64"));
     return typeof value === "string" ? JSON.stringify(value) : (value ?? null);
   };
+}
+
+function queueOf(client: Client, name: string): Queue {
+  if (typeof client?.queue !== "function") throw invalid("the first argument must be the client");
+  return client.queue(name);
 }
 
 function decodeCall(body: string | Buffer): { task: string; args: Record<string, unknown> } {

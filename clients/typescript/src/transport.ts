@@ -1,11 +1,13 @@
 import type { Readable } from "node:stream";
 import { now } from "./clock.js";
+import { detached } from "./context.js";
 import { Credentials } from "./credentials.js";
 import { ConclaveError, describe, hasReason, Unavailable } from "./errors.js";
 import { Pool, type Request, readText } from "./pool.js";
 import { Semaphore } from "./semaphore.js";
 import type { Settings } from "./settings.js";
-import { abortable, after, backoff, isTimeout, onAbort, pause, scoped } from "./signals.js";
+import { abortable, backoff, isTimeout, onAbort, pause, scoped } from "./signals.js";
+import { after } from "./timers.js";
 import { decodeError, decodeRejection, type WireError } from "./wire.js";
 
 const ATTEMPT_TIMEOUT = 3000;
@@ -181,7 +183,7 @@ export class Transport {
   /** Runs an attempt that may be silent. It ends with `Repeat` after `limit`, or when the client moves. */
   async #silently<T>(signal: AbortSignal, limit: number, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
     this.#waiting++;
-    if (!this.#isProbing) void this.#keepProbing();
+    if (!this.#isProbing) void detached(() => this.#keepProbing());
     try {
       return await scoped([signal, this.#stay.signal], limit, work);
     } catch (error) {

@@ -1,12 +1,16 @@
 import { now } from "./clock.js";
 import { WaitTimeout } from "./errors.js";
 import { Semaphore } from "./semaphore.js";
-import { isTimeout, pause, scoped } from "./signals.js";
+import { pause, scoped } from "./signals.js";
 
 const SLOTS = 128;
 const SLOTS_PER_LINE = 32;
+// Half of the client's ordinary calls, so that tries do not block the others.
+const TRIES = 32;
 // The least time between the tries of one wait without a slot, and between those of all.
 const [TRY_PAUSE, TRY_SPACING] = [250, 10];
+// How long after its deadline a wait may begin its last try.
+const LATE = 500;
 
 /** Waits in the cluster for so long, which may be infinite, and then throws `WaitTimeout`. */
 export type Call<T> = (waitMs: number) => Promise<T>;
@@ -14,8 +18,11 @@ export type Call<T> = (waitMs: number) => Promise<T>;
 /** Limits the calls that wait in the cluster, since each needs a connection and a request ID. */
 export class Waits {
   readonly #slots = new Semaphore(SLOTS);
+  readonly #tries = new Semaphore(TRIES);
   readonly #spacing = new Semaphore(1);
   readonly #lines = new Map<string, Semaphore>();
+  /** The waits that are between two tries. A free slot wakes the first. */
+  readonly #resting = new Set<AbortController>();
 
   /** The cluster serves the calls of one `line` in order, so only its first few need a slot. */
   async run<T>(call: Call<T>, waitMs: number, line: string, signal: AbortSignal): Promise<T> {
@@ -24,16 +31,11 @@ export class Waits {
     if (!line) return this.#inSlot(call, end, signal);
     const front = this.#lines.get(line) ?? new Semaphore(SLOTS_PER_LINE);
     this.#lines.set(line, front);
-    let hadTurn = false;
-    const turn = (): Promise<T> => {
-      hadTurn = true;
-      return this.#inSlot(call, end, signal);
-    };
     try {
-      return await (front.isFull ? scoped([signal], waitMs, (it) => front.run(it, turn)) : front.run(signal, turn));
-    } catch (error) {
-      if (hadTurn || signal.aborted || !isTimeout(error)) throw error;
-      return await call(0);
+      const served = await front.runWithin(waitMs, signal, () => this.#inSlot(call, end, signal));
+      const outcome = served ?? (await this.#try(call, end, signal));
+      if (!outcome) throw timedOut();
+      return outcome.value;
     } finally {
       if (front.isIdle && this.#lines.get(line) === front) this.#lines.delete(line);
     }
@@ -42,14 +44,43 @@ export class Waits {
   /** A call without a slot polls, so that it still succeeds once it need not wait. */
   async #inSlot<T>(call: Call<T>, end: number, signal: AbortSignal): Promise<T> {
     while (this.#slots.isFull) {
-      try {
-        return await call(0);
-      } catch (error) {
-        if (!(error instanceof WaitTimeout) || now() >= end) throw error;
-      }
-      await pause(Math.min(TRY_PAUSE, end - now()), signal);
-      await this.#spacing.run(signal, () => pause(TRY_SPACING));
+      const outcome = await this.#try(call, end, signal);
+      if (outcome) return outcome.value;
+      if (now() >= end) throw timedOut();
+      if (this.#slots.isFull) await this.#rest(end, signal);
     }
-    return this.#slots.run(signal, () => call(Math.max(end - now(), 0)));
+    try {
+      return await this.#slots.run(signal, () => call(Math.max(end - now(), 1)));
+    } finally {
+      const [first] = this.#resting;
+      this.#resting.delete(first);
+      first?.abort();
+    }
   }
+
+  /** Gives nothing if the call would have to wait, or if the deadline passes before its turn. */
+  async #try<T>(call: Call<T>, end: number, signal: AbortSignal): Promise<{ value: T } | undefined> {
+    try {
+      return await this.#tries.runWithin(end + LATE - now(), signal, () => call(0));
+    } catch (error) {
+      if (error instanceof WaitTimeout) return undefined;
+      throw error;
+    }
+  }
+
+  /** Ends when it is time for another try, a slot is free, or the deadline has passed. */
+  async #rest(end: number, signal: AbortSignal): Promise<void> {
+    const woken = new AbortController();
+    this.#resting.add(woken);
+    await scoped([signal, woken.signal], end - now(), async (it) => {
+      await pause(TRY_PAUSE, it);
+      await this.#spacing.run(it, () => pause(TRY_SPACING, it));
+    }).catch(() => {});
+    this.#resting.delete(woken);
+    signal.throwIfAborted();
+  }
+}
+
+function timedOut(): WaitTimeout {
+  return new WaitTimeout("the wait timed out", "WAIT_TIMED_OUT");
 }

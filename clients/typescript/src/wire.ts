@@ -1,8 +1,11 @@
 // The encodings of the JSON API.
 
+import { types } from "node:util";
+import { kindOf, requireObject, requireString } from "./arguments.js";
 import {
   ClaimLost,
   ConclaveError,
+  describe,
   hasReason,
   invalid,
   LockLost,
@@ -87,25 +90,32 @@ export function decodeRejection(url: string, status: number, text: string): Conc
 }
 
 export function encode(data: Data): string {
-  if (typeof data !== "string" && !ArrayBuffer.isView(data)) throw invalid("expected a string or a Uint8Array");
-  return Buffer.from(data).toString("base64");
+  if (isData(data)) return Buffer.from(data).toString("base64");
+  throw invalid(`expected a string or a Uint8Array, but got a value of type ${kindOf(data)}`);
+}
+
+export function isData(value: unknown): value is Data {
+  return typeof value === "string" || types.isUint8Array(value);
+}
+
+/** Digits and safe integers are accepted too, since a job's number often passes through JSON or a URL. */
+export function encodeNumber(number: bigint): string {
+  const isExact = typeof number === "bigint" || typeof number === "string" || Number.isSafeInteger(number);
+  if (isExact && /^\d+$/.test(String(number))) return String(number);
+  throw invalid("the number of a job must be a bigint of at least zero");
 }
 
 export function encodeGuard(guard: Guard | undefined): object | undefined {
+  if (guard === undefined) return undefined;
   // `null`, as from a lock that was not available, must not write unguarded.
-  if (guard === null) throw invalid("the guard is null");
-  return guard && { name: guard.name, token: String(guard.token), allow_shared: guard.allowShared };
+  requireObject("the guard", guard);
+  requireString("the name of the guard", guard.name);
+  return { name: guard.name, token: String(guard.token), allow_shared: guard.allowShared };
 }
 
 /** Rounds up, since zero often means "none". */
 export function millis(ms: number | undefined): number | undefined {
   if (ms === undefined) return undefined;
-  if (!Number.isFinite(ms) || ms < 0) throw invalid(`${ms} is not a number of milliseconds`);
+  if (!Number.isFinite(ms) || ms < 0) throw invalid(`${describe(ms)} is not a number of milliseconds`);
   return Math.ceil(ms);
-}
-
-/** For callers without a type checker: a misspelled guard must not write unguarded. */
-export function rejectUnknown(options: object): void {
-  const names = Object.keys(options);
-  if (names.length > 0) throw invalid(`unknown options: ${names.join(", ")}`);
 }

@@ -1,14 +1,15 @@
-import { setImmediate } from "node:timers/promises";
+import { checkOptions, rejectUnknown, requireFunction } from "./arguments.js";
 import { Batcher } from "./batcher.js";
 import { Claims } from "./claims.js";
 import { now } from "./clock.js";
-import type { Engine } from "./engine.js";
+import { type Engine, STOP_TIMEOUT } from "./engine.js";
 import { describe, invalid, WaitTimeout } from "./errors.js";
-import { ClaimedJob, type Job, type Result, sendReports, type TakenJob } from "./job.js";
+import { ClaimedJob, type Job, type Result, type Runner, sendReports, type TakenJob } from "./job.js";
 import { type Outcome, report } from "./report.js";
 import type { Session } from "./session.js";
-import { abortable, after, onAbort, pause, settles } from "./signals.js";
-import { millis, rejectUnknown } from "./wire.js";
+import { abortable, onAbort, pause, settles } from "./signals.js";
+import { after, nextTurn } from "./timers.js";
+import { millis } from "./wire.js";
 
 /**
  * Returning completes the job: text or bytes become its result, and other values do as JSON. A result
@@ -19,6 +20,11 @@ export type Handler = (job: Job) => unknown;
 export interface WorkOptions {
   /** How many jobs run at a time, up to 1,000; one by default. As many more may await their completion's response. */
   concurrency?: number;
+  /**
+   * Fails an attempt whose handler has not called `job.extend` within this time, which detects a stuck handler.
+   * By default a claim lasts as long as its session.
+   */
+  heartbeatTimeoutMs?: number;
   /** Stops the worker like `stop()`. */
   signal?: AbortSignal;
 }
@@ -38,6 +44,7 @@ export class Worker implements AsyncDisposable {
   readonly #engine: Engine;
   readonly #queue: string;
   readonly #handler: Handler;
+  readonly #runner: Runner;
   readonly #stopping = new AbortController();
   readonly #overdue = new AbortController();
   readonly #running = new Map<ClaimedJob, Promise<void>>();
@@ -45,14 +52,17 @@ export class Worker implements AsyncDisposable {
   readonly #completing = new Set<ClaimedJob>();
   #current?: { claims: Claims; results: Batcher<Result, boolean> };
   #stragglers = 0;
+  /** How long the end waits for the jobs of a take in flight to be given back, unless a stop times out first. */
+  #giveBackMs = STOP_TIMEOUT;
   /** How many jobs to take at once. It is small while handlers block the event loop. */
   #takeMax = Infinity;
   #madeRoom = (): void => {};
 
   /** @internal */
-  constructor(engine: Engine, queue: string, handler: Handler, { concurrency = 1, signal, ...unknown }: WorkOptions) {
+  constructor(engine: Engine, queue: string, handler: Handler, options: WorkOptions) {
+    requireFunction("the handler", handler);
+    const { concurrency = 1, heartbeatTimeoutMs, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
-    if (typeof handler !== "function") throw invalid("the handler must be a function");
     if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > 1000) {
       throw invalid("the concurrency must be between 1 and 1,000");
     }
@@ -60,17 +70,25 @@ export class Worker implements AsyncDisposable {
     this.#engine = engine;
     this.#queue = queue;
     this.#handler = handler;
+    this.#runner = {
+      engine,
+      stopping: this.#stopping.signal,
+      heartbeatTimeoutMs: millis(heartbeatTimeoutMs) || undefined,
+    };
     onAbort(this.#stopping.signal, () => this.#madeRoom());
     this.done = engine.busy(() => this.#run(concurrency, signal));
   }
 
   /**
-   * Takes no more jobs, and waits for those that run. After `timeoutMs` it aborts their signals, and
-   * returns within 3 seconds even without a server. Each such job is given back when its handler ends.
+   * Takes no more jobs, waits for those that run, and gives back those that have not started. After `timeoutMs`
+   * it aborts the signals of running jobs, and returns within 3 seconds even without a server. Each such job is
+   * given back when its handler ends. Without a timeout, it waits 5 seconds for a server to take back the others.
    */
-  async stop({ timeoutMs, ...unknown }: { timeoutMs?: number } = {}): Promise<void> {
+  async stop(options: { timeoutMs?: number } = {}): Promise<void> {
+    const { timeoutMs, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     const cancel = after(millis(timeoutMs) ?? Infinity, () => this.#overdue.abort());
+    this.#giveBackMs = Math.max(this.#giveBackMs, timeoutMs ?? 0);
     this.#stopping.abort();
     await this.done.finally(cancel);
   }
@@ -81,9 +99,12 @@ export class Worker implements AsyncDisposable {
 
   async #run(concurrency: number, signal: AbortSignal | undefined): Promise<void> {
     const subscriptions = [signal, this.#engine.closed].map((it) => onAbort(it, () => this.#stopping.abort()));
+    const claiming = this.#claim(concurrency);
+    this.#engine.takers.add(claiming);
     try {
-      await this.#claim(concurrency);
+      await claiming;
     } finally {
+      this.#engine.takers.delete(claiming);
       for (const unsubscribe of subscriptions) unsubscribe();
       await this.#finish();
     }
@@ -96,7 +117,7 @@ export class Worker implements AsyncDisposable {
       const free = concurrency - busy - Math.max(this.#stragglers - STRAGGLERS_MAX, 0);
       await (free > 0 ? this.#fill(free) : this.#room());
       // The jobs that end in one turn of the event loop share one report and one take.
-      await setImmediate();
+      await nextTurn();
     }
   }
 
@@ -120,7 +141,11 @@ export class Worker implements AsyncDisposable {
 
   async #take(free: number, waitMs: number, signal: AbortSignal): Promise<void> {
     const session = await this.#engine.session(signal);
-    const body = { queue: this.#queue, max: Math.min(free, this.#takeMax) };
+    const body = {
+      queue: this.#queue,
+      max: Math.min(free, this.#takeMax),
+      timeout_ms: this.#runner.heartbeatTimeoutMs,
+    };
     const jobs = await session.wait(TAKE, body, waitMs, signal, {
       accept: (response: { jobs: TakenJob[] }) => response.jobs,
       undo: (request) => withdraw(session, body, request),
@@ -137,7 +162,7 @@ export class Worker implements AsyncDisposable {
       if (now() < end) continue;
       this.#takeMax = index + 1;
       void session.giveBack(release(session, jobs.slice(index + 1)));
-      await setImmediate();
+      await nextTurn();
       return abortable(this.#engine.settle(GRACE), signal);
     }
     this.#takeMax *= 2;
@@ -151,8 +176,7 @@ export class Worker implements AsyncDisposable {
     }
     const { claims, results } = this.#current;
     let giveUp = (): void => {};
-    const runner = { logger: this.#engine.logger, stopping: this.#stopping.signal };
-    const job = new ClaimedJob(taken, session, results, runner, () => after(GRACE, giveUp));
+    const job = new ClaimedJob(taken, session, results, this.#runner, () => after(GRACE, giveUp));
     const ended = new Promise<undefined>((resolve) => {
       giveUp = () => resolve(undefined);
     });
@@ -191,13 +215,14 @@ export class Worker implements AsyncDisposable {
       for (const job of this.#running.keys()) job.cancel("was interrupted, since its worker is stopping");
       return settles(finished, 1.5 * GRACE);
     });
-    await this.#engine.settle(GRACE);
+    const givenBack = this.#engine.settle(this.#giveBackMs);
+    await abortable(givenBack, this.#overdue.signal).catch(() => settles(givenBack, GRACE));
   }
 }
 
-async function handle(handler: Handler, job: Job): Promise<Outcome> {
+async function handle(handler: Handler, job: ClaimedJob): Promise<Outcome> {
   try {
-    return { value: await handler(job) };
+    return { value: await job.run(handler) };
   } catch (error) {
     return { error };
   }

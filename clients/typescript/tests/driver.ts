@@ -5,7 +5,15 @@ import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../dist/client.js";
 import { Engine } from "../dist/engine.js";
-import { ConclaveError, type Grant, type Job, SessionLost, Unavailable, type Worker } from "../dist/index.js";
+import {
+  ConclaveError,
+  type Grant,
+  type Job,
+  SessionLost,
+  Unavailable,
+  WaitTimeout,
+  type Worker,
+} from "../dist/index.js";
 
 // The scenarios need counters in the client's session, which only its internals can offer.
 const engine = new Engine({ ttlMs: Number(process.env.DRIVER_TTL_MS) });
@@ -52,11 +60,19 @@ function status({ lost }: Grant): string {
   return lost ? `${lost.reason.toUpperCase()} ${lost.reason === "forced" ? lost.detail : ""}`.trim() : "HELD";
 }
 
+class Garbled extends Error {
+  override toString(): string {
+    throw new Error("no text");
+  }
+}
+
 async function handle(job: Job): Promise<unknown> {
   const [action, ms] = job.body.toString().split(" ");
   if (action === "hang") return new Promise(() => {});
   // Not even a string can be made of this.
   if (action === "crash") throw Object.create(null);
+  if (action === "wrap") throw new Error("outer", { cause: new Error("inner") });
+  if (action === "garble") throw new Garbled();
   if (action !== "sleep") throw new Error("the job failed");
   return sleep(Number(ms), "done", { signal: job.signal }).catch(() => count(`${job.queue}-ended`));
 }
@@ -91,6 +107,8 @@ function actions(id: string, signal: AbortSignal): Record<string, (...words: str
       return find(workers, id).done;
     },
     stop: (worker, ms) => find(workers, worker).stop({ timeoutMs: Number(ms) }),
+    // Any queue can wait for any job.
+    result: (number, ms) => client.queue("results").result(BigInt(number), { waitMs: Number(ms) }),
     try(name, ms) {
       const limits = { waitMs: 0, signal: AbortSignal.timeout(Number(ms)) };
       return despite([SessionLost], () => client.lock(name, limits, (lock) => lock.token));
@@ -113,6 +131,7 @@ async function reply(id: string, command: string, words: string[]): Promise<stri
   } catch (error) {
     if (controller.signal.aborted) return "error ABORTED";
     if (!(error instanceof ConclaveError)) throw error;
+    if (command === "result" && error instanceof WaitTimeout) return "error WAIT_TIMEOUT";
     const reason = error instanceof Unavailable ? "UNAVAILABLE" : error.reason || "UNKNOWN";
     return ["try", "fill"].includes(command)
       ? `error ${reason} ${error.message.replace(/\s+/g, " ")}`

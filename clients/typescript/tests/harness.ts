@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
-import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { after, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { type Client, type ConnectOptions, connect } from "conclave-client";
+import * as testing from "conclave-client/testing";
 
-const BINARY = process.env.CONCLAVE_BINARY ?? "conclave";
+export const BINARY = process.env.CONCLAVE_BINARY ?? "conclave";
 /** Long enough for a loaded machine. */
 export const TIMEOUT = 60_000;
 /** Outlasts a test, so that no expiry can hide a leaked lock or job. */
@@ -56,27 +56,10 @@ export class Program {
 export class Cluster {
   private constructor(readonly env: Record<string, string>) {}
 
-  static async start(flags: string[] = [], env: Record<string, string> = {}): Promise<Cluster> {
-    for (;;) {
-      const command = ["--", "sh", "-c", "env | grep ^CONCLAVE_; echo STARTED; cat"];
-      const dev = new Program(
-        BINARY,
-        ["dev", "--nodes=1", `--port=${randomInt(3000, 12_000)}`, ...flags, ...command],
-        env,
-      );
-      await eventually("a server", () => dev.output.includes("STARTED") || dev.child.exitCode !== null);
-      if (dev.output.includes("STARTED")) {
-        after(() => {
-          dev.child.stdin?.end();
-          return dev.exited;
-        });
-        return new Cluster(
-          Object.fromEntries([...dev.output.matchAll(/^(CONCLAVE_\w+)=(.*)$/gm)].map((it) => it.slice(1))),
-        );
-      }
-      await dev.exited;
-      assert.match(dev.output, /in use/);
-    }
+  static async start(options: testing.ClusterOptions = {}): Promise<Cluster> {
+    const cluster = await testing.Cluster.start({ binary: BINARY, ...options });
+    after(() => cluster.close());
+    return new Cluster(cluster.environment);
   }
 
   get endpoint(): string {
@@ -108,8 +91,8 @@ export class Cluster {
   }
 
   /** Runs a module in a process of its own, which ends with the test. */
-  node(t: TestContext, source: string): Program {
-    const program = new Program(process.execPath, ["--input-type=module", "--eval", source], this.env);
+  node(t: TestContext, source: string, env: Record<string, string> = {}): Program {
+    const program = new Program(process.execPath, ["--input-type=module", "--eval", source], { ...this.env, ...env });
     t.after(() => program.child.kill("SIGKILL"));
     return program;
   }
@@ -127,6 +110,11 @@ export class Cluster {
       const { queues } = await this.post<{ queues: Record<string, string>[] }>("/v1/queue/list", { queue });
       return Object.entries(expected).every(([name, count]) => Number(queues[0]?.[name] ?? 0) === count);
     });
+  }
+
+  async revoke(name: string): Promise<void> {
+    const { sessions } = await this.post<{ sessions: Record<string, string>[] }>("/v1/session/list", {});
+    await this.post("/v3/lease/revoke", { ID: sessions.find((it) => it.name === name)?.session_id });
   }
 
   async force(name: string): Promise<void> {

@@ -1,16 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { type Job, LockLost, Unavailable } from "conclave-client";
 import { aborted, Cluster, eventually, LONG } from "./harness.js";
 import { proxy } from "./http-proxy.js";
 import { Relay } from "./relay.js";
 
 const cluster = await Cluster.start();
-
-async function revoke(name: string): Promise<void> {
-  const { sessions } = await cluster.post<{ sessions: Record<string, string>[] }>("/v1/session/list", {});
-  await cluster.post("/v3/lease/revoke", { ID: sessions.find((it) => it.name === name)?.session_id });
-}
 
 test("a call fails over to the next endpoint", async (t) => {
   const dead = await Relay.start(t, cluster.endpoint);
@@ -92,7 +88,7 @@ test("a release reports a loss of which no event has told", async (t) => {
   const forced = client.lock("deaf", { signal: stop.signal }, () => cluster.force("deaf").then(() => stop.abort()));
   await assert.rejects(forced, { name: "LockLost", message: /forced/ });
   await assert.rejects(
-    client.lock("deaf", () => revoke("deaf")),
+    client.lock("deaf", () => cluster.revoke("deaf")),
     LockLost,
   );
 });
@@ -100,7 +96,10 @@ test("a release reports a loss of which no event has told", async (t) => {
 test("a release reports a revocation that overtakes it", async (t) => {
   const endpoints = await proxy(t, cluster.endpoint, (path) => (path.endsWith("/release") ? "unrouted" : undefined));
   const lock = await cluster.connect(t, { endpoints, name: "overtaken" }).lock("overtaken");
-  await Promise.all([assert.rejects(lock.release(), { name: "LockLost", message: /revoked/ }), revoke("overtaken")]);
+  await Promise.all([
+    assert.rejects(lock.release(), { name: "LockLost", message: /revoked/ }),
+    cluster.revoke("overtaken"),
+  ]);
 });
 
 test("closing the client during a release is no loss", async (t) => {
@@ -239,4 +238,47 @@ test("a wait whose login hangs continues with a later login", async (t) => {
   const signal = AbortSignal.timeout(18_000);
   await assert.rejects(client.queue("login").result(10n ** 9n, { signal }), { reason: "NOT_FOUND" });
   assert.deepEqual(faults, []);
+});
+
+for (const end of ["stop", "close"]) {
+  test(`each ${end} returns only after the jobs of a take in flight are given back with their attempt`, async (t) => {
+    let ending: Promise<unknown> | undefined;
+    let began = 0;
+    const endpoints = await proxy(t, cluster.endpoint, async (path, body) => {
+      // Longer than the grace after a timeout.
+      if (path.endsWith("/withdraw") && end === "stop") await sleep(1500);
+      if (!path.endsWith("/take") || ending) return undefined;
+      await cluster.post(path, JSON.parse(body));
+      began = performance.now();
+      ending = Promise.race([1, 2].map(() => (end === "stop" ? worker.stop({ timeoutMs: LONG }) : client.close())));
+      return "hung";
+    });
+    const [client, queue] = [cluster.connect(t, { endpoints }), cluster.connect(t).queue(`in-flight-${end}`)];
+    await queue.put("", { attempts: 1 });
+    const worker = client.queue(queue.name).work(() => assert.fail());
+    await eventually("the end", () => ending?.then(() => true));
+    if (end === "close" && performance.now() - began >= 2000) return t.skip("the close has timed out");
+    const job = (await queue.find().next()).value;
+    assert.deepEqual([job?.status, job?.attempts], ["READY", 0]);
+  });
+}
+
+test("waits that queue in the client keep their deadline", async (t) => {
+  const client = cluster.connect(t, { timeoutMs: 20_000 });
+  const [queue, waitMs] = [client.queue("queued"), 3000];
+  const number = await queue.put("");
+  await client.lock("queued");
+  // If each had to wait for its turn to poll, the last would be overdue.
+  const results = Array.from({ length: 3000 }, () => queue.result(number, { waitMs }));
+  const locks = Array.from({ length: 50 }, () => client.lock("queued", { waitMs }));
+  const timeout = { name: "WaitTimeout", reason: "WAIT_TIMED_OUT" };
+  await Promise.all([...results, ...locks].map((it) => assert.rejects(it, timeout)));
+});
+
+test("waits that queue in the client get their result", async (t) => {
+  const queue = cluster.connect(t).queue("awaited");
+  const number = await queue.put("", { keepResultMs: LONG, delayMs: 500 });
+  await using _worker = queue.work(() => "done");
+  const results = await Promise.all(Array.from({ length: 200 }, () => queue.result(number)));
+  assert.deepEqual(new Set(results.map(String)), new Set(["done"]));
 });

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
-import { Cluster, LONG } from "./harness.js";
+import { BINARY, Cluster, LONG } from "./harness.js";
 
 const cluster = await Cluster.start();
 const readme = readFileSync(new URL("../README.md", import.meta.resolve("conclave-client")), "utf8");
 const examples = [...readme.matchAll(/```js\n(.*?)```/gs)].map((it) => it[1]);
-const [lock, worker, standby, tasks] = examples;
+const [lock, worker, standby, tasks, tracing, testing] = examples;
 const connecting = (ttlMs: number, endpoints = cluster.endpoint): string =>
   `import { connect } from "conclave-client"; const client = connect(${JSON.stringify({ ttlMs, endpoints })});
   const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);`;
@@ -15,7 +15,7 @@ const connecting = (ttlMs: number, endpoints = cluster.endpoint): string =>
 test("the README's examples are short", () => {
   assert.deepEqual(
     examples.map((it) => it.trim().split("\n").length <= 15),
-    [true, true, true, true],
+    Array(6).fill(true),
   );
 });
 
@@ -46,12 +46,45 @@ test("the example's standby takes over", async (t) => {
   await second.printed("active");
 });
 
-test("a lock ignores a fake clock", async (t) => {
+test("the examples of tracing and of a test run", async (t) => {
+  await cluster.node(t, tracing).succeeded();
+  await cluster.node(t, testing, { CONCLAVE_BINARY: BINARY }).succeeded();
+});
+
+test("a step of the wall clock costs no session, but a suspend does", async (t) => {
   const source = `${connecting(LONG)}
-    await client.lock("faked", () => {
-      process.hrtime.bigint = () => 2n ** 62n;
-    });`;
+    import assert from "node:assert/strict";
+    import { syncBuiltinESMExports } from "node:module";
+    import os from "node:os";
+    const [lock, wall, uptime] = [await client.lock("stepped"), Date.now(), os.uptime()];
+    for (const step of [${2 * LONG}, -${2 * LONG}]) {
+      Date.now = () => wall + step;
+      lock.check();
+    }
+    Date.now = () => wall + ${LONG};
+    os.uptime = () => uptime + ${LONG / 1000};
+    syncBuiltinESMExports();
+    if (process.platform === "linux") assert.equal(lock.lost?.reason, "session_expired");`;
   await cluster.node(t, source).succeeded();
+});
+
+test("the renewal thread runs none of the application's preloaded modules", async (t) => {
+  const preload = `if (!require("node:worker_threads").isMainThread) throw new Error("preloaded");`;
+  writeFileSync(new URL("preload.cjs", import.meta.url), preload);
+  const source = `${connecting(LONG)} await client.lock("preloaded", () => {});`;
+  await cluster.node(t, source, { NODE_OPTIONS: "--require ./preload.cjs" }).succeeded();
+});
+
+test("the death of the renewal thread ends its session at once, and the next has a new thread", async (t) => {
+  const source = `${connecting(LONG)}
+    import { once } from "node:events";
+    const [[thread], lock] = await Promise.all([once(process, "worker"), client.lock("orphaned")]);
+    await thread.terminate();
+    console.log(lock.lost?.detail);
+    await Promise.all([once(process, "worker"), client.lock("adopted", () => {})]);`;
+  const program = cluster.node(t, source);
+  await program.succeeded();
+  assert.match(program.output, /^the renewal thread exited/m);
 });
 
 test("a program that ends gives up its locks", async (t) => {

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { hostname } from "node:os";
 import { test } from "node:test";
 import { connect, type Handler, type Job, Permanent, router, Snooze, Task } from "conclave-client";
 import { aborted, Cluster, eventually, LONG, TIMEOUT } from "./harness.js";
@@ -69,8 +70,8 @@ test("however a handler ends, its job is reported", async (t) => {
     [throwing(undefined), { reason: "DEAD" }],
     [throwing(Object.assign(new Error("loop"), circular)), { message: /Error: loop/ }],
     [throwing({ message: "plain", password: "secret" }), { message: /dead: plain$/ }],
-    [throwing(new Error("said once", { cause: "once" })), { message: /said once$/ }],
-    [throwing(new Error("said once", { cause: new Error("once") })), { message: /said once$/ }],
+    [throwing(new Error("said once", { cause: "once" })), { message: /said once\n/ }],
+    [throwing(new Error("said once", { cause: new Error("once") })), { message: /said once\n/ }],
     [throwing(new Error("outer", { cause: new AggregateError([new Error("inner")]) })), { message: /outer.*inner/ }],
     [throwing(Object.create(null)), { reason: "DEAD" }],
     [throwing(new Error("half a \ud83d and a \0")), { message: /half a/ }],
@@ -158,6 +159,49 @@ test("a stop that races with a take leaves no job claimed", async (t) => {
     await Promise.all([queue.put(""), worker.stop()]);
   }
   await cluster.jobs("race", { claimed: 0, waiting: 0, retrying: 0, ready: 20 - done });
+});
+
+test("settings change one by one, and statistics count the jobs", async (t) => {
+  const queue = cluster.connect(t).queue("settings");
+  const none = { ready: 0, delayed: 0, blocked: 0, claimed: 0, retrying: 0, dead: 0, held: 0, haltedGroups: 0 };
+  assert.deepEqual([await queue.settings(), await queue.stats()], [undefined, none]);
+  const retries = { attempts: 3, backoffMs: 200, maxBackoffMs: 9000, jitterPercent: 10, attemptTimeoutMs: 7000 };
+  const space = { maxJobs: 50, maxBytes: 2 ** 33, maxWaitingMs: LONG, keepDeadMs: LONG + 1, keepResultMs: 8000 };
+  const pace = { paused: true, concurrency: 4, rate: 5, ratePeriodMs: 6000, burst: 2 };
+  const ordering = { haltOnDead: false, groupConcurrency: 1, fair: true, unordered: false };
+  for (const settings of [retries, space, pace, ordering]) await queue.configure(settings);
+  assert.deepEqual(await queue.settings(), { ...retries, ...space, ...pace, ...ordering });
+  await queue.configure({ attempts: 0, paused: false });
+  assert.deepEqual(await queue.settings(), { ...retries, ...space, ...pace, ...ordering, attempts: 25, paused: false });
+  for (const options of [{ group: "g", batch: "s" }, { group: "g" }, { delayMs: 60_000 }, { after: ["s"] }])
+    await queue.put("", options);
+  assert.deepEqual(await queue.stats(), { ...none, ready: 1, delayed: 1, blocked: 2, held: 1 });
+});
+
+test("a claim ends unless it is extended in time", async (t) => {
+  const [queue, jobs] = [cluster.connect(t).queue("extend"), [] as Job[]];
+  const left = async (): Promise<number> => {
+    const shown = await cluster.post<{ jobs: { left_ms: string }[] }>("/v1/queue/show", {
+      number: `${jobs[0].number}`,
+    });
+    return Number(shown.jobs[0].left_ms);
+  };
+  await using _worker = queue.work((job) => jobs.push(job) && aborted(job.signal), { heartbeatTimeoutMs: LONG });
+  await queue.put("", { attempts: 1 });
+  const job = await eventually("the job", () => jobs[0]);
+  assert.ok((await left()) <= LONG);
+  await job.extend(3 * LONG);
+  assert.ok((await left()) > LONG);
+  await job.extend(1);
+  await aborted(job.signal);
+  await assert.rejects(job.extend(LONG), { name: "ClaimLost" });
+  await cluster.jobs("extend", { dead: 1 });
+});
+
+test("a session is named after its host and process", async (t) => {
+  await cluster.connect(t).lock("named");
+  const { sessions } = await cluster.post<{ sessions: { name: string }[] }>("/v1/session/list", {});
+  assert.ok(sessions.some((it) => it.name === `${hostname()}/${process.pid}`));
 });
 
 const send = new Task<{ to: string }, string>("send", {

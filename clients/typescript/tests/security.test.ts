@@ -9,10 +9,10 @@ import { aborted, Cluster, eventually } from "./harness.js";
 import { proxy } from "./http-proxy.js";
 
 const [secure, stranger, plain, proxied] = await Promise.all([
-  Cluster.start(["--tls"]),
-  Cluster.start(["--tls"]),
+  Cluster.start({ tls: true }),
+  Cluster.start({ tls: true }),
   Cluster.start(),
-  Cluster.start([], { CONCLAVE_BCRYPT_COST: "4" }),
+  Cluster.start({ env: { CONCLAVE_BCRYPT_COST: "4" } }),
 ]);
 const directory = mkdtempSync(join(tmpdir(), "conclave-test-"));
 after(() => rmSync(directory, { recursive: true }));

@@ -1,0 +1,119 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connect, type Job, LockLost, router, Task } from "conclave-client";
+import { aborted, Cluster, eventually, LONG } from "./harness.js";
+
+const cluster = await Cluster.start();
+const invalid = { reason: "INVALID_ARGUMENT", mayHaveApplied: false };
+const wrong = (value: unknown): never => value as never;
+const echo = new Task("echo", { queue: "echo", parse: ({ value }) => ({ value }) });
+
+test("calls with an absent or empty owner exclude each other", async (t) => {
+  const client = cluster.connect(t);
+  for (const owner of [undefined, wrong(null), ""]) {
+    await using _lock = await client.lock("ownerless", { owner });
+    assert.equal(await client.lock("ownerless", { owner, ifAvailable: true }), null);
+  }
+});
+
+test("tryLock runs its callback only with the lock", async (t) => {
+  const client = cluster.connect(t);
+  const ran = await client.tryLock("try", async () => {
+    assert.equal(await client.tryLock("try", () => assert.fail()), false);
+    assert.equal(await client.tryLock("try", { waitMs: 1 }, () => assert.fail()), false);
+  });
+  assert.equal(ran, true);
+  const timeout = client.tryLock("try", () => client.lock("try", { waitMs: 0 }));
+  await assert.rejects(timeout, { name: "WaitTimeout" });
+  await assert.rejects(
+    client.tryLock("try", (lock) => cluster.force("try").then(() => aborted(lock.signal))),
+    LockLost,
+  );
+});
+
+test("wrong and misplaced arguments are rejected before anything is sent", async (t) => {
+  const client = cluster.connect(t, { name: "careless" });
+  const [queue, election, work] = [client.queue("careless"), client.election("careless"), () => assert.fail()];
+  const calls = [
+    () => client.lock(wrong(undefined), work),
+    () => client.lock(wrong(work), wrong("a")),
+    () => client.lock([wrong(null)], work),
+    () => client.lock("a", wrong(work), wrong({ waitMs: 1 })),
+    () => client.lock("a", wrong(Promise.resolve())),
+    () => client.lock("a", wrong(5000), work),
+    () => client.lock("a", wrong(AbortSignal.abort()), work),
+    () => client.lock("a", {}, wrong(null)),
+    () => client.lock("a", {}, wrong("work")),
+    () => client.lock("a", function* () {}),
+    () => client.lock("a", { owner: wrong(0) }, work),
+    () => client.lock("a", { ifAvailable: wrong("false") }, work),
+    () => client.lock("a", { signal: wrong(new AbortController()) }, work),
+    () => client.tryLock("a", wrong(undefined)),
+    () => client.queue(wrong(undefined)),
+    () => client.election(wrong(null)),
+    () => client.putJobs(wrong({ queue: "careless", body: "" })),
+    () => client.putJobs([wrong(null)]),
+    () => client.schedule(wrong({ queue: "careless", body: "" }), wrong("a"), { everyMs: LONG }),
+    () => client.unschedule(wrong(undefined)),
+    () => client.timestamp(wrong(10)),
+    () => election.lead(wrong(undefined)),
+    () => election.campaign(wrong("value")),
+    ...[undefined, null, {}, new Uint16Array([256]), new DataView(new ArrayBuffer(1))].map(
+      (it) => () => queue.put(wrong(it)),
+    ),
+    () => queue.put("", wrong(5000)),
+    () => queue.put("", { headers: wrong(new Map([["a", "b"]])) }),
+    () => queue.put("", { headers: { a: wrong(1) } }),
+    () => queue.put("", { key: wrong(Number.NaN) }),
+    () => queue.put("", { due: wrong(Date.now()) }),
+    () => queue.put("", { guard: wrong(false) }),
+    () => queue.put("", { guard: wrong(Promise.resolve()) }),
+    () => queue.work(wrong({ concurrency: 2 }), wrong(work)),
+    () => queue.work(work, wrong(8)),
+    () => queue.work(async function* () {}),
+    () => queue.result(wrong(undefined)),
+    () => queue.result(1n, wrong(5000)),
+    () => queue.cancel(wrong([1n])),
+    () => queue.configure(wrong(null)),
+    () => queue.configure({ attempts: Number.NaN }),
+    () => queue.configure({ paused: wrong("no") }),
+    () => queue.configure(wrong({ typo: 1 })),
+    () => new Task("a", wrong({})),
+    () => echo.handle(wrong(undefined)),
+    () => echo.enqueue(wrong({ value: 1 }), wrong(client)),
+    () => router(wrong([echo.handle(work)])),
+    () => connect({ endpoints: wrong(null) }),
+    () => connect({ name: wrong(1) }),
+    () => connect({ logger: wrong(console.warn) }),
+  ];
+  for (const call of calls) await assert.rejects(async () => call(), invalid, `${call}`);
+  const { sessions } = await cluster.post<{ sessions: { name: string }[] }>("/v1/session/list", {});
+  assert.ok(sessions.every((it) => it.name !== "careless"));
+  assert.equal(await queue.settings(), undefined);
+});
+
+test("a wrong argument neither completes a job nor stops its worker", async (t) => {
+  const [queue, jobs] = [cluster.connect(t).queue("running"), [] as Job[]];
+  await using worker = queue.work((job) => jobs.push(job) && aborted(job.signal));
+  await assert.rejects(worker.stop(wrong(5000)), invalid);
+  await queue.put("");
+  const job = await eventually("the job", () => jobs[0]);
+  await assert.rejects(job.complete(wrong({ enqueue: [] })), invalid);
+  await assert.rejects(job.complete("", wrong([{ queue: "running", body: "" }])), invalid);
+  await assert.rejects(job.extend(0), invalid);
+  assert.equal(await queue.tryCancel(job.number), true);
+});
+
+test("task arguments that JSON would lose are rejected", () => {
+  const collections = [new Map([[1, 2]]), new Set([1]), new Uint8Array(1), [undefined]];
+  const others = [Number.NaN, Infinity, new Date(Number.NaN), /a/, new Error(), Promise.resolve(), () => {}, Symbol()];
+  for (const value of [...collections, ...others]) assert.throws(() => echo.job({ value: { value } }), invalid);
+  class Point {
+    x = 1;
+    get length(): number {
+      return this.x;
+    }
+  }
+  const { body } = echo.job({ value: [new Point(), new Date(0), { absent: undefined }, null] });
+  assert.equal(body, '{"task":"echo","args":{"value":[{"x":1},"1970-01-01T00:00:00.000Z",{},null]}}');
+});
