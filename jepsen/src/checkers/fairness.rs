@@ -58,10 +58,13 @@ impl Fairness {
 /// Whether a job could be claimed at any time between two listings, until it was.
 fn stays_ready(number: u64, before: &Listing, after: &Listing) -> bool {
     let job = &before[&number];
-    // Such a job may come back, and then blocks this one.
-    let is_running = |it: &Listed| it.group == job.group && matches!(it.stage, Stage::Claimed(_));
+    // A job whose claim has ended may have come back, and then blocked this one.
+    let has_ended = |(other, it): (&u64, &Listed)| {
+        let was_running = it.group == job.group && matches!(it.stage, Stage::Claimed(_));
+        was_running && after.get(other) != Some(it)
+    };
     job.stage == Stage::Ready
-        && !before.values().any(is_running)
+        && !before.iter().any(has_ended)
         && after.get(&number).is_some_and(|it| it.stage != Stage::Dead)
 }
 

@@ -1,8 +1,11 @@
 //! Two clients of the ordering workload, each with a queue of its own. One has unordered groups, and
-//! batches whose members fail. The other enqueues jobs that hold each other back, and cancels them
-//! one by one while it waits for jobs too.
+//! batches whose members fail. The other enqueues jobs that hold each other back, and cancels or
+//! purges them in several steps while it waits for jobs too.
 
-use conclave_core::replica::{AnswerBody, Query as Read};
+use conclave_core::{
+    limits,
+    replica::{AnswerBody, Query as Read},
+};
 use conclave_primitives::{
     coordinator,
     queue::{
@@ -10,8 +13,8 @@ use conclave_primitives::{
     },
 };
 use conclave_proto::internal::{
-    JobNack, NewJob, Queue, QueueConfigure, QueueDelete, QueueFinish, QueueOrdering, QueuePut,
-    QueueRedrive, queue_command::Command,
+    JobNack, NewJob, Queue, QueueConfigure, QueueDelete, QueueFinish, QueueOrdering, QueuePurge,
+    QueuePut, QueueRedrive, queue_command::Command,
 };
 
 use crate::{
@@ -29,6 +32,8 @@ use crate::{
 
 /// Longer than any run.
 const NEVER_MS: u64 = 1 << 40;
+/// After this many other jobs, a step of a purge that went oldest first would end with a blocker.
+const PADDING: usize = limits::JOBS_PURGED_MAX - 1;
 const SOUGHT_GROUP: &str = "0";
 
 #[derive(Debug)]
@@ -37,6 +42,8 @@ pub(crate) struct OperationsClient {
     /// Whether it is the client whose jobs hold each other back.
     is_stuck: bool,
     is_set_up: bool,
+    /// Padding is slow to simulate, so a run has it once at most.
+    has_padded: bool,
     /// The latest listing, unless a call has followed it.
     jobs: Option<Vec<JobInfo>>,
     claims: Vec<Taken>,
@@ -56,6 +63,7 @@ impl OperationsClient {
             is_stuck,
             // Its queue needs no settings.
             is_set_up: is_stuck,
+            has_padded: false,
             jobs: None,
             claims: Vec::new(),
             checker: OperationsChecker::default(),
@@ -151,14 +159,33 @@ impl OperationsClient {
         CallBody::Read(Read::Machine(step))
     }
 
-    /// Cancels the job with the lowest rank. A late put or cancel cannot disturb that order, since
-    /// the jobs of each put hold back only each other.
+    /// Cancels the job with the lowest rank, or takes one step of a purge. A late put or delete
+    /// cannot disturb that order, since the jobs of each put hold back only each other.
     fn choose_for_stuck(&mut self, jobs: &[JobInfo], context: &mut SimContext) -> CallBody {
         command(match jobs.iter().min_by_key(|it| it.deletion_rank()) {
+            None if !self.has_padded && context.rng.chance(100_000) => put(self.padding()),
             None => put(self.stuck()),
+            Some(_) if jobs.len() == PADDING => put(self.stuck()),
             Some(_) if context.rng.chance(300_000) => Command::Take(take(&self.queue(), 50, 1)),
+            Some(_) if jobs.len() > PADDING / 2 || context.rng.chance(100_000) => self.purge(),
             Some(first) => cancel(vec![first.number]),
         })
+    }
+
+    fn purge(&self) -> Command {
+        Command::Purge(QueuePurge {
+            queue: self.queue(),
+            ..QueuePurge::default()
+        })
+    }
+
+    fn padding(&mut self) -> Vec<NewJob> {
+        self.has_padded = true;
+        let delayed = NewJob {
+            delay_ms: NEVER_MS,
+            ..self.job()
+        };
+        vec![delayed; PADDING]
     }
 
     /// A group behind a delayed job, and three stages behind it, with the last one first.
