@@ -7,13 +7,23 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 
 /** The client's daemon threads. {@link #THREADS} has no limit, so no work can delay a renewal. */
 final class Background {
-  static final System.Logger LOG = System.getLogger("conclave");
   static final ExecutorService THREADS = Executors.newCachedThreadPool(Background::thread);
+
+  /** Not the timer of {@code CompletableFuture}, which the application's callbacks can block. */
+  private static final ScheduledThreadPoolExecutor TIMER =
+      new ScheduledThreadPoolExecutor(1, Background::thread);
+
+  static {
+    TIMER.setRemoveOnCancelPolicy(true);
+    TIMER.setKeepAliveTime(5, TimeUnit.SECONDS);
+    TIMER.allowCoreThreadTimeOut(true);
+  }
 
   interface Action {
     void run() throws Exception;
@@ -51,6 +61,24 @@ final class Background {
         });
   }
 
+  /** Completes the future after so many milliseconds. What depends on it must not block. */
+  static CompletableFuture<Void> completeAfter(long millis, CompletableFuture<Void> future) {
+    if (millis < Time.FOREVER / 2) {
+      Future<?> timer = TIMER.schedule(() -> future.complete(null), millis, TimeUnit.MILLISECONDS);
+      future.whenComplete((value, e) -> timer.cancel(false));
+    }
+    return future;
+  }
+
+  /**
+   * Repeats work that does not block, until {@code end} is done. Meanwhile, longer timeouts are
+   * never the timer's next task, so setting one wakes no thread.
+   */
+  static void eachSecond(Runnable work, CompletableFuture<?> end) {
+    Future<?> timer = TIMER.scheduleWithFixedDelay(work, 1, 1, TimeUnit.SECONDS);
+    end.whenComplete((value, e) -> timer.cancel(false));
+  }
+
   /** Runs work on up to so many threads, and queues the rest. It needs no shutdown. */
   static Executor limited(int threads) {
     var pool =
@@ -69,9 +97,12 @@ final class Background {
     return done.join();
   }
 
+  /** It inherits nothing from the thread that happens to need it first. */
   private static Thread thread(Runnable work) {
     var thread = new Thread(null, work, "conclave", 0, false);
     thread.setDaemon(true);
+    thread.setPriority(Thread.NORM_PRIORITY);
+    thread.setContextClassLoader(Background.class.getClassLoader());
     return thread;
   }
 }

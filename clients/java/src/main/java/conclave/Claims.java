@@ -26,13 +26,12 @@ final class Claims {
     this.waits = waits;
   }
 
-  /** Runs until it is interrupted. */
-  void watch() throws InterruptedException {
+  /** Runs until {@code end} is done. */
+  void watch(CompletableFuture<?> end) throws InterruptedException {
     CompletableFuture<Void> call = CompletableFuture.completedFuture(null);
     Set<Job> watched = Set.of();
     try {
-      while (true) {
-        Thread.sleep(TICK);
+      while (!Time.await(end, TICK)) {
         running.stream()
             .filter(it -> it.session.loss() != null)
             .forEach(it -> it.lost.complete(null));

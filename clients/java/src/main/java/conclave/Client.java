@@ -1,11 +1,10 @@
 package conclave;
 
-import static java.lang.System.Logger.Level.DEBUG;
-
 import java.time.Duration;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 
@@ -25,14 +24,21 @@ public final class Client implements AutoCloseable {
   final Transport transport;
   final Waits waits;
   final Map<LockView.Holder, LockView.Hold> holds = new ConcurrentHashMap<>();
+  final Traces traces;
+  final ContextLoader loader = ContextLoader.current();
+
+  /** The workers that are running. */
+  final Set<Worker> workers = ConcurrentHashMap.newKeySet();
+
   private final long ttl;
   private final String name;
   private CompletableFuture<Session> opening;
-  private boolean isClosed;
+  private CompletableFuture<Void> closing;
 
   Client(Settings settings) {
     transport = new Transport(settings);
     waits = new Waits(transport);
+    traces = new Traces(settings.tracing);
     ttl = settings.ttl;
     name = settings.name;
   }
@@ -98,32 +104,20 @@ public final class Client implements AutoCloseable {
     return transport.call("oracle/get", Wire.object("count", count)).path("first").asLong();
   }
 
-  /** Ends the session, and so its locks and claims. Without a server, they expire after the TTL. */
+  /**
+   * Stops the workers with a timeout of zero, and ends the session, and so its locks and claims.
+   * Without a server, they expire after the TTL. Every caller waits until that is done, even if it
+   * is interrupted.
+   */
   @Override
   public void close() {
-    CompletableFuture<Session> last;
-    synchronized (this) {
-      last = isClosed ? null : opening;
-      isClosed = true;
-    }
-    boolean wasInterrupted = Thread.interrupted();
-    try {
-      if (last != null && last.isDone()) {
-        Background.result(last).close();
-      }
-    } catch (InterruptedException e) {
-      wasInterrupted = true;
-    } catch (ConclaveException e) {
-      Background.LOG.log(DEBUG, "the session is left to expire: " + e.getMessage());
-    } finally {
-      if (last != null) {
-        last.thenAccept(it -> it.end(Session.CLOSED));
-      }
-      transport.close();
-    }
-    if (wasInterrupted) {
-      Thread.currentThread().interrupt();
-    }
+    Time.outwait(beginClosing());
+  }
+
+  /** Done once the waits and jobs that are being given up now have been. */
+  synchronized CompletableFuture<Void> cleanedUp() {
+    Session session = opened();
+    return session == null ? CompletableFuture.completedFuture(null) : session.cleanedUp();
   }
 
   Session session() throws InterruptedException {
@@ -145,14 +139,47 @@ public final class Client implements AutoCloseable {
     return !Time.isOverdue() && (error.isTransient() || transport.credentials.mayBeLate(error));
   }
 
+  private synchronized CompletableFuture<Void> beginClosing() {
+    if (closing == null) {
+      long limit = Time.limit(Time.FOREVER);
+      CompletableFuture<Session> last = opening;
+      closing = Background.call(() -> Time.within(limit, () -> shutDown(last)));
+    }
+    return closing;
+  }
+
+  private Void shutDown(CompletableFuture<Session> last) throws InterruptedException {
+    try {
+      // The end of the session would cost their jobs an attempt.
+      var stopped = workers.stream().map(Worker::abort).toArray(CompletableFuture<?>[]::new);
+      Time.await(CompletableFuture.allOf(stopped), Time.FOREVER);
+      if (last != null && last.isDone()) {
+        Background.result(last).close();
+      }
+    } catch (ConclaveException e) {
+      Log.debug("the session is left to expire: " + e.getMessage());
+    } finally {
+      if (last != null) {
+        last.thenAccept(it -> it.end(Session.CLOSED));
+      }
+      transport.close();
+    }
+    return null;
+  }
+
+  private synchronized Session opened() {
+    boolean isOpen = opening != null && opening.isDone() && !opening.isCompletedExceptionally();
+    return isOpen ? opening.join() : null;
+  }
+
   private synchronized CompletableFuture<Session> currentSession() {
-    if (isClosed) {
+    if (closing != null) {
       throw Transport.closedError();
     }
-    if (opening == null
-        || opening.isDone()
-            && (opening.isCompletedExceptionally() || opening.join().loss() != null)) {
-      opening = Background.call(() -> Session.open(transport, ttl, name));
+    if (opening == null || opening.isDone() && (opened() == null || opened().loss() != null)) {
+      opening =
+          Background.call(
+              () -> Session.open(transport, ttl, name.isEmpty() ? ProcessName.get() : name));
     }
     return opening;
   }

@@ -1,131 +1,143 @@
 package conclave;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
-import java.net.URI;
-import java.net.http.HttpClient;
-import java.net.http.HttpRequest;
-import java.net.http.HttpResponse;
-import java.time.Duration;
-import java.util.Arrays;
+import java.io.IOException;
+import java.util.ArrayDeque;
+import java.util.Deque;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Flow;
 import java.util.function.Consumer;
+import javax.net.ssl.SSLContext;
 
-/** A pool of HTTP/1.1 connections. Only a new {@code HttpClient} is sure to open a new one. */
+/** A pool of HTTP/1.1 connections. Only a new pool is sure to open a new one. */
 final class Connections {
-  record Response(int status, String body) {}
+  /** Some gateways drop a connection silently once it has been idle for a minute or more. */
+  private static final long IDLE_MAX = 30_000;
 
   private final Tls tls;
-  private HttpClient http;
-  private int users;
+  private final boolean isDirect;
+  private final int firstAddress;
+  private final JdkHttp jdk;
+
+  /** The most recently used is first. */
+  private final Deque<Connection> idle = new ArrayDeque<>();
+
+  private volatile SSLContext context;
   private boolean isRetired;
 
-  Connections(Tls tls) {
+  /** Of a host's several addresses, it prefers the one of this number. */
+  Connections(Tls tls, boolean isDirect, int firstAddress) {
     this.tls = tls;
+    this.isDirect = isDirect;
+    this.firstAddress = firstAddress;
+    jdk = new JdkHttp(tls::context);
   }
 
   /**
-   * Cancelling the result closes the connection. If {@code lines} is not null, it gets the lines of
-   * a successful response and must not block; the body is then the last line.
+   * Sends a request in the background. Cancelling the result closes the connection. If {@code
+   * lines} is not null, it gets the lines of a successful response and must not block; the body is
+   * then the last line.
    */
-  CompletableFuture<Response> post(URI uri, String token, byte[] body, Consumer<String> lines) {
-    var request = HttpRequest.newBuilder(uri).header("Content-Type", "application/json");
-    if (!token.isEmpty()) {
-      request.header("Authorization", token);
-    }
-    request.POST(HttpRequest.BodyPublishers.ofByteArray(body));
-    HttpResponse.BodyHandler<String> reader =
-        head ->
-            lines == null || head.statusCode() != 200
-                ? HttpResponse.BodySubscribers.ofString(UTF_8)
-                : HttpResponse.BodySubscribers.fromLineSubscriber(
-                    new Lines(lines), it -> it.last, UTF_8, "\n");
-    // Not sendAsync: it responds on the common pool, which the application may have filled.
+  CompletableFuture<Response> post(
+      Server server, String path, String token, byte[] body, Consumer<String> lines) {
     return Background.call(
         () -> {
-          HttpClient client = enter();
+          Connection connection = takeIdle(server);
+          if (connection == null) {
+            if (server.hasStandardName() && JdkHttp.isProxied(server)) {
+              return jdk.post(server + path, token, body, lines);
+            } else if (server.hasStandardName() && !isDirect) {
+              return jdk.post(server.resolvedUrl() + path, token, body, lines);
+            }
+            connection = Connection.open(server, firstAddress, server.isSecure ? context() : null);
+          }
           try {
-            var response = client.send(request.build(), reader);
-            return new Response(response.statusCode(), response.body());
+            return connection.post(path, token, body, lines);
           } finally {
-            leave();
+            giveBack(connection);
           }
         });
   }
 
-  /** Closes the connections once no request uses them. */
-  synchronized void retire() {
-    isRetired = true;
-    if (users == 0 && http != null) {
-      shutDown(http);
-      http = null;
+  /**
+   * Sends a request on this thread, which saves two handovers. Returns null if no connection is
+   * idle: opening one is left to {@link #post}, since a lookup cannot be interrupted.
+   *
+   * @return an outcome that is done. It is cancelled if {@code end} or the limit came first.
+   */
+  CompletableFuture<Response> postHere(
+      Server server, String path, String token, byte[] body, long limit, CompletableFuture<?> end)
+      throws InterruptedException {
+    Connection connection = isDirect ? takeIdle(server) : null;
+    if (connection == null) {
+      return null;
     }
-  }
-
-  private synchronized HttpClient enter() {
-    if (http == null) {
-      http =
-          HttpClient.newBuilder()
-              .version(HttpClient.Version.HTTP_1_1)
-              .executor(Runnable::run)
-              .connectTimeout(Duration.ofSeconds(10))
-              .sslContext(tls.context())
-              .build();
-    }
-    users++;
-    return http;
-  }
-
-  private synchronized void leave() {
-    users--;
-    if (isRetired) {
-      retire();
-    }
-  }
-
-  /** Left to the garbage collector, the clients of a long outage could use up threads and files. */
-  private static void shutDown(HttpClient http) {
+    var outcome = new CompletableFuture<Response>();
+    var over = Background.completeAfter(limit, new CompletableFuture<>());
+    CompletableFuture.anyOf(end, over)
+        .whenComplete(
+            (value, e) -> {
+              if (!outcome.isDone() && outcome.cancel(false)) {
+                connection.close();
+              }
+            });
     try {
-      HttpClient.class.getMethod("shutdownNow").invoke(http);
-    } catch (ReflectiveOperationException beforeJava21) {
-      // There, a client stops when its thread is interrupted. Both names have the client's number.
-      String name = http.toString().replaceAll(".*\\((\\d+)\\)", "HttpClient-$1-SelectorManager");
-      ThreadGroup root = Thread.currentThread().getThreadGroup();
-      while (root.getParent() != null) {
-        root = root.getParent();
+      outcome.complete(connection.post(path, token, body, null));
+    } catch (IOException e) {
+      outcome.completeExceptionally(e);
+      if (Thread.interrupted()) {
+        throw new InterruptedException();
       }
-      var threads = new Thread[root.activeCount() + 64];
-      Arrays.stream(threads, 0, root.enumerate(threads))
-          .filter(it -> it.getName().equals(name))
-          .forEach(Thread::interrupt);
+    } finally {
+      over.complete(null);
+      // Otherwise it is being closed, perhaps after a response that came just too late.
+      if (!outcome.isCancelled()) {
+        giveBack(connection);
+      }
+    }
+    return outcome;
+  }
+
+  /** Closes the connections that have been idle for too long. */
+  synchronized void prune() {
+    while (!idle.isEmpty() && (isRetired || idle.getLast().idleTime() > IDLE_MAX)) {
+      idle.removeLast().close();
     }
   }
 
-  private static final class Lines implements Flow.Subscriber<String> {
-    private final Consumer<String> consumer;
-    private String last = "";
-
-    Lines(Consumer<String> consumer) {
-      this.consumer = consumer;
+  /** Closes the connections once no request uses them. */
+  void retire() {
+    synchronized (this) {
+      isRetired = true;
+      prune();
     }
+    jdk.retire();
+  }
 
-    @Override
-    public void onSubscribe(Flow.Subscription subscription) {
-      subscription.request(Long.MAX_VALUE);
+  /** A connection that is ready for a request, or null. */
+  private Connection takeIdle(Server server) {
+    for (Connection it; (it = poll()) != null; it.close()) {
+      if (it.server == server && it.isQuiet()) {
+        return it;
+      }
     }
+    return null;
+  }
 
-    @Override
-    public void onNext(String line) {
-      last = line;
-      consumer.accept(line);
+  private synchronized Connection poll() {
+    prune();
+    return idle.pollFirst();
+  }
+
+  private synchronized void giveBack(Connection connection) {
+    if (connection.isOpen()) {
+      idle.addFirst(connection);
+      prune();
     }
+  }
 
-    // The request's own outcome reports both.
-    @Override
-    public void onError(Throwable error) {}
-
-    @Override
-    public void onComplete() {}
+  private SSLContext context() {
+    if (context == null) {
+      context = tls.context();
+    }
+    return context;
   }
 }

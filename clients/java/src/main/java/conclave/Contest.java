@@ -9,7 +9,8 @@ import java.util.function.Function;
 /** A request for a lock or a leadership. */
 record Contest(Client client, String method, String name, Map<String, Object> body) {
   /** What the cluster has granted, and to whom. */
-  record Won(Session session, String name, String owner, String party, JsonNode response) {}
+  record Won(
+      Client client, Session session, String name, String owner, String party, JsonNode response) {}
 
   /** Waits in FIFO order. A call that fails or is interrupted leaves nothing behind. */
   <G extends Grant> Optional<G> enter(long wait, Function<Won, G> kind)
@@ -42,7 +43,9 @@ record Contest(Client client, String method, String name, Map<String, Object> bo
       var fields = Wire.with(body, "owner", owner, "party", party);
       JsonNode response =
           request.await(method, fields, wait, () -> cancel(session, owner, request.id()));
-      G grant = kind.apply(new Won(session, name, owner, party == null ? owner : party, response));
+      G grant =
+          kind.apply(
+              new Won(client, session, name, owner, party == null ? owner : party, response));
       session.holdings.add(grant);
       return Optional.of(grant);
     } catch (ConclaveException e) {

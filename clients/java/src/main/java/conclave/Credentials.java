@@ -1,9 +1,7 @@
 package conclave;
 
-import static java.lang.System.Logger.Level.WARNING;
-
+import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
-import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.HashMap;
@@ -15,7 +13,7 @@ import java.util.concurrent.TimeUnit;
 final class Credentials {
   private static final long LOGIN_TIMEOUT = 20_000;
 
-  private record Target(URI server, Connections connections) {}
+  private record Target(Server server, Connections connections) {}
 
   private final String user, password;
   private final Path file;
@@ -36,7 +34,7 @@ final class Credentials {
    * succeed. Others do not wait for it: behind one address, they may reach a member that is not
    * hung.
    */
-  synchronized CompletableFuture<String> token(URI server, Connections connections) {
+  synchronized CompletableFuture<String> token(Server server, Connections connections) {
     logins.values().removeIf(CompletableFuture::isDone);
     return token != null
         ? CompletableFuture.completedFuture(token)
@@ -51,7 +49,7 @@ final class Credentials {
       try {
         token = file == null ? null : read();
       } catch (IllegalArgumentException e) {
-        Background.LOG.log(WARNING, e.getMessage());
+        Log.warn(e.getMessage());
       }
     }
     return !rejected.equals(token);
@@ -62,15 +60,13 @@ final class Credentials {
     return file != null && error.is("LOGIN_OVER");
   }
 
-  private String logIn(URI server, Connections connections) throws Exception {
+  private String logIn(Server server, Connections connections) throws Exception {
     byte[] body = Wire.encode(Wire.object("name", user, "password", password));
-    var response = connections.post(server.resolve("/v3/auth/authenticate"), "", body, null);
+    var response = connections.post(server, "/v3/auth/authenticate", "", body, null);
     String issued = "";
     try {
-      issued =
-          Wire.read(server, response.get(LOGIN_TIMEOUT, TimeUnit.MILLISECONDS))
-              .path("token")
-              .asText();
+      JsonNode login = Wire.read(server, response.get(LOGIN_TIMEOUT, TimeUnit.MILLISECONDS));
+      issued = checked(login.path("token").asText());
     } catch (ConclaveException e) {
       // The etcd API has no reasons, but its messages are stable.
       if (e.getMessage().contains("authentication failed")) {
@@ -97,7 +93,7 @@ final class Credentials {
     }
   }
 
-  /** The JDK's own error for an invalid header would contain the token. */
+  /** It becomes a header, so it must not contain a line break. The error does not show it. */
   private static String checked(String token) {
     if (!token.strip().matches("\\p{Graph}*")) {
       throw new IllegalArgumentException("the token must be one word of ASCII");

@@ -1,10 +1,10 @@
 package conclave;
 
-import static java.lang.System.Logger.Level.WARNING;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.ExecutionException;
 
@@ -19,8 +19,8 @@ public final class Election {
     void serve(Leadership leadership) throws Exception;
   }
 
-  private final Client client;
-  private final String name;
+  final Client client;
+  final String name;
 
   Election(Client client, String name) {
     this.client = client;
@@ -39,13 +39,12 @@ public final class Election {
 
   /** The current leader, if any. Linearizable. */
   public Optional<Leader> leader() throws InterruptedException {
-    JsonNode leader =
-        client.transport.call("election/leader", Wire.object("name", name)).get("leader");
-    return Optional.ofNullable(leader)
-        .map(
-            it ->
-                new Leader(
-                    it.path("term").asLong(), new String(Wire.bytes(it.path("value")), UTF_8)));
+    return leaderOf(client.transport.call("election/leader", Wire.object("name", name)));
+  }
+
+  /** The current leader and then every change, until the result is closed. */
+  public Observation observe() {
+    return Observation.start(client, name);
   }
 
   /**
@@ -58,57 +57,21 @@ public final class Election {
    *     If the term is lost before the resignation is confirmed, the exception is logged instead.
    */
   public void lead(String value, Service service) throws InterruptedException, ExecutionException {
-    while (true) {
-      Throwable failure = null;
-      try {
-        // The service can fail on a loss before its event arrives. Resigning reveals that loss.
-        try (Leadership leadership = campaign(value)) {
-          failure = serve(leadership, service);
-          leadership.check();
-        }
-        if (failure == null) {
-          return;
-        }
-        if (failure instanceof ConclaveException e && client.outlasts(e)) {
-          throw e;
-        }
-        throw new ExecutionException(failure);
-      } catch (ConclaveException e) {
-        if (!(e instanceof LockLostException || client.outlasts(e))) {
-          throw e;
-        }
-        boolean isExpected =
-            failure instanceof InterruptedException || failure instanceof ConclaveException;
-        Background.LOG.log(
-            WARNING,
-            "not leading " + name + "; campaigning again: " + e.getMessage(),
-            isExpected ? null : failure);
-        Time.await(client.transport.closed, Client.RETRY_PAUSE);
-      }
-    }
+    leaderLoop(value, service).run();
   }
 
-  private static Throwable serve(Leadership leadership, Service service)
-      throws InterruptedException {
-    var interruption = new Interruption();
-    leadership.ended.thenRun(interruption::request);
-    var serving =
-        Background.call(
-            () ->
-                interruption.run(
-                    () -> {
-                      leadership.thread = Thread.currentThread();
-                      service.serve(leadership);
-                    }));
-    try {
-      if (!Time.await(serving, Time.FOREVER)) {
-        throw leadership.session.transport.overdue(true);
-      }
-    } finally {
-      interruption.request();
-      serving.join();
-    }
-    return serving.join();
+  /** Like {@link #lead} once it is {@link LeaderLoop#run}, and another thread can stop it. */
+  public LeaderLoop leaderLoop(String value, Service service) {
+    return new LeaderLoop(
+        this, Objects.requireNonNull(value, "value"), Objects.requireNonNull(service, "service"));
+  }
+
+  static Optional<Leader> leaderOf(JsonNode message) {
+    return Optional.ofNullable(message.get("leader"))
+        .map(
+            it ->
+                new Leader(
+                    it.path("term").asLong(), new String(Wire.bytes(it.path("value")), UTF_8)));
   }
 
   private Contest contest(String value) {

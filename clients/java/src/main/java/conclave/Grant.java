@@ -1,5 +1,6 @@
 package conclave;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
@@ -22,9 +23,11 @@ public sealed class Grant implements AutoCloseable permits Leadership {
   volatile Thread thread = Thread.currentThread();
   final CompletableFuture<Loss> ended = new CompletableFuture<>();
   private final CompletableFuture<Loss> lost = new CompletableFuture<>();
+  private final CompletableFuture<Void> released = new CompletableFuture<>();
   private final AtomicBoolean isClosed = new AtomicBoolean();
   private final String name, releaseMethod;
   private final long token;
+  private final ContextLoader loader;
 
   /** Whether the release may have succeeded before the session ended. */
   private volatile boolean isInDoubt;
@@ -36,6 +39,7 @@ public sealed class Grant implements AutoCloseable permits Leadership {
   Grant(Contest.Won won, String tokenField, String releaseMethod) {
     this.releaseMethod = releaseMethod;
     session = won.session();
+    loader = won.client().loader;
     name = won.name();
     party = won.party();
     token = won.response().path(tokenField).asLong();
@@ -75,7 +79,7 @@ public sealed class Grant implements AutoCloseable permits Leadership {
    * Completes if it is lost, which a release is not. Callbacks may block: they delay no renewal.
    */
   public CompletableFuture<Loss> onLoss() {
-    return lost.thenApplyAsync(it -> it, Background.THREADS);
+    return lost.thenApplyAsync(it -> it, ContextLoader.current().or(loader)::execute);
   }
 
   /** Makes an exclusive lock shared, with the same token. There is no upgrade. */
@@ -89,29 +93,33 @@ public sealed class Grant implements AutoCloseable permits Leadership {
 
   /**
    * Releases it. After an interrupt or a deadline, the release continues in the background. Further
-   * calls do nothing.
+   * calls only wait for the release, and throw nothing.
    *
    * @throws LockLostException if it had been lost, or if the session is lost before the cluster
    *     confirms the release. If the release may have come first, {@code mayHaveApplied} is true.
    */
   @Override
   public void close() {
-    if (isClosed.getAndSet(true)) {
-      return;
+    boolean isFirst = !isClosed.getAndSet(true);
+    if (isFirst) {
+      lose(loss().orElse(RELEASED));
+      session.holdings.remove(this);
+      session.track(released);
     }
-    lose(loss().orElse(RELEASED));
-    session.holdings.remove(this);
     boolean wasInterrupted = Thread.interrupted();
     try {
-      // A lost grant is released too: that ends its lock-delay and frees the rest of a set.
-      Time.await(session.cleanUp(session.releases, this::release), Time.FOREVER);
+      if (isFirst) {
+        // A lost grant is released too: that ends its lock-delay and frees the rest of a set.
+        releaseOrHandOver();
+      }
+      Time.await(released, Time.FOREVER);
     } catch (InterruptedException e) {
       wasInterrupted = true;
     }
     if (wasInterrupted) {
       Thread.currentThread().interrupt();
     }
-    if (lost.isDone()) {
+    if (isFirst && lost.isDone()) {
       fail(lost.join());
     }
   }
@@ -122,11 +130,29 @@ public sealed class Grant implements AutoCloseable permits Leadership {
     }
   }
 
-  private void release() throws InterruptedException {
+  /** If this thread cannot finish the release, the background repeats the same request. */
+  private void releaseOrHandOver() throws InterruptedException {
+    var request = new Request(session);
     try {
-      if (session.ask(releaseMethod, identity, Transport.Kind.RELEASE).path("lost").asBoolean()) {
+      release(request);
+    } finally {
+      if (!released.isDone()) {
+        session
+            .cleanUp(session.releases, () -> release(request))
+            .whenComplete((value, e) -> released.complete(null));
+      }
+    }
+  }
+
+  private void release(Request request) throws InterruptedException {
+    boolean wasSent = request.id() != 0;
+    try {
+      JsonNode response = request.send(releaseMethod, () -> identity, Transport.Kind.RELEASE);
+      if (response.path("lost").asBoolean()) {
         lost.complete(new Loss(Loss.Reason.KEY_DELETED));
       }
+    } catch (UnavailableException overdue) {
+      return;
     } catch (ConclaveException e) {
       // A session needs no permission to release what it holds.
       if (!e.is("NOT_HOLDER", "PERMISSION_DENIED")) {
@@ -134,10 +160,12 @@ public sealed class Grant implements AutoCloseable permits Leadership {
       }
       // Closing the client only finishes what the holder has begun.
       if (session.loss() != Session.CLOSED && !lost.isDone()) {
-        isInDoubt = e.mayHaveApplied;
+        isInDoubt = e.mayHaveApplied || wasSent;
         lost.complete(lossOf(e));
       }
     }
+    request.close();
+    released.complete(null);
   }
 
   private Loss lossOf(ConclaveException rejection) {

@@ -29,6 +29,10 @@ final class Interruption {
     return isRequested;
   }
 
+  synchronized boolean isOnThisThread() {
+    return thread == Thread.currentThread();
+  }
+
   private synchronized void enter() throws InterruptedException {
     if (isRequested) {
       throw new InterruptedException();
@@ -38,6 +42,8 @@ final class Interruption {
 
   private synchronized void leave() {
     thread = null;
-    Thread.interrupted();
+    if (isRequested) {
+      Thread.interrupted();
+    }
   }
 }

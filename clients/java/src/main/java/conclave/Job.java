@@ -1,9 +1,10 @@
 package conclave;
 
-import static java.lang.System.Logger.Level.WARNING;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.MissingNode;
+import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
@@ -15,7 +16,7 @@ import java.util.concurrent.CompletableFuture;
 
 /** A claimed job. What its handler sets here takes effect when the handler returns, atomically. */
 public final class Job {
-  private static final int RESULT_BYTES_MAX = 64 * 1024, ERROR_CHARACTERS_MAX = 1024;
+  private static final int RESULT_BYTES_MAX = 64 * 1024;
 
   final Session session;
   final Map<String, Object> claim;
@@ -24,6 +25,9 @@ public final class Job {
 
   /** Done once the claim has ended while the handler runs. */
   final CompletableFuture<Void> lost = new CompletableFuture<>();
+
+  /** The context of its follow-up jobs. */
+  TraceContext trace = TraceContext.NONE;
 
   private final JsonNode taken;
   private final List<Map<String, Object>> followUps = new ArrayList<>();
@@ -95,6 +99,24 @@ public final class Job {
     return interruption.isRequested() || session.loss() != null;
   }
 
+  /**
+   * A heartbeat: the claim now ends after this time, unless it is extended again. The attempt then
+   * fails, and the handler is interrupted. Without this call, a claim lasts as long as its session.
+   * It does not extend an attempt's timeout.
+   *
+   * @throws ConclaveException with the reason {@code STALE_CLAIMS} if the claim has ended
+   */
+  public void extend(Duration timeout) throws InterruptedException {
+    if (timeout.isZero()) {
+      throw new IllegalArgumentException("the timeout must be positive");
+    }
+    var extension = Wire.object("claim", claim, "timeout_ms", Time.millis(timeout));
+    var body = Wire.object("extensions", List.of(extension));
+    if (!session.ask("queue/complete", body, Transport.Kind.ORDINARY).path("stale").isEmpty()) {
+      throw new ConclaveException("STALE_CLAIMS", "the claim of " + this + " has ended");
+    }
+  }
+
   /** A result over 64 KiB is dropped, and the job still completes. */
   public void setResult(byte[] result) {
     this.result = result.length > RESULT_BYTES_MAX ? null : result.clone();
@@ -125,38 +147,47 @@ public final class Job {
 
   void complete() throws InterruptedException {
     var done = Wire.object("claim", claim, "result", result, "dropped", result == null);
-    report(Wire.object("results", List.of(done), "jobs", followUps, "guard", Guard.encode(guard)));
+    var body = Wire.object("results", List.of(done), "guard", Guard.encode(guard));
+    check(trace.send(followUps, jobs -> report(session, Wire.with(body, "jobs", jobs))));
   }
 
+  /** The error must be valid Unicode, as that of {@link Failure} is. */
   void fail(String error, boolean isDead) throws InterruptedException {
-    // The round trip replaces half of a surrogate pair, which the server would reject.
-    String text =
-        new String(
-            error.substring(0, Math.min(error.length(), ERROR_CHARACTERS_MAX)).getBytes(UTF_8),
-            UTF_8);
-    giveUp(
-        Wire.object("nacks", List.of(Wire.object("claim", claim, "error", text, "dead", isDead))));
+    var nack = Wire.object("claim", claim, "error", error, "dead", isDead);
+    check(giveUp(session, Wire.object("nacks", List.of(nack))));
   }
 
   void snooze(long millis) throws InterruptedException {
-    giveUp(Wire.object("snoozes", List.of(Wire.object("claim", claim, "delay_ms", millis))));
+    check(snooze(List.of(this), millis));
   }
 
-  private void giveUp(Map<String, Object> body) throws InterruptedException {
+  /** Gives back jobs of one session, without using an attempt. */
+  static JsonNode snooze(List<Job> jobs, long millis) throws InterruptedException {
+    var snoozes = jobs.stream().map(it -> Wire.object("claim", it.claim, "delay_ms", millis));
+    return giveUp(jobs.get(0).session, Wire.object("snoozes", snoozes.toList()));
+  }
+
+  private static JsonNode giveUp(Session session, Map<String, Object> body)
+      throws InterruptedException {
     try {
-      report(body);
+      return report(session, body);
     } catch (ConclaveException e) {
       // Denied only if the session no longer has the claim.
       if (!e.is("PERMISSION_DENIED")) {
         throw e;
       }
+      return MissingNode.getInstance();
     }
   }
 
-  private void report(Map<String, Object> body) throws InterruptedException {
-    if (!session.ask("queue/complete", body, Transport.Kind.REPORT).path("stale").isEmpty()) {
-      Background.LOG.log(
-          WARNING, "the outcome of " + this + " was discarded, since its claim had ended");
+  private static JsonNode report(Session session, Map<String, Object> body)
+      throws InterruptedException {
+    return session.ask("queue/complete", body, Transport.Kind.REPORT);
+  }
+
+  private void check(JsonNode reported) {
+    if (!reported.path("stale").isEmpty()) {
+      Log.warn("the outcome of " + this + " was discarded, since its claim had ended");
     }
   }
 }

@@ -1,6 +1,7 @@
 package conclave;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.node.MissingNode;
 import java.time.Duration;
 import java.time.ZoneId;
 import java.util.ArrayList;
@@ -52,37 +53,22 @@ public final class JobQueue {
 
   /**
    * Waits for the result of a job with {@link NewJob#keepResult}, through its attempts and outages.
-   * Limit the wait with {@link Client#within}.
    *
    * @throws JobFailedException if it has none
    */
   public byte[] result(long number) throws InterruptedException {
-    Optional<JsonNode> finished = Optional.empty();
-    while (finished.isEmpty()) {
-      try {
-        finished = client.waits.run(number, POLL, wait -> outcome(number, wait));
-      } catch (UnavailableException e) {
-        if (Time.isOverdue()) {
-          throw e;
-        }
-      }
-    }
-    JsonNode job = finished.get();
-    String outcome =
-        job.path("result_dropped").asBoolean() ? "RESULT_DROPPED" : job.path("outcome").asText();
-    if (outcome.equals("DONE")) {
-      return Wire.bytes(job.path("result"));
-    }
-    throw new JobFailedException(
-        outcome,
-        "job "
-            + number
-            + switch (outcome) {
-              case "DEAD" -> " is dead: " + job.path("error").asText();
-              case "CANCELLED" -> " was cancelled";
-              case "RESULT_DROPPED" -> " is done, but its result was dropped";
-              default -> " does not exist, or is finished and was put without keepResult";
-            });
+    return resultOf(number, awaitOutcome(number, Time.FOREVER));
+  }
+
+  /**
+   * Like {@link #result(long)}, for a limited time, which may be zero.
+   *
+   * @throws WaitTimeoutException if the job has not finished by then
+   * @throws UnavailableException if the cluster does not respond within the client's further
+   *     timeout
+   */
+  public byte[] result(long number, Duration wait) throws InterruptedException {
+    return resultOf(number, awaitOutcome(number, Time.millis(wait)));
   }
 
   /**
@@ -108,9 +94,9 @@ public final class JobQueue {
   }
 
   /**
-   * Cancels the matching jobs, including running and dead ones, and returns how many. The order keeps
-   * them from starting meanwhile, with the exceptions in docs/reference/guarantees.md. After a
-   * failure, call it again for the rest.
+   * Cancels the matching jobs, including running and dead ones, and returns how many. The order
+   * keeps them from starting meanwhile, with the exceptions in docs/reference/guarantees.md. After
+   * a failure, call it again for the rest.
    *
    * @throws IllegalArgumentException if the filter has no condition
    */
@@ -129,9 +115,24 @@ public final class JobQueue {
   }
 
   /**
-   * Changes the given settings for all clients, and leaves the others. Every process may call it at
-   * its start.
+   * Atomically changes the given settings for all clients, and leaves the others. Every process may
+   * call it at its start.
    */
+  public void configure(QueueOptions options) throws InterruptedException {
+    client.transport.call("queue/set_policy", options.encode(name));
+  }
+
+  /** The effective settings, or nothing if the queue does not exist. Linearizable. */
+  public Optional<QueueSettings> settings() throws InterruptedException {
+    return Optional.of(info()).filter(it -> it.has("settings")).map(QueueSettings::new);
+  }
+
+  /** Counts the jobs. Linearizable. */
+  public QueueStats stats() throws InterruptedException {
+    return new QueueStats(info());
+  }
+
+  /** Like {@link #configure}, for how groups are run. */
   public void setOrdering(Ordering ordering) throws InterruptedException {
     Map<String, Object> body = ordering.encode(name);
     if (Boolean.FALSE.equals(body.get("unordered"))) {
@@ -178,13 +179,11 @@ public final class JobQueue {
             Time.FOREVER,
             wait -> {
               Session session = client.session();
-              var jobs = new ArrayList<Job>();
               try (var request = new Request(session)) {
                 JsonNode response =
                     request.await("queue/take", body, wait, () -> undoTake(session, request, body));
-                response.path("jobs").forEach(it -> jobs.add(new Job(session, it)));
+                return Optional.of(jobsOf(session, response)).filter(it -> !it.isEmpty());
               }
-              return jobs.isEmpty() ? Optional.empty() : Optional.of(jobs);
             });
     return taken.orElse(List.of());
   }
@@ -194,11 +193,11 @@ public final class JobQueue {
     request.send("session/withdraw", Map::of, Transport.Kind.REPORT);
     try {
       // The take may have claimed jobs already, which only its response names.
-      for (JsonNode job :
-          request
-              .send("queue/take", () -> Wire.with(body, "wait_ms", 0), Transport.Kind.REPORT)
-              .path("jobs")) {
-        new Job(session, job).snooze(0);
+      JsonNode response =
+          request.send("queue/take", () -> Wire.with(body, "wait_ms", 0), Transport.Kind.REPORT);
+      List<Job> jobs = jobsOf(session, response);
+      if (!jobs.isEmpty()) {
+        Job.snooze(jobs, 0);
       }
     } catch (ConclaveException e) {
       if (!e.is("CANCELLED")) {
@@ -207,15 +206,63 @@ public final class JobQueue {
     }
   }
 
+  private static List<Job> jobsOf(Session session, JsonNode taken) {
+    var jobs = new ArrayList<Job>();
+    taken.path("jobs").forEach(it -> jobs.add(new Job(session, it)));
+    return jobs;
+  }
+
   private List<Long> submit(List<NewJob> jobs, Guard guard) throws InterruptedException {
-    var body =
-        Wire.object(
-            "jobs",
-            jobs.stream().map(it -> it.encode(name)).toList(),
-            "guard",
-            Guard.encode(guard));
-    return Wire.longs(
-        client.session().ask("queue/submit", body, Transport.Kind.ORDINARY).path("numbers"));
+    return client.traces.put(
+        jobs.stream().map(it -> it.encode(name)).toList(),
+        traced -> {
+          var body = Wire.object("jobs", traced, "guard", Guard.encode(guard));
+          JsonNode response = client.session().ask("queue/submit", body, Transport.Kind.ORDINARY);
+          return Wire.longs(response.path("numbers"));
+        });
+  }
+
+  private JsonNode info() throws InterruptedException {
+    var body = Wire.object("queue", name);
+    JsonNode first = client.transport.call("queue/list", body).at("/queues/0");
+    // An empty name would list all queues.
+    return first.path("name").asText().equals(name) ? first : MissingNode.getInstance();
+  }
+
+  private static byte[] resultOf(long number, JsonNode job) {
+    String outcome =
+        job.path("result_dropped").asBoolean() ? "RESULT_DROPPED" : job.path("outcome").asText();
+    if (outcome.equals("DONE")) {
+      return Wire.bytes(job.path("result"));
+    }
+    throw new JobFailedException(
+        outcome,
+        "job "
+            + number
+            + switch (outcome) {
+              case "DEAD" -> " is dead: " + job.path("error").asText();
+              case "CANCELLED" -> " was cancelled";
+              case "RESULT_DROPPED" -> " is done, but its result was dropped";
+              default -> " does not exist, or is finished and was put without keepResult";
+            });
+  }
+
+  private JsonNode awaitOutcome(long number, long wait) throws InterruptedException {
+    long end = Time.now() + wait;
+    do {
+      long next = Math.max(Math.min(end - Time.now(), POLL), 0);
+      try {
+        Optional<JsonNode> finished = client.waits.run(number, next, it -> outcome(number, it));
+        if (finished.isPresent()) {
+          return finished.get();
+        }
+      } catch (UnavailableException e) {
+        if (Time.isOverdue() || Time.now() >= end) {
+          throw e;
+        }
+      }
+    } while (Time.now() < end);
+    throw new WaitTimeoutException("job " + number + " has not finished in time");
   }
 
   private Optional<JsonNode> outcome(long number, long wait) throws InterruptedException {

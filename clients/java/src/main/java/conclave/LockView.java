@@ -33,7 +33,7 @@ public final class LockView implements Lock {
   /** An interrupt does not end the wait, but moves it to the end of the queue. */
   @Override
   public void lock() {
-    uninterruptibly(() -> enter(Time.FOREVER));
+    Time.uninterruptibly(() -> enter(Time.FOREVER));
   }
 
   @Override
@@ -43,7 +43,7 @@ public final class LockView implements Lock {
 
   @Override
   public boolean tryLock() {
-    return uninterruptibly(() -> tryLock(0, TimeUnit.SECONDS));
+    return Time.uninterruptibly(() -> tryLock(0, TimeUnit.SECONDS));
   }
 
   @Override
@@ -94,22 +94,5 @@ public final class LockView implements Lock {
       throw new IllegalMonitorStateException("this thread does not hold " + name);
     }
     return hold;
-  }
-
-  private static boolean uninterruptibly(Client.Calls<Boolean> calls) {
-    boolean wasInterrupted = false;
-    try {
-      while (true) {
-        try {
-          return calls.run();
-        } catch (InterruptedException e) {
-          wasInterrupted = true;
-        }
-      }
-    } finally {
-      if (wasInterrupted) {
-        Thread.currentThread().interrupt();
-      }
-    }
   }
 }

@@ -83,7 +83,7 @@ public final class NewJob {
     return with("attempt_timeout_ms", Time.millis(timeout));
   }
 
-  /** How long {@link JobQueue#result} can read the result; by default the queue's setting. */
+  /** How long {@link JobQueue#result(long)} can read the result; by default the queue's setting. */
   public NewJob keepResult(Duration time) {
     return with("result_kept_ms", Time.millis(time));
   }

@@ -7,4 +7,9 @@ public final class Permanent extends RuntimeException {
   public Permanent(String message) {
     super(message);
   }
+
+  /** The job's error names the cause too. */
+  public Permanent(String message, Throwable cause) {
+    super(message, cause);
+  }
 }

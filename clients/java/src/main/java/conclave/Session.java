@@ -1,7 +1,5 @@
 package conclave;
 
-import static java.lang.System.Logger.Level.WARNING;
-
 import com.fasterxml.jackson.databind.JsonNode;
 import java.security.SecureRandom;
 import java.util.Map;
@@ -18,19 +16,11 @@ final class Session {
   /** The loss of a session that its own client has closed. Compared by identity. */
   static final Loss CLOSED = new Loss(Loss.Reason.SESSION_CLOSED);
 
+  /** How long something that ends waits for cleanups, if it has no timeout of its own. */
+  static final long CLEANUP_WAIT = 2_000;
+
   /** The part of the TTL for which a renewal is trusted; the rest allows for clock drift. */
   private static final double TRUSTED = 0.85;
-
-  /** Only the wall clock advances during suspend, and only the other one never goes back. */
-  private record Moment(long monotonic, long wall) {
-    static Moment now() {
-      return new Moment(Time.now(), System.currentTimeMillis());
-    }
-
-    long age() {
-      return Math.max(Time.now() - monotonic, System.currentTimeMillis() - wall);
-    }
-  }
 
   final String id;
   final Transport transport;
@@ -43,10 +33,10 @@ final class Session {
 
   private final Set<CompletableFuture<?>> cleanups = ConcurrentHashMap.newKeySet();
   private final long ttl;
-  private Moment confirmed;
+  private long confirmed;
   private Loss loss;
 
-  private Session(Transport transport, JsonNode opened, Moment sent) {
+  private Session(Transport transport, JsonNode opened, long sent) {
     this.transport = transport;
     id = opened.path("session_id").asText();
     ttl = opened.path("ttl_ms").asLong();
@@ -56,17 +46,20 @@ final class Session {
   static Session open(Transport transport, long ttl, String name) throws InterruptedException {
     var secret = new byte[16];
     new SecureRandom().nextBytes(secret);
-    Moment sent = Moment.now();
+    long sent = Uptime.SYSTEM.now();
     JsonNode opened =
         transport.call("session/open", Wire.object("ttl_ms", ttl, "name", name, "secret", secret));
-    if (sent.age() > ttl / 3) {
+    if (Uptime.SYSTEM.now() - sent > ttl / 3) {
       // A retry does not renew the session, so much of its TTL may be gone.
-      sent = Moment.now();
+      sent = Uptime.SYSTEM.now();
       transport.call("session/renew", Wire.object("session_id", opened.get("session_id")));
     }
     var session = new Session(transport, opened, sent);
     Background.run(session::keepAlive);
-    Background.run(session.holdings::follow);
+    // Without its events, a forced release would go unnoticed.
+    Background.run(session.holdings::follow)
+        .whenComplete(
+            (value, e) -> session.end(new Loss(Loss.Reason.ABANDONED, "no events: " + e)));
     return session;
   }
 
@@ -91,7 +84,7 @@ final class Session {
 
   void close() throws InterruptedException {
     // Jobs that are being given back would otherwise use an attempt.
-    Time.await(CompletableFuture.allOf(cleanups.toArray(CompletableFuture<?>[]::new)), 2_000);
+    Time.await(cleanedUp(), CLEANUP_WAIT);
     boolean isLive = loss() == null;
     end(CLOSED);
     if (isLive) {
@@ -145,15 +138,25 @@ final class Session {
               }
             },
             threads);
-    cleanups.add(cleanup);
-    cleanup.whenComplete((value, e) -> cleanups.remove(cleanup));
+    track(cleanup);
     return cleanup;
   }
 
+  /** Makes {@link #cleanedUp} wait for it. */
+  void track(CompletableFuture<?> cleanup) {
+    cleanups.add(cleanup);
+    cleanup.whenComplete((value, e) -> cleanups.remove(cleanup));
+  }
+
+  /** Done once all that is being given up now has been, or the session has ended. */
+  CompletableFuture<Void> cleanedUp() {
+    return CompletableFuture.allOf(cleanups.toArray(CompletableFuture<?>[]::new));
+  }
+
   /** Leaves the session to expire, so that its other holders have time to stop. */
-  void abandon(ConclaveException rejection) {
+  void abandon(Throwable rejection) {
     if (loss() == null) {
-      end(new Loss(Loss.Reason.ABANDONED, rejection.getMessage()));
+      end(new Loss(Loss.Reason.ABANDONED, String.valueOf(rejection.getMessage())));
     }
   }
 
@@ -170,11 +173,11 @@ final class Session {
   }
 
   private synchronized long remaining() {
-    return (long) (ttl * TRUSTED) - confirmed.age();
+    return (long) (ttl * TRUSTED) - (Uptime.SYSTEM.now() - confirmed);
   }
 
-  private synchronized void confirm(Moment sent) {
-    if (loss() == null && sent.monotonic >= confirmed.monotonic) {
+  private synchronized void confirm(long sent) {
+    if (loss() == null && sent >= confirmed) {
       confirmed = sent;
     }
   }
@@ -198,8 +201,7 @@ final class Session {
       end(new Loss(Loss.Reason.ABANDONED, "the renewals failed"));
     }
     if (loss() != CLOSED) {
-      Background.LOG.log(
-          WARNING, "session %x was lost: %s".formatted(Long.parseLong(id), describeLoss()));
+      Log.warn("session %x was lost: %s".formatted(Long.parseLong(id), describeLoss()));
     }
   }
 
@@ -213,7 +215,8 @@ final class Session {
     long late = Math.min(Math.max(ttl / 24, 20), 500);
     for (int attempt = 0; loss() == null && !winner.isDone(); attempt++) {
       // Behind one address, only a new connection can lead to another member.
-      Transport.Route route = attempt == 0 ? first : transport.newRoute(shared.server() + attempt);
+      Transport.Route route =
+          attempt == 0 ? first : transport.otherRoute(shared.server() + attempt);
       Background.run(() -> renewAt(route, winner));
       Time.await(winner, Math.min(late, remaining()));
       late = Math.min(late * 3 / 2, Math.min(ttl / 6, 1000));
@@ -229,7 +232,7 @@ final class Session {
 
   private void renewAt(Transport.Route route, CompletableFuture<Transport.Route> winner)
       throws InterruptedException {
-    Moment sent = Moment.now();
+    long sent = Uptime.SYSTEM.now();
     boolean hasWon = false;
     try {
       transport.attempt(route, "session/renew", identity(), Math.min(ttl / 2, 15_000), ended, null);

@@ -1,6 +1,5 @@
 package conclave;
 
-import java.net.URI;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
@@ -15,6 +14,8 @@ public final class Settings {
   long ttl = 30_000, timeout = 15_000;
   String name = "", user, password, token;
   Path tokenFile, authority, certificate, key;
+  boolean isDirect;
+  Tracing tracing;
 
   /** Reads the {@code CONCLAVE_} variables of this process. */
   public Settings() {
@@ -40,6 +41,7 @@ public final class Settings {
     authority = path.apply("CACERT");
     certificate = path.apply("CERT");
     key = path.apply("KEY");
+    isDirect = !text.apply("DIRECT_CALLS").equals("0");
   }
 
   /**
@@ -72,7 +74,7 @@ public final class Settings {
     return this;
   }
 
-  /** The session's name in listings. */
+  /** The session's name in listings; by default {@code HOST/PID}. */
   public Settings name(String name) {
     this.name = Objects.requireNonNull(name);
     return this;
@@ -106,28 +108,31 @@ public final class Settings {
     return this;
   }
 
+  /**
+   * By default, a call uses a socket on the calling thread. If this is off, calls go through the
+   * JDK's slower {@code HttpClient}, as they do if the JVM has a proxy for the server.
+   */
+  public Settings directCalls(boolean isOn) {
+    isDirect = isOn;
+    return this;
+  }
+
+  /** Records a span for each put and each attempt, such as with {@code OpenTelemetryTracing}. */
+  public Settings tracing(Tracing tracing) {
+    this.tracing = Objects.requireNonNull(tracing);
+    return this;
+  }
+
   /** Validates the settings without contacting a server. Later changes do not affect the client. */
   public Client connect() {
     return new Client(this);
   }
 
-  List<URI> servers() {
+  List<Server> servers() {
     if (endpoints.isEmpty()) {
       throw new IllegalArgumentException("at least one endpoint is needed");
     }
-    return endpoints.stream().map(this::server).toList();
-  }
-
-  private URI server(String endpoint) {
-    String url = endpoint.strip().replaceFirst("/$", "");
-    if (!url.contains("://")) {
-      url = (authority == null && certificate == null ? "http://" : "https://") + url;
-    }
-    URI uri = URI.create(url.matches(".*:\\d+") ? url : url + ":2379");
-    if (!url.matches("https?://[^/@?#]+") || uri.getHost() == null || uri.getPort() > 65_535) {
-      throw new IllegalArgumentException(
-          "the endpoint " + endpoint + " is not [http(s)://]HOST[:PORT]");
-    }
-    return uri;
+    String scheme = authority == null && certificate == null ? "http" : "https";
+    return endpoints.stream().map(it -> new Server(it, scheme)).toList();
   }
 }

@@ -1,23 +1,10 @@
 package conclave;
 
-import static java.lang.System.Logger.Level.WARNING;
-
 import com.fasterxml.jackson.core.JsonProcessingException;
-import com.fasterxml.jackson.databind.DeserializationFeature;
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.MapperFeature;
-import com.fasterxml.jackson.databind.ObjectMapper;
-import com.fasterxml.jackson.databind.SerializationFeature;
-import com.fasterxml.jackson.databind.cfg.CoercionAction;
-import com.fasterxml.jackson.databind.cfg.CoercionInputShape;
-import com.fasterxml.jackson.databind.json.JsonMapper;
-import com.fasterxml.jackson.databind.node.ObjectNode;
-import com.fasterxml.jackson.databind.type.LogicalType;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.Objects;
 import java.util.TreeMap;
-import java.util.TreeSet;
-import java.util.stream.Stream;
 
 /**
  * A function that runs as a job. Its arguments are the components of a record, and travel as JSON
@@ -27,30 +14,11 @@ import java.util.stream.Stream;
  */
 public record Task<A extends Record, R>(
     String name, String queue, Class<A> argumentsType, Class<R> resultType) {
-  private static final ObjectMapper JSON =
-      JsonMapper.builder()
-          .findAndAddModules()
-          .enable(
-              DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES,
-              DeserializationFeature.FAIL_ON_TRAILING_TOKENS,
-              DeserializationFeature.FAIL_ON_NUMBERS_FOR_ENUMS,
-              DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS)
-          .disable(
-              DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES,
-              DeserializationFeature.ACCEPT_FLOAT_AS_INT)
-          .disable(
-              SerializationFeature.WRITE_DATES_AS_TIMESTAMPS,
-              SerializationFeature.FAIL_ON_EMPTY_BEANS)
-          .disable(MapperFeature.ALLOW_COERCION_OF_SCALARS)
-          .withCoercionConfig(
-              LogicalType.Textual,
-              it ->
-                  Stream.of(
-                          CoercionInputShape.Integer,
-                          CoercionInputShape.Float,
-                          CoercionInputShape.Boolean)
-                      .forEach(shape -> it.setCoercion(shape, CoercionAction.Fail)))
-          .build();
+  /** The name and the type of the arguments must not be null. */
+  public Task {
+    Objects.requireNonNull(name, "name");
+    Objects.requireNonNull(argumentsType, "argumentsType");
+  }
 
   /** The code of a task. Its exceptions mean what those of a {@link Worker.Handler} do. */
   @FunctionalInterface
@@ -61,23 +29,23 @@ public record Task<A extends Record, R>(
   /** A task with its code, for {@link Task#router}. */
   public static final class Route {
     private final String name;
-    private final Body<ObjectNode, Object> body;
+    private final Body<TaskFormat.Call, Object> body;
 
-    private Route(String name, Body<ObjectNode, Object> body) {
+    private Route(String name, Body<TaskFormat.Call, Object> body) {
       this.name = name;
       this.body = body;
     }
   }
 
-  /** The job of one call, to add options or to schedule it. Its result is kept for an hour. */
+  /**
+   * The job of one call, to add options or to schedule it. Its result is kept for an hour.
+   *
+   * @throws IllegalArgumentException if a worker would not get exactly these arguments, as for an
+   *     interface without Jackson's type information, or a record in a component of type Object
+   */
   public NewJob job(A arguments) {
-    try {
-      byte[] body = JSON.writeValueAsBytes(Wire.object("task", name, "args", arguments));
-      return NewJob.of(body).queue(queue).keepResult(Duration.ofHours(1));
-    } catch (JsonProcessingException e) {
-      throw new IllegalArgumentException(
-          "cannot encode the arguments of " + name + ": " + e.getOriginalMessage(), e);
-    }
+    byte[] body = TaskFormat.encode(name, arguments, argumentsType);
+    return NewJob.of(body).queue(queue).keepResult(Duration.ofHours(1));
   }
 
   /** Enqueues one call exactly once, and returns the job's number. */
@@ -86,29 +54,22 @@ public record Task<A extends Record, R>(
   }
 
   /**
-   * Waits for the result, like {@link JobQueue#result}. One that does not fit the type throws a
-   * {@link ConclaveException} with the reason {@code INVALID_RESULT}.
+   * Waits for the result, like {@link JobQueue#result(long)}. One that does not fit the type throws
+   * a {@link ConclaveException} with the reason {@code INVALID_RESULT}.
    */
   public R result(Client client, long number) throws InterruptedException {
-    byte[] result = client.queue(queue).result(number);
-    if (result.length == 0) {
-      throw new JobFailedException(
-          "RESULT_DROPPED", "job " + number + " is done, but has no result");
-    }
-    try {
-      return JSON.readValue(result, resultType);
-    } catch (IOException e) {
-      var failure =
-          new ConclaveException(
-              "INVALID_RESULT", "the result of job " + number + " does not fit " + name);
-      failure.initCause(e);
-      throw failure;
-    }
+    return decodeResult(number, client.queue(queue).result(number));
+  }
+
+  /** Like the other {@code result}, but throws {@link WaitTimeoutException} after the wait. */
+  public R result(Client client, long number, Duration wait) throws InterruptedException {
+    return decodeResult(number, client.queue(queue).result(number, wait));
   }
 
   /** Pairs the task with its code. */
   public Route handle(Body<A, R> body) {
-    return new Route(name, (arguments, job) -> body.run(decode(arguments), job));
+    Objects.requireNonNull(body, "body");
+    return new Route(name, (call, job) -> body.run(TaskFormat.decode(call, argumentsType), job));
   }
 
   /**
@@ -122,64 +83,38 @@ public record Task<A extends Record, R>(
       }
     }
     return job -> {
-      JsonNode call = parse(job);
-      String name = call.get("task").asText();
-      if (!byName.containsKey(name)) {
+      TaskFormat.Call call = TaskFormat.parse(job.body());
+      if (!byName.containsKey(call.task())) {
         throw new Permanent(
-            "unknown task " + name + "; registered: " + String.join(", ", byName.keySet()));
+            "unknown task " + call.task() + "; registered: " + String.join(", ", byName.keySet()));
       }
-      JsonNode given = call.hasNonNull("args") ? call.get("args") : JSON.createObjectNode();
-      if (!(given instanceof ObjectNode arguments)) {
-        throw new Permanent("task " + name + ": args is not an object");
-      }
-      setResult(job, byName.get(name).body.run(arguments, job));
+      setResult(job, byName.get(call.task()).body.run(call, job));
     };
-  }
-
-  private static JsonNode parse(Job job) {
-    try {
-      JsonNode call = JSON.readTree(job.body());
-      if (call.path("task").isTextual()) {
-        return call;
-      }
-    } catch (IOException e) {
-      throw new Permanent("the body is not a task, since it is not JSON: " + e.getMessage());
-    }
-    throw new Permanent(
-        "the body is not a task: it must be a JSON object with the string \"task\"");
   }
 
   /** The task has run, so a result that cannot be encoded must not make it run again. */
   private static void setResult(Job job, Object result) {
     try {
-      job.setResult(JSON.writeValueAsBytes(result));
+      job.setResult(TaskFormat.RESULT_WRITER.writeValueAsBytes(result));
     } catch (JsonProcessingException e) {
-      Background.LOG.log(WARNING, "the result of " + job + " is dropped: " + e.getMessage());
+      Log.warn("the result of " + job + " is dropped: " + e.getMessage());
       job.dropResult();
     }
   }
 
-  private A decode(ObjectNode arguments) {
-    var unknown = new TreeSet<String>();
-    arguments.fieldNames().forEachRemaining(unknown::add);
+  private R decodeResult(long number, byte[] result) {
+    if (result.length == 0) {
+      throw new JobFailedException(
+          "RESULT_DROPPED", "job " + number + " is done, but has no result");
+    }
     try {
-      for (var it :
-          JSON.getDeserializationConfig()
-              .introspect(JSON.constructType(argumentsType))
-              .findProperties()) {
-        if (it.hasConstructorParameter() && !unknown.remove(it.getName())) {
-          if (!it.getMetadata().hasDefaultValue()) {
-            throw new Permanent("task " + name + ": missing argument " + it.getName());
-          }
-          arguments.set(it.getName(), JSON.readTree(it.getMetadata().getDefaultValue()));
-        }
-      }
-      if (!unknown.isEmpty()) {
-        throw new Permanent("task " + name + ": unknown argument " + String.join(", ", unknown));
-      }
-      return JSON.treeToValue(arguments, argumentsType);
-    } catch (JsonProcessingException e) {
-      throw new Permanent("task " + name + ": invalid arguments: " + e.getMessage());
+      return TaskFormat.RESULT_READER.forType(resultType).readValue(result);
+    } catch (IOException e) {
+      var failure =
+          new ConclaveException(
+              "INVALID_RESULT", "the result of job " + number + " does not fit " + name);
+      failure.initCause(e);
+      throw failure;
     }
   }
 }

@@ -1,9 +1,8 @@
 package conclave;
 
-import static java.lang.System.Logger.Level.WARNING;
-
 import java.io.IOException;
 import java.io.InputStream;
+import java.net.Socket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.GeneralSecurityException;
@@ -11,24 +10,36 @@ import java.security.KeyFactory;
 import java.security.KeyStore;
 import java.security.cert.Certificate;
 import java.security.cert.CertificateFactory;
+import java.security.cert.CertificateParsingException;
+import java.security.cert.X509Certificate;
 import java.security.spec.PKCS8EncodedKeySpec;
 import java.util.Base64;
+import java.util.Collection;
+import java.util.List;
 import java.util.regex.Pattern;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.KeyManagerFactory;
 import javax.net.ssl.SSLContext;
+import javax.net.ssl.SSLException;
+import javax.net.ssl.SSLParameters;
+import javax.net.ssl.SSLPeerUnverifiedException;
+import javax.net.ssl.SSLSocket;
 import javax.net.ssl.TrustManager;
 import javax.net.ssl.TrustManagerFactory;
 
 /** Reads the PEM files again for each new pool of connections, such as after a failed handshake. */
 final class Tls {
   private static final Pattern KEY = Pattern.compile("-----BEGIN PRIVATE KEY-----([^-]+)-");
+  private static final int DNS_NAME = 2;
 
   private final Path authority, certificate, key;
   private SSLContext context;
 
   /** A null path means the JVM's CAs, or no client certificate. */
   Tls(Path authority, Path certificate, Path key) {
+    if (key != null && certificate == null) {
+      Log.warn("the key " + key + " has no effect without a client certificate");
+    }
     this.authority = authority;
     this.certificate = certificate;
     this.key = key == null ? certificate : key;
@@ -39,11 +50,28 @@ final class Tls {
     }
   }
 
+  /** Makes the handshake, and checks that the certificate is for the server's host. */
+  static Socket secure(SSLContext context, Socket plain, Server server) throws IOException {
+    String host = server.host.replaceAll("^\\[|]$", "");
+    var socket =
+        (SSLSocket) context.getSocketFactory().createSocket(plain, host, server.port, true);
+    if (server.hasStandardName()) {
+      SSLParameters parameters = socket.getSSLParameters();
+      parameters.setEndpointIdentificationAlgorithm("HTTPS");
+      socket.setSSLParameters(parameters);
+    }
+    socket.startHandshake();
+    if (!server.hasStandardName()) {
+      requireName(host, (X509Certificate) socket.getSession().getPeerCertificates()[0]);
+    }
+    return socket;
+  }
+
   synchronized SSLContext context() {
     try {
       context = load();
     } catch (IOException | GeneralSecurityException | IllegalArgumentException e) {
-      Background.LOG.log(WARNING, "keeping the previous TLS files: " + e);
+      Log.warn("keeping the previous TLS files: " + e);
     }
     return context;
   }
@@ -81,6 +109,21 @@ final class Tls {
     var factory = KeyManagerFactory.getInstance(KeyManagerFactory.getDefaultAlgorithm());
     factory.init(store, new char[0]);
     return factory.getKeyManagers();
+  }
+
+  /** For the names that the JDK rejects, whatever the certificate says. */
+  private static void requireName(String host, X509Certificate peer) throws IOException {
+    try {
+      Collection<List<?>> names = peer.getSubjectAlternativeNames();
+      if (names == null
+          || names.stream()
+              .noneMatch(
+                  it -> it.get(0).equals(DNS_NAME) && host.equalsIgnoreCase("" + it.get(1)))) {
+        throw new SSLPeerUnverifiedException("the certificate does not list the name " + host);
+      }
+    } catch (CertificateParsingException e) {
+      throw new SSLException(e);
+    }
   }
 
   private static Certificate[] certificates(Path file)

@@ -1,10 +1,8 @@
 package conclave;
 
-import static java.lang.System.Logger.Level.DEBUG;
-
 import com.fasterxml.jackson.databind.JsonNode;
 import java.net.ConnectException;
-import java.net.URI;
+import java.net.UnknownHostException;
 import java.net.http.HttpConnectTimeoutException;
 import java.util.EnumMap;
 import java.util.List;
@@ -14,7 +12,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.ThreadLocalRandom;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Consumer;
@@ -60,8 +57,10 @@ final class Transport {
   final long timeout;
   final Credentials credentials;
   final CompletableFuture<Void> closed = new CompletableFuture<>();
-  final List<URI> servers;
+  final List<Server> servers;
   private final Tls tls;
+  private final boolean isDirect;
+  private final AtomicInteger departures = new AtomicInteger();
   private final AtomicReference<Route> route = new AtomicReference<>();
   private final Map<Kind, Semaphore> turns = new EnumMap<>(Kind.class);
   private final AtomicInteger waiting = new AtomicInteger();
@@ -72,12 +71,14 @@ final class Transport {
     timeout = settings.timeout;
     servers = settings.servers();
     tls = new Tls(settings.authority, settings.certificate, settings.key);
+    isDirect = settings.isDirect;
     credentials = new Credentials(settings);
     for (Kind kind : Kind.values()) {
       turns.put(kind, new Semaphore(kind.limit, true));
     }
     route.set(newRoute(0));
     Background.run(this::probeWhileWaiting);
+    Background.eachSecond(() -> route().connections.prune(), closed);
   }
 
   void close() {
@@ -90,14 +91,22 @@ final class Transport {
   }
 
   Route newRoute(int server) {
-    return new Route(server % servers.size(), new Connections(tls), new CompletableFuture<>());
+    var connections = new Connections(tls, isDirect, departures.get());
+    return new Route(server % servers.size(), connections, new CompletableFuture<>());
+  }
+
+  /** A route for after a failure. It looks the host up again, and prefers another address. */
+  Route otherRoute(int server) {
+    servers.get(server % servers.size()).refresh();
+    departures.incrementAndGet();
+    return newRoute(server);
   }
 
   /** Waiting calls follow. Does nothing if the client has left {@code from} already. */
   void move(Route from, int server) {
-    if (route.compareAndSet(from, newRoute(server))) {
+    if (route() == from && route.compareAndSet(from, otherRoute(server))) {
       from.connections.retire();
-      from.left.completeOnTimeout(null, LINGER, TimeUnit.MILLISECONDS);
+      Background.completeAfter(LINGER, from.left);
       if (closed.isDone()) {
         close();
       }
@@ -107,6 +116,11 @@ final class Transport {
   /** Why a call has no response: the last failure, unless a server has responded since. */
   String cause() {
     return Objects.requireNonNullElse(failure, servers.get(route().server) + ": no response");
+  }
+
+  /** Whether the last attempt that has ended got no response. */
+  boolean isFailing() {
+    return failure != null;
   }
 
   UnavailableException overdue(boolean mayHaveApplied) {
@@ -212,8 +226,7 @@ final class Transport {
     // Waits that all reconnect at once could exceed a proxy's limit of connections.
     limit -= ThreadLocalRandom.current().nextLong(limit / 4);
     Route current = route();
-    var silence =
-        new CompletableFuture<Void>().completeOnTimeout(null, limit, TimeUnit.MILLISECONDS);
+    var silence = Background.completeAfter(limit, new CompletableFuture<>());
     waiting.incrementAndGet();
     try {
       return attempt(
@@ -261,13 +274,20 @@ final class Transport {
       CompletableFuture<?> end,
       Consumer<String> lines)
       throws InterruptedException {
-    URI server = servers.get(to.server);
+    Server server = servers.get(to.server);
     for (boolean isLast = false; ; isLast = true) {
       // The copy keeps the shared login from being cancelled.
       String token =
           finish(server, credentials.token(server, to.connections).copy(), ATTEMPT_TIMEOUT, end);
-      var response =
-          finish(server, to.connections.post(server.resolve(path), token, body, lines), limit, end);
+      CompletableFuture<Response> sent =
+          lines != null
+              ? null
+              : Time.block(
+                  () -> to.connections.postHere(server, path, token, body, Time.limit(limit), end));
+      if (sent == null) {
+        sent = to.connections.post(server, path, token, body, lines);
+      }
+      Response response = finish(server, sent, limit, end);
       if (to == route()) {
         heard = Time.now();
       }
@@ -282,13 +302,13 @@ final class Transport {
   }
 
   private static <T> T finish(
-      URI server, CompletableFuture<T> step, long limit, CompletableFuture<?> end)
+      Server server, CompletableFuture<T> step, long limit, CompletableFuture<?> end)
       throws InterruptedException {
     try {
       if (!step.isDone()) {
         Time.await(CompletableFuture.anyOf(step, end), limit);
       }
-      if (step.isDone()) {
+      if (step.isDone() && !step.isCancelled()) {
         return step.get();
       }
       // The client's own reasons to give up must not cause a failover.
@@ -300,7 +320,9 @@ final class Transport {
         throw rejection;
       }
       boolean isUnsent =
-          cause instanceof ConnectException || cause instanceof HttpConnectTimeoutException;
+          cause instanceof ConnectException
+              || cause instanceof UnknownHostException
+              || cause instanceof HttpConnectTimeoutException;
       throw new UnavailableException(
           "", server + ": " + Wire.printable(cause.toString()), !isUnsent);
     } finally {
@@ -315,7 +337,7 @@ final class Transport {
         try {
           probe(closed);
         } catch (UnavailableException e) {
-          Background.LOG.log(DEBUG, "a probe failed: " + e.getMessage());
+          Log.debug("a probe failed: " + e.getMessage());
         }
       }
     }

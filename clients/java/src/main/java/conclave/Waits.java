@@ -7,7 +7,10 @@ import java.util.concurrent.Semaphore;
 
 /** Limits the calls that wait in the cluster, since each needs a connection and a request ID. */
 final class Waits {
-  private static final int SLOTS = 128, SLOTS_PER_LINE = 32;
+  private static final int SLOTS = 128, SLOTS_PER_LINE = 32, POLLS = 32;
+
+  /** How long after its end a queued wait may still get its turn to poll. */
+  private static final long POLL_GRACE = 500;
 
   interface Call<T> {
     /** Waits in the cluster for so many milliseconds, and then returns nothing. */
@@ -21,6 +24,7 @@ final class Waits {
 
   private final Transport transport;
   private final Semaphore slots = new Semaphore(SLOTS, true);
+  private final Semaphore polls = new Semaphore(POLLS, true);
   private final Map<Object, Line> lines = new HashMap<>();
 
   Waits(Transport transport) {
@@ -35,8 +39,10 @@ final class Waits {
       return Time.within(
           wait + transport.timeout,
           () -> {
-            if (wait == 0 || !Time.acquire(line.front, wait)) {
+            if (wait == 0) {
               return call.run(0);
+            } else if (!Time.acquire(line.front, wait)) {
+              return poll(end, call);
             }
             try {
               return inSlot(end, call);
@@ -53,7 +59,7 @@ final class Waits {
   private <T> Optional<T> inSlot(long end, Call<T> call) throws InterruptedException {
     long pause = 0;
     while (!Time.acquire(slots, Math.min(pause, end - Time.now()))) {
-      Optional<T> result = call.run(0);
+      Optional<T> result = poll(end, call);
       if (result.isPresent() || Time.now() >= end) {
         return result;
       }
@@ -63,6 +69,21 @@ final class Waits {
       return call.run(Math.max(end - Time.now(), 0));
     } finally {
       slots.release();
+    }
+  }
+
+  /** Thousands of polls must neither delay other calls nor outlast their waits. */
+  private <T> Optional<T> poll(long end, Call<T> call) throws InterruptedException {
+    if (!Time.acquire(polls, end + Math.min(POLL_GRACE, transport.timeout / 2) - Time.now())) {
+      if (transport.isFailing() || Time.isOverdue() && Time.now() < end) {
+        throw transport.overdue(false);
+      }
+      return Optional.empty();
+    }
+    try {
+      return call.run(0);
+    } finally {
+      polls.release();
     }
   }
 

@@ -1,10 +1,14 @@
 package conclave;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import com.fasterxml.jackson.core.JsonProcessingException;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.node.MissingNode;
-import java.net.URI;
+import java.nio.ByteBuffer;
+import java.nio.CharBuffer;
+import java.nio.charset.CodingErrorAction;
 import java.util.ArrayList;
 import java.util.Base64;
 import java.util.HashMap;
@@ -69,13 +73,21 @@ final class Wire {
     return longs;
   }
 
+  /** As much of the text as fits in so many bytes of UTF-8. Lone surrogates are replaced. */
+  static String cut(String text, int bytes) {
+    var encoded = ByteBuffer.allocate(bytes);
+    var encoder = UTF_8.newEncoder().onMalformedInput(CodingErrorAction.REPLACE);
+    encoder.encode(CharBuffer.wrap(text), encoded, true);
+    return new String(encoded.array(), 0, encoded.position(), UTF_8);
+  }
+
   /** Makes what an unknown peer sent fit for one line of a log or a terminal. */
   static String printable(String text) {
     return text.replaceAll("\\s+", " ").replaceAll("\\p{Cc}", "?");
   }
 
   /** The body of a successful response. Throws the error of any other. */
-  static JsonNode read(URI server, Connections.Response response) {
+  static JsonNode read(Server server, Response response) {
     JsonNode body = decode(response.body());
     JsonNode error = body.path("error").isObject() ? body.get("error") : body;
     if (response.status() == 200 && body.isObject() && error == body) {
@@ -116,7 +128,7 @@ final class Wire {
     };
   }
 
-  private static ConclaveException proxyError(URI server, Connections.Response response) {
+  private static ConclaveException proxyError(Server server, Response response) {
     int status = response.status();
     String page = response.body().substring(0, Math.min(response.body().length(), 200));
     String message = server + ": HTTP " + status + " " + printable(page);

@@ -1,11 +1,10 @@
 package conclave;
 
-import static java.lang.System.Logger.Level.WARNING;
-
 import java.time.Duration;
+import java.util.ArrayDeque;
+import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 
 /** Claims jobs, runs a handler for each on a thread of its own, and reports how it ended. */
@@ -35,6 +34,7 @@ public final class Worker {
   private final Semaphore slots;
   private final Semaphore stragglers = new Semaphore(STRAGGLERS_MAX);
   private final Claims claims;
+  private final ContextLoader creator = ContextLoader.current();
   private final AtomicBoolean hasRun = new AtomicBoolean();
   private final Interruption claiming = new Interruption();
 
@@ -42,6 +42,9 @@ public final class Worker {
   private final CompletableFuture<Void> overdue = new CompletableFuture<>();
 
   private final CompletableFuture<Void> returned = new CompletableFuture<>();
+
+  private volatile ContextLoader loader;
+  private volatile boolean isAborted;
 
   Worker(JobQueue queue, int concurrency, Handler handler) {
     if (concurrency < 1 || concurrency > 1000) {
@@ -56,7 +59,8 @@ public final class Worker {
 
   /**
    * Works until it is stopped, and outlasts outages. An interrupt is a {@link #stop} with a timeout
-   * of zero. A worker runs once.
+   * of zero. A worker runs once. Its handlers get the context class loader of the calling thread,
+   * or if that is the JVM's default, the one with which the worker or the client was created.
    *
    * @throws ConclaveException if the cluster rejects it for good, or the client is closed
    */
@@ -64,28 +68,22 @@ public final class Worker {
     if (hasRun.getAndSet(true)) {
       throw new IllegalStateException("the worker has run before");
     }
-    var watching = Background.run(claims::watch);
-    var working =
-        Background.call(
-            () -> {
-              try {
-                Throwable failure = claiming.run(this::claim);
-                finish();
-                return failure;
-              } finally {
-                watching.cancel(true);
-                returned.complete(null);
-              }
-            });
+    loader =
+        ContextLoader.current().or(creator).or(queue.client.loader).or(ContextLoader.of(handler));
+    queue.client.workers.add(this);
+    returned.thenRun(() -> queue.client.workers.remove(this));
+    CompletableFuture<Throwable> working = begin();
     try {
       Time.await(working, Time.FOREVER);
     } finally {
       if (!working.isDone()) {
         requestStop(0);
       }
-      working.join();
+      Time.outwait(working);
     }
-    if (working.join() instanceof RuntimeException e) {
+    if (isAborted) {
+      throw Transport.closedError();
+    } else if (working.join() instanceof RuntimeException e) {
       throw e;
     } else if (working.join() instanceof Error e) {
       throw e;
@@ -93,57 +91,93 @@ public final class Worker {
   }
 
   /**
-   * Takes no more jobs, and waits for the running ones. After the timeout it interrupts their
-   * handlers, and returns within two seconds, even without a server. Whether such a handler then
-   * returns or throws, its job is given back without using an attempt.
+   * Takes no more jobs, gives back those that it has not started, and waits for the running ones.
+   * After the timeout it interrupts their handlers, and returns within two seconds, even without a
+   * server. Whether such a handler then returns or throws, its job is given back without using an
+   * attempt. Every caller waits for all this, except one of the worker's own handlers.
    */
   public void stop(Duration timeout) throws InterruptedException {
     requestStop(Time.millis(timeout));
-    if (hasRun.get()) {
+    if (hasRun.get() && claims.running.stream().noneMatch(it -> it.interruption.isOnThisThread())) {
       Time.await(returned, Time.FOREVER);
+    }
+  }
+
+  /** Stops it because the client closes. The result is done once it has stopped. */
+  CompletableFuture<Void> abort() {
+    isAborted = !claiming.isRequested();
+    requestStop(0);
+    return returned;
+  }
+
+  /** The result has the failure that ended the work, if any. */
+  private CompletableFuture<Throwable> begin() {
+    try {
+      Background.run(() -> claims.watch(returned));
+      return Background.call(
+          () -> {
+            try {
+              Throwable failure = claiming.run(this::claim);
+              finish();
+              return failure;
+            } finally {
+              returned.complete(null);
+            }
+          });
+    } catch (OutOfMemoryError noThread) {
+      returned.complete(null);
+      throw noThread;
     }
   }
 
   private void requestStop(long timeout) {
     claiming.request();
-    overdue.completeOnTimeout(null, timeout, TimeUnit.MILLISECONDS);
+    Background.completeAfter(timeout, overdue);
   }
 
   private void claim() throws InterruptedException {
     while (!claiming.isRequested()) {
       slots.acquire();
       int free = 1 + slots.drainPermits();
+      var unstarted = new ArrayDeque<Job>();
       try {
-        for (Job job : queue.take(free)) {
-          start(job);
+        unstarted.addAll(queue.take(free));
+        for (; !unstarted.isEmpty(); unstarted.remove()) {
+          start(unstarted.element());
           free--;
         }
       } catch (ConclaveException e) {
         if (!queue.client.outlasts(e)) {
           throw e;
         }
-        Background.LOG.log(
-            WARNING, "failed to claim jobs of " + queue.name + "; retrying: " + e.getMessage());
+        Log.warn("failed to claim jobs of " + queue.name + "; retrying: " + e.getMessage());
         Thread.sleep(Client.RETRY_PAUSE);
       } finally {
         slots.release(free);
+        if (!unstarted.isEmpty()) {
+          // The JVM had no thread for them.
+          claims.running.removeAll(unstarted);
+          Job.snooze(List.copyOf(unstarted), 0);
+        }
       }
     }
   }
 
   private void finish() throws InterruptedException {
     var idle = Background.run(() -> slots.acquire(concurrency));
-    Time.await(CompletableFuture.anyOf(idle, overdue), Time.FOREVER);
+    // The take that was interrupted may have claimed jobs, which a cleanup gives back.
+    var settled = CompletableFuture.allOf(idle, queue.client.cleanedUp());
+    Time.await(CompletableFuture.anyOf(settled, overdue), Time.FOREVER);
     claims.running.forEach(it -> it.interruption.request());
-    Time.await(idle, 2 * GRACE);
+    Time.await(settled, 2 * GRACE);
     idle.cancel(true);
-    claims.running.forEach(
-        it -> Background.LOG.log(WARNING, "the handler of " + it + " outlasts the stop"));
+    overdue.complete(null);
+    claims.running.forEach(it -> Log.warn("the handler of " + it + " outlasts the stop"));
   }
 
   private void start(Job job) {
     claims.running.add(job);
-    var done = Background.run(() -> process(job));
+    var done = Background.run(() -> loader.run(() -> process(job)));
     var vacated = new CompletableFuture<Void>();
     vacated.thenRun(slots::release);
     done.whenComplete((value, e) -> vacated.complete(null));
@@ -155,38 +189,46 @@ public final class Worker {
                   if (Time.await(done, GRACE) || !claims.running.remove(job)) {
                     return;
                   }
-                  Background.LOG.log(
-                      WARNING,
-                      "the handler of " + job + " still runs, although its claim has ended");
+                  Log.warn("the handler of " + job + " still runs, although its claim has ended");
                   stragglers.acquire();
                   vacated.complete(null);
                   done.whenComplete((value, e) -> stragglers.release());
                 }));
   }
 
-  private void process(Job job) throws InterruptedException {
-    Throwable failure = job.interruption.run(() -> handler.handle(job));
+  private void process(Job job) {
+    Throwable failure = queue.client.traces.attempt(job, handler);
     claims.running.remove(job);
+    // The handler may have left an interrupt, or something that sends one later.
+    Time.uninterruptibly(() -> reportSafely(job, failure));
+  }
+
+  private Void reportSafely(Job job, Throwable failure) throws InterruptedException {
     try {
-      report(job, failure);
-    } catch (ConclaveException e) {
-      Background.LOG.log(WARNING, "failed to report " + job + ": " + e.getMessage());
+      try {
+        report(job, failure);
+      } catch (ConclaveException e) {
+        throw e;
+      } catch (RuntimeException | Error e) {
+        job.fail("failed to report the outcome: " + e.getClass().getName(), false);
+        Log.warn("failed to report the outcome of " + job, e);
+      }
+    } catch (RuntimeException | Error e) {
+      // Only the end of the session can free the job now.
       job.session.abandon(e);
+      Log.warn("failed to report " + job + ": " + e.getMessage());
     }
+    return null;
   }
 
   private void report(Job job, Throwable failure) throws InterruptedException {
     if (job.lost.isDone()) {
-      Background.LOG.log(WARNING, job + " was cancelled, or its claim was lost");
+      Log.warn(job + " was cancelled, or its claim was lost");
     } else if (job.isCancelled()) {
       // Handlers commonly catch an interrupt and return, so a return does not mean success here.
-      job.snooze(0);
-    } else if (failure instanceof Permanent) {
-      Background.LOG.log(WARNING, job + " failed permanently: " + failure.getMessage());
-      job.fail(String.valueOf(failure.getMessage()), true);
+      giveBack(job);
     } else if (failure != null && !(failure instanceof Snooze)) {
-      Background.LOG.log(WARNING, job + " failed", failure);
-      job.fail(failure.toString(), false);
+      fail(job, failure);
     } else {
       try {
         if (failure instanceof Snooze snooze) {
@@ -200,6 +242,27 @@ public final class Worker {
     }
   }
 
+  /** As a cleanup, so that the session is not closed under it. */
+  private static void giveBack(Job job) throws InterruptedException {
+    var done = new CompletableFuture<Void>();
+    job.session.track(done);
+    try {
+      job.snooze(0);
+    } finally {
+      done.complete(null);
+    }
+  }
+
+  private static void fail(Job job, Throwable thrown) throws InterruptedException {
+    Failure failure = Failure.of(thrown);
+    try {
+      job.fail(failure.text(), thrown instanceof Permanent);
+    } finally {
+      // Last, since a logger may block.
+      failure.log(job + (thrown instanceof Permanent ? " failed permanently" : " failed"));
+    }
+  }
+
   /** Gives the job back if its follow-up jobs find no space in time, or before a stop. */
   private void complete(Job job) throws InterruptedException {
     for (int tries = 1; tries * Client.RETRY_PAUSE <= SPACE_WAIT; tries++) {
@@ -210,7 +273,7 @@ public final class Worker {
         if (!e.is("QUEUE_FULL") || !"shared_space".equals(e.metadata.get("cause"))) {
           throw e;
         } else if (tries == 1) {
-          Background.LOG.log(WARNING, job + " is waiting for space: " + e.getMessage());
+          Log.warn(job + " is waiting for space: " + e.getMessage());
         }
       }
       if (claiming.isRequested()) {

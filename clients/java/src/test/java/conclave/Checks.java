@@ -1,16 +1,18 @@
 package conclave;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.databind.JsonNode;
-import java.net.URI;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.ThreadFactory;
 
 /** What the tests share. Waits have no limit of their own, since each test has a timeout. */
 final class Checks {
@@ -30,11 +32,24 @@ final class Checks {
     }
   }
 
+  /** An exception that cannot be converted to text. */
+  static final class Garbled extends RuntimeException {
+    private static final long serialVersionUID = 1;
+
+    @Override
+    public String getMessage() {
+      throw new Garbled();
+    }
+  }
+
+  /** Virtual ones where the JVM has them, so that a run on a newer JDK tests those. */
+  private static final ThreadFactory THREADS = threads();
+
   private Checks() {}
 
   static <T> Running<T> call(Callable<T> work) {
     var task = new FutureTask<>(work);
-    var thread = new Thread(task);
+    Thread thread = THREADS.newThread(task);
     thread.setDaemon(true);
     thread.start();
     return new Running<>(thread, task);
@@ -69,14 +84,13 @@ final class Checks {
 
   /** Calls etcd's API, which the client does not cover, with the client's login. */
   static JsonNode etcd(Client client, String method, Map<String, Object> body) throws Exception {
-    URI server = client.transport.servers.get(0);
+    Server server = client.transport.servers.get(0);
     Connections connections = client.transport.route().connections();
     // Renews the login if it has ended.
     client.timestamp();
     String token = client.transport.credentials.token(server, connections).get();
     return Wire.read(
-        server,
-        connections.post(server.resolve("/v3/" + method), token, Wire.encode(body), null).get());
+        server, connections.post(server, "/v3/" + method, token, Wire.encode(body), null).get());
   }
 
   /** Enables authentication with the user root, and returns its login. */
@@ -105,5 +119,23 @@ final class Checks {
 
   static NewJob kept(String body) {
     return NewJob.of(body).keepResult(Duration.ofHours(1));
+  }
+
+  /** Runs a program to its end, which must be a success. */
+  static void execute(Path directory, String... command) throws Exception {
+    Process process =
+        new ProcessBuilder(command).directory(directory.toFile()).redirectErrorStream(true).start();
+    String output = new String(process.getInputStream().readAllBytes(), UTF_8);
+    assertEquals(0, process.waitFor(), output);
+  }
+
+  private static ThreadFactory threads() {
+    try {
+      Object builder = Thread.class.getMethod("ofVirtual").invoke(null);
+      return (ThreadFactory)
+          Class.forName("java.lang.Thread$Builder").getMethod("factory").invoke(builder);
+    } catch (ReflectiveOperationException beforeJava21) {
+      return Thread::new;
+    }
   }
 }

@@ -10,7 +10,6 @@ import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
 import java.net.InetAddress;
 import java.net.ServerSocket;
-import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -44,7 +43,8 @@ class ConnectionTest {
     }
     var servers = new Settings(Map.of("CONCLAVE_ENDPOINTS", "a, https://b:1/,[::1]")).servers();
     assertEquals("[http://a:2379, https://b:1, http://[::1]:2379]", servers.toString());
-    assertEquals(servers, new Settings(Map.of()).endpoints("a, https://b:1/", "[::1]").servers());
+    var listed = new Settings(Map.of()).endpoints("a, https://b:1/", "[::1]").servers();
+    assertEquals(servers.toString(), listed.toString());
     assertThrows(
         IllegalArgumentException.class, () -> new Settings(Map.of("CONCLAVE_NAMESPACE", "x/")));
   }
@@ -84,8 +84,8 @@ class ConnectionTest {
 
   @Test
   void aPeerPortPutsNoControlCharactersInMessages(TestCluster cluster) throws Exception {
-    URI server = cluster.settings().servers().get(0);
-    String peer = server.getHost() + ":" + (server.getPort() + 1);
+    Server server = cluster.settings().servers().get(0);
+    String peer = server.host + ":" + (server.port + 1);
     try (Client client = cluster.settings().endpoints(peer).connect()) {
       eventually(
           () -> {
@@ -103,7 +103,7 @@ class ConnectionTest {
   @Test
   void closingStopsTheHttpThreads(TestCluster cluster) throws Exception {
     Set<Thread> before = Thread.getAllStackTraces().keySet();
-    Client client = cluster.settings().connect();
+    Client client = cluster.settings().directCalls(false).connect();
     client.lock("threads").close();
     var started =
         Thread.getAllStackTraces().keySet().stream()

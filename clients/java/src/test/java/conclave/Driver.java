@@ -58,10 +58,8 @@ final class Driver {
     } catch (InterruptedException e) {
       return "error ABORTED";
     } catch (ConclaveException e) {
-      String reason =
-          e instanceof UnavailableException ? "UNAVAILABLE" : e.is("") ? "UNKNOWN" : e.reason();
       boolean hasText = Set.of("try", "fill").contains(words[0]);
-      return "error " + reason + (hasText ? " " + e.getMessage().replaceAll("\\s+", " ") : "");
+      return "error " + reasonOf(e) + (hasText ? " " + e.getMessage().replaceAll("\\s+", " ") : "");
     } catch (ExecutionException | RuntimeException e) {
       e.printStackTrace();
       return "error UNKNOWN";
@@ -87,6 +85,8 @@ final class Driver {
                       List.of(NewJob.of(words[2])), new Guard(words[3], Long.parseLong(words[4])))
                   .get(0);
       case "try" -> Client.within(millis(words[2]), () -> tryLock(name));
+      case "result" ->
+          new String(client.queue("any").result(Long.parseLong(name), millis(words[2])), UTF_8);
       case "fill" -> client.queue(name).put(NewJob.of(new byte[Integer.parseInt(words[2])]));
       default -> {
         perform(id, name, words);
@@ -164,6 +164,8 @@ final class Driver {
           count(job.queue() + "-ended");
         }
       }
+      case "wrap" -> throw new IllegalStateException("outer", new IOException("inner"));
+      case "garble" -> throw new Checks.Garbled();
       case "crash" -> throw new StackOverflowError();
       case "hang" -> new Semaphore(0).acquireUninterruptibly();
       default -> throw new IOException("the job failed");
@@ -195,6 +197,15 @@ final class Driver {
         < value) {
       Thread.sleep(50);
     }
+  }
+
+  private static String reasonOf(ConclaveException error) {
+    if (error instanceof UnavailableException) {
+      return "UNAVAILABLE";
+    } else if (error instanceof WaitTimeoutException) {
+      return "WAIT_TIMEOUT";
+    }
+    return error.is("") ? "UNKNOWN" : error.reason();
   }
 
   private static Duration millis(String text) {

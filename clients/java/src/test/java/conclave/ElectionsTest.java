@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import conclave.junit.ConclaveExtension;
+import conclave.junit.TestCluster;
 import conclave.spring.ConclaveLockRegistry;
 import java.io.IOException;
 import java.time.Duration;
@@ -80,6 +81,45 @@ class ElectionsTest {
                     }));
     assertInstanceOf(IOException.class, failure.getCause());
     assertTrue(election.leader().isEmpty());
+  }
+
+  @Test
+  void anObserverSeesEveryChangeAcrossConnections(Client client, TestCluster cluster)
+      throws Exception {
+    try (var relay = new Relay(cluster);
+        Client observer = relay.settings().connect()) {
+      Observation changes = observer.election("observed").observe();
+      assertEquals(Optional.empty(), changes.next());
+      // More than an observation buffers.
+      int count = 300;
+      try (Leadership leadership = client.election("observed").campaign("0")) {
+        for (int i = 1; i < count; i++) {
+          leadership.proclaim("" + i);
+          if (i == 10) {
+            relay.disconnect();
+          }
+        }
+      }
+      for (int i = 0; i < count; i++) {
+        assertEquals("" + i, changes.next().orElseThrow().value());
+      }
+      assertEquals(Optional.empty(), changes.next());
+      call(changes::next).assertInterruptible();
+      var waiting = call(changes::next);
+      changes.close();
+      assertInstanceOf(IllegalStateException.class, waiting.failure());
+    }
+  }
+
+  @Test
+  void anObservationEndsWithARejectionOrItsClient(TestCluster cluster) throws Exception {
+    Client client = cluster.settings().connect();
+    Observation nameless = client.election("").observe();
+    assertEquals("INVALID_NAME", assertThrows(ConclaveException.class, nameless::next).reason());
+    Observation changes = client.election("closed").observe();
+    changes.next();
+    client.close();
+    assertEquals("CLIENT_CLOSED", assertThrows(ConclaveException.class, changes::next).reason());
   }
 
   @Test

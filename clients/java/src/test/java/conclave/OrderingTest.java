@@ -9,9 +9,11 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import conclave.junit.ConclaveExtension;
+import conclave.junit.TestCluster;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.function.Function;
 import org.junit.jupiter.api.Test;
@@ -174,6 +176,34 @@ class OrderingTest {
         "UPGRADE_UNFINISHED",
         assertThrows(ConclaveException.class, () -> client.transport.call("queue/find", body))
             .reason());
+  }
+
+  @Test
+  void searchesOfDeadJobsSpareOthersAndWorkWithOlderMembers(TestCluster cluster) throws Exception {
+    try (var relay = new Relay(cluster);
+        Client client = relay.settings().directCalls(true).connect()) {
+      JobQueue queue = client.queue("older");
+      queue.putAll(List.of(NewJob.of("again"), NewJob.of("gone")));
+      bury(queue, 2);
+      var flagged = new CopyOnWriteArrayList<String>();
+      relay.edit(
+          request -> {
+            if (request.contains("\"numbers\"") && request.contains("\"dead_only\":true")) {
+              flagged.add(request.split(" ")[1]);
+            }
+            // Fields of the same length, which the member does not know.
+            return request.contains("/reschedule ") || request.contains("/set_policy ")
+                ? request
+                    .replace("\"dead_only\":true", "\"dead_only_\":123")
+                    .replace("\"unordered\":false", "\"unordered_\":1234")
+                : request;
+          });
+      assertEquals(1, queue.redriveMatching(ALL.body("again")).count());
+      assertEquals(1, queue.cancelMatching(ALL.dead()));
+      assertEquals(List.of("/v1/queue/reschedule", "/v1/queue/delete"), flagged);
+      queue.setOrdering(new Ordering().unordered(false).fair(true));
+      assertTrue(queue.settings().orElseThrow().fair());
+    }
   }
 
   /** Makes so many ready jobs dead, with few calls. */

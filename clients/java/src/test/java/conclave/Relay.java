@@ -7,12 +7,12 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
-import java.net.URI;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicReference;
-import java.util.function.Predicate;
+import java.util.function.UnaryOperator;
 
 /** A network in front of a real server, on which the calls of chosen methods fail. */
 final class Relay implements AutoCloseable {
@@ -20,28 +20,56 @@ final class Relay implements AutoCloseable {
     /** The server never gets the request, and the connection stays open. */
     HANG,
     /** The server executes the request, and the connection closes before the response. */
-    LOSE_RESPONSE
+    LOSE_RESPONSE,
+    /** Likewise, but it closes a few bytes before the end of the response. */
+    CUT_RESPONSE
+  }
+
+  private interface Filter {
+    String apply(String text) throws IOException;
   }
 
   private record Rule(Fault fault, Semaphore left, Semaphore hits) {}
 
-  private final ServerSocket listener = new ServerSocket(0, 500, InetAddress.getLoopbackAddress());
+  private final ServerSocket listener;
   private final Map<String, Rule> rules = new ConcurrentHashMap<>();
+  private final Set<Socket> clients = ConcurrentHashMap.newKeySet();
   private final TestCluster cluster;
+  private volatile UnaryOperator<String> edit = it -> it;
 
   Relay(TestCluster cluster) throws IOException {
+    this(cluster, new ServerSocket(0, 500, InetAddress.getByName("127.0.0.1")));
+  }
+
+  Relay(TestCluster cluster, ServerSocket listener) {
     this.cluster = cluster;
-    URI server = cluster.settings().servers().get(0);
+    this.listener = listener;
+    Server server = cluster.settings().servers().get(0);
     Checks.run(
         () -> {
           while (true) {
-            join(listener.accept(), new Socket(server.getHost(), server.getPort()));
+            join(listener.accept(), new Socket(server.host, server.port));
           }
         });
   }
 
+  int port() {
+    return listener.getLocalPort();
+  }
+
   Settings settings() {
-    return cluster.settings().endpoints("127.0.0.1:" + listener.getLocalPort());
+    return cluster.settings().endpoints("127.0.0.1:" + port());
+  }
+
+  /** Changes the requests, but must keep their length. */
+  void edit(UnaryOperator<String> edit) {
+    this.edit = edit;
+  }
+
+  void disconnect() throws IOException {
+    for (Socket client : clients) {
+      client.close();
+    }
   }
 
   /** The result gets a permit for each call that fails. */
@@ -65,8 +93,9 @@ final class Relay implements AutoCloseable {
   }
 
   private void join(Socket client, Socket server) {
+    clients.add(client);
     var broken = new AtomicReference<Rule>();
-    Predicate<String> passesRequest =
+    Filter requests =
         text -> {
           Rule rule = rules.get(text.replaceFirst("(?s)POST /v\\d/(\\S+) .*", "$1"));
           if (rule != null && rule.left.tryAcquire()) {
@@ -75,30 +104,33 @@ final class Relay implements AutoCloseable {
               rule.hits.release();
             }
           }
-          return broken.get() == null || broken.get().fault != Fault.HANG;
+          return broken.get() == null || broken.get().fault != Fault.HANG ? edit.apply(text) : "";
         };
-    Predicate<String> passesResponse =
+    Filter responses =
         text -> {
-          if (broken.get() != null) {
-            broken.get().hits.release();
-            throw new IllegalStateException("closes the connection");
+          if (broken.get() == null) {
+            return text;
+          } else if (broken.get().fault == Fault.CUT_RESPONSE) {
+            client.getOutputStream().write(text.getBytes(ISO_8859_1), 0, text.length() - 3);
           }
-          return true;
+          broken.get().hits.release();
+          throw new IOException("closes the connection");
         };
-    Checks.run(() -> copy(client, server, passesRequest));
-    Checks.run(() -> copy(server, client, passesResponse));
+    Checks.run(() -> copy(client, server, requests));
+    Checks.run(() -> copy(server, client, responses));
   }
 
-  private static void copy(Socket from, Socket to, Predicate<String> passes) throws IOException {
+  private void copy(Socket from, Socket to, Filter filter) throws IOException {
     try (from;
         to) {
       to.setTcpNoDelay(true);
       var buffer = new byte[8192];
       for (int length; (length = from.getInputStream().read(buffer)) > 0; ) {
-        if (passes.test(new String(buffer, 0, length, ISO_8859_1))) {
-          to.getOutputStream().write(buffer, 0, length);
-        }
+        String passed = filter.apply(new String(buffer, 0, length, ISO_8859_1));
+        to.getOutputStream().write(passed.getBytes(ISO_8859_1));
       }
+    } finally {
+      clients.remove(from);
     }
   }
 }

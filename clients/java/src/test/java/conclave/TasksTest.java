@@ -6,9 +6,20 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
+import com.fasterxml.jackson.annotation.JsonInclude;
 import com.fasterxml.jackson.annotation.JsonProperty;
 import conclave.junit.ConclaveExtension;
+import java.math.BigDecimal;
+import java.time.Duration;
+import java.time.Instant;
+import java.time.OffsetDateTime;
+import java.time.ZoneId;
+import java.time.ZonedDateTime;
+import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.UUID;
+import java.util.concurrent.atomic.AtomicReference;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
@@ -48,6 +59,100 @@ class TasksTest {
           Wire.decode(it.getValue().replace('\'', '"')), Wire.decode(new String(result, UTF_8)));
     }
     working.assertInterruptible();
+  }
+
+  record Box<T>(T value) {}
+
+  record Name(String first, boolean isShort) {
+    public boolean isEmpty() {
+      return first.isEmpty();
+    }
+
+    public List<String> getParts() {
+      throw new UnsupportedOperationException();
+    }
+
+    public String getFirst() {
+      return "not the component";
+    }
+
+    @Override
+    public String first() {
+      return "masked";
+    }
+  }
+
+  record Order(Name name, List<Name> others, Set<Box<byte[]>> files) {
+    @JsonProperty
+    public int getCount() {
+      return others.size();
+    }
+  }
+
+  record Amounts(BigDecimal price, double zero, float tenth, double unknown, long large) {}
+
+  record Times(Instant at, OffsetDateTime local, ZonedDateTime zoned, Duration length) {}
+
+  @JsonInclude(JsonInclude.Include.NON_NULL)
+  record Sparse(String absent, Map<String, Object> untyped) {}
+
+  record Anything(Object value) {}
+
+  record Code(Runnable code) {}
+
+  @Test
+  void argumentsArriveExactly(Client client) throws Exception {
+    var name = new Name("ann", true);
+    var zoned = ZonedDateTime.of(2030, 1, 2, 3, 4, 5, 6, ZoneId.of("Asia/Tokyo"));
+    Map<String, Object> untyped =
+        Map.of("a/b", List.of(1, 2L, 0.1, 0.1f, Double.NaN, new BigDecimal("1.50")), "text", "1");
+    for (Record sent :
+        List.of(
+            name,
+            new Order(name, List.of(name), Set.of()),
+            new Amounts(new BigDecimal("10.10"), -0.0, 0.1f, Double.NaN, Long.MAX_VALUE),
+            new Times(zoned.toInstant(), zoned.toOffsetDateTime(), zoned, Duration.ofNanos(7)),
+            new Sparse(null, untyped))) {
+      assertEquals(sent, trip(client, sent));
+    }
+    // Its `equals` compares the identities of the arrays.
+    var files = Set.of(new Box<>(new byte[] {1}), new Box<>(new byte[] {2}));
+    assertEquals(2, trip(client, new Order(name, List.of(), files)).files().size());
+  }
+
+  @Test
+  void argumentsThatWouldChangeAreRejectedWhenEnqueued() {
+    for (Record sent :
+        List.of(
+            new Anything(new Address("Rome")),
+            new Anything(List.of(UUID.randomUUID())),
+            new Anything(Set.of(1)),
+            new Code(() -> {}))) {
+      assertThrows(IllegalArgumentException.class, () -> taskOf(sent).job(sent), sent::toString);
+    }
+    assertThrows(IllegalArgumentException.class, () -> ECHO.job(null));
+    assertThrows(NullPointerException.class, () -> ECHO.handle(null));
+    PING.job(null);
+  }
+
+  @SuppressWarnings("unchecked")
+  private static <A extends Record> Task<A, Void> taskOf(A arguments) {
+    return new Task<>("trip", "trips", (Class<A>) arguments.getClass(), Void.class);
+  }
+
+  private static <A extends Record> A trip(Client client, A sent) throws Exception {
+    Task<A, Void> task = taskOf(sent);
+    var arrived = new AtomicReference<A>();
+    Task.Route route =
+        task.handle(
+            (arguments, job) -> {
+              arrived.set(arguments);
+              return null;
+            });
+    var working = run(client.queue(task.queue()).worker(1, Task.router(route))::run);
+    task.result(client, task.enqueue(client, sent), Duration.ofHours(1));
+    working.assertInterruptible();
+    return arrived.get();
   }
 
   @Test

@@ -5,6 +5,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
@@ -13,6 +14,7 @@ import java.time.Duration;
 import java.time.Instant;
 import java.time.ZoneId;
 import java.time.ZoneOffset;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -20,6 +22,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.locks.LockSupport;
+import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
@@ -219,6 +222,87 @@ class WorkersTest {
         List.of(order.take(), order.take(), order.take(), order.take()));
     working.assertInterruptible();
     assertEquals(2, stats(client, "options").path("delayed").asInt());
+  }
+
+  @Test
+  void aClaimEndsUnlessItIsExtended(Client client) throws Exception {
+    JobQueue queue = client.queue("extend");
+    var reasons = new LinkedBlockingQueue<String>();
+    Worker.Handler handler =
+        job -> {
+          job.extend(LONG);
+          if (job.text().equals("stuck")) {
+            try {
+              job.extend(Duration.ofMillis(1));
+              new CountDownLatch(1).await();
+            } catch (InterruptedException e) {
+              reasons.add(assertThrows(ConclaveException.class, () -> job.extend(LONG)).reason());
+            }
+          }
+        };
+    var working = run(queue.worker(1, handler)::run);
+    queue.result(queue.put(kept("").attempts(1)));
+    assertDead(queue, kept("stuck").attempts(1), "");
+    assertEquals("STALE_CLAIMS", reasons.take());
+    working.assertInterruptible();
+  }
+
+  @Test
+  void settingsChangeOnlyWhatTheyNameAndJobsAreCounted(Client client) throws Exception {
+    JobQueue queue = client.queue("settings");
+    assertTrue(queue.settings().isEmpty());
+    assertEquals(0, queue.stats().ready());
+    Duration[] times = IntStream.range(1, 8).mapToObj(Duration::ofMinutes).toArray(Duration[]::new);
+    var limits = new QueueOptions().attempts(3).maxJobs(4).maxBytes(5 << 20).jitterPercent(6);
+    queue.configure(limits.concurrency(7).rate(9).burst(8).paused(true));
+    queue.configure(new QueueOptions().backoff(times[0]).maxBackoff(times[1]).maxWaiting(times[2]));
+    var kept = new QueueOptions().keepDead(times[3]).keepResult(times[4]);
+    queue.configure(kept.attemptTimeout(times[5]).ratePeriod(times[6]));
+    QueueSettings it = queue.settings().orElseThrow();
+    assertEquals(
+        List.of(3, 4L, 5L << 20, 6, 7, 8, 9, true),
+        List.of(
+            it.attempts(),
+            it.maxJobs(),
+            it.maxBytes(),
+            it.jitterPercent(),
+            it.concurrency(),
+            it.burst(),
+            it.rate(),
+            it.paused()));
+    assertEquals(
+        List.of(times),
+        List.of(
+            it.backoff(),
+            it.maxBackoff(),
+            it.maxWaiting(),
+            it.keepDead(),
+            it.keepResult(),
+            it.attemptTimeout(),
+            it.ratePeriod()));
+    NewJob grouped = NewJob.of("").group("g");
+    queue.putAll(List.of(grouped, grouped, grouped, NewJob.of("").delay(Duration.ofSeconds(170))));
+    QueueStats stats = queue.stats();
+    assertEquals(List.of(1L, 2L, 1L), List.of(stats.ready(), stats.blocked(), stats.delayed()));
+    assertTrue(stats.oldestReady().isPresent());
+    assertEquals("QUEUE_FULL", assertThrows(ConclaveException.class, () -> queue.put("")).reason());
+    queue.configure(new QueueOptions().attempts(0));
+    assertEquals(25, queue.settings().orElseThrow().attempts());
+    assertThrows(IllegalArgumentException.class, () -> limits.rate(-1));
+  }
+
+  @Test
+  void queuedWaitsForResultsTimeOutLikeOthers(Client client) throws Exception {
+    JobQueue queue = client.queue("results");
+    var waits =
+        queue.putAll(Collections.nCopies(300, kept(""))).stream()
+            .map(number -> call(() -> queue.result(number, Duration.ofSeconds(1))))
+            .toList();
+    waits.forEach(it -> assertInstanceOf(WaitTimeoutException.class, it.failure()));
+    long number = queue.put(kept(""));
+    assertThrows(WaitTimeoutException.class, () -> queue.result(number, Duration.ZERO));
+    queue.cancel(number);
+    assertThrows(JobFailedException.class, () -> queue.result(number, Duration.ZERO));
   }
 
   static void assertDead(JobQueue queue, NewJob job, String cause) throws InterruptedException {

@@ -59,8 +59,13 @@ public final class TestCluster implements AutoCloseable {
   @Override
   public void close() throws IOException {
     process.getOutputStream().close();
-    if (process.onExit().completeOnTimeout(null, 30, TimeUnit.SECONDS).join() == null) {
-      process.destroyForcibly();
+    try {
+      if (!process.waitFor(30, TimeUnit.SECONDS)) {
+        process.destroyForcibly();
+      }
+    } catch (InterruptedException e) {
+      // The servers are stopping by themselves.
+      Thread.currentThread().interrupt();
     }
   }
 

@@ -1,0 +1,134 @@
+package conclave;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Supplier;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
+
+/**
+ * What the application's code has thrown, as text for a job's error: the message, where it was
+ * thrown, and its causes. Any method of such an exception may itself throw or hang.
+ *
+ * @param printable the exception, or null if printing it would fail
+ */
+record Failure(String text, Throwable printable) {
+  /** The cluster keeps this much. */
+  private static final int BYTES_MAX = 1024;
+
+  private static final int FRAMES = 3, CAUSES = 4, DEPTH_MAX = 100;
+  private static final long DESCRIBE_TIMEOUT = 5_000;
+  private static final String AT = "  at ", CAUSED_BY = "caused by: ";
+
+  static Failure of(Throwable thrown) throws InterruptedException {
+    var loader = ContextLoader.current();
+    var described = new CompletableFuture<Failure>();
+    var describing = Background.run(() -> loader.run(() -> described.complete(describe(thrown))));
+    Time.await(describing, DESCRIBE_TIMEOUT);
+    describing.cancel(true);
+    return described.getNow(new Failure(thrown.getClass().getName(), null));
+  }
+
+  void log(String event) {
+    boolean isExpected = printable instanceof Permanent && printable.getCause() == null;
+    if (printable == null || isExpected) {
+      Log.warn(event + ": " + text);
+    } else {
+      Log.warn(event, printable);
+    }
+  }
+
+  private static Failure describe(Throwable thrown) {
+    var reader = new Reader();
+    List<Throwable> chain = reader.chain(thrown);
+    var lines = new ArrayList<String>();
+    for (Throwable it : chain) {
+      lines.add(it == thrown ? reader.headline(it) : CAUSED_BY + reader.text(it));
+      reader.frames(it).limit(it == thrown ? FRAMES : 1).forEach(frame -> lines.add(AT + frame));
+    }
+    return new Failure(fit(lines), reader.hasFailed ? null : thrown);
+  }
+
+  /** Shortens the longest lines first, so that a long message pushes out nothing else. */
+  private static String fit(List<String> lines) {
+    int[] sizes = lines.stream().mapToInt(it -> bytes(Wire.cut(it, BYTES_MAX))).sorted().toArray();
+    int room = BYTES_MAX - (lines.size() - 1), whole = 0;
+    for (; whole < sizes.length && sizes[whole] <= room / (sizes.length - whole); whole++) {
+      room -= sizes[whole];
+    }
+    int share = whole == sizes.length ? BYTES_MAX : room / (sizes.length - whole);
+    return lines.stream().map(it -> shorten(it, share)).collect(Collectors.joining("\n"));
+  }
+
+  /** A place keeps its end, which has the file and the line. */
+  private static String shorten(String line, int bytes) {
+    if (!line.startsWith(AT)) {
+      return Wire.cut(line, bytes);
+    }
+    String reversed = new StringBuilder(line.substring(AT.length())).reverse().toString();
+    return AT + new StringBuilder(Wire.cut(reversed, bytes - AT.length())).reverse();
+  }
+
+  private static int bytes(String text) {
+    return text.getBytes(UTF_8).length;
+  }
+
+  /** Calls the methods that an exception can override. */
+  private static final class Reader {
+    boolean hasFailed;
+
+    /** The exception, its first causes, and the last one. */
+    List<Throwable> chain(Throwable thrown) {
+      var chain = new ArrayList<Throwable>();
+      for (Throwable it = thrown; it != null && !has(chain, it); it = read(it::getCause, null)) {
+        chain.add(it);
+        if (chain.size() == DEPTH_MAX) {
+          hasFailed = true;
+          break;
+        }
+      }
+      if (chain.size() > CAUSES + 1) {
+        chain.subList(CAUSES, chain.size() - 1).clear();
+      }
+      return chain;
+    }
+
+    String headline(Throwable it) {
+      return it instanceof Permanent ? String.valueOf(it.getMessage()) : text(it);
+    }
+
+    String text(Throwable it) {
+      return read(() -> Objects.requireNonNull(it.toString()), it.getClass().getName());
+    }
+
+    /** Without the names of loaders and modules, which would use up the space. */
+    Stream<String> frames(Throwable it) {
+      return read(() -> List.of(it.getStackTrace()), List.<StackTraceElement>of()).stream()
+          .map(
+              at ->
+                  new StackTraceElement(
+                          at.getClassName(),
+                          at.getMethodName(),
+                          at.getFileName(),
+                          at.getLineNumber())
+                      .toString());
+    }
+
+    private <T> T read(Supplier<T> method, T fallback) {
+      try {
+        return method.get();
+      } catch (Throwable e) {
+        hasFailed = true;
+        return fallback;
+      }
+    }
+
+    private static boolean has(List<Throwable> chain, Throwable cause) {
+      return chain.stream().anyMatch(it -> it == cause);
+    }
+  }
+}

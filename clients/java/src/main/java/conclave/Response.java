@@ -1,0 +1,4 @@
+package conclave;
+
+/** The status and the body of an HTTP response. */
+record Response(int status, String body) {}

@@ -1,0 +1,190 @@
+package conclave;
+
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.ByteArrayOutputStream;
+import java.io.EOFException;
+import java.io.IOException;
+import java.io.InputStream;
+import java.net.ProtocolException;
+import java.util.Locale;
+import java.util.function.Consumer;
+import java.util.regex.Pattern;
+
+/** Reads the HTTP/1.1 responses of one connection. One that is incomplete or malformed fails. */
+final class ResponseReader {
+  private static final Pattern STATUS = Pattern.compile("HTTP/1\\.[01] [1-5]\\d\\d( .*)?");
+  private static final String PROTOCOL = "HTTP/";
+
+  /** Far above what a member sends. They keep another peer from using up the memory. */
+  private static final int LINE_BYTES_MAX = 64 << 10, BODY_BYTES_MAX = 64 << 20;
+
+  private static final long UNTIL_CLOSED = Long.MAX_VALUE;
+
+  private record Head(int status, long length, boolean isChunked, boolean isLast) {}
+
+  private final InputStream input;
+  private final byte[] buffer = new byte[16 << 10];
+  private int start, end;
+  private boolean isLast;
+
+  ResponseReader(InputStream input) {
+    this.input = input;
+  }
+
+  /** See {@link Connections#post} for {@code lines}. */
+  Response read(Consumer<String> lines) throws IOException {
+    Head head = readHead();
+    while (head.status < 200) {
+      head = readHead();
+    }
+    var body = new Body(head.status == 200 ? lines : null);
+    isLast = head.isLast;
+    if (head.isChunked) {
+      readChunks(body);
+    } else if (head.status != 204 && head.status != 304) {
+      isLast |= head.length == UNTIL_CLOSED;
+      copy(head.length, body);
+    }
+    return new Response(head.status, body.finish());
+  }
+
+  /** Whether another request may follow the last response. */
+  boolean isReusable() {
+    return !isLast && start == end;
+  }
+
+  private Head readHead() throws IOException {
+    requireProtocol();
+    String first = readLine();
+    if (!STATUS.matcher(first).matches()) {
+      throw malformed(first);
+    }
+    long length = UNTIL_CLOSED;
+    boolean isChunked = false, closes = first.startsWith("HTTP/1.0");
+    for (String line; !(line = readLine().toLowerCase(Locale.ROOT)).isEmpty(); ) {
+      int colon = line.indexOf(':');
+      String value = line.substring(colon + 1);
+      switch (line.substring(0, Math.max(colon, 0))) {
+        case "content-length" -> length = number(value, 10);
+        case "transfer-encoding" -> isChunked = value.contains("chunked");
+        case "connection" -> closes |= value.contains("close");
+        default -> {}
+      }
+    }
+    return new Head(Integer.parseInt(first, 9, 12, 10), length, isChunked, closes);
+  }
+
+  /** Another protocol may never send the end of a line. */
+  private void requireProtocol() throws IOException {
+    require();
+    String begin = new String(buffer, start, Math.min(end - start, PROTOCOL.length()), ISO_8859_1);
+    if (!PROTOCOL.startsWith(begin)) {
+      throw malformed(new String(buffer, start, end - start, ISO_8859_1));
+    }
+  }
+
+  private void readChunks(Body body) throws IOException {
+    for (long size; (size = number(readLine().split(";", 2)[0], 16)) > 0; ) {
+      copy(size, body);
+      if (!readLine().isEmpty()) {
+        throw malformed("a chunk exceeds its size");
+      }
+    }
+    while (!readLine().isEmpty()) {
+      // Trailers have no meaning here.
+    }
+  }
+
+  private void copy(long length, Body body) throws IOException {
+    for (long left = length; left > 0 && (length != UNTIL_CLOSED || fill()); ) {
+      require();
+      int count = (int) Math.min(left, end - start);
+      body.add(buffer, start, start + count);
+      start += count;
+      left -= count;
+    }
+  }
+
+  private String readLine() throws IOException {
+    var line = new StringBuilder();
+    while (line.length() < LINE_BYTES_MAX) {
+      require();
+      char next = (char) (buffer[start++] & 0xff);
+      if (next == '\n') {
+        return line.toString();
+      } else if (next != '\r') {
+        line.append(next);
+      }
+    }
+    throw malformed("a line is too long");
+  }
+
+  private void require() throws IOException {
+    if (!fill()) {
+      throw new EOFException("the connection closed before the response was complete");
+    }
+  }
+
+  /** Returns whether the buffer has a byte. */
+  private boolean fill() throws IOException {
+    if (start == end) {
+      start = 0;
+      end = Math.max(input.read(buffer), 0);
+    }
+    return start < end;
+  }
+
+  private static long number(String text, int radix) throws ProtocolException {
+    try {
+      return Integer.toUnsignedLong(Integer.parseUnsignedInt(text.strip(), radix));
+    } catch (NumberFormatException e) {
+      throw malformed(text);
+    }
+  }
+
+  private static ProtocolException malformed(String text) {
+    return new ProtocolException("not HTTP: " + text.substring(0, Math.min(text.length(), 100)));
+  }
+
+  /** Collects a body, or passes its lines on and keeps only the last. */
+  private static final class Body {
+    private final ByteArrayOutputStream bytes = new ByteArrayOutputStream(256);
+    private final Consumer<String> lines;
+    private String last = "";
+
+    Body(Consumer<String> lines) {
+      this.lines = lines;
+    }
+
+    void add(byte[] part, int from, int to) throws ProtocolException {
+      for (int i = from; lines != null && i < to; i++) {
+        if (part[i] == '\n') {
+          bytes.write(part, from, i - from);
+          endLine();
+          from = i + 1;
+        }
+      }
+      bytes.write(part, from, to - from);
+      if (bytes.size() > BODY_BYTES_MAX) {
+        throw malformed("the body is too large");
+      }
+    }
+
+    String finish() {
+      if (lines == null) {
+        return bytes.toString(UTF_8);
+      } else if (bytes.size() > 0) {
+        endLine();
+      }
+      return last;
+    }
+
+    private void endLine() {
+      last = bytes.toString(UTF_8);
+      bytes.reset();
+      lines.accept(last);
+    }
+  }
+}

@@ -1,0 +1,223 @@
+package conclave;
+
+import com.fasterxml.jackson.annotation.JsonAutoDetect.Visibility;
+import com.fasterxml.jackson.annotation.JsonInclude;
+import com.fasterxml.jackson.core.JsonParser;
+import com.fasterxml.jackson.core.JsonProcessingException;
+import com.fasterxml.jackson.databind.BeanDescription;
+import com.fasterxml.jackson.databind.DeserializationFeature;
+import com.fasterxml.jackson.databind.JavaType;
+import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.MapperFeature;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.ObjectReader;
+import com.fasterxml.jackson.databind.ObjectWriter;
+import com.fasterxml.jackson.databind.SerializationFeature;
+import com.fasterxml.jackson.databind.cfg.CoercionAction;
+import com.fasterxml.jackson.databind.cfg.CoercionInputShape;
+import com.fasterxml.jackson.databind.introspect.AnnotatedClass;
+import com.fasterxml.jackson.databind.introspect.BeanPropertyDefinition;
+import com.fasterxml.jackson.databind.introspect.JacksonAnnotationIntrospector;
+import com.fasterxml.jackson.databind.introspect.VisibilityChecker;
+import com.fasterxml.jackson.databind.json.JsonMapper;
+import com.fasterxml.jackson.databind.module.SimpleModule;
+import com.fasterxml.jackson.databind.node.MissingNode;
+import com.fasterxml.jackson.databind.node.ObjectNode;
+import com.fasterxml.jackson.databind.type.LogicalType;
+import com.fasterxml.jackson.databind.util.TokenBuffer;
+import java.io.IOException;
+import java.util.LinkedHashSet;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
+import java.util.TreeSet;
+import java.util.stream.Stream;
+
+/** The JSON of a task's job and of its result; see docs/guides/tasks.md. */
+final class TaskFormat {
+  /** Unlike arguments, a result also shows its getters, for readers in other languages. */
+  static final ObjectWriter RESULT_WRITER =
+      builder(new JacksonAnnotationIntrospector()).build().writer();
+
+  private static final ObjectMapper ARGUMENTS =
+      builder(new Components())
+          .addModule(new SimpleModule().addAbstractTypeMapping(Set.class, LinkedHashSet.class))
+          .enable(SerializationFeature.WRITE_DATES_WITH_ZONE_ID)
+          .disable(DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
+          .build();
+
+  static final ObjectReader RESULT_READER =
+      ARGUMENTS.reader().with(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS);
+
+  /** The key for {@link ExactNumbers#classesOf}. Workers in other languages ignore it. */
+  private static final String NUMBERS = "java_numbers";
+
+  /** A job's body. */
+  record Call(String task, JsonNode arguments) {}
+
+  private TaskFormat() {}
+
+  /** Rejects arguments that a worker would not get back exactly. */
+  static byte[] encode(String task, Object arguments, Class<?> type) {
+    var call = Wire.object("task", task, "args", arguments);
+    try {
+      byte[] body = ARGUMENTS.writeValueAsBytes(call);
+      if (difference(arguments, body, type).isEmpty()) {
+        return body;
+      }
+      body = ARGUMENTS.writeValueAsBytes(Wire.with(call, NUMBERS, classesOfNumbers(call)));
+      Optional<String> difference = difference(arguments, body, type);
+      if (difference.isPresent()) {
+        throw new Permanent(difference.get());
+      }
+      return body;
+    } catch (IOException | Permanent e) {
+      String why = e instanceof JsonProcessingException json ? json.getOriginalMessage() : null;
+      throw new IllegalArgumentException(
+          "cannot encode the arguments of " + task + ": " + (why == null ? e.getMessage() : why),
+          e);
+    }
+  }
+
+  static Call parse(byte[] body) {
+    try {
+      JsonNode call = read(body, MissingNode.getInstance());
+      if (!call.path("task").isTextual()) {
+        throw new Permanent(
+            "the body is not a task: it must be a JSON object with the string \"task\"");
+      }
+      JsonNode arguments = (call.has(NUMBERS) ? read(body, call.get(NUMBERS)) : call).path("args");
+      boolean isAbsent = arguments.isMissingNode() || arguments.isNull();
+      return new Call(
+          call.get("task").asText(), isAbsent ? ARGUMENTS.createObjectNode() : arguments);
+    } catch (IOException | NumberFormatException e) {
+      throw new Permanent("the body is not a task, since it is not JSON: " + e.getMessage());
+    }
+  }
+
+  static <A> A decode(Call call, Class<A> type) {
+    String task = "task " + call.task;
+    if (!(call.arguments instanceof ObjectNode arguments)) {
+      throw new Permanent(task + ": args is not an object");
+    }
+    JavaType record = ARGUMENTS.constructType(type);
+    BeanDescription read = ARGUMENTS.getDeserializationConfig().introspect(record);
+    var unknown = new TreeSet<String>();
+    arguments.fieldNames().forEachRemaining(unknown::add);
+    try {
+      for (BeanPropertyDefinition it : read.findProperties()) {
+        if (it.hasConstructorParameter() && !unknown.remove(it.getName())) {
+          if (it.getMetadata().hasDefaultValue()) {
+            arguments.set(it.getName(), RESULT_READER.readTree(it.getMetadata().getDefaultValue()));
+          } else if (!isOmittable(record, it.getName())) {
+            throw new Permanent(task + ": missing argument " + it.getName());
+          }
+        }
+      }
+      if (!unknown.isEmpty()) {
+        // An annotation can make a record write more than its components.
+        written(record).findProperties().forEach(it -> unknown.remove(it.getName()));
+      }
+      if (!unknown.isEmpty()) {
+        throw new Permanent(task + ": unknown argument " + String.join(", ", unknown));
+      }
+      return ARGUMENTS.treeToValue(arguments, type);
+    } catch (JsonProcessingException e) {
+      throw new Permanent(task + ": invalid arguments: " + e.getMessage());
+    }
+  }
+
+  /** Whether the record itself leaves it out at times. */
+  private static boolean isOmittable(JavaType record, String name) {
+    BeanDescription written = written(record);
+    JsonInclude.Value rule = written.findPropertyInclusion(JsonInclude.Value.empty());
+    return written.findProperties().stream()
+        .filter(it -> it.getName().equals(name) && it.couldSerialize())
+        .map(it -> rule.withOverrides(it.findInclusion()).getValueInclusion())
+        .anyMatch(it -> it != JsonInclude.Include.ALWAYS && it != JsonInclude.Include.USE_DEFAULTS);
+  }
+
+  private static BeanDescription written(JavaType record) {
+    return ARGUMENTS.getSerializationConfig().introspect(record);
+  }
+
+  /** Null stands for no arguments. */
+  private static Optional<String> difference(Object arguments, byte[] body, Class<?> type) {
+    Object copy = decode(parse(body), type);
+    return arguments == null ? Optional.empty() : Sameness.difference(arguments, copy);
+  }
+
+  private static Map<String, String> classesOfNumbers(Object call) throws IOException {
+    try (var tokens = new TokenBuffer(ARGUMENTS, false)) {
+      ARGUMENTS.writeValue(tokens, call);
+      return ExactNumbers.classesOf(tokens.asParser());
+    }
+  }
+
+  private static JsonNode read(byte[] body, JsonNode classes) throws IOException {
+    try (JsonParser json = ARGUMENTS.createParser(body)) {
+      if (json.nextToken() == null) {
+        return MissingNode.getInstance();
+      }
+      JsonNode value = ExactNumbers.read(json, classes);
+      if (json.nextToken() != null) {
+        throw new IOException("it continues after the first value");
+      }
+      return value;
+    }
+  }
+
+  private static JsonMapper.Builder builder(JacksonAnnotationIntrospector annotations) {
+    // In this order, since modules add to the introspector.
+    return JsonMapper.builder()
+        .annotationIntrospector(annotations)
+        .addModules(modules())
+        .enable(
+            DeserializationFeature.FAIL_ON_NULL_FOR_PRIMITIVES,
+            DeserializationFeature.FAIL_ON_TRAILING_TOKENS,
+            DeserializationFeature.FAIL_ON_NUMBERS_FOR_ENUMS)
+        .disable(
+            DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES,
+            DeserializationFeature.ACCEPT_FLOAT_AS_INT)
+        .disable(
+            SerializationFeature.WRITE_DATES_AS_TIMESTAMPS,
+            SerializationFeature.FAIL_ON_EMPTY_BEANS)
+        .disable(MapperFeature.ALLOW_COERCION_OF_SCALARS)
+        .withCoercionConfig(
+            LogicalType.Textual,
+            it ->
+                Stream.of(
+                        CoercionInputShape.Integer,
+                        CoercionInputShape.Float,
+                        CoercionInputShape.Boolean)
+                    .forEach(shape -> it.setCoercion(shape, CoercionAction.Fail)));
+  }
+
+  /** The thread that first needs them may be one of the common pool. */
+  private static List<com.fasterxml.jackson.databind.Module> modules() {
+    var own = new ContextLoader(TaskFormat.class.getClassLoader());
+    return ObjectMapper.findModules(ContextLoader.current().or(own).loader());
+  }
+
+  /** Writes a record's components as they are stored, and none of its unannotated methods. */
+  private static final class Components extends JacksonAnnotationIntrospector {
+    private static final long serialVersionUID = 1;
+
+    @Override
+    public VisibilityChecker<?> findAutoDetectVisibility(
+        AnnotatedClass annotated, VisibilityChecker<?> visible) {
+      Class<?> type = annotated.getRawType();
+      Module jackson = ObjectMapper.class.getModule();
+      if (type.isRecord() && type.getModule().isOpen(type.getPackageName(), jackson)) {
+        visible =
+            visible
+                .withFieldVisibility(Visibility.ANY)
+                .withGetterVisibility(Visibility.NONE)
+                .withIsGetterVisibility(Visibility.NONE)
+                .withSetterVisibility(Visibility.NONE);
+      }
+      return super.findAutoDetectVisibility(annotated, visible);
+    }
+  }
+}

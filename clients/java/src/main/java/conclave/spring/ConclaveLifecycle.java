@@ -1,0 +1,113 @@
+package conclave.spring;
+
+import conclave.LeaderLoop;
+import conclave.Worker;
+import java.time.Duration;
+import java.util.Objects;
+import java.util.function.Supplier;
+import org.springframework.context.SmartLifecycle;
+
+/**
+ * A bean that runs a worker or a leader loop while its application context is running, on a thread
+ * that keeps the JVM alive. Spring stops it before it destroys any bean, such as the client.
+ */
+public final class ConclaveLifecycle implements SmartLifecycle {
+  private static final System.Logger LOG = System.getLogger("conclave");
+
+  private interface Step {
+    void run() throws Exception;
+  }
+
+  private record Loop(Step run, Step stop) {}
+
+  private final Supplier<Loop> loops;
+  private volatile Loop running;
+
+  private ConclaveLifecycle(Supplier<Loop> loops) {
+    this.loops = loops;
+  }
+
+  /** Each start takes a new worker. The timeout is that of {@link Worker#stop}. */
+  public static ConclaveLifecycle worker(Duration stopTimeout, Supplier<Worker> workers) {
+    check(stopTimeout, workers);
+    return new ConclaveLifecycle(
+        () -> {
+          Worker worker = workers.get();
+          return new Loop(worker::run, () -> worker.stop(stopTimeout));
+        });
+  }
+
+  /** Each start takes a new loop. The timeout is that of {@link LeaderLoop#stop}. */
+  public static ConclaveLifecycle leader(Duration stopTimeout, Supplier<LeaderLoop> loops) {
+    check(stopTimeout, loops);
+    return new ConclaveLifecycle(
+        () -> {
+          LeaderLoop loop = loops.get();
+          return new Loop(loop::run, () -> loop.stop(stopTimeout));
+        });
+  }
+
+  @Override
+  public synchronized void start() {
+    if (running == null) {
+      Loop loop = loops.get();
+      running = loop;
+      spawn(() -> perform(loop.run, loop));
+    }
+  }
+
+  @Override
+  public void stop() {
+    Loop loop = running;
+    if (loop != null) {
+      perform(loop.stop, loop);
+    }
+  }
+
+  /** Lets several stop at the same time, so that their timeouts do not add up. */
+  @Override
+  public void stop(Runnable stopped) {
+    spawn(
+        () -> {
+          stop();
+          stopped.run();
+        });
+  }
+
+  /** False also after a failure that ended the loop, which is logged. */
+  @Override
+  public boolean isRunning() {
+    return running != null;
+  }
+
+  private void perform(Step step, Loop loop) {
+    try {
+      step.run();
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+    } catch (Exception e) {
+      LOG.log(System.Logger.Level.ERROR, "a worker or leader loop has failed", e);
+    } finally {
+      forget(loop);
+    }
+  }
+
+  private synchronized void forget(Loop loop) {
+    if (running == loop) {
+      running = null;
+    }
+  }
+
+  private static void spawn(Runnable work) {
+    var thread = new Thread(work, "conclave-lifecycle");
+    thread.setDaemon(false);
+    thread.start();
+  }
+
+  private static void check(Duration stopTimeout, Supplier<?> supplier) {
+    Objects.requireNonNull(supplier);
+    if (stopTimeout.isNegative()) {
+      throw new IllegalArgumentException("the stop timeout is negative: " + stopTimeout);
+    }
+  }
+}

@@ -1,0 +1,122 @@
+package conclave;
+
+import static conclave.Checks.*;
+import static org.junit.jupiter.api.Assertions.*;
+
+import conclave.junit.ConclaveExtension;
+import conclave.junit.TestCluster;
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.api.io.TempDir;
+
+/** The tests' JVM looks names up in a file, and caches them for ever; see pom.xml. */
+@ExtendWith(ConclaveExtension.class)
+class HostsTest {
+  @TempDir Path directory;
+
+  /** Replaces the known names. */
+  static void hosts(String... lines) throws IOException {
+    Files.write(Path.of(System.getProperty("jdk.net.hosts.file")), List.of(lines));
+  }
+
+  /** Writes a self-signed certificate, and its key next to it. */
+  static Path certificate(Path file, String names) throws Exception {
+    String command =
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test"
+            + " -keyout %1$s.key -out %1$s -addext subjectAltName=%2$s";
+    execute(file.getParent(), command.formatted(file.getFileName(), names).split(" "));
+    return file;
+  }
+
+  static ServerSocket listen(Path certificate) throws IOException {
+    var tls = new Tls(null, certificate, Path.of(certificate + ".key"));
+    return tls.context().getServerSocketFactory().createServerSocket(0, 50, address(1));
+  }
+
+  static void assertRejected(Client client, String cause) throws Exception {
+    eventually(
+        () -> {
+          assertThrows(
+              UnavailableException.class,
+              () -> Client.within(Duration.ofMillis(200), client::timestamp));
+          return client.transport.cause().contains(cause);
+        });
+  }
+
+  @Test
+  void aLockOutlastsTheMoveOfItsMember(TestCluster cluster) throws Exception {
+    hosts("127.0.0.1 shop_member_1");
+    var before = new Relay(cluster);
+    try (var after = new Relay(cluster, new ServerSocket(before.port(), 50, address(2)));
+        Client client = cluster.settings().endpoints("shop_member_1:" + after.port()).connect();
+        Grant grant = client.lock("moved")) {
+      before.close();
+      before.disconnect();
+      hosts("127.0.0.2 shop_member_1");
+      client.timestamp();
+      grant.check();
+    }
+  }
+
+  @Test
+  void aLookupAfterAFailureUsesAnotherSpelling() throws Exception {
+    // This file tells the cases apart, so only the JVM's own lookup of the spelling finds the
+    // second.
+    hosts("127.0.0.1 spelled", "127.0.0.2 Spelled");
+    var server = new Server("spelled", "http");
+    assertEquals(List.of(address(1)), server.addresses());
+    server.refresh();
+    String file = System.clearProperty("jdk.net.hosts.file");
+    try {
+      assertEquals(List.of(address(2)), server.addresses());
+      assertEquals("http://Spelled:2379", server.resolvedUrl());
+    } finally {
+      System.setProperty("jdk.net.hosts.file", file);
+    }
+  }
+
+  @Test
+  void everyAddressOfANameIsTried(TestCluster cluster) throws Exception {
+    hosts("127.0.0.1 members", "127.0.0.2 members");
+    // Whichever comes first, one of the two is not at it.
+    for (int last = 1; last <= 2; last++) {
+      try (var relay = new Relay(cluster, new ServerSocket(0, 50, address(last)))) {
+        Connection.open(new Server("members:" + relay.port(), "http"), 0, null).close();
+      }
+    }
+  }
+
+  @Test
+  void aCertificateMustListANameWithAnUnderscore(TestCluster cluster) throws Exception {
+    hosts("127.0.0.1 listed_1 other_1");
+    Path file = certificate(directory.resolve("served"), "DNS:listed_1");
+    Settings settings = cluster.settings().caCertificate(file);
+    try (var relay = new Relay(cluster, listen(file));
+        Client listed = settings.endpoints("listed_1:" + relay.port()).connect();
+        Client other = settings.endpoints("other_1:" + relay.port()).connect()) {
+      listed.lock("listed").close();
+      assertRejected(other, "does not list the name other_1");
+    }
+  }
+
+  @Test
+  void aSessionIsNamedAfterItsProcess(Client client) throws Exception {
+    client.lock("named").close();
+    String host = new ProcessBuilder("uname", "-n").start().inputReader().readLine();
+    var sessions = client.transport.call("session/list", Wire.object());
+    assertTrue(
+        sessions.findValuesAsText("name").contains(host + "/" + ProcessHandle.current().pid()));
+    assertEquals("ä".repeat(126) + "/12", ProcessName.of("ä".repeat(200), 12));
+  }
+
+  private static InetAddress address(int last) throws IOException {
+    return InetAddress.getByAddress(new byte[] {127, 0, 0, (byte) last});
+  }
+}

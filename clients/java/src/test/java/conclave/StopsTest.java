@@ -1,0 +1,147 @@
+package conclave;
+
+import static conclave.Checks.*;
+import static conclave.Relay.Fault.HANG;
+import static conclave.Relay.Fault.LOSE_RESPONSE;
+import static org.junit.jupiter.api.Assertions.*;
+
+import conclave.junit.ConclaveExtension;
+import conclave.junit.TestCluster;
+import conclave.spring.ConclaveLifecycle;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Semaphore;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+/** Whoever stops or closes something may exit as soon as that returns. */
+@ExtendWith(ConclaveExtension.class)
+class StopsTest {
+  private static final Duration LONG = Duration.ofHours(1);
+
+  private Relay relay;
+  private Client client;
+
+  @BeforeEach
+  void connect(TestCluster cluster) throws IOException {
+    relay = new Relay(cluster);
+    client = relay.settings().ttl(LONG).connect();
+  }
+
+  @AfterEach
+  void disconnect() throws IOException {
+    client.close();
+    relay.close();
+  }
+
+  @Test
+  void everyStopWaitsForTheJobsOfATakeInFlight(Client other) throws Exception {
+    JobQueue queue = other.queue("in-flight");
+    queue.put(NewJob.of("").attempts(1));
+    Semaphore lost = relay.inject(LOSE_RESPONSE, "queue/take");
+    Semaphore withdrawing = relay.inject(LOSE_RESPONSE, "session/withdraw");
+    Worker worker = client.queue("in-flight").worker(2, job -> fail());
+    run(worker::run);
+    lost.acquire();
+    Client.Calls<Long> stop =
+        () -> {
+          worker.stop(LONG);
+          return queue.stats().ready();
+        };
+    var stops = List.of(call(stop::run), call(stop::run));
+    withdrawing.acquire(3);
+    relay.heal("queue/take");
+    relay.heal("session/withdraw");
+    for (var it : stops) {
+      assertEquals(1, it.get());
+    }
+  }
+
+  @Test
+  void aHandlerCanStopItsWorker() throws Exception {
+    var self = new CompletableFuture<Worker>();
+    JobQueue queue = client.queue("self");
+    self.complete(queue.worker(1, job -> self.get().stop(LONG)));
+    long number = queue.put(kept(""));
+    self.get().run();
+    queue.result(number);
+  }
+
+  @Test
+  void everyCloseWaitsForTheEndOfTheSession(Client other) throws Exception {
+    client.lock("closed");
+    Semaphore hung = relay.inject(HANG, "session/close", 1);
+    var first = run(client::close);
+    hung.acquire();
+    first.thread().interrupt();
+    var second =
+        call(
+            () -> {
+              client.close();
+              return other.tryLock("closed", Duration.ZERO).isPresent();
+            });
+    eventually(() -> second.thread().getState() != Thread.State.RUNNABLE);
+    relay.disconnect();
+    assertTrue(second.get());
+    first.get();
+  }
+
+  @Test
+  void closingTheClientGivesItsJobsBack(Client other) throws Exception {
+    var started = new CountDownLatch(1);
+    other.queue("aborted").put(NewJob.of("").attempts(1));
+    Worker.Handler handler =
+        job -> {
+          started.countDown();
+          Thread.sleep(LONG.toMillis());
+        };
+    var working = run(client.queue("aborted").worker(2, handler)::run);
+    started.await();
+    client.close();
+    assertEquals(1, other.queue("aborted").stats().ready());
+    assertTrue(assertInstanceOf(ConclaveException.class, working.failure()).is("CLIENT_CLOSED"));
+  }
+
+  @Test
+  void aLeaderLoopWithdrawsOrResignsOnceItsServiceHasEnded(Client other) throws Exception {
+    var started = new CountDownLatch(1);
+    var gate = new Semaphore(0);
+    Election.Service service =
+        leadership -> {
+          started.countDown();
+          gate.acquireUninterruptibly();
+        };
+    LeaderLoop leader = client.election("stopped").leaderLoop("", service);
+    var leading = run(leader::run);
+    started.await();
+    LeaderLoop standby = client.election("stopped").leaderLoop("", service);
+    var waiting = run(standby::run);
+    contenders(other, "stopped", 2);
+    assertTrue(standby.stop(LONG));
+    waiting.get();
+    assertFalse(leader.stop(Duration.ofMillis(50)));
+    assertTrue(other.election("stopped").leader().isPresent());
+    gate.release();
+    assertTrue(leader.stop(LONG));
+    assertTrue(other.election("stopped").leader().isEmpty());
+    leading.get();
+    assertThrows(NullPointerException.class, () -> client.election("stopped").lead("", null));
+  }
+
+  @Test
+  void springCanStartAWorkerAgain() throws Exception {
+    JobQueue queue = client.queue("restarted");
+    var lifecycle = ConclaveLifecycle.worker(LONG, () -> queue.worker(1, job -> {}));
+    for (int round = 0; round < 2; round++) {
+      lifecycle.start();
+      queue.result(queue.put(kept("")));
+      lifecycle.stop();
+      assertFalse(lifecycle.isRunning());
+    }
+  }
+}

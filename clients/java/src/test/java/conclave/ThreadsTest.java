@@ -1,0 +1,118 @@
+package conclave;
+
+import static conclave.Checks.*;
+import static org.junit.jupiter.api.Assertions.*;
+
+import conclave.junit.ConclaveExtension;
+import java.net.URL;
+import java.net.URLClassLoader;
+import java.time.Duration;
+import java.util.Collections;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+/** The client on the application's threads, and the application on the client's. */
+@ExtendWith(ConclaveExtension.class)
+class ThreadsTest {
+  @Test
+  void noCallRunsAnotherTaskOfTheCommonPool(Client client) throws Exception {
+    var inside = new AtomicInteger();
+    var tasks = new ConcurrentLinkedQueue<CompletableFuture<?>>();
+    LockView lock = client.lockView("pooled");
+    Background.Action visit =
+        () -> {
+          lock.lock();
+          try {
+            assertEquals(1, inside.incrementAndGet());
+            client.queue("pooled").put("");
+            client.election("pooled-leader").lead("", Leadership::check);
+            inside.decrementAndGet();
+          } finally {
+            lock.unlock();
+          }
+        };
+    var first =
+        async(
+            () -> {
+              Stream.generate(() -> async(visit)).limit(8).forEach(tasks::add);
+              visit.run();
+            });
+    first.get();
+    CompletableFuture.allOf(tasks.toArray(CompletableFuture<?>[]::new)).get();
+  }
+
+  @Test
+  void waitersLeaveThePoolAThreadForTheRelease(Client client) throws Exception {
+    Grant held = client.lock("starved");
+    var waiters =
+        Stream.generate(() -> async(() -> client.lock("starved").close())).limit(6).toList();
+    contenders(client, "starved", 7);
+    async(held::close).get();
+    CompletableFuture.allOf(waiters.toArray(CompletableFuture<?>[]::new)).get();
+  }
+
+  @Test
+  void aBlockedTimerOfTheJdkDelaysNoTimeout(Client client) throws Exception {
+    var gate = new Semaphore(0);
+    var blocker = new CompletableFuture<Void>();
+    blocker.thenRun(gate::acquireUninterruptibly);
+    blocker.completeOnTimeout(null, 1, TimeUnit.MILLISECONDS);
+    try {
+      Worker worker = client.queue("timer").worker(1, job -> Thread.sleep(Long.MAX_VALUE));
+      client.queue("timer").put("");
+      run(worker::run);
+      eventually(() -> client.queue("timer").stats().claimed() == 1);
+      worker.stop(Duration.ofMillis(1));
+    } finally {
+      gate.release();
+    }
+  }
+
+  @Test
+  void theApplicationsCodeGetsItsClassLoader(Client client) throws Exception {
+    var seen = new LinkedBlockingQueue<ClassLoader>();
+    Runnable look = () -> seen.add(Thread.currentThread().getContextClassLoader());
+    Worker.Handler handler =
+        job -> {
+          look.run();
+          Thread.currentThread().setContextClassLoader(null);
+        };
+    try (var application = new URLClassLoader(new URL[0])) {
+      run(() -> {
+            Thread.currentThread().setContextClassLoader(application);
+            client.queue("loader").putAll(Collections.nCopies(8, NewJob.of("")));
+            Worker worker = client.queue("loader").worker(2, handler);
+            // The common pool has the JVM's own loader.
+            async(worker::run);
+            eventually(() -> seen.size() == 8);
+            worker.stop(Duration.ofHours(1));
+            client.election("loader").lead("", leadership -> look.run());
+            var looked = client.lock("loader-lock").onLoss().thenRun(look);
+            forceRelease(client, "loader-lock");
+            eventually(looked::isDone);
+          })
+          .get();
+      assertEquals(Collections.nCopies(10, application), List.copyOf(seen));
+    }
+  }
+
+  private static CompletableFuture<Void> async(Background.Action work) {
+    return CompletableFuture.runAsync(
+        () -> {
+          try {
+            work.run();
+          } catch (Exception e) {
+            throw new CompletionException(e);
+          }
+        });
+  }
+}
