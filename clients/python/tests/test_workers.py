@@ -6,6 +6,7 @@ import signal
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -148,6 +149,32 @@ def test_a_stop_timeout_releases_only_ended_jobs(client: Client, name: str) -> N
     assert noticed.body == b"notices" and not queue.take(wait=0.3)
     resume.set()
     assert [job.attempt for job in (noticed, *queue.take(wait=WAIT))] == [1, 1]
+
+
+@pytest.mark.parametrize("closes", [False, True], ids=["stop", "close"])
+def test_the_end_of_a_worker_undoes_its_take(
+    cluster: Cluster, client: Client, name: str, closes: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A loaded machine may need longer to give the job back.
+    monkeypatch.setattr(conclave._worker, "GRACE", WAIT)
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        conclave.connect(proxy.endpoint) as taker,
+        ThreadPoolExecutor() as threads,
+    ):
+        queue, stop, started = client.queue(name), threading.Event(), list[Job]()
+        queue.put("x", attempts=1)
+        proxy.hold.add(b"/v1/queue/take")
+        worker = threads.submit(taker.queue(name).work, started.append, stop=stop)
+        assert proxy.holding.wait(WAIT)
+        if closes:
+            taker.close()
+            with pytest.raises(conclave.Error, match="closed"):
+                worker.result(WAIT)
+        else:
+            stop.set()
+            worker.result(WAIT)
+        assert started or [job.attempt for job in queue.take(wait=0)] == [1]
 
 
 def test_a_stop_timeout_holds_without_a_server() -> None:

@@ -59,19 +59,16 @@ class Worker:
     async def run(self) -> None:
         """Returns after the running jobs, once told to stop or refused by the cluster."""
         claiming = asyncio.create_task(self._claim())
+
+        async def give_back() -> None:
+            await self._stop_claiming(claiming)
+            await self._engine.settle(timeout=2 * GRACE)
+
+        self._engine.before_close.add(give_back)
         try:
-            while not claiming.done() and not self._should_stop():
-                await asyncio.wait([claiming], timeout=STOP_POLL)
+            await self._run(claiming)
         finally:
-            claiming.cancel()
-            await asyncio.wait([claiming])
-            self._handlers.close()
-            self.on_stop()
-        await self._finish()
-        if not claiming.cancelled():
-            claiming.result()
-        if self._failure:
-            raise self._failure
+            self._engine.before_close.discard(give_back)
 
     async def run_for_task(self, on_cancel: Callable[[], object]) -> None:
         """Awaits `run` from a task of another loop, whose cancellation is raised afterwards."""
@@ -106,11 +103,31 @@ class Worker:
         """Whether handlers, or threads that they have started, may outlive `run`."""
         return bool(self.overdue or self._stragglers)
 
+    async def wait_idle(self, timeout: float) -> bool:
+        """Waits for a limited time until all jobs are reported, and returns whether they are."""
+        await self._tasks.join(timeout)
+        return not self._tasks.running
+
     async def release_overdue(self) -> None:
         """For a process that is about to end its handlers: their jobs keep their attempt."""
         for job in self.overdue:
             self._engine.cleanups.spawn(_release(job))
         await self._engine.settle(timeout=GRACE)
+
+    async def _run(self, claiming: asyncio.Task[None]) -> None:
+        try:
+            while not claiming.done() and not self._should_stop():
+                await asyncio.wait([claiming], timeout=STOP_POLL)
+        finally:
+            await self._stop_claiming(claiming)
+            self._handlers.close()
+        await self._finish()
+        if not claiming.cancelled():
+            claiming.result()
+        elif self._engine.is_closed and not self._should_stop():
+            raise Error("the client is closed", "CLIENT_CLOSED")
+        if self._failure:
+            raise self._failure
 
     async def _run_waking(self, woken: asyncio.Event, wake: Callable[[], None]) -> None:
         """Keeps the caller from sleeping through a signal; its timers follow patched clocks."""
@@ -132,6 +149,12 @@ class Worker:
 
     def _should_stop(self) -> bool:
         return self.is_stopping or (self._stop is not None and self._stop.is_set())
+
+    async def _stop_claiming(self, claiming: asyncio.Task[None]) -> None:
+        """Starts giving back the jobs of a take that is in flight."""
+        claiming.cancel()
+        await asyncio.wait([claiming])
+        self.on_stop()
 
     async def _finish(self) -> None:
         if self._stop_timeout is not None:
@@ -170,8 +193,9 @@ class Worker:
                     return
                 # A running job may have made another ready in a queue that was already checked.
                 await wait_for(self._has_room, RETRY_PAUSE)
+            start = Job._abandon if self._should_stop() or self._engine.is_closed else self._start
             while jobs:
-                self._start(jobs.pop(0))
+                start(jobs.pop(0))
 
     def _start(self, job: Job) -> None:
         outcome: asyncio.Future[Outcome] = self._engine.loop.create_future()
