@@ -38,7 +38,7 @@ async def count_users():
 
 @task
 def fail(message):
-    raise KeyError(message)
+    raise KeyError(message) from OSError("the cause")
 
 @task
 def text(given, length):
@@ -164,6 +164,7 @@ def test_results(project: Project) -> None:
         [error] = failed.errors
         assert (failed.status, failed.attempts, error.exception_class) == ("FAILED", 1, KeyError)
         assert len(failed.worker_ids[0]) > 3
+        assert " in fail\\ncaused by: OSError: the cause" in error.traceback, error
 
         number = low.id.partition("-")[0]
         for wrong in "", "x", "9" * 30, "99999999", number, number + "-00", f"0{low.id}", "é":

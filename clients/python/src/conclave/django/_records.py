@@ -12,12 +12,13 @@ from typing import Any, Self
 from django.apps import apps
 from django.conf import settings
 
+from .._error_text import origin
 from .._jobs import RESULT_BYTES_MAX
 from .._wire import Json, present
 from ._framework import Task, TaskError, TaskException, TaskResult, TaskResultStatus
 
 # The server keeps 1,024 bytes of an error.
-_SUMMARY_BYTES, _TRACEBACK_BYTES = 250, 620
+_SUMMARY_BYTES, _TRACEBACK_BYTES, _ORIGIN_BYTES = 250, 660, 400
 _FAILURE = re.compile(r"([^\s:]+): [^\n]*\n(.*)\nin session (\w+) from (\S+) to (\S+)", re.S)
 # Stands for a return value that was too large. It survives pickling.
 _DROPPED = ...
@@ -137,9 +138,12 @@ def encode_failure(result: Result, error: BaseException) -> str:
     with suppress(Exception):
         message = " ".join(str(error)[:_SUMMARY_BYTES].split())
     summary = _cut(f"{failure.exception_class_path}: {message}", slice(_SUMMARY_BYTES))
-    tail = _cut(failure.traceback.rstrip(), slice(-_TRACEBACK_BYTES, None))
+    # The traceback's end lacks the causes, and after a long message also the place.
+    places = origin(error, _ORIGIN_BYTES)
+    tail = _cut(failure.traceback.rstrip(), slice(len(places.encode()) - _TRACEBACK_BYTES, None))
     times = f"from {_text(result.started_at)} to {_text(result.finished_at)}"
-    return f"{summary}\n{tail}\nin session {result.worker_ids[-1]} {times}"
+    session = f"in session {result.worker_ids[-1]} {times}"
+    return "\n".join(filter(None, [summary, places, tail, session]))
 
 
 def decode_failure(result: Result, text: str, attempt: int, is_dead: bool) -> None:
