@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from celery import Celery, Task, shared_task
+from celery.worker.control import inspect_command
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
@@ -77,6 +78,18 @@ def flaky(self: Task, failures: int) -> int:
 @shared_task(name="replace", bind=True)
 def replace(self: Task, signature: dict[str, Any]) -> None:
     self.replace(self.app.signature(signature))
+
+
+@shared_task(name="extend", bind=True)
+def extend(self: Task, *signatures: dict[str, Any]) -> int:
+    for signature in signatures:
+        self.add_to_chord(self.app.signature(signature))
+    return 0
+
+
+@inspect_command()
+def twice(_: object, text: str) -> str:
+    return text * 2
 
 
 @shared_task(name="crash", bind=True)

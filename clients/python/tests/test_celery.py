@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -99,6 +100,8 @@ def test_only_conclave_urls_name_endpoints(cluster: Cluster, monkeypatch: Any) -
     for option in ("password", "token"):
         with pytest.raises(ImproperlyConfigured, match="inspect stats"):
             connect(f"conclave://{host}", broker_transport_options={option: "secret"})
+    with pytest.raises(ImproperlyConfigured, match="global_keyprefix"):
+        connect(f"conclave://{host}", broker_transport_options={"global_keyprefix": 1})
     connect(f"conclave://{host};conclave://{host}")
     monkeypatch.setenv("CONCLAVE_ENDPOINTS", host)
     connect(None)
@@ -129,14 +132,101 @@ def test_canvas(cluster: Cluster, tmp_path: Path, pool: str) -> None:
         assert result(chord([fans_out, task("add", 5, 5)], task("total"))) == 17
         replaced = task("replace", adds(3) | task("total"))
         assert result(chord([replaced, task("add", 1, 1)], task("total"))) == 8
+        extended = task("extend", task("extend", task("add", 1, 1)), adds(3) | task("total"))
+        added = result(chord([extended, task("add", 4, 5)], task("note")))
+        assert added[:2] == [0, 9] and sorted(added[2:]) == [0, 2, 6]
         assert result(task("flaky", 2)) == 2
         with pytest.raises(ValueError, match="not yet"):
             result(task("flaky", 3) | task("add", 1))
-        with pytest.raises((ChordError, ValueError), match="not yet"):
-            result(chord([task("flaky", 3), task("add", 1, 1)], task("total")))
+        failing = chord([task("flaky", 3), task("add", 1, 1)], task("total")).delay()
+        with pytest.raises(ValueError, match="not yet"):
+            failing.get(2 * WAIT, interval=2 * WAIT)
+        with pytest.raises(ChordError, match=f"Dependency {failing.parent[0].id} raised"):
+            failing.get(WAIT, follow_parents=False)
         assert project.app.control.ping(timeout=WAIT, limit=1) == [{"w0@test": {"ok": "pong"}}]
         stop(worker)
         assert project.is_drained()
+
+
+def test_a_generator_header_starts_before_it_ends(cluster: Cluster, tmp_path: Path) -> None:
+    def header() -> Iterator[Any]:
+        yield from (task("note", it) for it in range(5))
+        until(lambda: len(project.runs()) >= 2)
+        yield task("add", 1, 1) | task("add", 3)
+        yield chord([task("add", 1, 2), task("add", 1, 2)], task("total"))
+        yield task("extend", task("note", 7))
+
+    with Project(cluster.endpoints, tmp_path) as project:
+        task = project.task
+        project.worker()
+        assert chord(header(), task("note")).delay().get(WAIT) == [0, 1, 2, 3, 4, 5, 6, 0, 7]
+
+
+def test_long_lists_need_not_fit_in_one_key(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        project.worker()
+        ids = [f"{project.name}-{it}-{'x' * 15_000}" for it in range(110)]
+        header = [project.task("add", 1, 1).set(task_id=it) for it in ids]
+        assert chord(header, project.task("total")).delay().get(WAIT) == 220
+
+        text = "".join(map(str, range(300_000)))
+        call = {"arguments": {"text": text}, "reply": True, "limit": 1, "timeout": WAIT}
+        assert project.app.control.broadcast("twice", **call) == [{"w0@test": text * 2}]
+
+
+def test_a_prefix_separates_applications(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path, with_exchanges=True) as plain:
+        name, prefix = plain.name, {"global_keyprefix": "staging"}
+        settings = plain.settings | {"broker_transport_options": prefix}
+        settings["result_backend_transport_options"] = prefix
+        (tmp_path / "staging").mkdir()
+        with Project(cluster.endpoints, tmp_path / "staging", **settings) as staging:
+            staging.worker()
+            for project, label in (plain, "plain"), (staging, "staging"):
+                project.app.send_task("note", [label], queue=f"{name}.all")
+                route = {"exchange": f"{name}.topics", "routing_key": "feed"}
+                project.app.send_task("note", [label], **route)
+                result = project.app.send_task("note", [label])
+            assert result.get(WAIT) == "staging"
+            until(lambda: len(staging.runs()) >= 3)
+            assert staging.app.control.ping(timeout=WAIT, limit=1)
+            assert not plain.app.control.ping(timeout=0.2)
+            assert staging.labels() == ["staging"] * 3
+            assert not plain.client.keys.scan(f"celery/bindings/{name}.pidbox/")
+
+            staging.app.send_task("note", ["later"], countdown=600)
+            assert plain.client.queue(f"staging_{name}").stats().delayed == 1
+            assert staging.app.control.purge() == 1
+            assert plain.queue.stats().ready == 1
+
+
+def test_an_option_without_effect_is_named_once(
+    cluster: Cluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    settings = {
+        "broker_transport_options": {"visibility_timeout": 1, "ttl": 60, "max_retries": 1},
+        "result_backend_transport_options": {"result_chord_ordered": True},
+    }
+    with Project(cluster.endpoints, tmp_path, **settings) as project:
+        for _ in range(2):
+            assert project.task("add", 1, 1).delay().state == "PENDING"
+            project.app.connection_for_write().connect()
+    named = [it.getMessage().split("'")[1] for it in caplog.records if "no effect" in it.msg]
+    assert sorted(named) == ["result_chord_ordered", "visibility_timeout"]
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_prefetching_can_be_disabled(cluster: Cluster, tmp_path: Path, pool: str) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        for label in "abcde":
+            project.task("block", label).delay()
+        project.worker(pool, "--disable-prefetch")
+        for running, label in (2, "a"), (3, "b"):
+            until(lambda: len(project.runs()) == running)  # noqa: B023
+            until(lambda: not project.queue.stats().claimed)
+            assert project.queue.stats().ready == 5 - running
+            (tmp_path / label).touch()
+        assert "Ignoring" not in project.log()
 
 
 def test_order_and_time(cluster: Cluster, tmp_path: Path) -> None:
@@ -243,7 +333,7 @@ def test_bad_messages_become_dead_jobs(cluster: Cluster, tmp_path: Path) -> None
         until(lambda: project.queue.stats().dead == 4)
         assert "not a kombu message" in cli(cluster, "queue", "dead", project.name)
         with pytest.raises(Exception, match="large"):
-            project.task("text", 2 << 20).delay().get(WAIT)
+            project.task("text", 33 << 20).delay().get(WAIT)
 
 
 def test_kombu_gets_messages_and_deletes_exchanges(cluster: Cluster, tmp_path: Path) -> None:

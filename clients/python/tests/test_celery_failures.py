@@ -2,6 +2,7 @@
 
 import os
 import signal
+import subprocess
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 from celery.result import ResultSet
 from celery_harness import Project, kill, stop
-from harness import WAIT, Proxy, free_port, leader, post, server, until
+from harness import WAIT, Proxy, cli, free_port, leader, post, server, until
 from kombu.exceptions import OperationalError
 
 from conclave.testing import Cluster
@@ -150,6 +151,80 @@ def test_a_task_that_kills_its_process_ends_up_dead(cluster: Cluster, tmp_path: 
         project.worker("prefork")
         until(lambda: project.queue.stats().dead)
         assert [run["redelivered"] for run in project.runs()] == [False, True]
+
+
+def test_a_crash_in_the_prefork_pool_spares_other_tasks(cluster: Cluster, tmp_path: Path) -> None:
+    settings = {"task_acks_late": True, "task_reject_on_worker_lost": True, "worker_lost_wait": 0.1}
+    with Project(cluster.endpoints, tmp_path, **settings) as project:
+        project.queue.configure(attempts=1)
+        results = [project.task("block", "go").delay()]
+        project.task("crash").delay()
+        results += [project.task("note", it).delay() for it in range(3)]
+        project.worker("prefork")
+        until(lambda: project.queue.stats().dead)
+        (tmp_path / "go").touch()
+        assert [it.get(WAIT) for it in results] == ["go", 0, 1, 2]
+
+
+def test_a_task_that_may_crash_its_worker_runs_alone(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path, task_acks_late=True) as project:
+        project.queue.configure(attempts=2)
+        for label in "ab":
+            project.task("block", label).delay()
+        with cluster.connect() as lost:
+            assert len(lost.queue(project.name).take(2)) == 2
+        project.worker("threads")
+        until(project.runs)
+        assert (project.queue.stats().ready, project.labels()) == (1, ["a"])
+        (tmp_path / "a").touch()
+        until(lambda: project.labels() == ["a", "b"])
+
+
+def test_a_refusal_does_not_end_a_worker(tmp_path: Path) -> None:
+    with Cluster() as cluster:
+        for user in ("root", "ann"):
+            adding = [cluster.binary, "user", "add", user]
+            subprocess.run(adding, input=b"pw", env=cluster.environment, check=True, timeout=WAIT)
+        settings = {
+            "broker_url": f"conclave://ann:pw@{cluster.endpoints[0]}",
+            "task_default_queue": "allowed",
+            "task_ignore_result": True,
+            "result_backend_transport_options": {"global_keyprefix": "forbidden"},
+        }
+        for setup in (
+            "user grant root root",
+            "role add celery",
+            "role grant celery readwrite --queue allowed",
+            "role grant celery readwrite --prefix celery/",
+            "user grant ann celery",
+            "auth enable",
+        ):
+            cli(cluster, *setup.split())
+        with Project(cluster.endpoints, tmp_path, **settings) as project:
+            worker = project.worker("prefork")
+            project.app.control.add_consumer("forbidden")
+            until(lambda: "failed to claim tasks of the queue 'forbidden'" in project.log())
+            project.task("unknown").delay()
+            until(lambda: "failed to store the state of task" in project.log())
+            project.task("note", "after").delay()
+            until(project.runs)
+            stop(worker)
+
+
+def test_an_outage_blocks_neither_a_publish_nor_a_stop(cluster: Cluster, tmp_path: Path) -> None:
+    port, settings = free_port(), {"broker_transport_options": {"ttl": 600}}
+    settings["result_backend_transport_options"] = {"timeout": 3}
+    with Project([f"127.0.0.1:{port}"], tmp_path, **settings) as project:
+        with server(cluster.binary, tmp_path / "data", port):
+            worker = project.worker("prefork")
+            project.task("block", "go").delay()
+            project.task("block", "never").apply_async(time_limit=3)
+            until(lambda: len(project.runs()) == 2)
+        (tmp_path / "go").touch()
+        with pytest.raises(OperationalError):
+            project.task("add", 1, 1).apply_async(retry=False)
+        until(lambda: "Hard time limit" in project.log())
+        stop(worker)
 
 
 @pytest.mark.parametrize("pool", ["prefork", "gevent"])

@@ -75,6 +75,35 @@ def test_results_expire_and_share_leases(cluster: Cluster, tmp_path: Path) -> No
         until(lambda: not keys.get(f"celery/results/task/{project.name}"))
 
 
+def test_a_large_result_is_stored_in_pieces(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        backend, result = project.app.backend, project.app.AsyncResult(project.name)
+        text, prefix = "".join(map(str, range(300_000))), "celery/results/pieces/task/"
+
+        def pieces() -> list[int]:
+            return [it.lease for it in project.client.keys.scan(prefix + project.name)]
+
+        backend.store_result(result.id, f"{text}.", "PROGRESS")
+        assert result.info == f"{text}."
+        backend.mark_as_done(result.id, text)
+        backend.mark_as_failure(result.id, ValueError())
+        assert result.get(WAIT) == text
+        assert len(pieces()) == 4 and all(pieces())
+        result.forget()
+        assert not pieces()
+
+
+def test_a_generator_header_is_stored_like_a_list(cluster: Cluster, tmp_path: Path) -> None:
+    """Workers of 0.1.3 end a chord by its saved group and size."""
+    with Project(cluster.endpoints, tmp_path) as project:
+        header = (project.task("add", it, it) for it in range(5))
+        sent = chord(header, project.task("total")).delay().parent
+        ids = [job.headers["id"] for job in project.queue.take(9)]
+        assert [it.id for it in project.app.GroupResult.restore(sent.id)] == ids
+        size = project.client.keys.get(f"celery/results/chord/{sent.id}/size")
+        assert size and size.value == b"5"
+
+
 def test_a_chord_counts_each_task_once(cluster: Cluster, tmp_path: Path) -> None:
     with Project(cluster.endpoints, tmp_path, task_acks_late=True) as project:
         header = [project.task("note", it) for it in range(3)]

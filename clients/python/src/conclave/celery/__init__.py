@@ -4,9 +4,11 @@ Set `broker_transport = "conclave.celery:Transport"`, or import this module, to 
 as `broker_url`. As `result_backend`, that URL needs neither.
 """
 
+from celery import signals
 from celery.worker.consumer import Mingle
 from kombu.transport import TRANSPORT_ALIASES
 
+from . import _bootstep
 from ._backend import Backend
 from ._transport import Transport
 
@@ -15,3 +17,4 @@ __all__ = ["Backend", "Transport"]
 # Neither list can be extended by an entry point.
 TRANSPORT_ALIASES.update(dict.fromkeys(["conclave", "conclaves"], "conclave.celery:Transport"))
 Mingle.compatible_transports.add(Transport.driver_type)
+signals.worker_init.connect(_bootstep.install)

@@ -1,6 +1,7 @@
 """Results and chords, as keys."""
 
 import math
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -18,12 +19,17 @@ from .. import aio
 from .._blocking import Stream
 from .._clock import now
 from .._engine import Engine
-from .._keys import Event, follow, has_revision
+from .._keys import Event, KeyValue, follow, has_revision
 from .._tasks import log
 from .._wire import Data, Json, decode, encode, is_transient, revision_of
 from ..errors import Error, Unavailable, WaitTimeout
-from . import _expiry
+from . import _expiry, _main_loop
 from ._chords import Chord
+from ._large_values import LargeValues
+from ._lazy_headers import LazyHeader
+from ._options import BACKEND_OPTIONS, key_prefix, warn_of_unknown
+from ._persistence import is_out_of_space, persist
+from ._reports import report
 from ._txns import OPERATIONS_MAX, delete, found, get, put
 from ._urls import Address
 
@@ -33,12 +39,15 @@ CHORD_TTL = 7 * 86_400
 STORE_TIMEOUT = 600.0
 # The minimum retry timeout of all calls, also those that Celery makes while it ends a chord.
 _retry_timeout_min = ContextVar("conclave.celery.retry_timeout_min", default=0.0)
+# The task of the latest failure that a wait has returned.
+_failed_task = ContextVar("conclave.celery.failed_task", default="")
 
 
 class Backend(KeyValueStoreBackend):
     """Stores results in the cluster of its URL, or without a host in that of a Conclave broker.
 
-    `result_backend_transport_options` takes the options of `conclave.connect`.
+    `result_backend_transport_options` takes the options of `conclave.connect`, and
+    `global_keyprefix`.
     """
 
     task_keyprefix, group_keyprefix = f"{PREFIX}task/", f"{PREFIX}group/"
@@ -47,15 +56,19 @@ class Backend(KeyValueStoreBackend):
     implements_incr = True
 
     def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
+        settings = dict(app.conf.result_backend_transport_options)
+        # Celery applies the prefix, but does not check it.
+        key_prefix(settings)
+        warn_of_unknown("result_backend_transport_options", settings, BACKEND_OPTIONS)
         super().__init__(app, url=url, **options)
         self._address = Address.parse((url or "").split(";"))
-        settings = dict(app.conf.result_backend_transport_options)
         broker = app.connection_for_write()
         if self._address == Address() and str(broker.transport_cls).startswith("conclave"):
             self._address = broker.transport.address
             settings = broker.transport_options | settings
         self._client = self._address.client(settings)
         self._prefix = bytes_to_str(self.task_keyprefix).removesuffix("task/")
+        self._large = LargeValues(self)
 
     def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
         return super().__reduce__(args, {"url": self.url, "expires": self.expires} | (kwargs or {}))
@@ -64,23 +77,41 @@ class Backend(KeyValueStoreBackend):
         return self._address.url(include_password)
 
     def exception_safe_to_retry(self, exc: Exception) -> bool:
-        return is_transient(exc)
+        return is_transient(exc) and not _main_loop.is_current()
+
+    def store_result(self, task_id: str, *args: Any, **options: Any) -> Any:
+        return report(task_id, partial(super().store_result, task_id, *args, **options))
+
+    def mark_as_failure(self, task_id: str, *args: Any, **options: Any) -> None:
+        report(task_id, partial(super().mark_as_failure, task_id, *args, **options))
+
+    def mark_as_revoked(self, task_id: str, *args: Any, **options: Any) -> None:
+        report(task_id, partial(super().mark_as_revoked, task_id, *args, **options))
 
     def get(self, key: bytes) -> bytes | None:
         return self.mget([key])[0]
 
     def mget(self, keys: list[bytes]) -> list[bytes | None]:
-        return self._read(keys)[0]
+        with _main_loop.reading():
+            return list(map(self._large.resolve, keys, self._read(keys)[0]))
 
     def set(self, key: bytes, value: Data) -> None:
-        self._write(self.expires, lambda lease: {"success": [put(key, value, lease)]})
+        stored = self._large.prepare(key, value, self.expires, self._write)
+        self._write(self.expires, lambda lease: {"success": [put(key, stored, lease)]})
 
     def delete(self, key: bytes) -> None:
-        self._write(None, lambda _: {"success": [delete(key)]})
+        self._write(None, lambda _: {"success": [delete(key), self._large.discard_all(key)]})
 
     def wait_for(self, task_id: str, **options: Any) -> Any:
         [(_, meta)] = self.get_many([task_id], **options)
+        # This raises the error of a parent, such as a chord's header, which says more.
+        if meta["status"] in states.PROPAGATE_STATES and options.get("on_interval"):
+            options["on_interval"]()
         return meta
+
+    def is_cached(self, task_id: str) -> bool:
+        """A `ChordError` names the task that has failed only if this is true for it."""
+        return task_id == _failed_task.get() or bool(super().is_cached(task_id))
 
     def get_many(
         self,
@@ -97,10 +128,12 @@ class Backend(KeyValueStoreBackend):
         pending = {self.get_key_for_task(it): str(it) for it in task_ids}
         interval, end = interval or 0.5, now() + (math.inf if timeout is None else timeout)
         last = now() + (max_iterations - 1) * interval if max_iterations else math.inf
-        for key, value in self._changes(pending, min(end, last), end, interval, on_interval):
-            if value and key in pending:
+        for key, stored in self._changes(pending, min(end, last), end, interval, on_interval):
+            if key in pending and (value := self._large.resolve(key, stored)):
                 meta = self.decode_result(value)
                 if meta["status"] in READY_STATES:
+                    if meta["status"] in states.PROPAGATE_STATES:
+                        _failed_task.set(pending[key])
                     if on_message:
                         on_message(meta)
                     yield pending.pop(key), meta
@@ -115,8 +148,19 @@ class Backend(KeyValueStoreBackend):
         return max(own, self.expires) if own and self.expires else 0
 
     def _apply_chord_incr(self, header_result_args: Any, body: Any, **_: Any) -> None:
-        header = self.app.GroupResult(*header_result_args)
-        Chord(self, header.id).start(header)
+        group_id, results = header_result_args
+        if LazyHeader.follow(group_id, sys._getframe(1)):
+            Chord(self, group_id).open()
+        else:
+            Chord(self, group_id).start(results)
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        """Called just before the last task of a header is sent."""
+        if (results := LazyHeader.finish(group_id)) is not None:
+            Chord(self, group_id).start(results)
+
+    def add_to_chord(self, chord_id: str, result: Any) -> None:
+        Chord(self, chord_id).add(result)
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **options: Any) -> None:
         if request.group and request.id:
@@ -138,23 +182,32 @@ class Backend(KeyValueStoreBackend):
     ) -> Any:
         """Never overwrites a success. Unlike Celery's check, this is atomic and needs no read."""
         meta = self._get_result_meta(result, state, traceback, request) | {"task_id": task_id}
-        key, value, revision = self.get_key_for_task(task_id), self.encode(meta), 0
+        key, value = self.get_key_for_task(task_id), self.encode(meta)
         ttl = self.chord_ttl if getattr(request, "chord", None) else self.expires
         # A task reports its retry after sending it, so the next run may have failed by then.
         final = states.READY_STATES if state == states.RETRY else {states.SUCCESS}
+        write = partial(self._store, is_final=state in states.READY_STATES)
+        revision, previous = 0, b""
 
         def store(lease: int) -> Json:
-            expected, write = has_revision(key, revision), put(key, value, lease)
-            return {"compare": [expected], "success": [write], "failure": [get(key)]}
+            expected = has_revision(key, revision)
+            writes = [put(key, stored, lease), *self._large.discard(key, previous)]
+            return {"compare": [expected], "success": writes, "failure": [get(key)]}
 
-        is_final = state in states.READY_STATES
         with _surviving_the_quota(f"the state {state} of task {task_id}"):
-            while not (response := self._store(ttl, store, is_final)).get("succeeded"):
+            stored = self._large.prepare(key, value, ttl, write)
+            while not (response := write(ttl, store)).get("succeeded"):
                 [current] = found(response)
-                if current and self.decode(decode(current["value"]))["status"] in final:
-                    break
                 revision = int(current["mod_revision"]) if current else 0
+                previous = decode(current["value"]) if current else b""
+                # The former is this write, whose response was lost.
+                if previous == stored or self._state_of(key, previous) in final:
+                    break
         return result
+
+    def _state_of(self, key: bytes, stored: bytes) -> str | None:
+        value = self._large.resolve(key, stored)
+        return self.decode(value)["status"] if value else None
 
     def _changes(
         self, pending: dict[bytes, str], end: float, limit: float, interval: float, tick: Any
@@ -197,35 +250,41 @@ class Backend(KeyValueStoreBackend):
     ) -> tuple[list[bytes | None], int]:
         """The values, and a revision that none of them is older than."""
         engine, responses = self._client._engine, list[Json]()
-        retry_timeout = max(retry_timeout or 0, _retry_timeout_min.get()) or None
+        # A chord's end must outlast an outage, but not a shutdown.
+        outage = _retry_timeout_min.get()
         for start in range(0, len(keys), OPERATIONS_MAX):
             txn = {"success": list(map(get, keys[start : start + OPERATIONS_MAX]))}
-            responses.append(engine.block(engine.call("/v3/kv/txn", txn, retry_timeout)))
+            call = partial(engine.call, "/v3/kv/txn", txn, None if outage else retry_timeout)
+            responses.append(engine.block(persist(call, outage)))
         stored = (it for response in responses for it in found(response))
         values = [decode(it["value"]) if it else None for it in stored]
         return values, min(map(revision_of, responses), default=0)
 
+    def _scan(self, prefix: bytes) -> list[KeyValue]:
+        scan = partial(self._client.keys.scan, prefix)
+        return self._client._engine.block(persist(scan, _retry_timeout_min.get()))
+
     def _store(self, ttl: float | None, txn: Callable[[int], Json], is_final: bool = True) -> Json:
         """A worker's write."""
-        # Outside a task this is the worker's main loop, which must not stall while it can consume.
+        # The main loop's reports are stored one at a time, so none may wait while others could go.
         waits_for_space = is_final and get_current_worker_task() is not None
-        engine, space = self._client._engine, STORE_TIMEOUT if waits_for_space else 0
-        return engine.block(_expiry.write(engine, self._prefix, ttl, txn, STORE_TIMEOUT, space))
+        return self._write(ttl, txn, STORE_TIMEOUT, STORE_TIMEOUT if waits_for_space else 0)
 
-    def _write(self, ttl: float | None, txn: Callable[[int], Json]) -> Json:
-        engine = self._client._engine
-        return engine.block(
-            _expiry.write(engine, self._prefix, ttl, txn, _retry_timeout_min.get(), 0)
-        )
+    def _write(
+        self, ttl: float | None, txn: Callable[[int], Json], outage: float = 0, space: float = 0
+    ) -> Json:
+        engine, outage = self._client._engine, max(outage, _retry_timeout_min.get())
+        write = partial(_expiry.write, engine, self._prefix, ttl, txn)
+        return engine.block(persist(write, outage, space))
 
 
 @contextmanager
 def _surviving_the_quota(subject: str) -> Iterator[None]:
-    """An exception in its main loop would end the worker, which may be what frees space."""
+    """Celery would otherwise fail the task, or leave the rest of its report undone."""
     try:
         yield
     except Error as error:
-        if not _expiry.is_out_of_space(error):
+        if not is_out_of_space(error):
             raise
         log.error("failed to store %s: %s", subject, error)
 

@@ -1,13 +1,15 @@
 """The half of a channel that declares queues and publishes."""
 
-from contextlib import nullcontext
+import os
 from typing import Any
 from uuid import uuid4
 
 from amqp.protocol import queue_declare_ok_t
 
+from .. import aio
 from .._deadlines import deadline
 from .._wire import Json
+from . import _main_loop
 from ._consuming import ConsumingChannel
 from ._exchanges import PUBLISH_ID, Binding
 
@@ -27,20 +29,22 @@ class Channel(ConsumingChannel):
     def basic_publish(self, message: Json, exchange: str, routing_key: str, **options: Any) -> None:
         self._inplace_augment_message(message, exchange, routing_key)
         # kombu passes the same properties to each retry of a publish, and to no other publish.
-        message["properties"].setdefault(PUBLISH_ID, uuid4().hex)
-        may_drop = message["properties"].get("delivery_mode") == TRANSIENT
-        with deadline(options["timeout"]) if options.get("timeout") else nullcontext():
+        message["properties"].setdefault(PUBLISH_ID, os.urandom(16).hex())
+        with deadline(options.get("timeout") or self._timeout):
             if not exchange:
                 body, settings = self._exchanges.job(message)
-                self._client.queue(routing_key)._put_message(body, settings)
-            elif may_drop and "task" not in message["headers"]:
+                self._queue(routing_key)._put_message(body, settings)
+            elif "task" in message["headers"]:
+                self._engine.block(self._exchanges.publish(exchange, message))
+            elif message["properties"].get("delivery_mode") == TRANSIENT:
                 # A worker's loop must not wait for its events and replies.
                 self._engine.post(self._exchanges.publish_soon, exchange, message)
             else:
-                self._engine.block(self._exchanges.publish(exchange, message))
+                with _main_loop.stoppable(), _main_loop.tolerating(f"publish to {exchange!r}"):
+                    self._engine.block(self._exchanges.publish(exchange, message))
 
     def exchange_delete(self, exchange: str, *_: Any, **__: Any) -> None:
-        self._engine.block(self._exchanges.delete(exchange))
+        self._block(self._exchanges.delete(exchange))
         self.state.exchanges.pop(exchange, None)
 
     def prepare_queue_arguments(self, arguments: Json, **options: Any) -> Json:
@@ -49,25 +53,27 @@ class Channel(ConsumingChannel):
     def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
         queue = queue or f"amq.gen-{uuid4()}"
         self._declared[queue] = options
-        is_new = not passive and (options.get("auto_delete") or options.get("exclusive"))
-        return queue_declare_ok_t(queue, 0 if is_new else self._size(queue), 0)
+        if passive or not (options.get("auto_delete") or options.get("exclusive")):
+            with _main_loop.tolerating(f"declare the queue {queue!r}"):
+                return queue_declare_ok_t(queue, self._size(queue), 0)
+        return queue_declare_ok_t(queue, 0, 0)
 
     def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
         binding = self._binding(queue, exchange, routing_key)
         if not binding.listener:
-            self._engine.block(self._exchanges.bind(binding))
+            self._bind(binding)
         elif binding not in self._listeners.setdefault(queue, {}):
-            self._listeners[queue][binding] = self._engine.block(self._exchanges.bind(binding))
+            self._listeners[queue][binding] = self._bind(binding)
 
     def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
-        self._engine.block(self._exchanges.unbind(self._binding(queue, exchange, routing_key)))
+        self._block(self._exchanges.unbind(self._binding(queue, exchange, routing_key)))
 
     def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
         if queue in self._listeners:
             self._end_listener(queue)
             del self._listeners[queue]
         elif not (if_empty and self._size(queue)):
-            self._engine.block(self._exchanges.unbind_queue(queue))
+            self._block(self._exchanges.unbind_queue(queue))
             self._purge(queue)
         self._declared.pop(queue, None)
 
@@ -81,6 +87,15 @@ class Channel(ConsumingChannel):
         super().close()
         for queue in self._listeners:
             self._end_listener(queue)
+
+    def _next_delivery_tag(self) -> str:
+        """A consumer derives the tag from its claim."""
+        return ""
+
+    def _bind(self, binding: Binding) -> int:
+        with _main_loop.tolerating(f"bind the queue {binding.queue!r}"):
+            return self._block(self._exchanges.bind(binding))
+        return 0
 
     def _binding(self, queue: str, exchange: str, routing_key: str) -> Binding:
         kind, declared = self.typeof(exchange).type, self._declared.get(queue, {})
@@ -96,12 +111,15 @@ class Channel(ConsumingChannel):
         # The next binding must not have a key whose deletion is under way.
         self._id = uuid4().hex
 
+    def _queue(self, name: str) -> aio.Queue:
+        return self._client.queue(self._prefix + name)
+
     def _size(self, queue: str) -> int:
-        return self._engine.block(self._client.queue(queue).stats()).ready
+        return self._block(self._queue(queue).stats()).ready
 
     def _purge(self, queue: str) -> int:
         # The purge's own count includes the kept keys of finished jobs.
-        stats, body = self._engine.block(self._client.queue(queue).stats()), {"queue": queue}
+        stats, body = self._block(self._queue(queue).stats()), {"queue": self._prefix + queue}
         while True:
             step = self._engine.block(self._engine.call("/v1/queue/purge", body))
             if step["after"] == step["up_to"]:

@@ -1,21 +1,24 @@
 """The half of a channel that consumes: claims and broadcasts become calls of kombu's callbacks."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from kombu.transport import virtual
 from kombu.utils import json
 
 from .. import aio
+from .._deadlines import deadline
 from .._engine import Engine
 from .._tasks import Interrupted, log, until
 from .._wire import Json
+from . import _main_loop
 from ._exchanges import Binding, Exchanges
 from ._inbox import Inbox
 from ._prefetch import Prefetch
 
+T = TypeVar("T")
 Feed = Callable[[], Awaitable[object]]
 
 
@@ -25,7 +28,10 @@ class ConsumingChannel(virtual.Channel):
     def __init__(self, connection: Any) -> None:
         super().__init__(connection)
         self._client: aio.Client = connection.conclave
-        self._exchanges, self._prefetch = Exchanges(self._client), Prefetch(self._client)
+        self._prefix: str = connection.prefix
+        self._timeout: float = connection.client.connect_timeout or self._engine.settings.timeout
+        self._exchanges = Exchanges(self._client, self._prefix)
+        self.prefetch = Prefetch(self._client)
         # For each listener, its bindings and their revisions.
         self._listeners: dict[str, dict[Binding, int]] = {}
         self._callbacks: dict[str, tuple[Callable[[Any], object], bool]] = {}
@@ -40,7 +46,7 @@ class ConsumingChannel(virtual.Channel):
         return self._client._engine
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any) -> None:
-        self._engine.post(self._prefetch.limit, prefetch_count)
+        self._engine.post(self.prefetch.limit, prefetch_count)
 
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **_: Any
@@ -60,7 +66,7 @@ class ConsumingChannel(virtual.Channel):
         if queue in self._listeners:
             raise NotImplementedError("an exclusive or broadcast queue needs a consumer")
         self._claims_jobs = True
-        while jobs := self._engine.block(self._prefetch.take_now(queue)):
+        while jobs := self._block(self.prefetch.take_now(self._prefix + queue)):
             if message := self._message(jobs[0], no_ack):
                 return message
         return None
@@ -69,20 +75,25 @@ class ConsumingChannel(virtual.Channel):
         if multiple:
             raise NotImplementedError("acknowledge each message by itself")
         if job := self._unacked.pop(delivery_tag, None):
-            self._engine.post(self._prefetch.ack, job)
+            self._engine.post(self.prefetch.ack, job)
 
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         if job := self._unacked.pop(delivery_tag, None):
             # Requeuing uses an attempt, so that a task cannot kill its workers forever.
             error = "requeued by the worker" if requeue else "rejected by the worker"
-            self._engine.post(self._prefetch.fail, job, error, not requeue)
+            self._engine.post(self.prefetch.fail, job, error, not requeue)
 
     def close(self) -> None:
         """Gives back the unacknowledged jobs, and waits a few seconds at most for the cluster."""
         super().close()
-        if self._claims_jobs and self._engine.post(self._prefetch.release_all):
+        if self._claims_jobs and self._engine.post(self.prefetch.release_all):
             self._claims_jobs = False
             self._engine.block(self._engine.settle())
+
+    def _block(self, work: Coroutine[Any, Any, T]) -> T:
+        """Fails soon in an outage, so that Celery's retry policy decides what follows."""
+        with deadline(self._timeout):
+            return self._engine.block(work)
 
     def _refeed(self, queue: str) -> None:
         inbox, feed = self.connection.inbox, None
@@ -91,7 +102,7 @@ class ConsumingChannel(virtual.Channel):
                 feed = partial(self._listen, inbox, queue, dict(self._listeners[queue]))
             self._engine.post(self._replace_feed, inbox, queue, feed)
             return
-        if queues := [it for it in self._callbacks if it not in self._listeners]:
+        if queues := [self._prefix + it for it in self._callbacks if it not in self._listeners]:
             feed, self._claims_jobs = partial(self._claim, inbox, queues), True
         self._engine.post(self._replace_feed, inbox, "", feed)
 
@@ -107,7 +118,8 @@ class ConsumingChannel(virtual.Channel):
 
         def fail(error: Exception) -> None:
             if self._feeds.get(name) is task:
-                raise error
+                with _main_loop.reconnecting():
+                    raise error
 
         try:
             session = await self._engine.session()
@@ -123,7 +135,7 @@ class ConsumingChannel(virtual.Channel):
         def emit(jobs: list[aio.Job]) -> None:
             inbox.add([partial(self._deliver_job, job) for job in jobs])
 
-        await self._prefetch.run(queues, emit)
+        await self.prefetch.run(queues, emit)
 
     async def _listen(self, inbox: Inbox, queue: str, bindings: dict[Binding, int]) -> None:
         def emit(message: Json) -> None:
@@ -136,12 +148,14 @@ class ConsumingChannel(virtual.Channel):
             consumer[0](self.Message(message, channel=self))
 
     def _deliver_job(self, job: aio.Job) -> None:
-        if job.cancelled or job.queue not in self._callbacks:
-            self._engine.post(self._prefetch.release, job)
-            return
-        callback, no_ack = self._callbacks[job.queue]
-        if message := self._message(job, no_ack):
-            callback(message)
+        consumer = self._callbacks.get(job.queue.removeprefix(self._prefix))
+        try:
+            if job.cancelled or consumer is None:
+                self._engine.post(self.prefetch.release, job)
+            elif message := self._message(job, no_ack=consumer[1]):
+                consumer[0](message)
+        finally:
+            self.prefetch.undelivered.discard(job)
 
     def _message(self, job: aio.Job, no_ack: bool) -> Any:
         """None for a job that is no message, which becomes dead."""
@@ -153,7 +167,7 @@ class ConsumingChannel(virtual.Channel):
             message = self.Message(raw, channel=self)
         except Exception as error:
             log.error("%r is not a kombu message: %r", job, error)
-            self._engine.post(self._prefetch.fail, job, f"not a kombu message: {error!r}", True)
+            self._engine.post(self.prefetch.fail, job, f"not a kombu message: {error!r}", True)
             return None
         self._unacked[tag] = job
         if no_ack:

@@ -2,7 +2,7 @@
 
 A listener is a queue that ends with its consumer, as those of remote control and events do. It is
 a watch on its exchange's key instead of a job queue. That key keeps the latest messages until the
-exchange is deleted.
+exchange is deleted. The pieces of a large message pass through the next key, which 0.1.3 ignores.
 """
 
 import asyncio
@@ -17,12 +17,15 @@ from kombu.utils import json
 
 from .. import aio
 from .._batches import Batches
+from .._clock import sleep
 from .._engine import Remote
 from .._jobs import JobOptions, NewJob
 from .._keys import Event, follow, key_range
 from .._tasks import log
-from .._wire import Json, encode, revision_of
+from .._wire import Data, Json, encode, revision_of
 from ..errors import Error
+from ._pieces import WHOLE_MAX, Assembler, frames
+from ._prefetch import REFUSAL_PAUSE
 
 BINDINGS, BROADCASTS = "celery/bindings/", "celery/broadcasts/"
 PUBLISH_ID = "conclave_publish_id"
@@ -38,11 +41,6 @@ class Binding(NamedTuple):
     listener: str = ""
     """Unique for a listener, and empty for a job queue."""
 
-    @property
-    def key(self) -> str:
-        parts = (self.exchange, self.queue, self.routing_key, self.listener)
-        return BINDINGS + "/".join(quote(part, safe="") for part in parts)
-
     def matches(self, message: Json) -> bool:
         key = message["properties"]["delivery_info"]["routing_key"] or ""
         if self.type != "topic":
@@ -55,9 +53,9 @@ class Binding(NamedTuple):
 class Exchanges(Remote):
     """Its coroutines run on the engine's loop."""
 
-    def __init__(self, client: aio.Client) -> None:
+    def __init__(self, client: aio.Client, prefix: str) -> None:
         super().__init__(client._link)
-        self._client = client
+        self._client, self._prefix = client, prefix
         self._batches = Batches(self._route)
 
     def job(self, message: Json) -> tuple[str, JobOptions]:
@@ -70,36 +68,31 @@ class Exchanges(Remote):
             key=properties.pop(PUBLISH_ID),
             keep_key=self._engine.settings.ttl + REPUBLISH_GRACE,
         )
-        # The worker rejects an invalid time.
-        with suppress(TypeError, ValueError):
-            eta = datetime.fromisoformat(headers.get("eta"))
-            # For the worker, a naive time is UTC whatever the application's zone.
-            due = eta if eta.tzinfo else eta.replace(tzinfo=UTC)
-            if due.timestamp() > 0:
-                options["due"] = due
+        if (eta := headers.get("eta")) and (due := _due(eta)):
+            options["due"] = due
         return json.dumps(message | {"properties": properties}), options
 
     async def bind(self, binding: Binding) -> int:
         """Stores a binding. A listener's ends with the session, and this returns its revision."""
-        value = json.dumps(list(binding))
-        put: Json = {"key": encode(binding.key), "value": encode(value)}
+        key, value = self._key(binding), json.dumps(list(binding))
+        put: Json = {"key": encode(key), "value": encode(value)}
         if binding.listener:
             put["lease"] = (await self._engine.session()).id
-        elif (old := await self._client.keys.get(binding.key)) and old.value == value.encode():
+        elif (old := await self._client.keys.get(key)) and old.value == value.encode():
             return old.revision
         return revision_of(await self._engine.transport.call("/v3/kv/put", put))
 
     async def unbind(self, binding: Binding) -> None:
-        await self._engine.transport.call("/v3/kv/deleterange", key_range(binding.key, False))
+        await self._delete(key_range(self._key(binding), False))
 
     async def unbind_queue(self, queue: str) -> None:
-        for binding in await self._bindings(BINDINGS):
+        for binding in await self._bindings():
             if binding.queue == queue:
                 await self.unbind(binding)
 
     async def delete(self, exchange: str) -> None:
-        for keys in key_range(_prefix(exchange), True), key_range(BROADCASTS + exchange, False):
-            await self._engine.transport.call("/v3/kv/deleterange", keys)
+        await self._delete(key_range(self._bindings_key(exchange, ""), True))
+        await self._delete(self._broadcasts_range(exchange))
 
     def unbind_soon(self, binding: Binding) -> None:
         self._engine.cleanups.spawn(self.unbind(binding))
@@ -121,7 +114,10 @@ class Exchanges(Remote):
         self._engine.cleanups.spawn(publish())
 
     async def listen(self, bindings: dict[Binding, int], emit: Callable[[Json], None]) -> None:
-        """Emits the matching messages after the bindings' revisions, until it is cancelled."""
+        """Emits the matching messages after the bindings' revisions, until it is cancelled.
+
+        A binding with the revision 0 is stored first.
+        """
         try:
             async with asyncio.TaskGroup() as group:
                 for exchange in {it.exchange for it in bindings}:
@@ -133,34 +129,41 @@ class Exchanges(Remote):
     async def _listen(
         self, bindings: list[Binding], after: int, emit: Callable[[Json], None]
     ) -> None:
+        assembler = Assembler()
+
         async def on_events(events: list[Event]) -> None:
             for event in events:
-                for message in json.loads(event.value or b"[]"):
+                value = event.value
+                if value and event.key.endswith(b"\0"):
+                    value = assembler.add(value)
+                for message in json.loads(value or b"[]"):
                     if any(it.matches(message) for it in bindings):
                         emit(message)
 
-        keys = key_range(BROADCASTS + bindings[0].exchange, False)
+        keys = self._broadcasts_range(bindings[0].exchange)
         while True:
             try:
+                after = after or min([await self.bind(it) for it in bindings])
                 await follow(self._engine.transport, keys, after, on_events)
             except Error as error:
+                log.warning("%r may miss messages: %s", bindings[0].queue, error)
                 if error.reason != "REVISION_COMPACTED":
-                    raise
-                log.warning("%r may have missed messages: %s", bindings[0].queue, error)
-                after = await self.bind(bindings[0])
+                    await sleep(REFUSAL_PAUSE)
+                after = 0
 
-    async def _bindings(self, prefix: str) -> list[Binding]:
-        return [Binding(*json.loads(it.value)) for it in await self._client.keys.scan(prefix)]
+    async def _bindings(self, *start: str) -> list[Binding]:
+        stored = await self._client.keys.scan(self._bindings_key(*start, ""))
+        return [Binding(*json.loads(it.value)) for it in stored]
 
     async def _route(self, messages: list[Json]) -> Json:
         exchange = messages[0]["properties"]["delivery_info"]["exchange"]
-        bindings = await self._bindings(_prefix(exchange))
+        bindings = await self._bindings(exchange)
         jobs, broadcasts = list[NewJob](), list[str]()
         for message in messages:
             matches = [it for it in bindings if it.matches(message)]
             for queue in {it.queue for it in matches if not it.listener}:
                 body, options = self.job(message)
-                jobs.append(NewJob(queue, body, **options))
+                jobs.append(NewJob(self._prefix + queue, body, **options))
             # Otherwise the heartbeats of idle workers would fill the history.
             if any(it.listener for it in matches):
                 broadcasts.append(self.job(message)[0])
@@ -169,11 +172,42 @@ class Exchanges(Remote):
         if jobs:
             await self._client.put_jobs(jobs)
         if broadcasts:
-            value = f"[{','.join(broadcasts)}]"
-            put = {"key": encode(BROADCASTS + exchange), "value": encode(value)}
-            await self._engine.transport.call("/v3/kv/put", put)
+            await self._broadcast(exchange, f"[{','.join(broadcasts)}]".encode())
         return {}
 
+    async def _broadcast(self, exchange: str, messages: bytes) -> None:
+        key = self._prefix + BROADCASTS + exchange
+        if len(messages) <= WHOLE_MAX:
+            await self._put(key, messages)
+            return
+        for frame in frames(messages):
+            await self._put(f"{key}\0", frame)
 
-def _prefix(exchange: str) -> str:
-    return f"{BINDINGS}{quote(exchange, safe='')}/"
+    async def _put(self, key: str, value: Data) -> None:
+        put = {"key": encode(key), "value": encode(value)}
+        await self._engine.transport.call("/v3/kv/put", put)
+
+    async def _delete(self, keys: Json) -> None:
+        await self._engine.transport.call("/v3/kv/deleterange", keys)
+
+    def _key(self, binding: Binding) -> str:
+        exchange, _, routing_key, queue, listener = binding
+        return self._bindings_key(exchange, queue, routing_key, listener)
+
+    def _bindings_key(self, *parts: str) -> str:
+        return self._prefix + BINDINGS + "/".join(quote(part, safe="") for part in parts)
+
+    def _broadcasts_range(self, exchange: str) -> Json:
+        key = self._prefix + BROADCASTS + exchange
+        return {"key": encode(key), "range_end": encode(f"{key}\0\0")}
+
+
+def _due(eta: str) -> datetime | None:
+    # The worker rejects an invalid time.
+    with suppress(TypeError, ValueError):
+        time = datetime.fromisoformat(eta)
+        # For the worker, a naive time is UTC whatever the application's zone.
+        due = time if time.tzinfo else time.replace(tzinfo=UTC)
+        if due.timestamp() > 0:
+            return due
+    return None

@@ -6,10 +6,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from weakref import WeakKeyDictionary
 
-from .._clock import now, sleep
+from .._clock import now
 from .._engine import Engine
 from .._keys import read
-from .._tasks import RETRY_PAUSE, log
 from .._wire import Json, encode
 from ..errors import Error
 
@@ -20,57 +19,26 @@ STEP_MAX = 10
 _offsets: WeakKeyDictionary[Engine, float] = WeakKeyDictionary()
 
 
-async def write(
-    engine: Engine,
-    prefix: str,
-    ttl: float | None,
-    txn: Callable[[int], Json],
-    retry_timeout: float,
-    space_timeout: float,
-) -> Json:
-    """Runs an idempotent transaction, given a lease that lasts for at least `ttl` seconds.
-
-    It waits for `retry_timeout` seconds in an outage, and for `space_timeout` at a full quota.
-    """
-    end, is_logged = now() + space_timeout, False
-    while True:
-        try:
-            return await _write(engine, prefix, ttl, txn, retry_timeout)
-        except Error as error:
-            if not is_out_of_space(error) or now() >= end:
-                raise
-        if not is_logged:
-            log.warning("the cluster is out of space; waiting to store a result")
-            is_logged = True
-        await sleep(RETRY_PAUSE)
-
-
-def is_out_of_space(error: Error) -> bool:
-    return "database space exceeded" in str(error)
-
-
-async def _write(
-    engine: Engine, prefix: str, ttl: float | None, txn: Callable[[int], Json], retry_timeout: float
-) -> Json:
+async def write(engine: Engine, prefix: str, ttl: float | None, txn: Callable[[int], Json]) -> Json:
+    """Runs an idempotent transaction, given a lease that lasts for at least `ttl` seconds."""
     call = engine.transport.call
     if not ttl:
-        return await call("/v3/kv/txn", txn(0), retry_timeout=retry_timeout)
+        return await call("/v3/kv/txn", txn(0))
     if engine not in _offsets:
-        await _cluster_time(engine, retry_timeout)
+        await _cluster_time(engine)
     while True:
         step = min(math.ceil(ttl), STEP_MAX)
         end = math.ceil((now() + _offsets[engine] + ttl) / step) * step
         # Every process derives the same ID, so none has to look it up.
         lease = (zlib.crc32(prefix.encode()) >> 3 << 34) + end
         try:
-            return await call("/v3/kv/txn", txn(lease), retry_timeout=retry_timeout)
+            return await call("/v3/kv/txn", txn(lease))
         except Error as error:
             if "lease not found" not in str(error):
                 raise
-        time = await _cluster_time(engine, retry_timeout)
+        time = await _cluster_time(engine)
         try:
-            grant = {"ID": lease, "TTL": max(math.ceil(end - time), 1)}
-            await call("/v3/lease/grant", grant, retry_timeout=retry_timeout)
+            await call("/v3/lease/grant", {"ID": lease, "TTL": max(math.ceil(end - time), 1)})
         except Error as error:
             if "lease already exists" not in str(error):
                 raise
@@ -80,11 +48,9 @@ async def _write(
             await _revoke_overdue(engine, prefix, time)
 
 
-async def _cluster_time(engine: Engine, retry_timeout: float) -> float:
+async def _cluster_time(engine: Engine) -> float:
     sent = now()
-    response = await engine.transport.call(
-        "/v1/oracle/get", {"count": 1}, retry_timeout=retry_timeout
-    )
+    response = await engine.transport.call("/v1/oracle/get", {"count": 1})
     time = (int(response["first"]) >> 18) / 1000
     _offsets[engine] = time - sent
     return time

@@ -6,16 +6,21 @@ from collections.abc import Callable
 
 from .. import aio
 from .._batches import Batches
-from .._clock import sleep
+from .._clock import now, sleep
 from .._engine import Remote
+from .._isolation import Isolation
 from .._takes import Takes
-from .._tasks import RETRY_PAUSE, log
-from .._wire import Json
+from .._tasks import RETRY_PAUSE, log, wait_for
+from .._wire import Json, Seconds
 from ..errors import ClaimLost, Error, SessionLost
 
 TAKE_MAX = 128
 # For a consumer without a limit. A session can hold 16,384 jobs.
 HELD_MAX = 10_000
+# The time until a call is repeated that the cluster has refused, as for lack of a permission.
+REFUSAL_PAUSE = 10.0
+# Celery does not announce that a process of its pool is free.
+SLOT_POLL = 0.01
 
 
 class Prefetch(Remote):
@@ -23,6 +28,12 @@ class Prefetch(Remote):
 
     def __init__(self, client: aio.Client) -> None:
         super().__init__(client._link)
+        self.isolates = False
+        """Whether a job that may crash the process runs by itself."""
+        self.free_slots: Callable[[], int] | None = None
+        """If set, no more jobs are claimed than the consumer can start at once."""
+        self.undelivered: set[aio.Job] = set()
+        """The jobs that `free_slots` does not count yet. The consumer removes them."""
         self._client = client
         self._limit = HELD_MAX
         self._held: set[aio.Job] = set()
@@ -30,15 +41,14 @@ class Prefetch(Remote):
         self._acks = Batches(self._send_acks)
 
     async def run(self, queues: list[str], emit: Callable[[list[aio.Job]], None]) -> None:
-        """Emits jobs until it is cancelled, the session is lost or the cluster refuses."""
-        takes = Takes(map(self._client.queue, queues))
+        """Emits jobs until it is cancelled or the session is lost."""
+        takes = Takes(_PatientQueue(self._client._link, name) for name in queues)
+        take = Isolation(takes, takes.take, self._wait_idle).take if self.isolates else takes.take
         try:
             while True:
-                while (room := self._limit - len(self._held)) <= 0:
-                    self._has_room.clear()
-                    await self._has_room.wait()
+                room = await self._wait_for_room()
                 try:
-                    jobs = await takes.take(min(room, TAKE_MAX))
+                    jobs = await take(min(room, TAKE_MAX))
                 except Error as error:
                     if isinstance(error, SessionLost) or not self._engine.is_transient(error):
                         raise
@@ -46,6 +56,7 @@ class Prefetch(Remote):
                     await sleep(RETRY_PAUSE)
                     continue
                 self._held.update(jobs)
+                self.undelivered.update(jobs)
                 emit(jobs)
         finally:
             takes.close()
@@ -80,6 +91,26 @@ class Prefetch(Remote):
         for job in list(self._held):
             self.release(job)
 
+    async def _wait_for_room(self) -> int:
+        while True:
+            while (room := self._limit - len(self._held)) <= 0:
+                self._has_room.clear()
+                await self._has_room.wait()
+            if self.free_slots is None:
+                return room
+            # In this order, so that a job that is being delivered counts at least once.
+            undelivered = len(self.undelivered)
+            if (slots := self.free_slots() - undelivered) > 0:
+                return min(room, slots)
+            await sleep(SLOT_POLL)
+
+    async def _wait_idle(self, timeout: float) -> bool:
+        end = now() + timeout
+        while self._held and now() < end:
+            self._has_room.clear()
+            await wait_for(self._has_room, end - now())
+        return not self._held
+
     def _free(self, job: aio.Job) -> None:
         self._held.discard(job)
         self._has_room.set()
@@ -107,3 +138,25 @@ class Prefetch(Remote):
             log.warning("the rejection of %r was discarded: %s", job, lost)
         except Error as rejection:
             job._session.abandon(rejection)
+
+
+class _PatientQueue(aio.Queue):
+    """Seems empty while the cluster refuses it, so that the consumer's other queues go on."""
+
+    _refused_until = -math.inf
+
+    async def take(
+        self, count: int = 1, *, wait: Seconds | None = None, timeout: Seconds | None = None
+    ) -> list[aio.Job]:
+        while True:
+            if now() < self._refused_until:
+                if wait is not None:
+                    return []
+                await sleep(self._refused_until - now())
+            try:
+                return await super().take(count, wait=wait, timeout=timeout)
+            except Error as error:
+                if self._engine.is_transient(error) or self._engine.is_closed:
+                    raise
+                log.error("failed to claim tasks of the queue %r; retrying: %s", self.name, error)
+                self._refused_until = now() + REFUSAL_PAUSE

@@ -10,22 +10,26 @@ from kombu.transport import virtual
 
 from .. import aio
 from .._deadlines import deadline
-from ..errors import SessionLost, Unavailable
+from . import _main_loop
 from ._channel import Channel
 from ._inbox import Inbox
+from ._options import BROKER_OPTIONS, key_prefix, warn_of_unknown
 from ._urls import Address
 
 
 class Transport(virtual.Transport):
     """Stores each message as a job, which a worker holds for as long as its session lives.
 
-    `broker_transport_options` takes the options of `conclave.connect`, except secrets.
+    `broker_transport_options` takes the options of `conclave.connect`, except secrets, and
+    `global_keyprefix`.
     """
 
     Channel = Channel
     driver_type = driver_name = "conclave"
     can_parse_url = True
-    connection_errors = (*virtual.Transport.connection_errors, Unavailable, SessionLost)
+    connection_errors = (*virtual.Transport.connection_errors, *_main_loop.CONNECTION_ERRORS)
+    # Without this, kombu retries a publish only once, whatever its retry policy.
+    recoverable_connection_errors = (*connection_errors, *virtual.Transport.channel_errors)
     implements = virtual.Transport.implements.extend(
         asynchronous=True, exchange_type=frozenset(["direct", "topic", "fanout"])
     )
@@ -41,6 +45,7 @@ class Transport(virtual.Transport):
                 "`inspect stats` shows broker_transport_options: put a password in the URL, "
                 "and a token in token_file or CONCLAVE_AUTH_JWT_TOKEN"
             )
+        self.prefix = key_prefix(client.transport_options)
         self.address = address = Address.parse(client.alt or [client.hostname])
         address.user = client.userid = address.user or client.userid or ""
         address.password = client.password = address.password or client.password or ""
@@ -62,9 +67,11 @@ class Transport(virtual.Transport):
         return self.address.url(include_password)
 
     def establish_connection(self) -> Any:
-        self.conclave = self.address.client(self.client.transport_options)
-        timeout = self.client.connect_timeout
-        with deadline(timeout) if timeout else nullcontext():
+        options, timeout = self.client.transport_options, self.client.connect_timeout
+        warn_of_unknown("broker_transport_options", options, BROKER_OPTIONS)
+        self.conclave = self.address.client(options)
+        limit = deadline(timeout) if timeout else nullcontext()
+        with _main_loop.stoppable(), _main_loop.reconnecting(), limit:
             self.conclave._engine.block(self.conclave.session())
         return self
 

@@ -1,0 +1,41 @@
+"""Tells a worker's channel about its pool."""
+
+import logging
+from functools import partial
+from typing import Any
+
+from celery import bootsteps
+from celery.concurrency import prefork
+from celery.worker import state
+from celery.worker.consumer import tasks
+
+from ._consuming import ConsumingChannel
+
+
+class PoolLimits(bootsteps.StartStopStep):
+    """Runs on each new connection, before the worker consumes."""
+
+    requires = (tasks.Tasks,)
+
+    def start(self, consumer: Any) -> None:
+        if isinstance(channel := consumer.task_consumer.channel, ConsumingChannel):
+            # In the other pools, a task that crashes its process takes the worker with it.
+            channel.prefetch.isolates = not isinstance(consumer.pool, prefork.TaskPool)
+            if consumer.app.conf.get("worker_disable_prefetch"):
+                channel.prefetch.free_slots = partial(_free_slots, consumer)
+
+
+def _free_slots(consumer: Any) -> int:
+    """By Celery's rule for Redis. With autoscaling, the pool grows only once tasks wait."""
+    slots = getattr(consumer.controller, "max_concurrency", None) or consumer.pool.num_processes
+    return int(slots) - len(state.reserved_requests)
+
+
+def _is_true(record: logging.LogRecord) -> bool:
+    """Celery warns that it ignores `worker_disable_prefetch` on any broker but Redis."""
+    return "transport: conclave. Ignoring disable_prefetch" not in str(record.msg)
+
+
+def install(sender: Any, **_: object) -> None:
+    sender.app.steps["consumer"].add(PoolLimits)
+    tasks.logger.addFilter(_is_true)

@@ -1,0 +1,42 @@
+"""The transport options that are not the client's."""
+
+import functools
+from collections.abc import Mapping
+from typing import Any
+
+from celery.exceptions import ImproperlyConfigured
+
+from .._settings import Options
+from .._tasks import log
+
+KEY_PREFIX = "global_keyprefix"
+BACKEND_OPTIONS = frozenset([*Options.__annotations__, KEY_PREFIX])
+# kombu reads these itself, and adds those of a retry policy.
+BROKER_OPTIONS = BACKEND_OPTIONS | {
+    "callback",
+    "connect_retries_timeout",
+    "errback",
+    "interval_max",
+    "interval_start",
+    "interval_step",
+    "max_retries",
+    "on_revive",
+    "retry_errors",
+}
+
+
+def key_prefix(options: Mapping[str, Any]) -> str:
+    """Ends in a separator, by Celery's rule for results, so that one permission covers both."""
+    if not isinstance(prefix := options.get(KEY_PREFIX), str | None):
+        raise ImproperlyConfigured(f"{KEY_PREFIX} must be a str, not {type(prefix).__name__}")
+    return f"{prefix}_" if prefix and prefix[-1] not in ":_-." else prefix or ""
+
+
+def warn_of_unknown(setting: str, options: Mapping[str, Any], known: frozenset[str]) -> None:
+    for name in options.keys() - known:
+        _warn_once(setting, name)
+
+
+@functools.cache
+def _warn_once(setting: str, name: str) -> None:
+    log.warning("the option %r in %s has no effect on Conclave", name, setting)
