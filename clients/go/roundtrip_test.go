@@ -22,14 +22,11 @@ func (oneWay) MarshalJSON() ([]byte, error) { return []byte(`"one way"`), nil }
 
 func TestArgumentsThatWouldNotArriveAreRejected(t *testing.T) {
 	for want, err := range map[string]error{
-		"To has a string that is not UTF-8":     errOfJob(map[string][]*letter{"a": {{To: "é"[:1]}}}),
-		"an argument has a string that is not":  errOfJob(map[string]int{"\xff": 1}),
-		"struct { to string } has no exported":  errOfJob(struct{ to string }{"ann"}),
-		"errors.errorString has no exported":    errOfJob(map[string]any{"cause": errors.New("lost")}),
-		"big.Int has no exported field":         errOfJob(map[string]big.Int{"a": *big.NewInt(1)}),
-		"of type fmt.Stringer":                  errOfJob(struct{ V fmt.Stringer }{time.Second}),
-		"of type conclave_test.oneWay":          errOfJob(struct{ V oneWay }{}),
-		"embedded pointer to unexported struct": errOfJob(struct{ *letter }{&letter{}}),
+		"To has a string that is not UTF-8":    errOfJob(map[string][]*letter{"a": {{To: "é"[:1]}}}),
+		"an argument has a string that is not": errOfJob(map[string]int{"\xff": 1}),
+		"struct { to string } has no exported": errOfJob(struct{ to string }{"ann"}),
+		"errors.errorString has no exported":   errOfJob(map[string]any{"cause": errors.New("lost")}),
+		"big.Int has no exported field":        errOfJob(map[string]big.Int{"a": *big.NewInt(1)}),
 	} {
 		is(t, err, conclave.ErrInvalid)
 		contains(t, err, want)
@@ -48,6 +45,27 @@ func TestArgumentsThatArriveAreAccepted(t *testing.T) {
 	}{Sent: time.Now(), Sum: *big.NewInt(1), Address: netip.IPv6Loopback(), Bytes: []byte{0xff}, Skipped: "\xff"}))
 }
 
+// sentAs checks the JSON of the argument V, and that two jobs cause one warning.
+func sentAs[Args any](t *testing.T, args Args, want string) {
+	ctx, name := begin(t)
+	client, log := logging(t, shared.Config)
+	task := conclave.NewTask[Args, none]("t", name)
+	for range 2 {
+		must(task.Enqueue(ctx, client, args))(t)
+	}
+	equal(t, log.count("do not decode"), 1)
+	equal(t, string(must(task.Job(args))(t).Body), `{"task":"t","args":{"V":`+want+`}}`)
+}
+
+func TestArgumentsForAnotherTypeAreSentWithAWarning(t *testing.T) {
+	type amount struct{ *big.Int } // Its UnmarshalJSON panics.
+	type base struct{ V int }
+	t.Run("interface", func(t *testing.T) { sentAs(t, struct{ V fmt.Stringer }{time.Nanosecond}, `1`) })
+	t.Run("marshaler", func(t *testing.T) { sentAs(t, struct{ V oneWay }{}, `"one way"`) })
+	t.Run("embedded", func(t *testing.T) { sentAs(t, struct{ *base }{&base{2}}, `2`) })
+	t.Run("panic", func(t *testing.T) { sentAs(t, struct{ V amount }{amount{big.NewInt(3)}}, `3`) })
+}
+
 func TestFieldThatIsNotSentIsLoggedOnce(t *testing.T) {
 	ctx, name := begin(t)
 	type order struct {
@@ -63,4 +81,5 @@ func TestFieldThatIsNotSentIsLoggedOnce(t *testing.T) {
 		must(task.Enqueue(ctx, client, order{Item: "ink", count: 1}))(t)
 	}
 	equal(t, log.count("field=conclave_test.order.count"), 1)
+	equal(t, log.count("do not decode"), 0)
 }

@@ -22,8 +22,11 @@ type Task[Args, Result any] struct {
 	name, queue string
 	defaults    []JobOption
 	parameters  parameters
-	warning     *sync.Once // of a field that is not sent
+	once        *taskWarnings
 }
+
+// taskWarnings keeps a task from logging a flaw of its arguments for each job.
+type taskWarnings struct{ omission, decoding sync.Once }
 
 // JobOption changes the job of a [Task]. It may set any field but Body. The job starts with the task's
 // queue, empty headers and a KeepResult of an hour; a KeepResult of zero leaves that to the queue.
@@ -42,7 +45,7 @@ func NewTask[Args, Result any](name, queue string, defaults ...JobOption) Task[A
 		panic(fmt.Sprintf("conclave: the arguments of task %q must be a struct or a map, not %v", name, args))
 	}
 	return Task[Args, Result]{
-		name: name, queue: queue, defaults: slices.Clone(defaults), parameters: parametersOf(args), warning: new(sync.Once),
+		name: name, queue: queue, defaults: slices.Clone(defaults), parameters: parametersOf(args), once: new(taskWarnings),
 	}
 }
 
@@ -55,10 +58,10 @@ func (t Task[Args, Result]) Queue() string { return t.queue }
 // Job returns a job that runs the task, for [Queue.PutAll], [Job.Then], a [Schedule] or a guarded
 // queue. The options apply after the task's defaults. Nil args count as an empty JSON object.
 //
-// It fails with [ErrInvalid] if args would not survive JSON: they do not encode as an object, do not
-// decode into Args again, or hold invalid UTF-8 or a struct with data but no exported field. Unexported
-// fields of other structs are not sent. The first that has a value is logged, unless its tag is
-// `json:"-"`: here to [slog.Default], and by [Task.Enqueue] to [Config.Logger].
+// It fails with [ErrInvalid] if args would not survive JSON: they do not encode as an object, or hold
+// invalid UTF-8 or a struct with data but no exported field. Unexported fields of other structs are not
+// sent. The first that has a value is logged, unless its tag is `json:"-"`: here to [slog.Default], and
+// by [Task.Enqueue] to [Config.Logger]. So are a task's first args if they do not decode into Args again.
 func (t Task[Args, Result]) Job(args Args, options ...JobOption) (NewJob, error) {
 	return t.job(slog.Default(), args, options)
 }
@@ -83,7 +86,7 @@ func (t Task[Args, Result]) job(log *slog.Logger, args Args, options []JobOption
 	return job, nil
 }
 
-// encode returns the body of a job, if a worker would get the same arguments from it.
+// encode returns the body of a job, unless that would lose data.
 func (t Task[Args, Result]) encode(log *slog.Logger, args Args) ([]byte, error) {
 	if t.name == "" {
 		return nil, errors.New("the task is not from NewTask")
@@ -95,14 +98,24 @@ func (t Task[Args, Result]) encode(log *slog.Logger, args Args) ([]byte, error) 
 	var found inspection
 	if err := found.visit(reflect.ValueOf(&args), "an argument", 0); err != nil {
 		return nil, err
-	} else if err := t.parameters.decode(encoded, new(Args)); err != nil {
-		return nil, fmt.Errorf("a worker could not decode them: %w", err)
 	} else if found.omitted != "" {
-		t.warning.Do(func() {
+		t.once.omission.Do(func() {
 			log.Warn(`conclave: a field of a task's arguments is not sent; export it, or tag it json:"-"`, "task", t.name, "field", found.omitted)
 		})
 	}
+	t.once.decoding.Do(func() { t.tryDecoding(log, encoded) })
 	return encodeTask(t.name, encoded)
+}
+
+// tryDecoding only logs a failure, since the worker may have another type or language.
+func (t Task[Args, Result]) tryDecoding(log *slog.Logger, encoded []byte) {
+	err, crashed := contain(func() error { return t.parameters.decode(encoded, new(Args)) })
+	if crashed != nil {
+		err = errors.New("an unmarshaler did not return" + crashed.place)
+	}
+	if err != nil {
+		log.Warn("conclave: a task's arguments do not decode into their own type; its workers need another", "task", t.name, "error", err)
+	}
 }
 
 // Enqueue puts the job that [Task.Job] returns, with the guarantees of [Queue.Put], and returns its
