@@ -64,7 +64,7 @@ final class Transport {
   private final AtomicReference<Route> route = new AtomicReference<>();
   private final Map<Kind, Semaphore> turns = new EnumMap<>(Kind.class);
   private final AtomicInteger waiting = new AtomicInteger();
-  private volatile long heard;
+  private volatile long heard, succeeded = -Time.FOREVER;
   private volatile String failure;
 
   Transport(Settings settings) {
@@ -118,9 +118,9 @@ final class Transport {
     return Objects.requireNonNullElse(failure, servers.get(route().server) + ": no response");
   }
 
-  /** Whether the last attempt that has ended got no response. */
+  /** Whether attempts have only failed for a while. A single late response is no outage. */
   boolean isFailing() {
-    return failure != null;
+    return failure != null && Time.now() - succeeded >= 2 * ATTEMPT_TIMEOUT;
   }
 
   UnavailableException overdue(boolean mayHaveApplied) {
@@ -254,6 +254,7 @@ final class Transport {
     try {
       JsonNode response = exchange(to, "/v1/" + method, Wire.encode(body), limit, end, lines);
       failure = null;
+      succeeded = Time.now();
       return response;
     } catch (UnavailableException e) {
       if (!e.is("INTERRUPTED")) {

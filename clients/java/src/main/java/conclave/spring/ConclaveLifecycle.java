@@ -80,6 +80,12 @@ public final class ConclaveLifecycle implements SmartLifecycle {
     return running != null;
   }
 
+  /** It starts after the application's other beans, and stops before them. */
+  @Override
+  public int getPhase() {
+    return DEFAULT_PHASE;
+  }
+
   private void perform(Step step, Loop loop) {
     try {
       step.run();
