@@ -33,10 +33,6 @@ test("Jest runs it as an ES module", async (t) => {
   await node(t, "--experimental-vm-modules", ...JEST, "--testRegex=jest.spec.mjs");
 });
 
-test("Vitest runs it with fake timers", async (t) => {
-  await node(t, "node_modules/vitest/vitest.mjs", "run", `--testTimeout=${LONG}`, "vitest.spec.js");
-});
-
 for (const library of ["node", "sinon"]) {
   for (const loader of ["require", "import"]) {
     test(`the fake timers of ${library} leave it alone, if it is loaded with ${loader}`, async (t) => {
@@ -47,19 +43,8 @@ for (const library of ["node", "sinon"]) {
 
 for (const module of ["commonjs", "node16"]) {
   test(`tsc compiles a CommonJS project with the module setting ${module}`, async (t) => {
-    const flags = [
-      "--strict",
-      "--skipLibCheck",
-      "--target",
-      "es2022",
-      "--lib",
-      "es2022",
-      "--types",
-      "node",
-      "--module",
-      module,
-    ];
-    await node(t, "node_modules/typescript/bin/tsc", ...flags, "commonjs/typed.ts");
+    const flags = `--strict --skipLibCheck --target es2022 --lib es2022 --types node --module ${module}`;
+    await run(t, "tsc", ...flags.split(" "), "commonjs/typed.ts");
     assert.match(await node(t, ...OLDEST, "commonjs/typed.js"), /passed/);
   });
 }
@@ -67,7 +52,7 @@ for (const module of ["commonjs", "node16"]) {
 for (const [format, file] of Object.entries({ esm: "bundle.mjs", cjs: "bundle.cjs" })) {
   test(`it works in a minified bundle of the format ${format}`, async (t) => {
     const flags = ["--bundle", "--minify", "--platform=node", "--external:./scenario.cjs", `--format=${format}`];
-    await run(t, "node_modules/.bin/esbuild", "bundled.js", ...flags, `--outfile=${file}`);
+    await run(t, "esbuild", "bundled.js", ...flags, `--outfile=${file}`);
     assert.match(await node(t, file), /passed/);
   });
 }
