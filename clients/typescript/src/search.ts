@@ -82,11 +82,8 @@ export class Search {
       numbers.push(...jobs.filter((it) => it.status !== "DONE" && !it.cancelled).map((it) => it.number));
     }
     if (numbers.length > PER_CALL) numbers = await this.#ranked(numbers);
-    const { dead_only } = this.#conditions;
-    // The flag is ignored until an upgrade has finished, and a cancel would then stop a redriven job that runs.
-    const method = dead_only ? "delete" : "cancel";
     let count = 0;
-    for (const part of parts(numbers)) count += (await this.#write(method, { numbers: part, dead_only })).length;
+    for (const part of parts(numbers)) count += (await this.#remove(part)).length;
     return count;
   }
 
@@ -127,6 +124,12 @@ export class Search {
       jobs.push(...part.map((number, index) => ({ number, rank: BigInt(ranks[index]) })));
     }
     return jobs.sort((a, b) => Number(a.rank - b.rank)).map((it) => it.number);
+  }
+
+  #remove(numbers: string[]): Promise<string[]> {
+    if (!this.#conditions.dead_only) return this.#write("cancel", { numbers });
+    // The flag works only after an upgrade has finished. Without it, a cancel would stop a redriven job that runs.
+    return withOptional({ dead_only: true }, (fields) => this.#write("delete", { numbers, ...fields }));
   }
 
   /** Returns the jobs that were changed. */

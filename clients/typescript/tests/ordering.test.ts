@@ -153,10 +153,10 @@ test("a redrive and a cancel of dead jobs spare a job that was redriven after th
   assert.equal(paths.at(-1), "/v1/queue/delete");
 });
 
-test("a redrive and `unordered: false` work with a member that lacks their fields", async (t) => {
+test("a redrive, a cancel of dead jobs and `unordered: false` work with a member that lacks their fields", async (t) => {
   const unknown = { code: 3, reason: "INVALID_ARGUMENT", message: "invalid request: unrecognized field name 'x'" };
   const endpoints = await proxy(t, cluster.endpoint, (path, body) =>
-    /reschedule.*dead_only|unordered/.test(path + body) ? unknown : undefined,
+    /(reschedule|delete).*dead_only|unordered/.test(path + body) ? unknown : undefined,
   );
   const queue = cluster.connect(t, { endpoints }).queue("lacking");
   await queue.setOrdering({ fair: true, unordered: false });
@@ -164,6 +164,8 @@ test("a redrive and `unordered: false` work with a member that lacks their field
   await queue.put("");
   await bury(queue, 1);
   assert.equal((await queue.redriveMatching({ dead: true })).count, 1);
+  await bury(queue, 1);
+  assert.equal(await queue.cancelMatching({ dead: true }), 1);
 });
 
 test("an ordering changes only what it names, and an unordered group passes a delayed job", async (t) => {
