@@ -1,7 +1,7 @@
 // Checks for callers without a type checker. JSON would drop many wrong values, or turn them into null.
 
 import { types } from "node:util";
-import { invalid } from "./errors.js";
+import { invalid, safely } from "./errors.js";
 
 /** Such as `Object`, `Map` or `Promise`. Unlike `instanceof`, it works in Jest's sandbox, which has its own classes. */
 export function kindOf(value: unknown): string {
@@ -9,15 +9,22 @@ export function kindOf(value: unknown): string {
 }
 
 export function requireObject(name: string, value: unknown): void {
-  if (kindOf(value) !== "Object") throw invalid(`${name} must be an object, but is of type ${kindOf(value)}`);
+  if (kindOf(value) === "Object" || types.isModuleNamespaceObject(value)) return;
+  throw invalid(`${name} must be an object, but is of type ${kindOf(value)}`);
 }
 
 export function requireArray(name: string, value: unknown): void {
   if (!Array.isArray(value)) throw invalid(`${name} must be an array, but is of type ${kindOf(value)}`);
 }
 
+/** Also accepts what JSON sends as a string, such as a `Date` or a database's ID. */
 export function requireString(name: string, value: unknown): void {
-  if (typeof value !== "string") throw invalid(`${name} must be a string, but is of type ${kindOf(value)}`);
+  if (typeof value === "string" || safely(() => JSON.stringify(value).startsWith('"'))) return;
+  throw invalid(`${name} must be a string, but is of type ${kindOf(value)}`);
+}
+
+export function requireBoolean(name: string, value: unknown): void {
+  if (typeof value !== "boolean") throw invalid(`${name} must be a boolean, but is of type ${kindOf(value)}`);
 }
 
 /** Calling a generator would run none of its code, and still look like a success. */
@@ -26,20 +33,24 @@ export function requireFunction(name: string, value: unknown): void {
   throw invalid(`${name} must be a function, but is of type ${kindOf(value)}`);
 }
 
-/** `null` counts as absent. */
-export function checkOptional(name: string, value: unknown, type: "string" | "boolean"): void {
-  if (value === undefined || value === null || typeof value === type) return;
-  throw invalid(`${name} must be a ${type}, but is of type ${kindOf(value)}`);
-}
-
-/** Returns the options, unless another argument is in their place, such as a number, a promise or a bare signal. */
+/**
+ * Returns the options, unless another argument is in their place, such as a number, a promise or a bare signal.
+ * A falsy value, as from `delayMs && { delayMs }`, counts as none.
+ */
 export function checkOptions<T extends object>(options: T): T {
-  requireObject("the options", options);
+  if (!options) return {} as T;
   const { signal } = options as { signal?: AbortSignal };
-  if (signal && typeof signal.addEventListener !== "function") {
+  // An `AbortController` serves as options too.
+  if (!signal) requireObject("the options", options);
+  else if (typeof signal.addEventListener !== "function") {
     throw invalid(`signal must be an AbortSignal, but is of type ${kindOf(signal)}`);
   }
   return options;
+}
+
+/** For a call that gives something up, which a stray argument, such as a listener's event, must not prevent. */
+export function ignoreStray<T extends object>(options: T): T {
+  return kindOf(options) === "Object" || (options as { signal?: unknown })?.signal ? options : ({} as T);
 }
 
 /** For a call that has no other option. */

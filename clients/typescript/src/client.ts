@@ -65,10 +65,11 @@ export class Client implements AsyncDisposable {
   async tryLock(names: LockNames, second: LockOptions | Callback<Lock, unknown>, third?: Callback<Lock, unknown>) {
     const [options, callback] = lockArguments<LockOptions, Lock>(second, third);
     if (!callback) throw invalid("tryLock needs a callback");
-    const lock = await acquire(this.#engine, names, { ...options, waitMs: options.waitMs ?? 0 }).catch((error) =>
+    const { signal, waitMs = 0 } = options;
+    const lock = await acquire(this.#engine, names, { ...options, signal, waitMs }).catch((error) =>
       error instanceof WaitTimeout ? null : Promise.reject(error),
     );
-    await lock?.hold(callback, options.signal);
+    await lock?.hold(callback, signal);
     return lock !== null;
   }
 
@@ -121,8 +122,9 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Ends all calls, and gives up all locks and claims. A job whose handler still runs loses an attempt, but
-   * none that has not started. Every call resolves after the cleanup, and within 5 seconds even without a server.
+   * Ends all calls, and gives up all locks and claims. Every call resolves after the cleanup, and within 5 seconds
+   * even without a server. A job whose handler still runs loses an attempt. One that has not started does so only
+   * if no server takes it back within 4 seconds; `Worker.stop` can wait longer.
    */
   close(): Promise<void> {
     return this.#engine.close();
@@ -141,8 +143,8 @@ export class Client implements AsyncDisposable {
 /** A misplaced argument must not be ignored: the lock would be taken in another way, or never be released. */
 function lockArguments<O extends object, L>(second: unknown, third: unknown): [O, Callback<L, unknown> | undefined] {
   const isShort = typeof second === "function";
-  if (isShort && third !== undefined) throw invalid("the options must come before the callback");
-  const [options, callback] = isShort ? [{}, second] : [second ?? {}, third];
-  if (callback !== undefined) requireFunction("the callback", callback);
+  if (isShort && third) throw invalid("the options must come before the callback");
+  const [options, callback] = isShort ? [{}, second] : [second, third];
+  if (callback) requireFunction("the callback", callback);
   return [checkOptions(options as O), callback as Callback<L, unknown> | undefined];
 }

@@ -1,4 +1,5 @@
 import { MessageChannel, type MessagePort } from "node:worker_threads";
+import { now } from "./clock.js";
 import { detached } from "./context.js";
 import { ConclaveError, describe, hasReason, SessionLost, Unavailable } from "./errors.js";
 import { Renewer } from "./renewer.js";
@@ -17,7 +18,9 @@ export interface CallOptions {
   signal?: AbortSignal;
 }
 
-const CLOSE_TIMEOUT = 2000;
+// A close takes less than 5 s. Most of that is for giving things back, which must outlast an attempt at a hung member.
+const [GIVE_BACK_TIMEOUT, CLOSE_TIMEOUT] = [4000, 4500];
+const END_SESSION_TIMEOUT = 2000;
 /** How long a stop without a timeout of its own waits for the cluster to take back what is not in use. */
 export const STOP_TIMEOUT = 5000;
 const TRANSIENT = ["CANCELLED", "NO_SPACE", "PLACE_LOST", "UPGRADE_UNFINISHED"];
@@ -50,7 +53,8 @@ export class Engine {
   constructor(options: ConnectOptions) {
     this.transport = new Transport(resolve(options));
     this.#keepAlive = new MessageChannel().port1;
-    const logger = options.logger || console;
+    // `false` logs nothing, but another value without `warn` is a mistake that must not hide failures.
+    const logger = options.logger && !options.logger.warn ? console : (options.logger ?? console);
     this.logger = {
       async warn(message, ...error) {
         try {
@@ -159,13 +163,14 @@ export class Engine {
   }
 
   async #giveUp(session: Session): Promise<void> {
+    const end = now() + CLOSE_TIMEOUT;
     // Ending the session would cost the jobs of a take in flight an attempt.
     const withdrawn = Promise.allSettled(this.takers).then(() => Promise.allSettled(session.cleanups));
-    await settles(withdrawn, CLOSE_TIMEOUT);
+    await settles(withdrawn, GIVE_BACK_TIMEOUT);
     session.end({ reason: "session_closed", detail: "" });
-    const body = { session_id: session.id };
+    const [body, limit] = [{ session_id: session.id }, Math.min(end - now(), END_SESSION_TIMEOUT)];
     // If this fails, the session expires.
-    await scoped([], CLOSE_TIMEOUT, (it) => this.transport.call("/v1/session/close", body, it)).catch(() => {});
+    await scoped([], limit, (it) => this.transport.call("/v1/session/close", body, it)).catch(() => {});
   }
 
   #sharedOpening(): Promise<Session> {

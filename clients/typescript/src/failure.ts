@@ -1,7 +1,7 @@
 // The text with which a failed attempt is recorded.
 
 import { StringDecoder } from "node:string_decoder";
-import { describe, safely } from "./errors.js";
+import { describe, Permanent, safely } from "./errors.js";
 
 // What the cluster keeps.
 const BYTES_MAX = 1024;
@@ -13,13 +13,15 @@ const AT = "  at ";
 /** The error, where it was thrown, and likewise its first two causes and the last. Never throws. */
 export function describeFailure(error: unknown): string {
   const causes = causesOf(error);
-  const lines = [{ prefix: "", text: summary([error, ...causes.slice(0, 3)]) }, ...places(error, FRAMES_MAX)];
+  const lines = [{ prefix: "", text: summary([error, ...causes.slice(0, 3)]) }];
+  // Programs compare the text that a handler has chosen.
+  if (causes.length > 0 || !(error instanceof Permanent)) lines.push(...places(error, FRAMES_MAX));
   for (const cause of [...causes.slice(0, 2), ...causes.slice(2).slice(-1)]) {
     lines.push({ prefix: "caused by: ", text: describe(cause) }, ...places(cause, 1));
   }
   // The conversion also replaces unpaired surrogates, which the server rejects.
   const texts = lines.map(({ text }) => Buffer.from(text.slice(0, BYTES_MAX)));
-  const room = lines.reduce((left, { prefix }) => left - prefix.length - 1, BYTES_MAX);
+  const room = BYTES_MAX - lines.map((it) => it.prefix).join("\n").length;
   const share = fairShare(texts, room);
   return lines.map(({ prefix }, index) => prefix + (prefix === AT ? tail : head)(texts[index], share)).join("\n");
 }
@@ -49,10 +51,15 @@ function causesOf(error: unknown): unknown[] {
   const chain = new Set([error]);
   // The loop also visits what it adds, and a set ends a cycle.
   for (const link of chain as Set<Partial<AggregateError>>) {
-    const cause = safely(() => (link.name === "AggregateError" && link.errors?.[0]) || link.cause);
+    const cause = safely(() => (isAggregate(link) && link.errors?.[0]) || link.cause);
     if (cause && chain.size < DEPTH_MAX) chain.add(cause);
   }
   return [...chain].slice(1);
+}
+
+/** In Jest's sandbox, only the name reveals one that Node.js has thrown. */
+function isAggregate(error: Partial<Error>): boolean {
+  return error instanceof AggregateError || error.name === "AggregateError";
 }
 
 /** For listings that show one line, which names the causes too: an error of `fetch` says nothing without them. */

@@ -2,7 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
-import { onlySignal } from "./arguments.js";
+import { ignoreStray, onlySignal } from "./arguments.js";
 import { Context } from "./context.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { hasReason, LockLost, type Loss, SessionLost } from "./errors.js";
@@ -89,7 +89,7 @@ export abstract class Grant implements AsyncDisposable {
    * lost, or if its session is lost before the cluster confirms the release.
    */
   async release(options: CallOptions = {}): Promise<void> {
-    const signal = onlySignal(options);
+    const signal = onlySignal(ignoreStray(options));
     const [releasing, { engine }] = [this.#startRelease(), this.#granted];
     if (engine.closed.aborted) return engine.busy(() => releasing);
     return engine.run(signal, Infinity, (it) => abortable(releasing, signal && it));

@@ -8,7 +8,7 @@ import { encodeJobs, type NewJob } from "./new-job.js";
 import type { Session } from "./session.js";
 import { pause } from "./signals.js";
 import { currentTrace, sendTraced, type Trace, traceOf } from "./tracing.js";
-import { type Data, encode, encodeGuard, type Guard, isData, millis } from "./wire.js";
+import { type Data, encode, encodeGuard, type Guard, millis } from "./wire.js";
 
 /** What had become of a batch's jobs when it stopped holding a job. */
 export interface BatchOutcome {
@@ -232,8 +232,7 @@ export class ClaimedJob implements Job {
   }
 
   #result(result: Data | undefined): Result {
-    // `encode` rejects other values.
-    const bytes = isData(result) ? Buffer.byteLength(result) : 0;
+    const bytes = typeof result === "string" ? Buffer.byteLength(result) : (result?.byteLength ?? 0);
     if (bytes > RESULT_BYTES_MAX) {
       this.#runner.engine.logger.warn(
         `the result of ${this} was dropped: it has ${bytes} bytes, and the limit is 64 KiB`,

@@ -2,14 +2,11 @@
 // the text of a number, so such numbers pass through strings with a random prefix, which no data can predict.
 
 import { randomUUID } from "node:crypto";
+import { isDeepStrictEqual, types } from "node:util";
 import { kindOf } from "./arguments.js";
 
 // Strings are matched too, so that the digits in them are skipped.
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
-const KEPT = new Set(["Undefined", "Null", "Boolean", "Number", "BigInt", "String", "Array", "Object"]);
-
-/** Sees each member of an object or array, after its `toJSON`. */
-type Check = (holder: Record<string, unknown>, key: string, value: unknown) => void;
 
 /** Like `JSON.parse`, but an integer literal beyond `Number.MAX_SAFE_INTEGER` becomes a `bigint`. */
 export function parseJson(text: string): ReturnType<JSON["parse"]> {
@@ -29,29 +26,42 @@ export function parseJson(text: string): ReturnType<JSON["parse"]> {
  * Like `JSON.stringify`, but a `bigint` becomes an integer literal. A `number` beyond the safe integers gets
  * an exponent, so that it remains a float. A value that JSON omits, such as `undefined`, gives empty text.
  */
-export function stringifyJson(value: unknown, check?: Check): string {
+export function stringifyJson(value: unknown): string {
   let prefix = "";
   const mark = (literal: string): string => {
     prefix ||= randomUUID();
     return prefix + literal;
   };
-  const text: string | undefined = JSON.stringify(value, function (key, it) {
-    check?.(this, key, it);
+  const text: string | undefined = JSON.stringify(value, (_, it) => {
     if (typeof it === "bigint") return mark(String(it));
     return Number.isInteger(it) && !Number.isSafeInteger(it) ? mark(it.toExponential()) : it;
   });
   return prefix ? text.replace(new RegExp(`"${prefix}([^"]*)"`, "g"), "$1") : (text ?? "");
 }
 
-/** Rejects a value of which JSON would keep nothing, or too little to restore it. */
-export const rejectLossy: Check = (holder, key, value) => {
-  const kind = kindOf(value);
-  const isLost =
-    (kind === "Number" && !Number.isFinite(Number(value))) ||
-    (kind === "Undefined" && Array.isArray(holder)) ||
-    (kind === "Null" && kindOf(holder[key]) === "Date") ||
-    !KEPT.has(kind);
-  if (!isLost) return;
-  const what = typeof value === "number" ? value : `a value of type ${kindOf(holder[key])}`;
-  throw new TypeError(`JSON cannot represent ${what} at ${JSON.stringify(key)}`);
-};
+/**
+ * Throws if a part of `sent` has arrived in `received` without its content: `NaN` as `null`, or a `Map` as `{}`.
+ * A part that the receiver has restored or left out is no loss.
+ */
+export function rejectLosses(sent: unknown, received: unknown, path: string): void {
+  if (isLost(sent, received)) {
+    const what = typeof sent === "number" ? sent : `a value of type ${kindOf(sent)}`;
+    throw new TypeError(`JSON cannot represent ${what} at ${path}`);
+  }
+  if (!isTraversed(sent) || !isTraversed(received) || ArrayBuffer.isView(sent)) return;
+  for (const key of Object.keys(sent)) rejectLosses(sent[key], received[key], `${path}.${key}`);
+}
+
+function isLost(sent: unknown, received: unknown): boolean {
+  if (received === undefined) return false;
+  // A conversion turns null into zero.
+  if (typeof sent === "number" || types.isDate(sent)) return !Number.isFinite(Number(sent)) && Number(received) === 0;
+  if (!isTraversed(sent) || ["Object", "Array"].includes(kindOf(sent))) return false;
+  if (ArrayBuffer.isView(sent)) return kindOf(received) === "Object";
+  return Object.keys(sent).length === 0 && !isDeepStrictEqual(sent, received);
+}
+
+/** Whether JSON writes it member by member. */
+function isTraversed(value: unknown): value is Record<string, unknown> {
+  return typeof value === "object" && value !== null && !("toJSON" in value && typeof value.toJSON === "function");
+}

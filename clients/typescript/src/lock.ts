@@ -1,4 +1,4 @@
-import { checkOptional, checkOptions, onlySignal, rejectUnknown, requireString } from "./arguments.js";
+import { checkOptions, onlySignal, rejectUnknown, requireString } from "./arguments.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid, WaitTimeout } from "./errors.js";
 import { contend, Grant, type WaitOptions } from "./grant.js";
@@ -42,8 +42,9 @@ export async function acquire(
   options: LockOptions & { ifAvailable?: boolean },
 ): Promise<Lock | null> {
   const { signal, ifAvailable, waitMs, lockDelayMs, owner: given, ...more } = checkOptions(options);
-  checkOptional("ifAvailable", ifAvailable, "boolean");
-  checkOptional("the owner", given, "string");
+  // The text "false" must not run the callback without the lock.
+  if (ifAvailable && !/^(true|1)$/.test(String(ifAvailable))) throw invalid("ifAvailable must be a boolean");
+  requireString("the owner", given ?? "");
   const owner = given || undefined;
   const mode = knownMode(more);
   const list = typeof names === "string" ? [names] : names;

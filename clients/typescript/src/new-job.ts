@@ -1,5 +1,4 @@
-import { types } from "node:util";
-import { checkOptional, rejectUnknown, requireArray, requireObject, requireString } from "./arguments.js";
+import { rejectUnknown, requireArray, requireBoolean, requireObject, requireString } from "./arguments.js";
 import { invalid } from "./errors.js";
 import { type Data, encode, millis } from "./wire.js";
 
@@ -63,13 +62,13 @@ export function encodeOptions(options: JobOptions): object {
   const { attempts, attemptTimeoutMs, keepResultMs, batch, after, evenIfFailed, ...unknown } = more;
   rejectUnknown(unknown);
   if (headers !== undefined && headers !== null) checkHeaders(headers);
-  if (due !== undefined && due !== null && !types.isDate(due)) throw invalid("due must be a Date");
-  if (after !== undefined && after !== null) requireArray("after", after);
-  checkOptional("group", group, "string");
-  checkOptional("key", key, "string");
-  checkOptional("batch", batch, "string");
-  checkOptional("replace", replace, "boolean");
-  checkOptional("evenIfFailed", evenIfFailed, "boolean");
+  if (due !== undefined && due !== null && typeof due.getTime !== "function") throw invalid("due must be a Date");
+  requireArray("after", after ?? []);
+  requireString("group", group ?? "");
+  requireString("key", key ?? "");
+  requireString("batch", batch ?? "");
+  requireBoolean("replace", replace ?? false);
+  requireBoolean("evenIfFailed", evenIfFailed ?? false);
   // JSON would turn NaN into null, which counts as omitted.
   if (![priority ?? 0, attempts ?? 0].every(Number.isInteger)) throw invalid("priority and attempts must be integers");
   // The server would take zero for the queue's setting.

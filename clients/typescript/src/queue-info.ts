@@ -1,6 +1,6 @@
 // The settings and the statistics of a queue.
 
-import { checkOptional, rejectUnknown, requireObject } from "./arguments.js";
+import { rejectUnknown, requireBoolean, requireObject } from "./arguments.js";
 import { invalid } from "./errors.js";
 import { millis } from "./wire.js";
 
@@ -96,13 +96,13 @@ const FIELDS: Record<Exclude<keyof QueueSettings, "unordered">, [Part, string, "
 export function encodeSettings(settings: Partial<QueueSettings>): WireSettings {
   requireObject("the settings", settings);
   const { unordered, ...others }: Record<string, unknown> = settings;
-  checkOptional("unordered", unordered, "boolean");
+  requireBoolean("unordered", unordered ?? false);
   const encoded: WireSettings = { unordered: settings.unordered ?? undefined };
   for (const [name, [part, field, type]] of Object.entries(FIELDS)) {
     const value = others[name];
     delete others[name];
     if (value === undefined) continue;
-    if (type === "flag") checkOptional(name, value, "boolean");
+    if (type === "flag") requireBoolean(name, value ?? false);
     if (type === "count" && !(Number.isSafeInteger(value) && Number(value) >= 0)) {
       throw invalid(`${name} must be an integer of at least zero`);
     }

@@ -1,6 +1,6 @@
 import { hostname } from "node:os";
 import { URL } from "node:url";
-import { checkOptional, kindOf, rejectUnknown, requireArray, requireFunction, requireString } from "./arguments.js";
+import { kindOf, rejectUnknown, requireArray, requireString } from "./arguments.js";
 import { invalid } from "./errors.js";
 import { head } from "./failure.js";
 
@@ -45,25 +45,24 @@ export function resolve(options: ConnectOptions): Settings {
   if (kindOf(options) !== "Object") {
     throw invalid('connect takes an object of options, such as { endpoints: "HOST:PORT" }');
   }
-  for (const it of TEXTS) checkOptional(it, options[it], "string");
-  const login = options.user ?? variable("USER");
+  for (const it of TEXTS) requireString(it, options[it] || "");
+  const login = (options.user ?? variable("USER")) || "";
   const {
     endpoints = variable("ENDPOINTS") || "127.0.0.1:2379",
     ttlMs = 30_000,
     timeoutMs = 15_000,
     name,
-    user: _,
+    user: _user,
     password = login.split(":").slice(1).join(":") || variable("PASSWORD"),
     token = options.user || options.tokenFile ? "" : variable("AUTH_JWT_TOKEN"),
     tokenFile = options.user || options.token ? "" : variable("AUTH_JWT_TOKEN_FILE"),
     cacert = variable("CACERT"),
     cert = variable("CERT"),
     key = variable("KEY"),
-    logger,
+    logger: _logger,
     ...unknown
   } = options;
   rejectUnknown(unknown);
-  if (logger) requireFunction("logger.warn", logger.warn);
   // Ignoring it would give this client other locks than the CLI next to it.
   if (variable("NAMESPACE")) throw invalid("CONCLAVE_NAMESPACE is not supported; unset it and use full names");
   if (!(ttlMs >= 500 && ttlMs <= 86_400_000)) throw invalid("ttlMs must be between 500 ms and 24 h");
@@ -82,7 +81,7 @@ export function resolve(options: ConnectOptions): Settings {
     name: name || defaultName(),
     user,
     password,
-    token: token ?? "",
+    token: token || "",
     tokenFile,
     cacert,
     cert,

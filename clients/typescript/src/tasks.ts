@@ -4,7 +4,7 @@ import type { Client } from "./client.js";
 import { describe, invalid, Permanent } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
 import type { Job } from "./job.js";
-import { parseJson, rejectLossy, stringifyJson } from "./json.js";
+import { parseJson, rejectLosses, stringifyJson } from "./json.js";
 import { encodeOptions, type JobOptions, type NewJob } from "./new-job.js";
 import type { PutOptions, Queue } from "./queue.js";
 import type { Handler } from "./worker.js";
@@ -49,14 +49,14 @@ export class Task<A extends object, R = unknown> {
   }
 
   /**
-   * The job for `putJobs`, `complete` or `schedule`. Throws if a worker would reject the arguments, or if JSON would
-   * lose one, such as a `Map` or `NaN`. `parse` gets a value with `toJSON`, such as a `Date`, in that form.
+   * The job for `putJobs`, `complete` or `schedule`. Throws if a worker would reject the arguments, or get one without
+   * its content, such as a `Map` or `NaN`. `parse` gets a value with `toJSON`, such as a `Date`, in that form.
    */
   job(args: A, options: JobOptions = {}): NewJob {
     encodeOptions(checkOptions(options));
     try {
-      const body = stringifyJson({ task: this.name, args }, rejectLossy);
-      this.#check(decodeCall(body).args);
+      const body = stringifyJson({ task: this.name, args });
+      rejectLosses(args, this.#check(decodeCall(body).args), "args");
       return { ...this.#defaults, ...options, queue: this.queue, body };
     } catch (error) {
       throw invalid(this.#misfit(error));

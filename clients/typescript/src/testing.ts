@@ -4,7 +4,7 @@
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
 import type { Socket } from "node:net";
-import { checkOptional, checkOptions, rejectUnknown } from "./arguments.js";
+import { checkOptions, rejectUnknown, requireBoolean } from "./arguments.js";
 import { type Client, connect } from "./client.js";
 import { invalid } from "./errors.js";
 import type { ConnectOptions } from "./settings.js";
@@ -50,7 +50,7 @@ export class Cluster implements AsyncDisposable {
   static async start(options: ClusterOptions = {}): Promise<Cluster> {
     const { nodes = 1, tls, binary = process.env.CONCLAVE_BINARY || "conclave", env, ...more } = checkOptions(options);
     rejectUnknown(more);
-    checkOptional("tls", tls, "boolean");
+    requireBoolean("tls", tls ?? false);
     if (![1, 2, 3, 4, 5].includes(nodes)) throw invalid("a cluster has 1 to 5 nodes");
     for (let attempts = 1; ; attempts++) {
       // The other ports derive from the first, so the system cannot choose them.

@@ -90,7 +90,8 @@ export function decodeRejection(url: string, status: number, text: string): Conc
 }
 
 export function encode(data: Data): string {
-  if (isData(data)) return Buffer.from(data).toString("base64");
+  const isBytes = types.isInt8Array(data) || types.isUint8ClampedArray(data);
+  if (isBytes || isData(data)) return Buffer.from(data).toString("base64");
   throw invalid(`expected a string or a Uint8Array, but got a value of type ${kindOf(data)}`);
 }
 
@@ -98,9 +99,9 @@ export function isData(value: unknown): value is Data {
   return typeof value === "string" || types.isUint8Array(value);
 }
 
-/** Digits and safe integers are accepted too, since a job's number often passes through JSON or a URL. */
+/** Anything that converts to digits is accepted too, since a job's number often passes through JSON or a URL. */
 export function encodeNumber(number: bigint): string {
-  const isExact = typeof number === "bigint" || typeof number === "string" || Number.isSafeInteger(number);
+  const isExact = typeof number !== "number" || Number.isSafeInteger(number);
   if (isExact && /^\d+$/.test(String(number))) return String(number);
   throw invalid("the number of a job must be a bigint of at least zero");
 }

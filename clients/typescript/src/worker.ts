@@ -1,4 +1,4 @@
-import { checkOptions, rejectUnknown, requireFunction } from "./arguments.js";
+import { checkOptions, ignoreStray, rejectUnknown, requireFunction } from "./arguments.js";
 import { Batcher } from "./batcher.js";
 import { Claims } from "./claims.js";
 import { now } from "./clock.js";
@@ -85,7 +85,9 @@ export class Worker implements AsyncDisposable {
    * given back when its handler ends. Without a timeout, it waits 5 seconds for a server to take back the others.
    */
   async stop(options: { timeoutMs?: number } = {}): Promise<void> {
-    const { timeoutMs, ...unknown } = checkOptions(options);
+    // JavaScript programs may pass the timeout itself.
+    const isBare = Number.isFinite(options) && Number(options) > 0;
+    const { timeoutMs, ...unknown } = isBare ? { timeoutMs: Number(options) } : ignoreStray(options);
     rejectUnknown(unknown);
     const cancel = after(millis(timeoutMs) ?? Infinity, () => this.#overdue.abort());
     this.#giveBackMs = Math.max(this.#giveBackMs, timeoutMs ?? 0);

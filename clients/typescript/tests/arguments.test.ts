@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { connect, type Job, LockLost, router, Task } from "conclave-client";
+import { connect, type Job, type Lock, LockLost, router, Task } from "conclave-client";
 import { aborted, Cluster, eventually, LONG } from "./harness.js";
 
 const cluster = await Cluster.start();
@@ -42,7 +42,6 @@ test("wrong and misplaced arguments are rejected before anything is sent", async
     () => client.lock("a", wrong(Promise.resolve())),
     () => client.lock("a", wrong(5000), work),
     () => client.lock("a", wrong(AbortSignal.abort()), work),
-    () => client.lock("a", {}, wrong(null)),
     () => client.lock("a", {}, wrong("work")),
     () => client.lock("a", function* () {}),
     () => client.lock("a", { owner: wrong(0) }, work),
@@ -73,7 +72,7 @@ test("wrong and misplaced arguments are rejected before anything is sent", async
     () => queue.work(async function* () {}),
     () => queue.result(wrong(undefined)),
     () => queue.result(1n, wrong(5000)),
-    () => queue.cancel(wrong([1n])),
+    () => queue.cancel(wrong([1n, 2n])),
     () => queue.configure(wrong(null)),
     () => queue.configure({ attempts: Number.NaN }),
     () => queue.configure({ paused: wrong("no") }),
@@ -84,7 +83,6 @@ test("wrong and misplaced arguments are rejected before anything is sent", async
     () => router(wrong([echo.handle(work)])),
     () => connect({ endpoints: wrong(null) }),
     () => connect({ name: wrong(1) }),
-    () => connect({ logger: wrong(console.warn) }),
   ];
   for (const call of calls) await assert.rejects(async () => call(), invalid, `${call}`);
   const { sessions } = await cluster.post<{ sessions: { name: string }[] }>("/v1/session/list", {});
@@ -92,10 +90,40 @@ test("wrong and misplaced arguments are rejected before anything is sent", async
   assert.equal(await queue.settings(), undefined);
 });
 
+test("loosely typed arguments work if their meaning is clear", async (t) => {
+  const client = cluster.connect(t, { cacert: wrong(false), token: wrong(false) });
+  const id = wrong({ toJSON: () => "loose" });
+  const queue = client.queue(id);
+  for (const none of [null, false, 0, ""]) await queue.cancel(wrong([await queue.put("", wrong(none))]));
+  await queue.put(wrong(new Uint8ClampedArray([200])), { key: id, headers: { at: wrong(new Date(0)) } });
+  const job = (await queue.find().next()).value;
+  assert.deepEqual([job?.body[0], job?.key, job?.headers.at], [200, "loose", "1970-01-01T00:00:00.000Z"]);
+  const lock = (await client.lock("loose", { owner: id }, wrong(null))) as Lock;
+  assert.equal(await client.lock("loose", { ifAvailable: wrong(1) as boolean }), null);
+  const controller = new AbortController();
+  controller.abort();
+  await assert.rejects(client.lock("loose", controller), { name: "AbortError" });
+  await assert.rejects(client.tryLock("loose", controller, assert.ok), { name: "AbortError" });
+  const worker = queue.work((it) => aborted(it.signal));
+  await cluster.jobs("loose", { claimed: 1 });
+  await worker.stop(wrong(1));
+  await Promise.all([worker.stop(wrong(new Event("abort"))), lock.release(wrong(new Event("abort")))]);
+});
+
+test("the console replaces a logger without `warn`, unless that is false", async (t) => {
+  const warn = t.mock.method(console, "warn", () => {});
+  for (const logger of [false, {}]) {
+    const queue = cluster.connect(t, { logger: wrong(logger) }).queue("logged");
+    await using _worker = queue.work(() => assert.fail());
+    await assert.rejects(queue.result(await queue.put("", { attempts: 1 })));
+    assert.equal(warn.mock.callCount() > 0, logger !== false);
+  }
+});
+
 test("a wrong argument neither completes a job nor stops its worker", async (t) => {
   const [queue, jobs] = [cluster.connect(t).queue("running"), [] as Job[]];
   await using worker = queue.work((job) => jobs.push(job) && aborted(job.signal));
-  await assert.rejects(worker.stop(wrong(5000)), invalid);
+  await assert.rejects(worker.stop(wrong({ timeout: 5000 })), invalid);
   await queue.put("");
   const job = await eventually("the job", () => jobs[0]);
   await assert.rejects(job.complete(wrong({ enqueue: [] })), invalid);
@@ -105,8 +133,8 @@ test("a wrong argument neither completes a job nor stops its worker", async (t) 
 });
 
 test("task arguments that JSON would lose are rejected", () => {
-  const collections = [new Map([[1, 2]]), new Set([1]), new Uint8Array(1), [undefined]];
-  const others = [Number.NaN, Infinity, new Date(Number.NaN), /a/, new Error(), Promise.resolve(), () => {}, Symbol()];
+  const collections = [new Map([[1, 2]]), new Set([1]), new Uint8Array(1), [Number.NaN]];
+  const others = [Number.NaN, Infinity, new Date(Number.NaN), /a/, new Error(), Promise.resolve()];
   for (const value of [...collections, ...others]) assert.throws(() => echo.job({ value: { value } }), invalid);
   class Point {
     x = 1;
@@ -114,6 +142,19 @@ test("task arguments that JSON would lose are rejected", () => {
       return this.x;
     }
   }
-  const { body } = echo.job({ value: [new Point(), new Date(0), { absent: undefined }, null] });
+  const { body } = echo.job({ value: [new Point(), new Date(0), { absent: undefined, method() {} }, undefined] });
   assert.equal(body, '{"task":"echo","args":{"value":[{"x":1},"1970-01-01T00:00:00.000Z",{},null]}}');
+});
+
+test("a task accepts what its `parse` restores or drops", () => {
+  const cases: [unknown, (value: never) => unknown][] = [
+    [Infinity, (it) => it ?? Infinity],
+    [new Uint8Array([1]), (it) => Uint8Array.from(Object.values(it))],
+    [{ id: 1, cache: new Map([[1, 2]]) }, ({ id }) => ({ id })],
+  ];
+  const job = (value: unknown, restore: (value: never) => unknown): object =>
+    new Task("restored", { parse: (it) => ({ value: restore(wrong(it.value)) }) }).job({ value });
+  for (const [value, restore] of cases) assert.ok(job(value, restore));
+  assert.throws(() => job(Number.NaN, Number), invalid);
+  assert.throws(() => job(new Map([[1, 2]]), (it) => new Map(Object.entries(it))), invalid);
 });

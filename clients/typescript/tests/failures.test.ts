@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { type TestContext, test } from "node:test";
-import { Snooze } from "conclave-client";
+import { Permanent, Snooze } from "conclave-client";
 import { Cluster } from "./harness.js";
 
 const cluster = await Cluster.start();
@@ -29,6 +29,17 @@ test("a failure names its causes, and where each was thrown", async (t) => {
   assert.match(lines[1], /^ {2}at .*failures\.test\.js:\d+/);
   assert.equal(lines.at(-2), "caused by: RangeError: the root");
   assert.match(lines.at(-1) ?? "", /^ {2}at root .*failures\.test\.js:\d+/);
+});
+
+test("a `Permanent` without a cause is recorded as its message alone", async (t) => {
+  for (const text of ["no such user", "x".repeat(1024)])
+    assert.equal(await recorded(t, () => new Permanent(text)), text);
+  assert.match(await recorded(t, () => new Permanent("no", { cause: root() })), /\ncaused by: RangeError: the root\n/);
+});
+
+test("the first of several errors is the cause, whatever their error is named", async (t) => {
+  const several = (): Error => Object.assign(new AggregateError([root()], "outer"), { name: "Several" });
+  assert.match(await recorded(t, several), /^Several: outer, caused by RangeError: the root\n/);
 });
 
 test("long messages and many causes push out neither the root cause nor the place", async (t) => {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { Socket } from "node:net";
+import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Job, LockLost, Unavailable } from "conclave-client";
 import { aborted, Cluster, eventually, LONG } from "./harness.js";
@@ -240,16 +241,23 @@ test("a wait whose login hangs continues with a later login", async (t) => {
   assert.deepEqual(faults, []);
 });
 
+/** A close has a fixed timeout, which a loaded machine could reach. The client's timers are those of sockets. */
+function slowDownTimers(t: TestContext): void {
+  const { setTimeout } = Socket.prototype;
+  t.mock.method(Socket.prototype, "setTimeout", function (this: Socket, ms: number, callback?: () => void) {
+    return setTimeout.call(this, 15 * ms, callback);
+  });
+}
+
 for (const end of ["stop", "close"]) {
   test(`each ${end} returns only after the jobs of a take in flight are given back with their attempt`, async (t) => {
+    if (end === "close") slowDownTimers(t);
     let ending: Promise<unknown> | undefined;
-    let began = 0;
     const endpoints = await proxy(t, cluster.endpoint, async (path, body) => {
-      // Longer than the grace after a timeout.
+      // Longer than the grace after a stop's timeout.
       if (path.endsWith("/withdraw") && end === "stop") await sleep(1500);
       if (!path.endsWith("/take") || ending) return undefined;
       await cluster.post(path, JSON.parse(body));
-      began = performance.now();
       ending = Promise.race([1, 2].map(() => (end === "stop" ? worker.stop({ timeoutMs: LONG }) : client.close())));
       return "hung";
     });
@@ -257,7 +265,6 @@ for (const end of ["stop", "close"]) {
     await queue.put("", { attempts: 1 });
     const worker = client.queue(queue.name).work(() => assert.fail());
     await eventually("the end", () => ending?.then(() => true));
-    if (end === "close" && performance.now() - began >= 2000) return t.skip("the close has timed out");
     const job = (await queue.find().next()).value;
     assert.deepEqual([job?.status, job?.attempts], ["READY", 0]);
   });
