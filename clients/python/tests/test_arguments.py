@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -92,11 +93,22 @@ def test_files_may_be_paths(tmp_path: Path) -> None:
             cluster.connect(token_file=tmp_path / "missing")
 
 
-def test_an_empty_owner_is_like_none(client: Client, name: str) -> None:
+def test_an_empty_owner_admits_no_second_caller(client: Client, name: str) -> None:
     with client.lock(name, owner=""), pytest.raises(WaitTimeout):
         client.lock(name, owner="", wait=0).acquire()
-    with pytest.raises(InvalidArgument, match="needs an owner"):
-        client.lock(name, owner="", reentrant=True)
+
+    lock = client.lock(name, owner="", reentrant=True, wait=0)
+    with lock as outer, lock.acquire() as inner, ThreadPoolExecutor() as threads:
+        assert inner.token == outer.token
+        assert isinstance(threads.submit(lock.acquire).exception(WAIT), WaitTimeout)
+
+    async def reenter() -> None:
+        lock = client._inner.lock(name, owner="", reentrant=True, wait=0)
+        async with lock, lock:
+            with pytest.raises(WaitTimeout):
+                await asyncio.create_task(lock.acquire())
+
+    asyncio.run(reenter())
 
 
 def test_wrong_types_change_nothing(client: Client, name: str) -> None:

@@ -1,9 +1,9 @@
 """What a failed attempt records, and what handlers share."""
 
+import decimal
 import logging
 import threading
 from collections.abc import Callable
-from contextvars import ContextVar
 
 import pytest
 from harness import until, working
@@ -71,19 +71,26 @@ def test_chains_of_causes_end_with_their_root() -> None:
     texts = [line.removeprefix("caused by: ") for line in explain(errors[0]).split("\n")]
     assert texts == [f"ValueError: {number}" for number in (0, 1, 2, 1999)]
     assert explain(ExceptionGroup("tasks", [KeyError(7)])).endswith("caused by: KeyError: 7")
-    assert explain(raised(Permanent("why"))).startswith("why\n  at ")
 
 
-def test_a_job_sees_no_context_variable_of_an_earlier_one(client: Client, name: str) -> None:
-    tenant = ContextVar("tenant", default="")
-    seen: list[tuple[int, str]] = []
+def test_a_permanent_failure_without_a_cause_is_only_its_message() -> None:
+    error = raised(Permanent("why"))
+    error.__context__, error.__suppress_context__ = KeyError(7), False
+    assert explain(error) == "why"
+    first, place, cause = explain(raised(Permanent("why"), KeyError(7))).split("\n")
+    assert (first, place[:5], cause) == ("why", "  at ", "caused by: KeyError: 7")
 
-    def handle(job: Job) -> None:
-        seen.append((threading.get_ident(), tenant.get()))
-        tenant.set(job.body.decode())
 
-    for body in ("ann", "bob"):
+def test_a_thread_keeps_what_a_handler_has_set_up_once(client: Client, name: str) -> None:
+    thread, precisions = threading.local(), []
+
+    def handle(_: Job) -> None:
+        if not vars(thread):
+            thread.is_set_up, decimal.getcontext().prec = True, 5
+        precisions.append(decimal.getcontext().prec)
+
+    for body in ("a", "b"):
         client.queue(name).put(body)
     with working(client.queue(name), handle):
-        until(lambda: len(seen) == 2)
-    assert seen[0] == seen[1]
+        until(lambda: len(precisions) == 2)
+    assert precisions == [5, 5]

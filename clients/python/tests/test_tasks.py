@@ -117,12 +117,12 @@ class Gift(Line):
     note: str
 
 
-@dataclass(eq=False)
-class Doubled:
-    cents: int
+@dataclass
+class Stamped:
+    stamp: str = ""
 
     def __post_init__(self) -> None:
-        self.cents *= 2
+        self.stamp = uuid4().hex
 
 
 class Order(pydantic.BaseModel):
@@ -139,19 +139,33 @@ def echoing(app: App, kind: object) -> Any:
 @pytest.mark.parametrize(
     ("kind", "value", "message"),
     [
-        (list[float | None], [1.5, float("nan")], "float would arrive changed"),
+        (list[float | None], [1.5, float("nan")], "JSON has no nan"),
         (dict[int, list[str]], {1: [b"ann"]}, "Expected `str`, got `bytes`"),
         (bytes, "abcd", "Expected `bytes`, got `str`"),
-        (list[Line], [Gift(Decimal(1), Color.RED, "hi")], "Gift would arrive without .*'note'"),
-        (Doubled, Doubled(1), "int would arrive changed"),
-        (Order, Order(coupon="free"), "str would arrive changed"),
     ],
 )
-def test_an_argument_that_would_lose_something_is_rejected(
+def test_an_argument_that_would_be_corrupted_is_rejected(
     kind: object, value: object, message: str
 ) -> None:
-    with pytest.raises(TypeError, match=f"argument 'value': .*{message}"):
+    with pytest.raises(TypeError, match=f"argument 'value': {message}"):
         echoing(App(), kind).job(value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "message"),
+    [
+        (list[Line], [Gift(Decimal(1), Color.RED, "hi")], "Gift arrives without its field 'note'"),
+        (Stamped, Stamped(), "a value of type str arrives changed"),
+        (Order, Order(coupon="free"), "a value of type str arrives changed"),
+    ],
+)
+def test_an_argument_that_its_own_type_changes_gets_one_warning(
+    kind: object, value: object, message: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    task = echoing(App(), kind)
+    for _ in range(2):
+        task.job(value)
+    assert caplog.messages.count(f"task 'echo': argument 'value': {message}") == 1
 
 
 @pytest.mark.parametrize(
@@ -246,7 +260,7 @@ def test_a_task_fails_snoozes_or_gives_up(app: App, client: Client, name: str) -
     snoozed, hopeless, always = map(flaky.enqueue, ["snooze", "permanent", "always"])
     until(lambda: app.work(drain=True) or len(attempts) == 7)  # type: ignore[func-returns-value]
     assert snoozed.get(timeout=0) == 2
-    assert "is dead: no such customer\n  at " in error_of(hopeless)
+    assert error_of(hopeless).endswith("is dead: no such customer")
     assert "is dead: OSError: try again\n  at " in error_of(always)
     with pytest.raises(LookupError):
         flaky("directly")

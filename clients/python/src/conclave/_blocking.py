@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
 from . import _spans, aio
-from ._blocks import begin, enclosing, paired
+from ._blocks import begin, paired
 from ._deadlines import no_deadline
 from ._decorators import Function, within, within_async
 from ._elections import Candidacy
@@ -190,7 +190,7 @@ class Contention(Generic[T]):
         return within(self, function)
 
     def _acquire(self) -> Any:
-        return self._inner._engine.block(self._inner._acquire(enclosing(threading.get_ident())))
+        return self._inner._engine.block(self._inner._acquire_for(threading.get_ident()))
 
 
 def _check_blocking(handler: object) -> None:

@@ -88,11 +88,11 @@ class Client(Remote):
         `shared`, or a semaphore's `limit` and `permits`, apply to the locks given by name. After
         `wait` seconds, acquiring raises `WaitTimeout`. If the holder is lost, the lock stays
         blocked for `lock_delay` seconds. A `reentrant` lock can be acquired again by its `owner`.
-        An empty `owner` is like none.
+        Threads and tasks never share an empty `owner`.
         """
         if not isinstance(owner, str | None):
             raise TypeError(f"the owner must be a str, not {type(owner).__name__}")
-        if reentrant and not owner:
+        if reentrant and owner is None:
             raise invalid("a reentrant lock needs an owner")
         specs = [
             it if isinstance(it, LockSpec) else LockSpec(it, shared, limit, permits)

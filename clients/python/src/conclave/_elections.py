@@ -49,11 +49,11 @@ class Candidacy(Contention[Leadership]):
         return self._stop is not None and self._stop.is_set()
 
     @remote
-    async def _acquire(self, outer: list[Held]) -> Leadership:
+    async def _acquire(self, owner: str, outer: list[Held]) -> Leadership:
         with suppress(Interrupted):
             async with until(self._stopped):
                 await sleep(self._pause)
-                return await super()._acquire(outer)
+                return await super()._acquire(owner, outer)
         raise Error("the leader loop was stopped", "CANCELLED")
 
     def should_retry(self, error: Exception, loss: Loss | None) -> bool:

@@ -27,7 +27,10 @@ def describe(error: BaseException) -> str:
 def explain(error: BaseException) -> str:
     """Like `describe`, with further lines for where it was raised and for its causes."""
     try:
-        return _fit([describe(error), *_origin(error, FRAMES_MAX)], BYTES_MAX)
+        # It is raised on purpose, and programs compare its text.
+        is_verdict = isinstance(error, Permanent) and error.__cause__ is None
+        further = [] if is_verdict else _origin(error, FRAMES_MAX)
+        return _fit([describe(error), *further], BYTES_MAX)
     except BaseException:
         return "the error cannot be described"
 

@@ -4,6 +4,7 @@ import asyncio
 import secrets
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from ._blocks import Block, Blocks, begin, enclosing, paired
@@ -14,6 +15,9 @@ from ._session import RELEASED, Session
 from ._tasks import wait_for
 from ._wire import Json, Seconds, millis, revision_of, seconds
 from .errors import DeadlineExceeded, Error, LockLost, Loss, PermissionDenied, SessionLost
+
+# The ID of a thread or task, which another may get later, and an owner that is only its own.
+_runner_owner = ContextVar("conclave.owner", default=(0, ""))
 
 
 class Held(Resource):
@@ -207,14 +211,18 @@ class Contention(Remote, Generic[H]):
 
     async def acquire(self) -> H:
         """Waits for the grant, in FIFO order. An interrupted call leaves nothing behind."""
-        return await self._acquire(enclosing(id(asyncio.current_task())))
+        return await self._acquire_for(id(asyncio.current_task()))
+
+    def _acquire_for(self, runner: int) -> Coroutine[Any, Any, H]:
+        """Runs in the calling thread or task, whose ID is `runner`."""
+        # Distinct owners make the threads and tasks of one session exclude each other.
+        default = _owner_of(runner) if self._body.get("reentrant") else secrets.token_hex(8)
+        return self._acquire(self._owner or default, enclosing(runner))
 
     @remote
-    async def _acquire(self, outer: list[Held]) -> H:
+    async def _acquire(self, owner: str, outer: list[Held]) -> H:
         """`outer` has the grants that the caller cannot release while it waits."""
         session, service = await self._engine.session(), self._kind._SERVICE
-        # Distinct owners make the threads and tasks of one session exclude each other.
-        owner = self._owner or secrets.token_hex(8)
         contender = {"name": self._name, "owner": owner}
 
         async def cancel(request: int) -> None:
@@ -258,3 +266,9 @@ class Contention(Remote, Generic[H]):
         Calls therefore wait for each other, and a recursive one waits for itself.
         """
         return within_async(self, function)
+
+
+def _owner_of(runner: int) -> str:
+    if _runner_owner.get()[0] != runner:
+        _runner_owner.set((runner, secrets.token_hex(8)))
+    return _runner_owner.get()[1]

@@ -81,8 +81,7 @@ class ThreadHandlers:
                 outcome = self._outcomes.raised(job, error)
             return lambda: report(outcome)
 
-        # Threads are reused, and a job must not see the context variables of an earlier one.
-        self._threads.submit(lambda: contextvars.Context().run(run))
+        self._threads.submit(run)
 
     def interrupt(self, job: Job) -> None:
         pass

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from .._task_format import Call, check_size
+from .._tasks import log
 from ._round_trip import is_typed, losses
 
 Decoder = msgspec.json.Decoder[Any]
@@ -30,11 +31,15 @@ class Codec:
         self._name, self._signature = name, _signature(function)
         self._globals = getattr(inspect.unwrap(function), "__globals__", {})
         self._keywords: str | None = None
+        self._positional: list[str] = []
+        self._has_warned = False
         for parameter in self._signature.parameters.values():
             if parameter.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
                 raise self._error(f"arguments travel by name, so {parameter} cannot be passed")
             if parameter.kind is Parameter.VAR_KEYWORD:
                 self._keywords = parameter.name
+            elif parameter.kind is Parameter.POSITIONAL_OR_KEYWORD:
+                self._positional.append(parameter.name)
 
     def check(self) -> None:
         """Resolves the parameters' annotations, which may name classes that are defined later."""
@@ -42,6 +47,9 @@ class Codec:
 
     def bind(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> dict[str, object]:
         """The arguments by name, without defaults."""
+        if not kwargs and len(args) == len(self._positional) == len(self._signature.parameters):
+            # `Signature.bind` would be the largest part of encoding a call.
+            return dict(zip(self._positional, args, strict=True))
         try:
             named = dict(self._signature.bind(*args, **kwargs).arguments)
         except TypeError as error:
@@ -99,9 +107,15 @@ class Codec:
             raise self._error(f"argument {name!r}: {error}") from None
 
     def _check_round_trip(self, name: str, sent: object, received: object) -> None:
-        loss = next(losses(sent, received), None)
-        if loss and (isinstance(sent, bytes) or is_typed(self._decoder(name).type)):
-            raise self._error(f"argument {name!r}: {loss}")
+        found = list(losses(sent, received))
+        if not found or not (isinstance(sent, bytes) or self._is_typed[self._decoder(name)]):
+            return
+        for loss in found:
+            if not loss.may_be_meant:
+                raise self._error(f"argument {name!r}: {loss.text}")
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning("task %r: argument %r: %s", self._name, name, found[0].text)
 
     def _decoder(self, name: str) -> Decoder:
         return self._decoders.get(name) or self._decoders[self._keywords or name]
@@ -112,6 +126,10 @@ class Codec:
             name: self._decoder_for(f"parameter {name!r}", it.annotation, it.default is None)
             for name, it in self._signature.parameters.items()
         }
+
+    @functools.cached_property
+    def _is_typed(self) -> dict[Decoder, bool]:
+        return {it: is_typed(it.type) for it in self._decoders.values()}
 
     @functools.cached_property
     def _result_decoder(self) -> Decoder:

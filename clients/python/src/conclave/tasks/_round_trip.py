@@ -4,10 +4,11 @@ A conversion to the annotated type, as of a tuple to a list or a dict to a datac
 """
 
 import dataclasses
+import math
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import msgspec.inspect
@@ -16,8 +17,14 @@ _BINARY = bytes | bytearray | memoryview
 _SCALAR = str | int | float | Decimal | _BINARY
 
 
-def losses(sent: object, received: object) -> Iterator[str]:
-    """Describes each difference that the annotation did not ask for."""
+class Loss(NamedTuple):
+    text: str
+    may_be_meant: bool
+    """Whether the program's own types cause it, as by a validator or an excluded field."""
+
+
+def losses(sent: object, received: object) -> Iterator[Loss]:
+    """Each difference that the annotation did not ask for."""
     if _is_same(sent, received):
         return
     if isinstance(sent, _SCALAR):
@@ -33,7 +40,7 @@ def losses(sent: object, received: object) -> Iterator[str]:
             if name in kept:
                 yield from losses(getattr(sent, name, None), getattr(received, name, None))
             elif isinstance(sent, type(received)):
-                yield f"{type(sent).__name__} would arrive without its field {name!r}"
+                yield Loss(f"{type(sent).__name__} arrives without its field {name!r}", True)
 
 
 def is_typed(kind: object) -> bool:
@@ -65,14 +72,16 @@ def _values(sent: Mapping[Any, Any], received: Mapping[Any, Any]) -> Iterable[tu
     return zip(sent.values(), received.values(), strict=True) if len(sent) == len(received) else ()
 
 
-def _scalar_losses(sent: object, received: object) -> Iterator[str]:
+def _scalar_losses(sent: object, received: object) -> Iterator[Loss]:
     if isinstance(sent, _BINARY) and isinstance(received, str):
-        yield "Expected `str`, got `bytes`"
+        yield Loss("Expected `str`, got `bytes`", False)
     elif isinstance(sent, str) and isinstance(received, _BINARY):
-        yield "Expected `bytes`, got `str`"
+        yield Loss("Expected `bytes`, got `str`", False)
+    elif isinstance(sent, float) and not math.isfinite(sent) and received is None:
+        yield Loss(f"JSON has no {sent}", False)
     elif received is None or (type(received) is type(sent) and repr(received) != repr(sent)):
         # Not the values, which may be secret.
-        yield f"a value of type {type(sent).__name__} would arrive changed"
+        yield Loss(f"a value of type {type(sent).__name__} arrives changed", True)
 
 
 def _fields(value: object) -> list[str]:
