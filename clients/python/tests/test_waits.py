@@ -2,13 +2,17 @@
 
 import asyncio
 import logging
+import selectors
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from unittest import mock
 
 import pytest
 from harness import WAIT, Proxy, contenders, run, until
 
 import conclave
 from conclave import Client, aio
+from conclave._waits import Waits
 from conclave.testing import Cluster
 
 FEW_FILES = """
@@ -114,6 +118,50 @@ def test_a_wait_that_gets_no_turn_to_try_keeps_its_deadline(cluster: Cluster, na
 
     with Proxy(cluster.endpoints[0]) as proxy:
         asyncio.run(main(proxy))
+
+
+class Skipping(selectors.SelectSelector):
+    """Gives a loop a clock that skips the time in which it would be idle."""
+
+    now = 0.0
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        self.now += (timeout or 0) + 1e-6
+        return []
+
+
+@pytest.mark.parametrize(
+    ("ready", "ready_at", "wait"),
+    [(range(300), 0, 0.5), (range(200, 203), 4, 8), (range(0), 0, 0.5)],
+    ids=["all", "a few", "none"],
+)
+def test_a_crowd_gets_what_has_long_been_ready(
+    monkeypatch: pytest.MonkeyPatch, ready: range, ready_at: float, wait: float
+) -> None:
+    async def result(waits: Waits, number: int) -> bool:
+        async def call(left: float | None) -> dict[str, object]:
+            await asyncio.sleep(0.1)
+            if number in ready and loop.time() >= ready_at:
+                return {}
+            await asyncio.sleep(left or 0)
+            raise conclave.WaitTimeout("not finished")
+
+        with suppress(conclave.WaitTimeout):
+            return await waits.run(call, wait) == {}
+        assert loop.time() < wait + 1.5
+        return False
+
+    async def main() -> list[bool]:
+        monkeypatch.setattr("conclave._waits.TRY_SPACING", 0.1)
+        settings = mock.Mock(max_waits=1, max_calls=20, timeout=15)
+        waits = Waits(mock.Mock(settings=settings, within=lambda _, work: work))
+        return await asyncio.gather(*(result(waits, number) for number in range(300)))
+
+    loop = asyncio.SelectorEventLoop(clock := Skipping())
+    monkeypatch.setattr(loop, "time", lambda: clock.now)
+    monkeypatch.setattr("conclave._waits.now", loop.time)
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        assert runner.run(main()).count(True) == len(ready)
 
 
 @pytest.mark.parametrize("limit", ["VISIT", "ARRIVALS_MAX"])

@@ -15,7 +15,7 @@ from .errors import Unavailable, WaitTimeout
 LOG_AFTER = 5.0
 # The least time between the tries of one wait without a slot, and between those of all.
 TRY_PAUSE, TRY_SPACING = 0.25, 0.01
-# How long after its end a wait may queue for a last try.
+# How long a wait queues for a last try after its end, or after another's try has succeeded.
 LAST_TRY_GRACE = 1.0
 VISIT = 1.0
 # Half of a session's request IDs.
@@ -35,6 +35,7 @@ class Waits:
         self._spacing = asyncio.Lock()
         # The other half is left to calls that do not wait.
         self._tries = asyncio.Semaphore(transport.settings.max_calls // 2)
+        self._last_success = -math.inf
         self._arrivals = asyncio.Semaphore(ARRIVALS_MAX)
         self._visits = asyncio.Semaphore(self._share)
         self._last_visits = asyncio.Semaphore(self._share)
@@ -103,7 +104,7 @@ class Waits:
             return await self._in_slot(call, end)
         front = self._lines.setdefault(line, asyncio.Semaphore(self._share))
         if not await acquire(front, end - now()):
-            return await self._try(call, end + LAST_TRY_GRACE)
+            return await self._last_try(call, end)
         try:
             return await self._in_slot(call, end)
         finally:
@@ -124,16 +125,38 @@ class Waits:
         finally:
             if not slot.cancel():
                 self._slots.release()
-        return await self._try(call, end + LAST_TRY_GRACE)
+        return await self._last_try(call, end)
 
-    async def _try(self, call: Call, latest: float) -> Json:
+    async def _try(self, call: Call, end: float) -> Json:
         """Makes the call without waiting in the cluster, if it gets a turn by then."""
-        if not await acquire(self._tries, latest - now()):
+        if not await acquire(self._tries, end - now()):
             raise _timed_out()
         try:
-            return await call(0)
+            return await self._poll(call)
         finally:
             self._tries.release()
+
+    async def _last_try(self, call: Call, end: float) -> Json:
+        """While the tries ahead succeed, this one is likely to, and so is worth some delay."""
+        turn = asyncio.create_task(self._tries.acquire())
+        latest = end + self._transport.settings.timeout / 2
+
+        def patience() -> float:
+            return min(max(end, self._last_success) + LAST_TRY_GRACE, latest) - now()
+
+        try:
+            while not (await asyncio.wait([turn], timeout=patience()))[0]:
+                if patience() <= 0:
+                    raise _timed_out()
+            return await self._poll(call)
+        finally:
+            if not turn.cancel():
+                self._tries.release()
+
+    async def _poll(self, call: Call) -> Json:
+        response = await call(0)
+        self._last_success = now()
+        return response
 
     async def _pause(self, slot: asyncio.Task[object], end: float) -> None:
         async def until_next_try() -> None:
@@ -141,9 +164,12 @@ class Waits:
             async with self._spacing:
                 await sleep(TRY_SPACING)
 
-        next_try = asyncio.create_task(until_next_try())
+        next_try, limit = asyncio.create_task(until_next_try()), _left(end)
+        if limit and limit > 2 * TRY_PAUSE:
+            # Among thousands, neither the next try nor the last one may get its turn in time.
+            limit /= 2
         try:
-            await asyncio.wait([slot, next_try], timeout=_left(end), return_when="FIRST_COMPLETED")
+            await asyncio.wait([slot, next_try], timeout=limit, return_when="FIRST_COMPLETED")
         finally:
             next_try.cancel()
 
