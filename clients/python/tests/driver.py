@@ -21,6 +21,7 @@ class Garbled(Exception):
 class Driver:
     def __init__(self, client: aio.Client) -> None:
         self.client = client
+        self.blocking = asyncio.Lock()
         self.grants: dict[str, aio.Grant | aio.Leadership] = {}
         self.commands: dict[str, asyncio.Task[None]] = {}
         self.workers: dict[str, tuple[asyncio.Event, asyncio.Task[None]]] = {}
@@ -41,6 +42,8 @@ class Driver:
         match words:
             case ["lock", name]:
                 self.grants[command] = await self.client.lock(name).acquire()
+                # The scenarios put too few jobs to get a connection for direct calls otherwise.
+                self.client._engine.post(self.client._engine.direct._start_keeping)
                 return self.grants[command].token
             case ["campaign", name]:
                 self.grants[command] = await self.client.election(name).campaign().acquire()
@@ -54,9 +57,9 @@ class Driver:
             case ["add", name]:
                 return await self.client.counter(name).add()
             case ["put", name, body]:
-                return await self.client.queue(name).put(body)
+                return await self.put(name, body)
             case ["put", name, body, lock, token]:
-                return await self.client.queue(name).put(body, guard=aio.Guard(lock, int(token)))
+                return await self.put(name, body, aio.Guard(lock, int(token)))
             case ["work", source, target, millis, *gates]:
                 await self.work(source, target, int(millis) / 1000, gates)
             case ["serve", name, concurrency]:
@@ -66,7 +69,7 @@ class Driver:
             case ["try", name, millis]:
                 return await self.try_lock(name, int(millis) / 1000)
             case ["fill", name, size]:
-                return await self.client.queue(name).put(bytes(int(size)))
+                return await self.put(name, bytes(int(size)))
             case ["result", number, millis]:
                 return await self.result(int(number), int(millis) / 1000)
             case ["lead", name]:
@@ -82,6 +85,14 @@ class Driver:
             case _:
                 raise ValueError(f"unknown command {words}")
         return ""
+
+    async def put(self, name: str, body: str | bytes, guard: aio.Guard | None = None) -> int:
+        """One at a time uses the blocking API, which has a path of its own for a lone caller."""
+        if self.blocking.locked():
+            return await self.client.queue(name).put(body, guard=guard)
+        async with self.blocking:
+            queue = conclave.Client(self.client).queue(name)
+            return await asyncio.to_thread(queue.put, body, guard=guard)
 
     async def work(self, source: str, target: str, duration: float, gates: list[str]) -> None:
         async def handle(job: aio.Job) -> None:

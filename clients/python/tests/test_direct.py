@@ -4,6 +4,7 @@ import signal
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -29,6 +30,7 @@ from harness import (
 import conclave
 from conclave import Client
 from conclave._connection import Response, _parse
+from conclave._engine import _Call
 from conclave._requests import Request, Requests
 from conclave.testing import Cluster
 
@@ -316,6 +318,24 @@ def test_an_interrupted_put_leaves_its_response_to_nobody(
     number = proxied.queue(name).put("b")
     assert [job.number for job in proxied.queue(name).find(body="b")] == [number]
     assert not proxied.session()._inner._state.requests.unfinished
+
+
+def test_an_interrupted_put_does_not_overtake_a_later_one(client: Client, name: str) -> None:
+    queue, engine, interrupts = client.queue(name), client._inner._engine, [TimeoutError]
+
+    def interrupted(call: Any, wait: Any = _Call.wait) -> None:
+        if interrupts:
+            raise interrupts.pop()
+        wait(call)
+
+    line_of(client)
+    # A large job goes to the client's thread, which is late.
+    engine.post(time.sleep, 0.3)
+    with mock.patch.object(_Call, "wait", interrupted), pytest.raises(TimeoutError):
+        queue.put(bytes(20_000), group="g")
+    queue.put("last", group="g")
+    client.queue("warm-up").put(bytes(20_000))
+    assert bodies(client, name)[-1] == b"last"
 
 
 WARM = f"""

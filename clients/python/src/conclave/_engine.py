@@ -152,6 +152,10 @@ class Engine:
                 # The process may be about to exit.
                 with suppress(Error), no_deadline():
                     self.block(self.settle(call))
+            elif call.error is None:
+                # Only once it has ended does the caller's next request keep it from applying later.
+                with suppress(Error), no_deadline():
+                    self.start(call.join(CLEANUP_TIMEOUT)).wait()
             raise
 
     async def hand_over(self, work: Coroutine[Any, Any, T]) -> T:
@@ -168,8 +172,8 @@ class Engine:
         self, call: "_Call[Any] | None" = None, timeout: float = CLEANUP_TIMEOUT
     ) -> None:
         """Waits for a bounded time until abandoned work is undone."""
-        if call and call.task:
-            await asyncio.wait([call.task], timeout=timeout)
+        if call:
+            await call.join(timeout)
         for _ in range(3):
             # An abandoned call needs this many turns of the loop to start its cleanup.
             await sleep(0)
@@ -278,6 +282,11 @@ class _Call(Generic[T]):
     def wait(self) -> None:
         while not self._is_done:
             self._pending.acquire(timeout=SIGNAL_POLL)
+
+    async def join(self, timeout: float) -> None:
+        """`wait` for the engine's loop."""
+        if self.task:
+            await asyncio.wait([self.task], timeout=timeout)
 
     def result(self) -> T:
         if isinstance(self.error, Error):
