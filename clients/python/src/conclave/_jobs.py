@@ -5,7 +5,7 @@ import itertools
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import NamedTuple, TypedDict, Unpack
+from typing import Any, NamedTuple, TypedDict, Unpack
 
 from ._claims import claim_of, encode_claim
 from ._clock import sleep
@@ -82,32 +82,41 @@ class JobOptions(TypedDict, total=False):
     """The limit of attempts; by default the queue's setting."""
 
 
+def _names(batches: str | Iterable[str]) -> list[str] | None:
+    return ([batches] if isinstance(batches, str) else list(batches or ())) or None
+
+
+# Each option's field and encoding. None is omitted.
+_FIELDS: dict[str, tuple[str, Callable[[Any], object]]] = {
+    "headers": ("headers", dict),
+    "priority": ("priority", lambda it: it),
+    "delay": ("delay_ms", millis),
+    "due": ("due_ms", unix_millis),
+    "group": ("group", lambda it: it),
+    "key": ("key", lambda it: it),
+    "keep_key": ("key_kept_ms", millis),
+    "attempt_timeout": ("attempt_timeout_ms", millis),
+    "keep_result": ("result_kept_ms", millis),
+    # So are these defaults, since an old member rejects these fields whatever their value.
+    "batch": ("batch", lambda it: it or None),
+    "after": ("after", _names),
+    "even_if_failed": ("even_if_failed", lambda it: it or None),
+    "replace": ("replace", lambda it: it or None),
+    "attempts": ("attempts_max", lambda it: it or None),
+}
+
+
 class NewJob:
     """A job to enqueue atomically with others, or with the completion of another."""
 
     def __init__(self, queue: str, body: Data, **options: Unpack[JobOptions]) -> None:
-        if unknown := options.keys() - JobOptions.__annotations__.keys():
-            raise TypeError(f"unknown job options: {', '.join(sorted(unknown))}")
-        after = options.get("after")
-        self._encoded = present(
-            queue=queue,
-            body=encode(body),
-            headers=dict(options.get("headers", {})),
-            priority=options.get("priority"),
-            delay_ms=millis(options.get("delay")),
-            due_ms=unix_millis(options.get("due")),
-            group=options.get("group"),
-            key=options.get("key"),
-            key_kept_ms=millis(options.get("keep_key")),
-            attempt_timeout_ms=millis(options.get("attempt_timeout")),
-            result_kept_ms=millis(options.get("keep_result")),
-            # Defaults are omitted, since an old member rejects these fields whatever their value.
-            batch=options.get("batch") or None,
-            after=([after] if isinstance(after, str) else list(after or ())) or None,
-            even_if_failed=options.get("even_if_failed") or None,
-            replace=options.get("replace") or None,
-            attempts_max=options.get("attempts") or None,
-        )
+        if not options.keys() <= _FIELDS.keys():
+            raise TypeError(f"unknown job options: {', '.join(sorted(options.keys() - _FIELDS))}")
+        self._encoded: Json = {"queue": queue, "body": encode(body), "headers": {}}
+        for option, value in options.items():
+            field, encode_value = _FIELDS[option]
+            if (encoded := encode_value(value)) is not None:
+                self._encoded[field] = encoded
 
 
 class Submitted(NamedTuple):

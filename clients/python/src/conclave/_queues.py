@@ -396,12 +396,12 @@ def _put_directly(engine: Engine, put: _spans.Put, guard: Fence | None) -> Submi
         return None
     body = present(jobs=traced(put.trace, put.jobs), guard=encode_guard(guard))
     try:
-        with needing_upgrade("these job options"):
-            response = engine.direct.execute("/v1/queue/submit", body)
+        response = engine.direct.execute("/v1/queue/submit", body)
     except Error as error:
         if put.trace and may_fit_untraced(error):
             return None
-        raise
+        with needing_upgrade("these job options"):
+            raise
     if response is None:
         return None
     put.submitted = [submitted(response, 0)]

@@ -1,20 +1,22 @@
 """Reads the responses of servers and of proxies."""
 
-import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import aiohttp
+import msgspec
 
 from ._wire import Json, Unrouted, decode_error, invalid
 from .errors import Error, Unavailable
 
+_decoder = msgspec.json.Decoder(Json)
+
 
 def parse(text: bytes) -> Json:
-    with suppress(ValueError):
-        if isinstance(message := json.loads(text), dict):
-            return message
-    raise Unavailable(f"the response is not a JSON object: {text[:100]!r}", "", True)
+    try:
+        return _decoder.decode(text)
+    except (msgspec.DecodeError, UnicodeError):
+        raise Unavailable(f"the response is not a JSON object: {text[:100]!r}", "", True) from None
 
 
 async def read_error(response: aiohttp.ClientResponse) -> Error:
