@@ -14,7 +14,7 @@ import java.util.stream.Stream;
  * What the application's code has thrown, as text for a job's error: the message, where it was
  * thrown, and its causes. Any method of such an exception may itself throw or hang.
  *
- * @param printable the exception, or null if printing it would fail
+ * @param printable the exception, or null if printing it would fail or add nothing
  */
 record Failure(String text, Throwable printable) {
   /** The cluster keeps this much. */
@@ -25,6 +25,10 @@ record Failure(String text, Throwable printable) {
   private static final String AT = "  at ", CAUSED_BY = "caused by: ";
 
   static Failure of(Throwable thrown) throws InterruptedException {
+    if (thrown instanceof Permanent && thrown.getCause() == null) {
+      // A verdict, whose text programs compare.
+      return new Failure(Wire.cut(String.valueOf(thrown.getMessage()), BYTES_MAX), null);
+    }
     var loader = ContextLoader.current();
     var described = new CompletableFuture<Failure>();
     var describing = Background.run(() -> loader.run(() -> described.complete(describe(thrown))));
@@ -34,8 +38,7 @@ record Failure(String text, Throwable printable) {
   }
 
   void log(String event) {
-    boolean isExpected = printable instanceof Permanent && printable.getCause() == null;
-    if (printable == null || isExpected) {
+    if (printable == null) {
       Log.warn(event + ": " + text);
     } else {
       Log.warn(event, printable);

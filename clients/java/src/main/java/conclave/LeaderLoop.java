@@ -18,6 +18,9 @@ public final class LeaderLoop {
   /** Done once it has returned, and has neither a candidacy nor a term. */
   private final CompletableFuture<Void> withdrawn = new CompletableFuture<>();
 
+  /** Around the service of the current or the last term. */
+  private volatile Interruption serving = new Interruption();
+
   LeaderLoop(Election election, String value, Election.Service service) {
     this.election = election;
     this.value = value;
@@ -54,15 +57,15 @@ public final class LeaderLoop {
 
   /**
    * Withdraws the candidacy, or interrupts the service and resigns once it has ended. Every caller
-   * waits for that, up to the timeout, even without a server.
+   * waits for that, up to the timeout, even without a server. The service itself does not wait.
    *
-   * @return false if the timeout passed first. The stop then continues, and a service that still
-   *     runs keeps its term.
+   * @return false if it has not resigned or withdrawn yet. The stop then continues, and a service
+   *     that still runs keeps its term.
    */
   public boolean stop(Duration timeout) throws InterruptedException {
     long millis = Time.millis(timeout);
     stopping.request();
-    return !hasRun.get() || Time.await(withdrawn, millis);
+    return !hasRun.get() || !serving.isOnThisThread() && Time.await(withdrawn, millis);
   }
 
   private void lead() throws InterruptedException, ExecutionException {
@@ -97,6 +100,7 @@ public final class LeaderLoop {
 
   private Throwable serve(Leadership leadership) throws InterruptedException {
     var interruption = new Interruption();
+    serving = interruption;
     leadership.ended.thenRun(interruption::request);
     var served = new CompletableFuture<Throwable>();
     Background.Action term =

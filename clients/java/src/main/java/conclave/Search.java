@@ -53,11 +53,7 @@ final class Search {
     }
     long count = 0;
     for (List<Long> part : parts(numbers)) {
-      // Older members ignore `dead_only`, and a cancel would then stop a redriven job that runs.
-      Object deadOnly = filter.fields.get("dead_only");
-      String method = deadOnly == null ? "queue/cancel" : "queue/delete";
-      var body = Wire.object("numbers", part, "dead_only", deadOnly);
-      count += change(() -> transport.call(method, body)).size();
+      count += remove(part).size();
     }
     return count;
   }
@@ -70,7 +66,7 @@ final class Search {
       List<Long> numbers =
           step("dead_only", true, "body_bytes_max", 1).stream().map(FoundJob::number).toList();
       if (!numbers.isEmpty()) {
-        Set<Long> requeued = Set.copyOf(requeue(numbers));
+        Set<Long> requeued = Set.copyOf(changeDead("queue/reschedule", numbers));
         count += requeued.size();
         numbers.stream().filter(it -> !requeued.contains(it)).forEach(skipped::add);
       }
@@ -109,10 +105,18 @@ final class Search {
     numbers.sort(Comparator.comparingLong(ranks::get));
   }
 
+  private List<Long> remove(List<Long> numbers) throws InterruptedException {
+    if (!filter.fields.containsKey("dead_only")) {
+      return change(() -> transport.call("queue/cancel", Wire.object("numbers", numbers)));
+    }
+    // Even without the flag, a delete spares a redriven job that runs, which a cancel would stop.
+    return changeDead("queue/delete", numbers);
+  }
+
   /** Spares the jobs that are no longer dead, if the cluster can. */
-  private List<Long> requeue(List<Long> numbers) throws InterruptedException {
+  private List<Long> changeDead(String method, List<Long> numbers) throws InterruptedException {
     var body = Wire.object("numbers", numbers, "dead_only", true);
-    return change(() -> transport.callPreferring("dead_only", "queue/reschedule", body));
+    return change(() -> transport.callPreferring("dead_only", method, body));
   }
 
   /** Returns the jobs that were changed. */

@@ -4,7 +4,9 @@ import com.fasterxml.jackson.core.JsonProcessingException;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.Objects;
+import java.util.Set;
 import java.util.TreeMap;
+import java.util.concurrent.ConcurrentHashMap;
 
 /**
  * A function that runs as a job. Its arguments are the components of a record, and travel as JSON
@@ -14,6 +16,10 @@ import java.util.TreeMap;
  */
 public record Task<A extends Record, R>(
     String name, String queue, Class<A> argumentsType, Class<R> resultType) {
+  /** The IDs of the tasks whose code is in this program, and of those that it has warned about. */
+  private static final Set<String> HANDLED = ConcurrentHashMap.newKeySet(),
+      WARNED = ConcurrentHashMap.newKeySet();
+
   /** The name and the type of the arguments must not be null. */
   public Task {
     Objects.requireNonNull(name, "name");
@@ -40,12 +46,15 @@ public record Task<A extends Record, R>(
   /**
    * The job of one call, to add options or to schedule it. Its result is kept for an hour.
    *
-   * @throws IllegalArgumentException if a worker would not get exactly these arguments, as for an
-   *     interface without Jackson's type information, or a record in a component of type Object
+   * @throws IllegalArgumentException if the arguments cannot be decoded, like an interface without
+   *     Jackson's type information. Also if they would change, like a record in a component of type
+   *     Object, and this program has {@linkplain #handle the task's code}; otherwise that is logged
+   *     once, since a worker in another language may want just that JSON.
    */
   public NewJob job(A arguments) {
-    byte[] body = TaskFormat.encode(name, arguments, argumentsType);
-    return NewJob.of(body).queue(queue).keepResult(Duration.ofHours(1));
+    TaskFormat.Encoded call = TaskFormat.encode(name, arguments, argumentsType);
+    call.change().ifPresent(this::rejectOrWarn);
+    return NewJob.of(call.body()).queue(queue).keepResult(Duration.ofHours(1));
   }
 
   /** Enqueues one call exactly once, and returns the job's number. */
@@ -69,6 +78,7 @@ public record Task<A extends Record, R>(
   /** Pairs the task with its code. */
   public Route handle(Body<A, R> body) {
     Objects.requireNonNull(body, "body");
+    HANDLED.add(id());
     return new Route(name, (call, job) -> body.run(TaskFormat.decode(call, argumentsType), job));
   }
 
@@ -90,6 +100,18 @@ public record Task<A extends Record, R>(
       }
       setResult(job, byName.get(call.task()).body.run(call, job));
     };
+  }
+
+  private String id() {
+    return queue + "/" + name;
+  }
+
+  private void rejectOrWarn(String change) {
+    if (HANDLED.contains(id())) {
+      throw TaskFormat.rejection(name, change, null);
+    } else if (WARNED.add(id())) {
+      Log.warn("a Java worker would not get the arguments of " + name + " exactly: " + change);
+    }
   }
 
   /** The task has run, so a result that cannot be encoded must not make it run again. */

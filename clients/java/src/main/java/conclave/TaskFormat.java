@@ -43,41 +43,51 @@ final class TaskFormat {
   private static final ObjectMapper ARGUMENTS =
       builder(new Components())
           .addModule(new SimpleModule().addAbstractTypeMapping(Set.class, LinkedHashSet.class))
-          .enable(SerializationFeature.WRITE_DATES_WITH_ZONE_ID)
           .disable(DeserializationFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
           .build();
 
   static final ObjectReader RESULT_READER =
       ARGUMENTS.reader().with(DeserializationFeature.USE_BIG_DECIMAL_FOR_FLOATS);
 
-  /** The key for {@link ExactNumbers#classesOf}. Workers in other languages ignore it. */
-  private static final String NUMBERS = "java_numbers";
+  /** The key of the {@link Hints}, which workers in other languages ignore. */
+  private static final String HINTS = "java_hints";
+
+  /** The cluster's limit. */
+  private static final int BODY_BYTES_MAX = 1 << 20;
 
   /** A job's body. */
   record Call(String task, JsonNode arguments) {}
 
+  /** A job's body, and how the arguments would change on their way to a Java worker. */
+  record Encoded(byte[] body, Optional<String> change) {}
+
   private TaskFormat() {}
 
-  /** Rejects arguments that a worker would not get back exactly. */
-  static byte[] encode(String task, Object arguments, Class<?> type) {
+  /** Rejects arguments that cannot be decoded. Null stands for none. */
+  static Encoded encode(String task, Object arguments, Class<?> type) {
     var call = Wire.object("task", task, "args", arguments);
     try {
-      byte[] body = ARGUMENTS.writeValueAsBytes(call);
-      if (difference(arguments, body, type).isEmpty()) {
-        return body;
+      byte[] plain = ARGUMENTS.writeValueAsBytes(call);
+      Object copy = decode(parse(plain), type);
+      Optional<String> change =
+          arguments == null ? Optional.empty() : Sameness.difference(arguments, copy);
+      var hints = change.isEmpty() ? Map.of() : Hints.between(tokens(arguments), tokens(copy));
+      if (!hints.isEmpty()) {
+        byte[] hinted = ARGUMENTS.writeValueAsBytes(Wire.with(call, HINTS, hints));
+        if (hinted.length <= BODY_BYTES_MAX) {
+          return new Encoded(hinted, Sameness.difference(arguments, decode(parse(hinted), type)));
+        }
       }
-      body = ARGUMENTS.writeValueAsBytes(Wire.with(call, NUMBERS, classesOfNumbers(call)));
-      Optional<String> difference = difference(arguments, body, type);
-      if (difference.isPresent()) {
-        throw new Permanent(difference.get());
-      }
-      return body;
+      return new Encoded(plain, change);
     } catch (IOException | Permanent e) {
       String why = e instanceof JsonProcessingException json ? json.getOriginalMessage() : null;
-      throw new IllegalArgumentException(
-          "cannot encode the arguments of " + task + ": " + (why == null ? e.getMessage() : why),
-          e);
+      throw rejection(task, why == null ? e.getMessage() : why, e);
     }
+  }
+
+  static IllegalArgumentException rejection(String task, String why, Throwable cause) {
+    return new IllegalArgumentException(
+        "cannot encode the arguments of " + task + ": " + why, cause);
   }
 
   static Call parse(byte[] body) {
@@ -87,7 +97,7 @@ final class TaskFormat {
         throw new Permanent(
             "the body is not a task: it must be a JSON object with the string \"task\"");
       }
-      JsonNode arguments = (call.has(NUMBERS) ? read(body, call.get(NUMBERS)) : call).path("args");
+      JsonNode arguments = (call.has(HINTS) ? read(body, call.get(HINTS)) : call).path("args");
       boolean isAbsent = arguments.isMissingNode() || arguments.isNull();
       return new Call(
           call.get("task").asText(), isAbsent ? ARGUMENTS.createObjectNode() : arguments);
@@ -142,25 +152,21 @@ final class TaskFormat {
     return ARGUMENTS.getSerializationConfig().introspect(record);
   }
 
-  /** Null stands for no arguments. */
-  private static Optional<String> difference(Object arguments, byte[] body, Class<?> type) {
-    Object copy = decode(parse(body), type);
-    return arguments == null ? Optional.empty() : Sameness.difference(arguments, copy);
+  /** Unlike JSON, they have the classes of numbers and the regions of times. */
+  private static JsonParser tokens(Object arguments) throws IOException {
+    var tokens = new TokenBuffer(ARGUMENTS, false);
+    ARGUMENTS
+        .writer(SerializationFeature.WRITE_DATES_WITH_ZONE_ID)
+        .writeValue(tokens, Map.of("args", arguments));
+    return tokens.asParser();
   }
 
-  private static Map<String, String> classesOfNumbers(Object call) throws IOException {
-    try (var tokens = new TokenBuffer(ARGUMENTS, false)) {
-      ARGUMENTS.writeValue(tokens, call);
-      return ExactNumbers.classesOf(tokens.asParser());
-    }
-  }
-
-  private static JsonNode read(byte[] body, JsonNode classes) throws IOException {
+  private static JsonNode read(byte[] body, JsonNode hints) throws IOException {
     try (JsonParser json = ARGUMENTS.createParser(body)) {
       if (json.nextToken() == null) {
         return MissingNode.getInstance();
       }
-      JsonNode value = ExactNumbers.read(json, classes);
+      JsonNode value = Hints.read(json, hints);
       if (json.nextToken() != null) {
         throw new IOException("it continues after the first value");
       }

@@ -19,6 +19,7 @@ import java.util.List;
 import java.util.regex.Pattern;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.KeyManagerFactory;
+import javax.net.ssl.SNIHostName;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLException;
 import javax.net.ssl.SSLParameters;
@@ -58,6 +59,10 @@ final class Tls {
     if (server.hasStandardName()) {
       SSLParameters parameters = socket.getSSLParameters();
       parameters.setEndpointIdentificationAlgorithm("HTTPS");
+      if (host.matches("[\\w-]+")) {
+        // The JDK sends only names with a dot by itself, but a proxy may route by any.
+        parameters.setServerNames(List.of(new SNIHostName(host)));
+      }
       socket.setSSLParameters(parameters);
     }
     socket.startHandshake();

@@ -94,7 +94,8 @@ public final class Worker {
    * Takes no more jobs, gives back those that it has not started, and waits for the running ones.
    * After the timeout it interrupts their handlers, and returns within two seconds, even without a
    * server. Whether such a handler then returns or throws, its job is given back without using an
-   * attempt. Every caller waits for all this, except one of the worker's own handlers.
+   * attempt. Every caller waits for all this, except one of the worker's own handlers. Without a
+   * server, even an idle worker tries to undo its last take, for up to {@link Settings#timeout}.
    */
   public void stop(Duration timeout) throws InterruptedException {
     requestStop(Time.millis(timeout));
@@ -166,7 +167,9 @@ public final class Worker {
   private void finish() throws InterruptedException {
     var idle = Background.run(() -> slots.acquire(concurrency));
     // The take that was interrupted may have claimed jobs, which a cleanup gives back.
-    var settled = CompletableFuture.allOf(idle, queue.client.cleanedUp());
+    long patience = Math.max(queue.client.transport.timeout, Session.CLEANUP_WAIT);
+    var givenBack = Background.completeAfter(patience, queue.client.cleanedUp());
+    var settled = CompletableFuture.allOf(idle, givenBack);
     Time.await(CompletableFuture.anyOf(settled, overdue), Time.FOREVER);
     claims.running.forEach(it -> it.interruption.request());
     Time.await(settled, 2 * GRACE);

@@ -70,6 +70,11 @@ class FailuresTest {
   }
 
   @Test
+  void aPermanentFailureWithoutACauseIsOnlyItsMessage() throws Exception {
+    assertEquals("why", Failure.of(new Permanent("why")).text());
+  }
+
+  @Test
   void nothingThatFailsDuringAReportLeavesTheJobClaimed(Client client) throws Exception {
     var cycle = new IOException("first");
     cycle.initCause(new IOException("second", cycle));

@@ -1,17 +1,23 @@
 package conclave;
 
 import static conclave.Checks.*;
+import static java.nio.charset.StandardCharsets.US_ASCII;
 import static org.junit.jupiter.api.Assertions.*;
 
 import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
+import java.io.BufferedReader;
 import java.io.IOException;
+import java.io.InputStreamReader;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
+import javax.net.ssl.ExtendedSSLSession;
+import javax.net.ssl.SNIHostName;
+import javax.net.ssl.SSLSocket;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
@@ -103,6 +109,26 @@ class HostsTest {
         Client other = settings.endpoints("other_1:" + relay.port()).connect()) {
       listed.lock("listed").close();
       assertRejected(other, "does not list the name other_1");
+    }
+  }
+
+  @Test
+  void aProxyLearnsANameWithoutADotAsItWasGiven() throws Exception {
+    hosts("127.0.0.1 gateway");
+    Path file = certificate(directory.resolve("served"), "DNS:gateway");
+    try (ServerSocket listener = listen(file)) {
+      var server = new Server("gateway:" + listener.getLocalPort(), "https");
+      server.refresh();
+      var connections = new Connections(new Tls(file, null, null), true, 0);
+      var sent = connections.post(server, "/", "", new byte[0], null);
+      try (var socket = (SSLSocket) listener.accept()) {
+        var head = new BufferedReader(new InputStreamReader(socket.getInputStream(), US_ASCII));
+        assertEquals("Host: gateway:" + server.port, head.lines().skip(1).findFirst().get());
+        var names = ((ExtendedSSLSession) socket.getSession()).getRequestedServerNames();
+        assertEquals(List.of(new SNIHostName("gateway")), names);
+      } finally {
+        sent.cancel(true);
+      }
     }
   }
 

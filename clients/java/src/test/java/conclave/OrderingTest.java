@@ -192,7 +192,7 @@ class OrderingTest {
               flagged.add(request.split(" ")[1]);
             }
             // Fields of the same length, which the member does not know.
-            return request.contains("/reschedule ") || request.contains("/set_policy ")
+            return request.matches("(?s)POST /v1/queue/(reschedule|delete|set_policy) .*")
                 ? request
                     .replace("\"dead_only\":true", "\"dead_only_\":123")
                     .replace("\"unordered\":false", "\"unordered_\":1234")

@@ -63,6 +63,19 @@ class StopsTest {
   }
 
   @Test
+  void anIdleWorkerDoesNotWaitForAnAbsentServerUntilItsTimeout() throws Exception {
+    try (Client brief = relay.settings().ttl(LONG).timeout(Duration.ofSeconds(2)).connect()) {
+      Semaphore taking = relay.inject(HANG, "queue/take");
+      relay.inject(HANG, "session/withdraw");
+      Worker worker = brief.queue("absent").worker(1, job -> {});
+      var working = run(worker::run);
+      taking.acquire();
+      worker.stop(LONG);
+      working.get();
+    }
+  }
+
+  @Test
   void aHandlerCanStopItsWorker() throws Exception {
     var self = new CompletableFuture<Worker>();
     JobQueue queue = client.queue("self");
@@ -70,6 +83,35 @@ class StopsTest {
     long number = queue.put(kept(""));
     self.get().run();
     queue.result(number);
+  }
+
+  @Test
+  void aHandlerOrAServiceCanCloseItsClient(TestCluster cluster) throws Exception {
+    JobQueue queue = client.queue("self-closed");
+    queue.put("");
+    Worker worker = queue.worker(1, job -> client.close());
+    assertTrue(assertThrows(ConclaveException.class, worker::run).is("CLIENT_CLOSED"));
+    Client leader = cluster.settings().connect();
+    var leading = run(() -> leader.election("self-closed").lead("", term -> leader.close()));
+    assertTrue(assertInstanceOf(ConclaveException.class, leading.failure()).is("CLIENT_CLOSED"));
+  }
+
+  @Test
+  void aServiceCanStopItsLoop() throws Exception {
+    var self = new CompletableFuture<LeaderLoop>();
+    Election.Service service =
+        leadership -> {
+          try {
+            self.get().stop(LONG);
+            new CountDownLatch(1).await();
+          } finally {
+            // No further interrupt would end a wait for itself.
+            self.get().stop(LONG);
+          }
+        };
+    self.complete(client.election("self").leaderLoop("", service));
+    run(self.get()::run).get();
+    assertTrue(client.election("self").leader().isEmpty());
   }
 
   @Test

@@ -5,16 +5,20 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.fasterxml.jackson.annotation.JsonInclude;
 import com.fasterxml.jackson.annotation.JsonProperty;
 import conclave.junit.ConclaveExtension;
 import java.math.BigDecimal;
+import java.math.BigInteger;
+import java.time.DayOfWeek;
 import java.time.Duration;
 import java.time.Instant;
 import java.time.OffsetDateTime;
 import java.time.ZoneId;
 import java.time.ZonedDateTime;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -51,6 +55,8 @@ class TasksTest {
         Map.of(
             "{'task': 'ping'}", "null",
             "{'task': 'ping', 'args': null, 'other': 1}", "null",
+            "{'task': 'echo', 'args': {'to': 'edited'}, 'java_hints': {'/args/to': 'Long'}}",
+                "{'to': 'edited', 'copies': 1, 'reply_to': null}",
             "{'task': 'echo', 'args': {'to': 'bo', 'reply_to': {'city': 'Rome', 'zip': 1}}}",
                 "{'to': 'bo', 'copies': 1, 'reply_to': {'city': 'Rome'}}");
     for (var it : results.entrySet()) {
@@ -96,6 +102,12 @@ class TasksTest {
   @JsonInclude(JsonInclude.Include.NON_NULL)
   record Sparse(String absent, Map<String, Object> untyped) {}
 
+  record Agenda(Map<ZonedDateTime, ZonedDateTime> moved, List<Double> weights) {}
+
+  record Event(ZonedDateTime at, Map<String, Object> details) {}
+
+  record Signed(byte[] signature, UUID by, ZonedDateTime at) {}
+
   record Anything(Object value) {}
 
   record Code(Runnable code) {}
@@ -112,16 +124,47 @@ class TasksTest {
             new Order(name, List.of(name), Set.of()),
             new Amounts(new BigDecimal("10.10"), -0.0, 0.1f, Double.NaN, Long.MAX_VALUE),
             new Times(zoned.toInstant(), zoned.toOffsetDateTime(), zoned, Duration.ofNanos(7)),
+            new Agenda(Map.of(zoned, zoned.plusDays(1)), List.of()),
+            // A hint for each number would make the job too large.
+            new Agenda(Map.of(zoned, zoned), Collections.nCopies(50_000, 0.5)),
+            new Anything(List.of((short) 1, BigInteger.ONE, BigDecimal.ONE, 1e10, -0.0, -0.0f)),
             new Sparse(null, untyped))) {
       assertEquals(sent, trip(client, sent));
     }
-    // Its `equals` compares the identities of the arrays.
+    // Their `equals` compares the identities of the arrays.
+    assertEquals(zoned, trip(client, new Signed(new byte[1], UUID.randomUUID(), zoned)).at());
     var files = Set.of(new Box<>(new byte[] {1}), new Box<>(new byte[] {2}));
     assertEquals(2, trip(client, new Order(name, List.of(), files)).files().size());
   }
 
   @Test
+  void workersInOtherLanguagesGetPlainJson() {
+    var at = ZonedDateTime.of(2030, 1, 2, 3, 4, 5, 0, ZoneId.of("Asia/Tokyo"));
+    var foreign = new Task<>("foreign", "tasks", Event.class, Void.class);
+    Map.<Object, String>of(
+            2L,
+            "2",
+            new Address("Rome"),
+            "{'city': 'Rome'}",
+            Set.of(DayOfWeek.MONDAY),
+            "['MONDAY']",
+            Collections.nCopies(50_000, 0.5),
+            Collections.nCopies(50_000, 0.5).toString())
+        .forEach(
+            (value, json) -> {
+              NewJob job = foreign.job(new Event(at, Map.of("it", value)));
+              byte[] body = (byte[]) job.encode("").get("body");
+              assertTrue(body.length <= 1 << 20);
+              String expected = "{'at': '2030-01-02T03:04:05+09:00', 'details': {'it': %s}}";
+              assertEquals(
+                  Wire.decode(expected.formatted(json).replace('\'', '"')),
+                  Wire.decode(new String(body, UTF_8)).get("args"));
+            });
+  }
+
+  @Test
   void argumentsThatWouldChangeAreRejectedWhenEnqueued() {
+    taskOf(new Anything(null)).handle((anything, job) -> null);
     for (Record sent :
         List.of(
             new Anything(new Address("Rome")),
