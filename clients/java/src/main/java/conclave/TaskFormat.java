@@ -1,6 +1,7 @@
 package conclave;
 
 import com.fasterxml.jackson.annotation.JsonAutoDetect.Visibility;
+import com.fasterxml.jackson.annotation.JsonIgnore;
 import com.fasterxml.jackson.annotation.JsonInclude;
 import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonProcessingException;
@@ -138,8 +139,15 @@ final class TaskFormat {
     }
   }
 
-  /** Whether the record itself leaves it out at times. */
+  /** Whether the record itself leaves it out, always or at times. */
   private static boolean isOmittable(JavaType record, String name) {
+    if (Stream.of(record.getRawClass().getRecordComponents())
+        .anyMatch(
+            it ->
+                it.getName().equals(name)
+                    && it.getAccessor().isAnnotationPresent(JsonIgnore.class))) {
+      return true;
+    }
     BeanDescription written = written(record);
     JsonInclude.Value rule = written.findPropertyInclusion(JsonInclude.Value.empty());
     return written.findProperties().stream()

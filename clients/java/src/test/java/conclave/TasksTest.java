@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.fasterxml.jackson.annotation.JsonIgnore;
 import com.fasterxml.jackson.annotation.JsonInclude;
 import com.fasterxml.jackson.annotation.JsonProperty;
 import conclave.junit.ConclaveExtension;
@@ -108,6 +109,8 @@ class TasksTest {
 
   record Signed(byte[] signature, UUID by, ZonedDateTime at) {}
 
+  record Login(String user, @JsonIgnore String password) {}
+
   record Anything(Object value) {}
 
   record Code(Runnable code) {}
@@ -131,6 +134,7 @@ class TasksTest {
             new Sparse(null, untyped))) {
       assertEquals(sent, trip(client, sent));
     }
+    assertEquals(new Login("ann", null), trip(client, new Login("ann", "secret")));
     // Their `equals` compares the identities of the arrays.
     assertEquals(zoned, trip(client, new Signed(new byte[1], UUID.randomUUID(), zoned)).at());
     var files = Set.of(new Box<>(new byte[] {1}), new Box<>(new byte[] {2}));
