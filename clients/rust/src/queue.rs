@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod claim_watch;
+pub(crate) mod failure;
 pub(crate) mod job;
 pub(crate) mod merge;
 mod new_job;

@@ -6,6 +6,7 @@ pub(crate) mod credentials;
 pub(crate) mod events;
 pub(crate) mod grants;
 pub(crate) mod idempotent;
+mod name;
 pub(crate) mod renewals;
 pub mod requests;
 pub(crate) mod resume;
@@ -56,7 +57,7 @@ pub struct SessionOptions {
     /// How long the session outlives its client: 500 ms to 24 h. A short TTL frees its locks soon
     /// after a crash. A long TTL lets the session survive longer network or cluster outages.
     pub ttl: Duration,
-    /// A display name for listings; at most 256 bytes.
+    /// A display name for listings; at most 256 bytes. If it is empty, the name is `HOST/PID`.
     pub name: String,
     /// Free-form metadata for people and tools; at most 16 entries, 4 KiB in total.
     pub metadata: BTreeMap<String, String>,
@@ -142,7 +143,7 @@ impl SessionInner {
 }
 
 impl Default for SessionOptions {
-    /// A TTL of 10 s, no name, no metadata.
+    /// A TTL of 10 s, the name of this process, no metadata.
     fn default() -> SessionOptions {
         SessionOptions {
             ttl: Duration::from_secs(10),
@@ -185,7 +186,10 @@ impl Session {
             ttl_ms: u64::try_from(options.ttl.as_millis())
                 .unwrap_or(u64::MAX)
                 .max(1),
-            name: options.name.clone(),
+            name: match &options.name[..] {
+                "" => name::of_process(),
+                name => name.to_owned(),
+            },
             metadata: options.metadata.clone().into_iter().collect(),
             secret: secret.to_bytes(),
         };

@@ -87,7 +87,7 @@ impl<A, R> Task<A, R> {
     }
 
     /// A job that runs the task, and whose result is kept for an hour. Give it further options, and
-    /// then put or schedule it.
+    /// then put or schedule it. JSON has no NaN or infinity, so those become `null`.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the arguments cannot be encoded as a JSON object.

@@ -24,7 +24,7 @@ use crate::{
         namespace,
         output::{self, Format},
         process::{Signals, command, is_termination, not_started, signal_code},
-        session::{CLEANUP_TIMEOUT, GUARD_NAME, GUARD_TOKEN, process_name},
+        session::{CLEANUP_TIMEOUT, GUARD_NAME, GUARD_TOKEN},
         waiting,
     },
 };
@@ -244,7 +244,6 @@ async fn acquire(
 async fn open_for(client: &Client, what: &Hold<'_>) -> Result<Session, Failure> {
     let options = SessionOptions {
         ttl: what.ttl,
-        name: process_name(),
         ..SessionOptions::default()
     };
     match what.rejoins {

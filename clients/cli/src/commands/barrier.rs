@@ -14,7 +14,7 @@ use crate::common::{
     global::Global,
     output::{self, Format},
     process::Signals,
-    session::{Ended, in_session_within, process_name},
+    session::{Ended, in_session_within},
     waiting,
 };
 
@@ -73,8 +73,7 @@ pub(crate) async fn wait(args: BarrierArgs, global: Global) -> Result<u8, Failur
         waiting::explained(opened, explain).await
     };
     let mut signals = Signals::new()?;
-    let ended =
-        in_session_within(&global, &process_name(), args.wait, &mut signals, waiting).await?;
+    let ended = in_session_within(&global, "", args.wait, &mut signals, waiting).await?;
     let opened = match ended {
         Ended::Done(opened) => opened.map_err(|error| not_opened(name, error))?,
         Ended::Stopped(code) => return Ok(code),

@@ -22,7 +22,8 @@ pub(crate) enum Ended<T> {
     Stopped(u8),
 }
 
-/// Runs `work` in a new session named `purpose`. A signal closes the session, cancelling its waits.
+/// Runs `work` in a new session named `purpose`, or after this process if that is empty. A signal
+/// closes the session, cancelling its waits.
 pub(crate) async fn in_session<T, F>(
     global: &Global,
     purpose: &str,
@@ -63,13 +64,6 @@ where
     // The call is done, so use a short timeout. If no server responds, the session expires.
     timeout(CLEANUP_TIMEOUT, session.close()).await.ok();
     Ok(ended)
-}
-
-/// A session name that identifies this process: `HOST/PID`.
-pub(crate) fn process_name() -> String {
-    let system = rustix::system::uname();
-    let host = system.nodename().to_string_lossy();
-    format!("{host}/{}", std::process::id())
 }
 
 /// The options for writes that need a lock or leadership.

@@ -231,7 +231,7 @@ async fn a_wait_that_lasts_says_what_it_waits_for() {
     let waits = [
         ("lock shop", "non-lock key `shop/color`"),
         ("elect shop me", "non-lock key `shop/color`"),
-        ("lock free --with held", "`held`: held by session"),
+        ("lock free --with held", "`held`: held by "),
         ("barrier b --parties 2", "2 parties at `b`"),
         ("queue put q a --wait", "in `q`, which is ready"),
     ];

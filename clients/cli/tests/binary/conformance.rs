@@ -5,6 +5,7 @@
 pub mod driver;
 mod faults;
 mod rules;
+mod runtime;
 mod rust_driver;
 mod scene;
 mod silence;
@@ -34,6 +35,9 @@ macro_rules! way {
                 $program, $way, $attribute, rules: many_waiters many_held_locks many_long_jobs
                 many_requests connections_hung handlers_fail no_server too_large long_outage
                 deadlock worker_killed space_short
+            );
+            scenarios!(
+                $program, $way, $attribute, runtime: failures_explained orderly_stop many_results
             );
         }
     };

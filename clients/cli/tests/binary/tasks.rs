@@ -134,7 +134,8 @@ async fn a_handler_fails_snoozes_or_gives_up() {
     assert_eq!(run(&client, "q", FLAKY, job).await, Ok(2));
     let job = BROKEN.job(&()).unwrap().attempts(1);
     let error = run(&client, "q", BROKEN, job).await.unwrap_err();
-    assert_eq!(error, "the job is dead: no disk");
+    let expected = format!("the job is dead: no disk\n  at {}:", file!());
+    assert!(error.starts_with(&expected), "{error}");
     let error = run(&client, "q", HOPELESS, HOPELESS.job(&()).unwrap()).await;
     assert_eq!(error.unwrap_err(), "the job is dead: never");
     let error = run(&client, "q", ODD, ODD.job(&()).unwrap()).await;

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The maximum stored size of an error message.
-const ERROR_BYTES_MAX: usize = 1_024;
+pub(super) const ERROR_BYTES_MAX: usize = 1_024;
 /// The maximum stored size of a result.
 pub(crate) const RESULT_BYTES_MAX: usize = 64 << 10;
 

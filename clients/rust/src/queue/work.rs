@@ -254,7 +254,8 @@ impl Worker {
 
     /// Runs until stopped, retrying while the cluster cannot provide jobs. A job is acknowledged
     /// when the handler succeeds. If the handler fails or panics, that is logged, and the job is
-    /// retried after its backoff.
+    /// retried after its backoff. The job records the error's text, with its causes if the type is
+    /// `Box<dyn Error + Send + Sync>`, [`std::io::Error`], or that of `anyhow` or `eyre`.
     ///
     /// # Errors
     /// [`Error::SessionLost`] for a worker from [`Queue::worker`], and non-retryable errors such as

@@ -1,6 +1,6 @@
 //! Runs the handler of each job's task.
 
-use std::{collections::BTreeMap, error, fmt, iter, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error, fmt, panic::Location, sync::Arc, time::Duration};
 
 use futures_util::future::{self, BoxFuture, FutureExt as _};
 use serde::{Serialize, de::DeserializeOwned};
@@ -9,6 +9,7 @@ use super::{Task, format::Call};
 use crate::{
     error::Error,
     queue::{
+        failure,
         job::{Job, RESULT_BYTES_MAX},
         work::{Next, Worker},
     },
@@ -29,7 +30,8 @@ pub struct Router {
     routes: BTreeMap<&'static str, Route>,
 }
 
-/// Why a task's handler did not complete its job. `?` converts any error into one that is retried.
+/// Why a task's handler did not complete its job. `?` converts any error into one that is retried,
+/// and records its causes and the place of the `?`.
 #[derive(Debug)]
 pub struct TaskError(Kind);
 
@@ -53,11 +55,10 @@ impl TaskError {
 }
 
 impl<E: Into<Box<dyn error::Error>>> From<E> for TaskError {
+    #[track_caller]
     fn from(error: E) -> TaskError {
-        let error = error.into();
-        let causes = iter::successors(Some(&*error), |error| error.source());
-        let causes = Vec::from_iter(causes.map(ToString::to_string));
-        TaskError(Kind::Failed(causes.join(": ")))
+        let place = format!("\n  at {}", Location::caller());
+        TaskError(Kind::Failed(failure::with_causes(&*error.into(), &place)))
     }
 }
 

@@ -61,10 +61,6 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
     let args = Rc::new(args);
     let options = SessionOptions {
         ttl: args.ttl,
-        name: format!("queue {}", output::plain(&args.queue.queue))
-            .chars()
-            .take(60)
-            .collect(),
         ..SessionOptions::default()
     };
     allow_descriptors(args.jobs);

@@ -226,6 +226,10 @@ impl Driver {
         self.send(command).reply().await.unwrap_err()
     }
 
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }

@@ -128,7 +128,7 @@ pub async fn connections_hung(subject: &Subject) {
     assert_eq!(driver.ok(format!("lost {}", held.id)).await, "FORCED test");
 }
 
-async fn allow_one_attempt(scene: &Scene<'_>, queue: &str) {
+pub async fn allow_one_attempt(scene: &Scene<'_>, queue: &str) {
     let settings = QueueSettings {
         attempts_max: Some(1),
         ..QueueSettings::default()

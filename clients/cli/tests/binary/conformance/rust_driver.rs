@@ -2,19 +2,20 @@
 
 use std::{
     collections::HashMap,
-    env, future,
+    env, fmt, future, io,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use conclave_client::{
-    Client, Error, Job, Leadership, LockGuard, LossReason, NewJob, Next, Session, SessionOptions,
+    Client, Error, Job, JobOutcome, Leadership, LockGuard, LossReason, NewJob, Next, Session,
+    SessionOptions,
 };
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, stdin},
     sync::watch,
     task::AbortHandle,
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 enum Grant {
@@ -30,6 +31,25 @@ struct Driver {
     commands: Mutex<HashMap<String, AbortHandle>>,
     /// For each `serve`: where to send its stop timeout. The worker drops the receiver on return.
     workers: Mutex<HashMap<String, watch::Sender<Option<Duration>>>>,
+}
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// The error of the jobs `wrap` and `garble`. Without a cause, it cannot be printed.
+#[derive(Debug)]
+struct Outer(Option<io::Error>);
+
+impl fmt::Display for Outer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        assert!(self.0.is_some(), "the error has no text");
+        f.write_str("outer")
+    }
+}
+
+impl std::error::Error for Outer {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(self.0.as_ref()?)
+    }
 }
 
 #[tokio::test]
@@ -149,6 +169,14 @@ impl Driver {
                 });
                 return tried.await;
             }
+            [_, "result", job, limit] => {
+                let queues = self.client.queues();
+                let outcome = timeout(millis(limit), queues.wait(job.parse().unwrap())).await;
+                return match outcome.map_err(|_| Error::WaitTimedOut)?? {
+                    JobOutcome::Done(result) => Ok(String::from_utf8_lossy(&result).into_owned()),
+                    outcome => panic!("{outcome:?}"),
+                };
+            }
             [_, "fill", queue, bytes] => {
                 let body = vec![b'x'; bytes.parse().unwrap()];
                 let put = self.session().await?.queue(queue).put(body).await;
@@ -192,13 +220,15 @@ impl Driver {
         worker.run(|job| Arc::clone(self).handle(job)).await
     }
 
-    async fn handle(self: Arc<Self>, job: Job) -> Result<Next, String> {
+    async fn handle(self: Arc<Self>, job: Job) -> Result<Next, Failure> {
         let body = String::from_utf8_lossy(job.body()).into_owned();
         let millis = match body.split_once(' ').unwrap_or((&body, "")) {
             ("sleep", millis) => millis.parse().unwrap(),
             ("crash", _) => panic!("the handler crashed"),
             ("hang", _) => future::pending().await,
-            _ => return Err("the handler failed".to_owned()),
+            ("wrap", _) => return Err(Outer(Some(io::Error::other("inner"))).into()),
+            ("garble", _) => return Err(Outer(None).into()),
+            _ => return Err("the handler failed".into()),
         };
         let name = format!("{}-ended", job.queue());
         // In a task of its own, since a lost session drops the handler.
@@ -210,7 +240,7 @@ impl Driver {
                 }
             }
         });
-        watched.await.unwrap().map_err(|error| error.to_string())
+        Ok(watched.await.unwrap()?)
     }
 
     /// Unlike the other clients, the Rust client leaves it to the program to replace a session.
@@ -285,6 +315,7 @@ fn reason(error: Error) -> String {
         Error::SessionLost(reason) => loss(reason),
         Error::Server { reason, .. } => reason,
         Error::InvalidArgument { reason, message } => format!("{reason} {message}"),
+        Error::WaitTimedOut => "WAIT_TIMEOUT".to_owned(),
         Error::LockHeld => "LOCK_HELD".to_owned(),
         Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => format!("UNAVAILABLE {error}"),
         other => other.to_string(),

@@ -10,7 +10,7 @@ use std::{
 use tokio::task::JoinHandle;
 
 use super::Next;
-use crate::queue::{job::Job, trace::Attempt};
+use crate::queue::{failure, job::Job, trace::Attempt};
 
 /// A running handler, which is dropped with this value.
 pub(super) struct Handler(JoinHandle<Result<Next, String>>);
@@ -20,13 +20,13 @@ impl Handler {
     where
         W: Future<Output = Result<N, E>> + Send + 'static,
         N: Into<Next>,
-        E: fmt::Display,
+        E: fmt::Display + 'static,
     {
         let attempt = Attempt::begin(&job);
         // The handler may panic before it returns its future.
         let work = catch_unwind(AssertUnwindSafe(|| call(job))).map_err(panicked);
         Handler(tokio::spawn(attempt.run(async move {
-            let next = work?.await.map_err(|error| error.to_string())?;
+            let next = work?.await.map_err(|error| failure::describe(&error))?;
             Ok(next.into().traced())
         })))
     }

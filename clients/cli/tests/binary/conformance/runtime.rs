@@ -1,0 +1,85 @@
+//! What a client must do whatever the habits of its language's runtime are.
+
+use conclave_client::{JobOutcome, NewJob};
+use tokio::{task::JoinSet, time::timeout};
+
+use super::{
+    rules::allow_one_attempt,
+    scene::{LONG, Scene, Subject},
+};
+use crate::support::{TIMEOUT, eventually};
+
+/// An operator can tell which process ran a job and why it failed.
+pub async fn failures_explained(subject: &Subject) {
+    let scene = Scene::new(subject).await;
+    let mut driver = scene.driver(LONG).await;
+    let host = rustix::system::uname();
+    let name = format!("{}/{}", host.nodename().to_string_lossy(), driver.pid());
+    let sessions = scene.client.sessions().await.unwrap();
+    assert!(sessions.iter().any(|it| it.name == name), "{sessions:?}");
+
+    allow_one_attempt(&scene, "q").await;
+    let _serving = driver.send("serve q 1");
+    let error_of = async |body| match scene.outcome(scene.put("q", body).await).await {
+        JobOutcome::Dead(error) => error,
+        outcome => panic!("{body}: {outcome:?}"),
+    };
+    let error = error_of("wrap").await;
+    assert!(
+        error.contains("outer") && error.contains("inner"),
+        "{error}"
+    );
+    // Errors of the other languages do not know where they were created.
+    let has_place = ["python", "java", "typescript"].contains(&subject.program.language);
+    assert!(!has_place || error.contains("\n  at "), "{error}");
+    assert_ne!(error_of("garble").await, "");
+    scene.assert_served("q").await;
+}
+
+/// The process ends as soon as one of two stops has returned, as after a shutdown hook.
+pub async fn orderly_stop(subject: &Subject) {
+    const JOBS: u64 = 1_000;
+    let scene = Scene::new(subject).await;
+    // Twice, since it is chance whether a take is in flight.
+    for queue in ["q", "r"] {
+        allow_one_attempt(&scene, queue).await;
+        let jobs = vec![NewJob::new("sleep 50"); JOBS as usize];
+        scene.session.queue(queue).put_all(jobs).await.unwrap();
+        let stats = async || scene.client.queues().stats(queue).await.unwrap().unwrap();
+        let mut driver = scene.driver(LONG).await;
+        let serving = driver.send(format!("serve {queue} 8"));
+        eventually("jobs flow", || async {
+            (stats().await.ready < JOBS - 32).then_some(())
+        })
+        .await;
+
+        let stop = format!("stop {} {}", serving.id, LONG.as_millis());
+        let (first, second) = (driver.send(&stop), driver.send(&stop));
+        tokio::select! {
+            _ = first.ok() => {}
+            _ = second.ok() => {}
+        }
+        drop(driver);
+        let stats = stats().await;
+        assert_eq!((stats.claimed, stats.dead), (0, 0));
+    }
+}
+
+/// More waits than a client has calls under way. Those that it queues keep their deadline.
+pub async fn many_results(subject: &Subject) {
+    let scene = Scene::new(subject).await;
+    let mut driver = scene.driver(LONG).await;
+    let job = || NewJob::new("").keep_result(LONG);
+    let mut waits = JoinSet::new();
+    for _ in 0..3 {
+        let put = scene.session.queue("q").put_all(vec![job(); 1_000]).await;
+        for job in put.unwrap() {
+            waits.spawn(driver.send(format!("result {} 4000", job.number)).reply());
+        }
+    }
+    // Far above the deadline, but less than a client takes that starts it only when a wait is sent.
+    let replies = timeout(TIMEOUT, waits.join_all()).await;
+    for reply in replies.expect("the deadlines hold") {
+        assert_eq!(reply, Err("WAIT_TIMEOUT".to_owned()));
+    }
+}
