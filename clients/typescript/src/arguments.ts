@@ -53,6 +53,11 @@ export function ignoreStray<T extends object>(options: T): T {
   return kindOf(options) === "Object" || (options as { signal?: unknown })?.signal ? options : ({} as T);
 }
 
+/** As a callback of `map` or `forEach`, a method gets an index in place of its options, and then the array. */
+export function ignoreIndex<T extends object>(options: T, [array]: unknown[]): T {
+  return typeof options === "number" && Array.isArray(array) ? ({} as T) : options;
+}
+
 /** For a call that has no other option. */
 export function onlySignal(options: { signal?: AbortSignal }): AbortSignal | undefined {
   const { signal, ...unknown } = checkOptions(options);

@@ -16,6 +16,7 @@ interface Entry<I, R> {
 export class Batcher<I, R> {
   #entries: Entry<I, R>[] = [];
   #bytes = 0;
+  #lastRequest: Promise<void> | undefined;
 
   /** `send` returns one result per item. */
   constructor(private readonly send: (items: I[]) => Promise<R[]>) {}
@@ -27,8 +28,15 @@ export class Batcher<I, R> {
     return new Promise((resolve, reject) => this.#entries.push({ item, resolve, reject }));
   }
 
+  /** Waits for the latest request, which has the items of this turn of the event loop, if there are any. */
+  async sent(): Promise<void> {
+    await nextTurn();
+    this.#flush();
+    await this.#lastRequest;
+  }
+
   #flush(): void {
-    if (this.#entries.length > 0) void detached(() => this.#send(this.#entries));
+    if (this.#entries.length > 0) this.#lastRequest = detached(() => this.#send(this.#entries));
     this.#entries = [];
     this.#bytes = 0;
   }

@@ -106,6 +106,7 @@ export function describe(error: unknown): string {
   const message = (): string => String((error as Partial<Error>).message ?? "");
   const text = safely(() => (error instanceof Permanent && message()) || String(error));
   if (text !== undefined && text !== "[object Object]") return text;
-  // A plain object's other fields may be secret.
-  return safely(message) || text || "an error without a description";
+  // The values of a plain object's other fields may be secret.
+  const fields = text && safely(() => Object.keys(error as object).join(", "));
+  return safely(message) || (fields ? `an object with the fields ${fields}` : "an error without a description");
 }

@@ -10,14 +10,19 @@ const FRAMES_MAX = 3;
 const DEPTH_MAX = 1000;
 const AT = "  at ";
 
-/** The error, where it was thrown, and likewise its first two causes and the last. Never throws. */
+interface Line {
+  prefix: string;
+  text: string;
+}
+
+/** The error, its code, where it was thrown, and likewise its first two causes and the last. Never throws. */
 export function describeFailure(error: unknown): string {
   const causes = causesOf(error);
   const lines = [{ prefix: "", text: summary([error, ...causes.slice(0, 3)]) }];
   // Programs compare the text that a handler has chosen.
-  if (causes.length > 0 || !(error instanceof Permanent)) lines.push(...places(error, FRAMES_MAX));
+  if (causes.length > 0 || !(error instanceof Permanent)) lines.push(...code(error), ...places(error, FRAMES_MAX));
   for (const cause of [...causes.slice(0, 2), ...causes.slice(2).slice(-1)]) {
-    lines.push({ prefix: "caused by: ", text: describe(cause) }, ...places(cause, 1));
+    lines.push({ prefix: "caused by: ", text: describe(cause) }, ...code(cause), ...places(cause, 1));
   }
   // The conversion also replaces unpaired surrogates, which the server rejects.
   const texts = lines.map(({ text }) => Buffer.from(text.slice(0, BYTES_MAX)));
@@ -69,8 +74,15 @@ function summary([error, ...causes]: unknown[]): string {
   return text.includes(detail.replace(/^\w*Error: /, "")) ? text : `${text}, caused by ${detail}`;
 }
 
+/** The error's `code`, unless its text has it. */
+function code(error: unknown): Line[] {
+  const value = safely(() => (error as { code?: unknown }).code);
+  if (typeof value !== "string" && typeof value !== "number") return [];
+  return describe(error).includes(`${value}`) ? [] : [{ prefix: "  code: ", text: `${value}` }];
+}
+
 /** The innermost frames, without those of Node.js if there are others. */
-function places(error: unknown, count: number): { prefix: string; text: string }[] {
+function places(error: unknown, count: number): Line[] {
   const frames = safely(() => framesOf(error as Error)) ?? [];
   const own = frames.filter((it) => /:\d+\)?$/.test(it) && !/(^|[ (])node:/.test(it));
   return (own.length > 0 ? own : frames).slice(0, count).map((it) => ({ prefix: AT, text: it.slice(-BYTES_MAX) }));

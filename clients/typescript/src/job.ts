@@ -6,7 +6,7 @@ import type { CallOptions, Engine } from "./engine.js";
 import { ClaimLost, GivenBack, hasReason, invalid } from "./errors.js";
 import { encodeJobs, type NewJob } from "./new-job.js";
 import type { Session } from "./session.js";
-import { pause } from "./signals.js";
+import { abortable, pause, settles } from "./signals.js";
 import { currentTrace, sendTraced, type Trace, traceOf } from "./tracing.js";
 import { type Data, encode, encodeGuard, type Guard, millis } from "./wire.js";
 
@@ -189,7 +189,11 @@ export class ClaimedJob implements Job {
     const [timeout_ms, signal] = [millis(timeoutMs), onlySignal(options)];
     if (!timeout_ms) throw invalid("the timeout must be positive");
     const body = { extensions: [{ claim: this.#claim, timeout_ms }] };
-    const stale = await this.#runner.engine.run(signal, Infinity, (it) => sendReports(this.#session, body, it));
+    const [stale] = await this.#runner.engine.run(signal, Infinity, (it) => {
+      // The handler may block the event loop next, and with it the completions of other jobs.
+      const completions = abortable(settles(this.#results.sent(), timeout_ms / 10), it);
+      return Promise.all([sendReports(this.#session, body, it), completions]);
+    });
     if (stale.length > 0) throw new ClaimLost(`${this} is no longer claimed`, "STALE_CLAIMS");
     this.#timeoutMs = timeout_ms;
   }

@@ -19,7 +19,7 @@ import type { Client } from "./client.js";
 import { ConclaveError, describe, Snooze, safely } from "./errors.js";
 import type { Job } from "./job.js";
 import type { WireJob } from "./new-job.js";
-import { type Spans, type Trace, traceOf } from "./tracing.js";
+import { currentTrace, type Spans, type Trace, traceOf } from "./tracing.js";
 
 /**
  * Gives each of the client's puts a producer span, and each attempt of its workers a consumer span. Replaces an
@@ -49,7 +49,7 @@ class Recorder implements Spans {
       queue: jobs.every((it) => it.queue === jobs[0].queue) ? jobs[0].queue : undefined,
       // The conventions call it a producer only if a job carries its context.
       kind: own.length < jobs.length ? SpanKind.PRODUCER : SpanKind.CLIENT,
-      parent: context.active(),
+      parent: parentOfPut(),
       links: own.flatMap((it) => extract(traceOf(it.headers)) ?? []),
       attributes: jobs.length === 1 ? {} : { "messaging.batch.message_count": jobs.length },
     };
@@ -98,6 +98,13 @@ class Recorder implements Spans {
       span.end();
     }
   }
+}
+
+/** The active span, or else the context that the put would inherit without spans. */
+function parentOfPut(): Context {
+  const [active, inherited] = [context.active(), extract(currentTrace.getStore())];
+  const span = trace.getSpanContext(active);
+  return !inherited || (span && isSpanContextValid(span)) ? active : trace.setSpanContext(active, inherited);
 }
 
 function extract(carried: Trace | undefined): SpanContext | undefined {

@@ -1,4 +1,4 @@
-import { checkOptions, onlySignal, rejectUnknown, requireString } from "./arguments.js";
+import { checkOptions, ignoreIndex, onlySignal, rejectUnknown, requireString } from "./arguments.js";
 import { Batcher } from "./batcher.js";
 import { now } from "./clock.js";
 import type { CallOptions, Engine } from "./engine.js";
@@ -61,8 +61,8 @@ export class Queue {
   }
 
   /** Enqueues a job exactly once, and returns its number. Concurrent calls may apply in any order. */
-  async put(body: Data, options: JobOptions & PutOptions = {}): Promise<bigint> {
-    const { guard, signal, ...own } = checkOptions(options);
+  async put(body: Data, options: JobOptions & PutOptions = {}, ...rest: never[]): Promise<bigint> {
+    const { guard, signal, ...own } = checkOptions(ignoreIndex(options, rest));
     const [engine, job] = [this.#engine, { queue: this.name, body: encode(body), ...encodeOptions(own) }];
     const isPlain = guard === undefined && !signal && mayMerge(own);
     const send = (it: WireJob): Promise<bigint> => {
@@ -83,8 +83,8 @@ export class Queue {
    * Waits for the result of a job that has `keepResultMs`. Rejects with `JobFailed` if it has none.
    * Without that option, a job that finishes during the wait gives an empty result.
    */
-  async result(number: bigint, options: WaitOptions = {}): Promise<Buffer> {
-    const { signal, waitMs, ...unknown } = checkOptions(options);
+  async result(number: bigint, options: WaitOptions = {}, ...rest: never[]): Promise<Buffer> {
+    const { signal, waitMs, ...unknown } = checkOptions(ignoreIndex(options, rest));
     rejectUnknown(unknown);
     const [{ transport }, encoded] = [this.#engine, encodeNumber(number)];
     return this.#engine.wait(signal, millis(waitMs) ?? Infinity, "", async (ms, it) => {
@@ -102,8 +102,8 @@ export class Queue {
   }
 
   /** Deletes a job. If it is running, its signal is aborted. A job that is done keeps its key and its result. */
-  async cancel(number: bigint, options: CallOptions = {}): Promise<void> {
-    await this.tryCancel(number, options);
+  async cancel(number: bigint, options: CallOptions = {}, ...rest: never[]): Promise<void> {
+    await this.tryCancel(number, ignoreIndex(options, rest));
   }
 
   /**

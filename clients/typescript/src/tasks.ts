@@ -1,5 +1,5 @@
 import { TextDecoder, types } from "node:util";
-import { checkOptions, requireFunction, requireString } from "./arguments.js";
+import { checkOptions, ignoreIndex, requireFunction, requireString } from "./arguments.js";
 import type { Client } from "./client.js";
 import { describe, invalid, Permanent } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
@@ -52,8 +52,8 @@ export class Task<A extends object, R = unknown> {
    * The job for `putJobs`, `complete` or `schedule`. Throws if a worker would reject the arguments, or get one without
    * its content, such as a `Map` or `NaN`. `parse` gets a value with `toJSON`, such as a `Date`, in that form.
    */
-  job(args: A, options: JobOptions = {}): NewJob {
-    encodeOptions(checkOptions(options));
+  job(args: A, options: JobOptions = {}, ...rest: never[]): NewJob {
+    encodeOptions(checkOptions(ignoreIndex(options, rest)));
     try {
       const body = stringifyJson({ task: this.name, args });
       rejectLosses(args, this.#check(decodeCall(body).args), "args");

@@ -37,7 +37,7 @@ export const currentTrace = shared[KEY];
 /**
  * Runs `callback`, whose puts add these W3C headers to their jobs, unless a job has its own `traceparent` or
  * they would exceed a size limit. If `traceparent` is absent or invalid, they add none. A handler starts
- * with the context of its job.
+ * with the context of its job. After `instrument`, this is the parent of a put's span, unless a span is active.
  */
 export function withTraceContext<T>(headers: { traceparent?: string; tracestate?: string }, callback: () => T): T {
   requireFunction("the callback", callback);

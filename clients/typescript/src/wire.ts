@@ -1,11 +1,10 @@
 // The encodings of the JSON API.
 
-import { types } from "node:util";
+import { inspect, types } from "node:util";
 import { kindOf, requireObject, requireString } from "./arguments.js";
 import {
   ClaimLost,
   ConclaveError,
-  describe,
   hasReason,
   invalid,
   LockLost,
@@ -117,6 +116,6 @@ export function encodeGuard(guard: Guard | undefined): object | undefined {
 /** Rounds up, since zero often means "none". */
 export function millis(ms: number | undefined): number | undefined {
   if (ms === undefined) return undefined;
-  if (!Number.isFinite(ms) || ms < 0) throw invalid(`${describe(ms)} is not a number of milliseconds`);
+  if (!Number.isFinite(ms) || ms < 0) throw invalid(`${inspect(ms, { depth: -1 })} is not a number of milliseconds`);
   return Math.ceil(ms);
 }

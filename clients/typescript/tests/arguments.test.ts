@@ -110,6 +110,16 @@ test("loosely typed arguments work if their meaning is clear", async (t) => {
   await Promise.all([worker.stop(wrong(new Event("abort"))), lock.release(wrong(new Event("abort")))]);
 });
 
+test("methods ignore the index that `map` passes", async (t) => {
+  assert.equal([{ value: 1 }, { value: 2 }].map(wrong(echo.job), echo).length, 2);
+  const queue = cluster.connect(t).queue("mapped");
+  const numbers = await Promise.all(["a", "b"].map<Promise<bigint>>(wrong(queue.put), queue));
+  assert.equal((await queue.stats()).ready, 2);
+  await Promise.all(numbers.map(wrong(queue.cancel), queue));
+  const results = numbers.map<Promise<Buffer>>(wrong(queue.result), queue);
+  await Promise.all(results.map((it) => assert.rejects(it, { name: "JobFailed" })));
+});
+
 test("the console replaces a logger without `warn`, unless that is false", async (t) => {
   const warn = t.mock.method(console, "warn", () => {});
   for (const logger of [false, {}]) {
@@ -129,6 +139,7 @@ test("a wrong argument neither completes a job nor stops its worker", async (t) 
   await assert.rejects(job.complete(wrong({ enqueue: [] })), invalid);
   await assert.rejects(job.complete("", wrong([{ queue: "running", body: "" }])), invalid);
   await assert.rejects(job.extend(0), invalid);
+  await assert.rejects(job.extend(wrong("5")), { ...invalid, message: /^'5' is not a number/ });
   assert.equal(await queue.tryCancel(job.number), true);
 });
 

@@ -37,6 +37,15 @@ test("a `Permanent` without a cause is recorded as its message alone", async (t)
   assert.match(await recorded(t, () => new Permanent("no", { cause: root() })), /\ncaused by: RangeError: the root\n/);
 });
 
+test("a failure has the codes that its messages lack, and the field names of a plain object", async (t) => {
+  const cause = { code: 404, password: "secret" };
+  const text = await recorded(t, () => Object.assign(new Error("outer", { cause }), { code: "E_OUTER" }));
+  assert.match(text, /^Error: outer.*\n {2}code: E_OUTER\n/);
+  assert.match(text, /\ncaused by: an object with the fields code, password\n {2}code: 404$/);
+  assert.doesNotMatch(await recorded(t, () => readFileSync("absent")), /code:/);
+  assert.equal(await recorded(t, () => ({})), "an error without a description");
+});
+
 test("the first of several errors is the cause, whatever their error is named", async (t) => {
   const several = (): Error => Object.assign(new AggregateError([root()], "outer"), { name: "Several" });
   assert.match(await recorded(t, several), /^Several: outer, caused by RangeError: the root\n/);

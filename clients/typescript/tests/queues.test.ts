@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { hostname } from "node:os";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { connect, type Handler, type Job, Permanent, router, Snooze, Task } from "conclave-client";
 import { aborted, Cluster, eventually, LONG, TIMEOUT } from "./harness.js";
 import { proxy } from "./http-proxy.js";
@@ -196,6 +197,22 @@ test("a claim ends unless it is extended in time", async (t) => {
   await aborted(job.signal);
   await assert.rejects(job.extend(LONG), { name: "ClaimLost" });
   await cluster.jobs("extend", { dead: 1 });
+});
+
+test("a heartbeat lets the completions of other jobs out before its handler can block again", async (t) => {
+  const events: string[] = [];
+  const endpoints = await proxy(t, cluster.endpoint, async (_path, body) => {
+    if (body.includes('"results"')) await sleep(300).then(() => events.push("completed"));
+    return undefined;
+  });
+  const client = cluster.connect(t, { endpoints });
+  await client.putJobs(["long", "short"].map((body) => ({ queue: "gap", body })));
+  const handler: Handler = async (job) => {
+    if (`${job.body}` === "long") await job.extend(LONG).then(() => events.push("extended"));
+  };
+  await using _worker = client.queue("gap").work(handler, { concurrency: 2 });
+  await eventually("the heartbeat", () => events.includes("extended"));
+  assert.deepEqual(events.slice(0, 2), ["completed", "extended"]);
 });
 
 test("a session is named after its host and process", async (t) => {

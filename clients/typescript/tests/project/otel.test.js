@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
-import { Permanent, Snooze } from "conclave-client";
+import { Permanent, Snooze, withTraceContext } from "conclave-client";
 import { instrument } from "conclave-client/otel";
 import { Cluster, eventually, LONG } from "./harness.js";
 
@@ -53,6 +53,21 @@ test("a put, its attempt, a put within it and a follow-up job are one trace", as
   assert.equal(send.attributes["messaging.message.id"], String(number));
   const next = (await client.queue("next").find().next()).value;
   assert.equal(next.headers.traceparent, `00-${send.spanContext().traceId}-${id(process)}-01`);
+});
+
+test("`withTraceContext` gives a put its parent, unless a span is active", async (t) => {
+  const queue = connect(t).queue("given");
+  const put = () => withTraceContext({ traceparent, tracestate: "a=b" }, () => queue.put(""));
+  await put();
+  const active = await trace.getTracer("test").startActiveSpan("active", (span) => put().then(() => span));
+  const sends = await spans("send given", 2);
+  const [, traceId, spanId] = traceparent.split("-");
+  assert.deepEqual(
+    sends.map((it) => it.parentSpanContext?.spanId),
+    [spanId, id(active)],
+  );
+  const { headers } = (await queue.find().next()).value;
+  assert.deepEqual(headers, { traceparent: `00-${traceId}-${id(sends[0])}-01`, tracestate: "a=b" });
 });
 
 test("a call whose jobs have their own context links to it", async (t) => {
