@@ -35,6 +35,9 @@ public final class Client implements AutoCloseable {
   private CompletableFuture<Session> opening;
   private CompletableFuture<Void> closing;
 
+  /** The cleanups for which a stop has waited in vain. */
+  private CompletableFuture<Void> givenUp = CompletableFuture.completedFuture(null);
+
   Client(Settings settings) {
     transport = new Transport(settings);
     waits = new Waits(transport);
@@ -107,7 +110,8 @@ public final class Client implements AutoCloseable {
   /**
    * Stops the workers with a timeout of zero, and ends the session, and so its locks and claims.
    * Without a server, they expire after the TTL. Every caller waits until that is done, even if it
-   * is interrupted.
+   * is interrupted, for at most two seconds more than {@link Settings#timeout}. If a stop has
+   * already waited in vain for the cluster, it is at most four seconds.
    */
   @Override
   public void close() {
@@ -118,6 +122,11 @@ public final class Client implements AutoCloseable {
   synchronized CompletableFuture<Void> cleanedUp() {
     Session session = opened();
     return session == null ? CompletableFuture.completedFuture(null) : session.cleanedUp();
+  }
+
+  /** Until they end, the cluster seems to be absent, and {@link #close} tries only briefly. */
+  synchronized void giveUpOnCleanups() {
+    givenUp = cleanedUp();
   }
 
   Session session() throws InterruptedException {
@@ -141,7 +150,9 @@ public final class Client implements AutoCloseable {
 
   private synchronized CompletableFuture<Void> beginClosing() {
     if (closing == null) {
-      long limit = Time.limit(Time.FOREVER);
+      long patience =
+          Math.min(transport.timeout, givenUp.isDone() ? Time.FOREVER : Session.CLEANUP_WAIT);
+      long limit = Time.limit(Session.CLEANUP_WAIT + patience);
       CompletableFuture<Session> last = opening;
       closing = Background.call(() -> Time.within(limit, () -> shutDown(last)));
     }

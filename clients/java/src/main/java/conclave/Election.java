@@ -4,7 +4,6 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
-import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.ExecutionException;
 
@@ -57,13 +56,15 @@ public final class Election {
    *     If the term is lost before the resignation is confirmed, the exception is logged instead.
    */
   public void lead(String value, Service service) throws InterruptedException, ExecutionException {
-    leaderLoop(value, service).run();
+    new LeaderLoop(this, value, service, false).execute();
   }
 
-  /** Like {@link #lead} once it is {@link LeaderLoop#run}, and another thread can stop it. */
+  /**
+   * Like {@link #lead} once it is {@link LeaderLoop#run}, but it outlasts failures of the service,
+   * and another thread can stop it.
+   */
   public LeaderLoop leaderLoop(String value, Service service) {
-    return new LeaderLoop(
-        this, Objects.requireNonNull(value, "value"), Objects.requireNonNull(service, "service"));
+    return new LeaderLoop(this, value, service, true);
   }
 
   static Optional<Leader> leaderOf(JsonNode message) {

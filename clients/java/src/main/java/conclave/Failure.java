@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Supplier;
+import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
@@ -20,9 +21,13 @@ record Failure(String text, Throwable printable) {
   /** The cluster keeps this much. */
   private static final int BYTES_MAX = 1024;
 
-  private static final int FRAMES = 3, CAUSES = 4, DEPTH_MAX = 100;
+  private static final int CAUSES = 4, DEPTH_MAX = 100;
   private static final long DESCRIBE_TIMEOUT = 5_000;
   private static final String AT = "  at ", CAUSED_BY = "caused by: ";
+
+  /** The classes of the JDK and of this client. */
+  private static final Pattern PLATFORM =
+      Pattern.compile("(javax?|jdk|sun|com\\.sun)\\..*|conclave\\.((junit|otel|spring)\\.)?[^.]+");
 
   static Failure of(Throwable thrown) throws InterruptedException {
     if (thrown instanceof Permanent && thrown.getCause() == null) {
@@ -51,9 +56,29 @@ record Failure(String text, Throwable printable) {
     var lines = new ArrayList<String>();
     for (Throwable it : chain) {
       lines.add(it == thrown ? reader.headline(it) : CAUSED_BY + reader.text(it));
-      reader.frames(it).limit(it == thrown ? FRAMES : 1).forEach(frame -> lines.add(AT + frame));
+      select(reader.frames(it), it == thrown).forEach(frame -> lines.add(AT + place(frame)));
     }
     return new Failure(fit(lines), reader.hasFailed ? null : thrown);
+  }
+
+  /**
+   * The innermost frame, and the application's first. In detail, also its second, and its last: the
+   * first ones may be a library's, but the last is the handler.
+   */
+  private static Stream<StackTraceElement> select(
+      List<StackTraceElement> frames, boolean inDetail) {
+    var own = frames.stream().filter(it -> !PLATFORM.matcher(it.getClassName()).matches()).toList();
+    var selected = Stream.concat(frames.stream().limit(1), own.stream().limit(inDetail ? 2 : 1));
+    if (inDetail && !own.isEmpty()) {
+      selected = Stream.concat(selected, Stream.of(own.get(own.size() - 1)));
+    }
+    return selected.distinct();
+  }
+
+  /** Without the names of loaders and modules, which would use up the space. */
+  private static StackTraceElement place(StackTraceElement at) {
+    return new StackTraceElement(
+        at.getClassName(), at.getMethodName(), at.getFileName(), at.getLineNumber());
   }
 
   /** Shortens the longest lines first, so that a long message pushes out nothing else. */
@@ -108,17 +133,8 @@ record Failure(String text, Throwable printable) {
       return read(() -> Objects.requireNonNull(it.toString()), it.getClass().getName());
     }
 
-    /** Without the names of loaders and modules, which would use up the space. */
-    Stream<String> frames(Throwable it) {
-      return read(() -> List.of(it.getStackTrace()), List.<StackTraceElement>of()).stream()
-          .map(
-              at ->
-                  new StackTraceElement(
-                          at.getClassName(),
-                          at.getMethodName(),
-                          at.getFileName(),
-                          at.getLineNumber())
-                      .toString());
+    List<StackTraceElement> frames(Throwable it) {
+      return read(() -> List.of(it.getStackTrace()), List.of());
     }
 
     private <T> T read(Supplier<T> method, T fallback) {

@@ -1,6 +1,7 @@
 package conclave;
 
 import java.time.Duration;
+import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -11,6 +12,7 @@ public final class LeaderLoop {
   private final Client client;
   private final String value;
   private final Election.Service service;
+  private final boolean outlastsFailures;
   private final ContextLoader creator = ContextLoader.current();
   private final AtomicBoolean hasRun = new AtomicBoolean();
   private final Interruption stopping = new Interruption();
@@ -21,18 +23,30 @@ public final class LeaderLoop {
   /** Around the service of the current or the last term. */
   private volatile Interruption serving = new Interruption();
 
-  LeaderLoop(Election election, String value, Election.Service service) {
+  LeaderLoop(Election election, String value, Election.Service service, boolean outlastsFailures) {
     this.election = election;
-    this.value = value;
-    this.service = service;
+    this.value = Objects.requireNonNull(value, "value");
+    this.service = Objects.requireNonNull(service, "service");
+    this.outlastsFailures = outlastsFailures;
     client = election.client;
   }
 
   /**
-   * Works like {@link Election#lead}, and also returns after a {@link #stop}. A loop runs once. The
+   * Works like {@link Election#lead}, and also returns after a {@link #stop}. If the service
+   * throws, the loop resigns, logs that, and campaigns again after a second. A loop runs once. The
    * service gets its context class loader as the handlers of a {@link Worker} do.
+   *
+   * @throws ConclaveException if the cluster rejects it for good, or the client is closed
    */
-  public void run() throws InterruptedException, ExecutionException {
+  public void run() throws InterruptedException {
+    try {
+      execute();
+    } catch (ExecutionException e) {
+      throw new AssertionError("only the loop of Election.lead ends with its service's failure", e);
+    }
+  }
+
+  void execute() throws InterruptedException, ExecutionException {
     if (hasRun.getAndSet(true)) {
       throw new IllegalStateException("the leader loop has run before");
     }
@@ -60,12 +74,26 @@ public final class LeaderLoop {
    * waits for that, up to the timeout, even without a server. The service itself does not wait.
    *
    * @return false if it has not resigned or withdrawn yet. The stop then continues, and a service
-   *     that still runs keeps its term.
+   *     that still runs keeps its term until the session ends. It may then run beside the next
+   *     leader.
    */
   public boolean stop(Duration timeout) throws InterruptedException {
     long millis = Time.millis(timeout);
     stopping.request();
-    return !hasRun.get() || !serving.isOnThisThread() && Time.await(withdrawn, millis);
+    if (!hasRun.get()) {
+      return true;
+    } else if (serving.isOnThisThread()) {
+      return false;
+    } else if (Time.await(withdrawn, millis)) {
+      return true;
+    }
+    client.giveUpOnCleanups();
+    return false;
+  }
+
+  @Override
+  public String toString() {
+    return "the leader loop of " + election.name;
   }
 
   private void lead() throws InterruptedException, ExecutionException {
@@ -83,7 +111,10 @@ public final class LeaderLoop {
         if (failure instanceof ConclaveException e && client.outlasts(e)) {
           throw e;
         }
-        throw new ExecutionException(Failure.of(failure).text().split("\n", 2)[0], failure);
+        if (!outlastsFailures) {
+          throw new ExecutionException(Failure.of(failure).text().split("\n", 2)[0], failure);
+        }
+        Failure.of(failure).log("the service of " + election.name + " failed; campaigning again");
       } catch (ConclaveException e) {
         if (!(e instanceof LockLostException || client.outlasts(e))) {
           throw e;
@@ -93,8 +124,8 @@ public final class LeaderLoop {
         Log.warn(
             "not leading " + election.name + "; campaigning again: " + e.getMessage(),
             isExpected ? null : failure);
-        Time.await(client.transport.closed, Client.RETRY_PAUSE);
       }
+      Time.await(client.transport.closed, Client.RETRY_PAUSE);
     }
   }
 

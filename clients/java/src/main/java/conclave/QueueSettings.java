@@ -2,6 +2,7 @@ package conclave;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
+import java.util.List;
 
 /**
  * The effective settings of a queue, which {@link QueueOptions} and {@link Ordering} describe.
@@ -92,6 +93,26 @@ public final class QueueSettings {
 
   @Override
   public String toString() {
-    return "settings " + info.path("settings") + info.path("policy") + info.path("ordering");
+    return "QueueSettings"
+        + List.of(
+            "attempts=" + attempts(),
+            "backoff=" + backoff(),
+            "maxBackoff=" + maxBackoff(),
+            "jitterPercent=" + jitterPercent(),
+            "maxJobs=" + maxJobs(),
+            "maxBytes=" + maxBytes(),
+            "maxWaiting=" + maxWaiting(),
+            "keepDead=" + keepDead(),
+            "paused=" + paused(),
+            "attemptTimeout=" + attemptTimeout(),
+            "keepResult=" + keepResult(),
+            "concurrency=" + concurrency(),
+            "rate=" + rate(),
+            "ratePeriod=" + ratePeriod(),
+            "burst=" + burst(),
+            "haltOnDead=" + haltOnDead(),
+            "groupConcurrency=" + groupConcurrency(),
+            "fair=" + fair(),
+            "unordered=" + unordered());
   }
 }

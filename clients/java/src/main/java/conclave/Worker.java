@@ -104,6 +104,11 @@ public final class Worker {
     }
   }
 
+  @Override
+  public String toString() {
+    return "the worker of " + queue.name;
+  }
+
   /** Stops it because the client closes. The result is done once it has stopped. */
   CompletableFuture<Void> abort() {
     isAborted = !claiming.isRequested();
@@ -168,11 +173,15 @@ public final class Worker {
     var idle = Background.run(() -> slots.acquire(concurrency));
     // The take that was interrupted may have claimed jobs, which a cleanup gives back.
     long patience = Math.max(queue.client.transport.timeout, Session.CLEANUP_WAIT);
-    var givenBack = Background.completeAfter(patience, queue.client.cleanedUp());
+    CompletableFuture<Void> cleanedUp = queue.client.cleanedUp();
+    var givenBack = Background.completeAfter(patience, cleanedUp.copy());
     var settled = CompletableFuture.allOf(idle, givenBack);
     Time.await(CompletableFuture.anyOf(settled, overdue), Time.FOREVER);
     claims.running.forEach(it -> it.interruption.request());
     Time.await(settled, 2 * GRACE);
+    if (!cleanedUp.isDone()) {
+      queue.client.giveUpOnCleanups();
+    }
     idle.cancel(true);
     overdue.complete(null);
     claims.running.forEach(it -> Log.warn("the handler of " + it + " outlasts the stop"));

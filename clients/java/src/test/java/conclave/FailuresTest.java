@@ -11,6 +11,7 @@ import java.util.Map;
 import java.util.concurrent.CountDownLatch;
 import java.util.function.Supplier;
 import java.util.logging.Logger;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
@@ -51,7 +52,7 @@ class FailuresTest {
     List<String> lines = text.lines().toList();
     assertTrue(lines.get(0).startsWith("java.lang.IllegalStateException: wrapped ?ä"), text);
     assertTrue(lines.get(1).matches("  at .*\\(FailuresTest.java:\\d+\\)"), text);
-    assertTrue(lines.get(lines.size() - 2).startsWith("caused by: java.io.IOException: root 😀"));
+    assertTrue(lines.get(lines.size() - 3).startsWith("caused by: java.io.IOException: root 😀"));
   }
 
   @Test
@@ -64,9 +65,37 @@ class FailuresTest {
     var working = run(queue.worker(1, handler)::run);
     WorkersTest.assertDead(queue, kept(""), "outer");
     assertLinesMatch(
-        List.of("outer", PLACE, ">> 2 >>", "caused by: java.io.IOException: inner", PLACE),
+        List.of("outer", PLACE, "caused by: java.io.IOException: inner", PLACE),
         queue.find(new JobFilter(), 1).get(0).error().lines().toList());
     working.assertInterruptible();
+  }
+
+  @Test
+  void thePlaceIsTheInnermostFrameAndThoseOfTheApplication() throws Exception {
+    var cause = at(new IOException(), "shop.Disk", "shop.Store", "java.lang.Thread");
+    var thrown =
+        at(
+            new IOException("outer", cause),
+            "java.lang.Integer",
+            "sun.nio.Fs",
+            "conclave.Task",
+            "lib.A",
+            "lib.B",
+            "lib.C",
+            "shop.Handler",
+            "conclave.otel.Span",
+            "conclave.Worker",
+            "java.lang.Thread");
+    assertEquals(
+        List.of(
+            "java.io.IOException: outer",
+            "  at java.lang.Integer",
+            "  at lib.A",
+            "  at lib.B",
+            "  at shop.Handler",
+            "caused by: java.io.IOException",
+            "  at shop.Disk"),
+        Failure.of(thrown).text().replace(".run(A.java:1)", "").lines().toList());
   }
 
   @Test
@@ -111,6 +140,12 @@ class FailuresTest {
     } finally {
       logger.setFilter(null);
     }
+  }
+
+  private static Throwable at(Throwable thrown, String... classes) {
+    var frames = Stream.of(classes).map(it -> new StackTraceElement(it, "run", "A.java", 1));
+    thrown.setStackTrace(frames.toArray(StackTraceElement[]::new));
+    return thrown;
   }
 
   private static Odd endless() {

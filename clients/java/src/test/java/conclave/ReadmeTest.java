@@ -49,6 +49,16 @@ class ReadmeTest {
   }
 
   @Test
+  void theShutdownHook(TestCluster cluster, Client client) throws Exception {
+    client.queue("reports").put("7");
+    assertEquals("writing 7", start(cluster, "Reporter"));
+    process.toHandle().destroy();
+    process.waitFor();
+    QueueStats stats = client.queue("reports").stats();
+    assertEquals(List.of(0L, 0L), List.of(stats.ready(), stats.claimed()));
+  }
+
+  @Test
   void theService(TestCluster cluster) throws Exception {
     assertTrue(start(cluster, "Primary").startsWith("active in term "));
   }
@@ -92,7 +102,7 @@ class ReadmeTest {
   /** Returns the program's first line of output. */
   private String start(TestCluster cluster, String name) throws IOException {
     String program = program(name);
-    assertTrue(program.lines().count() <= 15);
+    assertTrue(program.lines().count() <= 20);
     Files.writeString(directory.resolve(name + ".java"), program);
     var jars =
         Stream.of(

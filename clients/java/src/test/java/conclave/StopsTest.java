@@ -12,8 +12,11 @@ import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -73,6 +76,59 @@ class StopsTest {
       worker.stop(LONG);
       working.get();
     }
+  }
+
+  @Test
+  void aCloseDoesNotWaitLongForWhatAStopHasGivenUpOn() throws Exception {
+    relay.inject(HANG, "session/close");
+    relay.inject(HANG, "session/withdraw");
+    relay.inject(HANG, "election/resign");
+    Semaphore taking = relay.inject(HANG, "queue/take");
+    try (Client working = relay.settings().ttl(LONG).timeout(LONG).connect();
+        Client leading = relay.settings().ttl(LONG).timeout(LONG).connect()) {
+      Worker worker = working.queue("given-up").worker(1, job -> {});
+      run(worker::run);
+      taking.acquire();
+      var started = new CountDownLatch(1);
+      Election.Service service =
+          leadership -> {
+            started.countDown();
+            Thread.sleep(LONG.toMillis());
+          };
+      LeaderLoop loop = leading.election("given-up").leaderLoop("", service);
+      run(loop::run);
+      started.await();
+      assertFalse(loop.stop(Duration.ZERO));
+      eventually(() -> !leading.cleanedUp().isDone());
+      assertFalse(loop.stop(Duration.ZERO));
+      run(leading::close);
+      worker.stop(Duration.ZERO);
+    }
+  }
+
+  @Test
+  void springCampaignsAgainAfterTheServiceFails() throws Exception {
+    var terms = new LinkedBlockingQueue<Long>();
+    Election.Service service =
+        leadership -> {
+          terms.add(leadership.token());
+          throw new IOException("broken");
+        };
+    var lifecycle =
+        ConclaveLifecycle.leader(LONG, () -> client.election("flaky").leaderLoop("", service));
+    var logged = new CopyOnWriteArrayList<String>();
+    Logger logger = Logger.getLogger("conclave");
+    logger.setFilter(it -> logged.add(it.getMessage()));
+    try {
+      lifecycle.start();
+      assertTrue(terms.take() < terms.take());
+      assertTrue(lifecycle.isRunning());
+      assertTrue(logged.contains("the service of flaky failed; campaigning again"));
+    } finally {
+      logger.setFilter(null);
+      lifecycle.stop();
+    }
+    assertTrue(client.election("flaky").leader().isEmpty());
   }
 
   @Test

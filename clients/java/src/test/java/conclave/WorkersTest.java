@@ -259,6 +259,7 @@ class WorkersTest {
     var kept = new QueueOptions().keepDead(times[3]).keepResult(times[4]);
     queue.configure(kept.attemptTimeout(times[5]).ratePeriod(times[6]));
     QueueSettings it = queue.settings().orElseThrow();
+    assertTrue(it.toString().startsWith("QueueSettings[attempts=3, backoff=PT1M, "), it::toString);
     assertEquals(
         List.of(3, 4L, 5L << 20, 6, 7, 8, 9, true),
         List.of(

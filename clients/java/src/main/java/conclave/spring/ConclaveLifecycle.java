@@ -18,7 +18,7 @@ public final class ConclaveLifecycle implements SmartLifecycle {
     void run() throws Exception;
   }
 
-  private record Loop(Step run, Step stop) {}
+  private record Loop(String name, Step run, Step stop) {}
 
   private final Supplier<Loop> loops;
   private volatile Loop running;
@@ -33,7 +33,7 @@ public final class ConclaveLifecycle implements SmartLifecycle {
     return new ConclaveLifecycle(
         () -> {
           Worker worker = workers.get();
-          return new Loop(worker::run, () -> worker.stop(stopTimeout));
+          return new Loop(worker.toString(), worker::run, () -> worker.stop(stopTimeout));
         });
   }
 
@@ -43,7 +43,7 @@ public final class ConclaveLifecycle implements SmartLifecycle {
     return new ConclaveLifecycle(
         () -> {
           LeaderLoop loop = loops.get();
-          return new Loop(loop::run, () -> loop.stop(stopTimeout));
+          return new Loop(loop.toString(), loop::run, () -> loop.stop(stopTimeout));
         });
   }
 
@@ -92,7 +92,7 @@ public final class ConclaveLifecycle implements SmartLifecycle {
     } catch (InterruptedException e) {
       Thread.currentThread().interrupt();
     } catch (Exception e) {
-      LOG.log(System.Logger.Level.ERROR, "a worker or leader loop has failed", e);
+      LOG.log(System.Logger.Level.ERROR, loop.name + " has failed", e);
     } finally {
       forget(loop);
     }
