@@ -2,12 +2,13 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from harness import WAIT, post, python, until
 
-from conclave import Client
+from conclave import Client, _isolation
 from conclave.tasks import App
 from conclave.testing import Cluster
 
@@ -71,11 +72,8 @@ def test_a_suspect_waits_unclaimed_and_runs_alone(
         started.append(label)
         ends[label].wait(WAIT)
 
-    queue.configure(backoff=0.001)
     queue.put('{"task": "hold", "args": {"label": "suspect"}}', attempts=attempts)
-    for _ in range(losses):
-        with cluster.connect() as lost:
-            assert lost.queue(name).take(wait=WAIT)
+    lose_jobs(cluster, name, count=1, times=losses)
     queue.configure(paused=True)
     hold.enqueue("before")
     with ThreadPoolExecutor() as threads:
@@ -98,7 +96,7 @@ def test_a_suspect_waits_unclaimed_and_runs_alone(
             app.close()
 
 
-def test_one_lost_worker_isolates_nothing(cluster: Cluster, client: Client, name: str) -> None:
+def test_one_lost_worker_isolates_nothing(cluster: Cluster, name: str) -> None:
     app, together = App(cluster.endpoints), threading.Barrier(2, timeout=WAIT)
 
     @app.task(queue=name)
@@ -106,11 +104,69 @@ def test_one_lost_worker_isolates_nothing(cluster: Cluster, client: Client, name
         return together.wait()
 
     results = [meet.enqueue() for _ in range(2)]
-    with cluster.connect() as lost:
-        assert len(lost.queue(name).take(2)) == 2
+    lose_jobs(cluster, name, count=2, times=1)
     app.work(concurrency=2, drain=True)
     assert sorted(it.get(0) for it in results) == [0, 1]
     app.close()
+
+
+@pytest.mark.parametrize(("attempts", "together"), [(25, True), (3, False)])
+def test_many_lost_jobs_run_alone_for_long_only_on_their_last_attempt(
+    cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch, attempts: int, together: bool
+) -> None:
+    monkeypatch.setattr(_isolation, "EARLY_MAX", 0.1, raising=False)
+    app, meeting = App(cluster.endpoints), threading.Barrier(3)
+
+    @app.task(queue=name, attempts=attempts)
+    def meet() -> bool:
+        with suppress(threading.BrokenBarrierError):
+            meeting.wait(WAIT if together else 0.5)
+        return not meeting.broken
+
+    results = [meet.enqueue() for _ in range(3)]
+    lose_jobs(cluster, name, count=3, times=2)
+    app.work(concurrency=3, drain=True)
+    assert [it.get(0) for it in results] == [together] * 3
+    app.close()
+
+
+def test_a_long_job_does_not_prolong_an_isolation(
+    cluster: Cluster, client: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_isolation, "DRAIN_MAX", 0)
+    app, after = App(cluster.endpoints), threading.Event()
+    task = app.task(queue=name, attempts=2)
+
+    @task
+    def long() -> bool:
+        lost.close()
+        return after.wait(WAIT)
+
+    @task
+    def suspect() -> None:
+        client.queue(name).put('{"task": "finish"}')
+
+    @task
+    def finish() -> None:
+        after.set()
+
+    suspect.enqueue()
+    lost = cluster.connect()
+    assert lost.queue(name).take()
+    result = long.enqueue()
+    app.work(concurrency=2, drain=True)
+    assert result.get(0)
+    app.close()
+
+
+def lose_jobs(cluster: Cluster, name: str, count: int, times: int) -> None:
+    """Returns once the jobs are ready again."""
+    with cluster.connect() as client:
+        (queue := client.queue(name)).configure(backoff=0.001)
+        for _ in range(times):
+            with cluster.connect() as lost:
+                assert len(lost.queue(name).take(count)) == count
+            until(lambda: queue.stats().ready == count)
 
 
 def waiting_takes(cluster: Cluster, queue: str) -> int:

@@ -15,7 +15,6 @@ from contextlib import suppress
 from typing import NamedTuple, Protocol
 
 from . import _spans
-from ._error_text import describe as describe
 from ._error_text import explain
 from ._jobs import GivenBack, Job
 from ._tasks import log

@@ -59,7 +59,8 @@ async def serve(
 
     with no_deadline():
         worker = Worker(engine, take, workload.handlers(), concurrency, stop, stop_timeout)
-    isolation = Isolation(takes, takes.take_remaining if drain else takes.take, worker.wait_idle)
+    take_any = takes.take_remaining if drain else takes.take
+    isolation = Isolation(takes, take_any, worker.wait_reported)
     worker.stops_when_idle, worker.is_hurried, worker.on_stop = drain, is_hurried, takes.close
     await worker.run_for_task(on_cancel=stop_gracefully)
     return worker

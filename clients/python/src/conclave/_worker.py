@@ -9,7 +9,8 @@ from typing import Any
 from ._clock import now, sleep
 from ._deadlines import no_deadline
 from ._engine import CLEANUP_TIMEOUT, Engine, waker
-from ._handlers import CANCELLED, Handlers, Outcome, describe
+from ._error_text import describe
+from ._handlers import CANCELLED, Handlers, Outcome
 from ._jobs import Job
 from ._tasks import RETRY_PAUSE, SIGNAL_POLL, STOP_POLL, Stop, Tasks, log, wait_for
 from ._wire import invalid, millis
@@ -50,6 +51,7 @@ class Worker:
         self.overdue: list[Job] = []
         self._tasks = Tasks()
         self._running: set[Job] = set()
+        self._unreported: dict[Job, asyncio.Task[None]] = {}
         self._stragglers: set[asyncio.Future[Outcome]] = set()
         self._has_room = asyncio.Event()
         self._deadline = math.inf
@@ -103,10 +105,10 @@ class Worker:
         """Whether handlers, or threads that they have started, may outlive `run`."""
         return bool(self.overdue or self._stragglers)
 
-    async def wait_idle(self, timeout: float) -> bool:
-        """Waits for a limited time until all jobs are reported, and returns whether they are."""
-        await self._tasks.join(timeout)
-        return not self._tasks.running
+    async def wait_reported(self, timeout: float, job: Job | None) -> bool:
+        """Waits for a limited time until `job` is reported, or else all. Returns whether so."""
+        tasks = [task for it, task in self._unreported.items() if job in (it, None)]
+        return not tasks or not (await asyncio.wait(tasks, timeout=timeout))[1]
 
     async def release_overdue(self) -> None:
         """For a process that is about to end its handlers: their jobs keep their attempt."""
@@ -210,7 +212,8 @@ class Worker:
             job._abandon()
             return
         self._running.add(job)
-        self._tasks.spawn(self._process(job, outcome)).add_done_callback(self._made_room)
+        task = self._unreported[job] = self._tasks.spawn(self._process(job, outcome))
+        task.add_done_callback(lambda _: self._made_room(self._unreported.pop(job)))
 
     def _made_room(self, _: object) -> None:
         self._has_room.set()

@@ -43,7 +43,7 @@ class Prefetch(Remote):
     async def run(self, queues: list[str], emit: Callable[[list[aio.Job]], None]) -> None:
         """Emits jobs until it is cancelled or the session is lost."""
         takes = Takes(_PatientQueue(self._client._link, name) for name in queues)
-        take = Isolation(takes, takes.take, self._wait_idle).take if self.isolates else takes.take
+        take = (Isolation(takes, takes.take, self._wait_reported) if self.isolates else takes).take
         try:
             while True:
                 room = await self._wait_for_room()
@@ -104,12 +104,14 @@ class Prefetch(Remote):
                 return min(room, slots)
             await sleep(SLOT_POLL)
 
-    async def _wait_idle(self, timeout: float) -> bool:
+    async def _wait_reported(self, timeout: float, job: aio.Job | None) -> bool:
         end = now() + timeout
-        while self._held and now() < end:
+        while job in self._held if job else self._held:
+            if now() >= end:
+                return False
             self._has_room.clear()
             await wait_for(self._has_room, end - now())
-        return not self._held
+        return True
 
     def _free(self, job: aio.Job) -> None:
         self._held.discard(job)
