@@ -215,7 +215,7 @@ def test_an_option_without_effect_is_named_once(
     assert sorted(named) == ["result_chord_ordered", "visibility_timeout"]
 
 
-@pytest.mark.parametrize("pool", ["prefork", "threads"])
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
 def test_prefetching_can_be_disabled(cluster: Cluster, tmp_path: Path, pool: str) -> None:
     with Project(cluster.endpoints, tmp_path) as project:
         for label in "abcde":

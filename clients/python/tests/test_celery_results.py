@@ -86,11 +86,36 @@ def test_a_large_result_is_stored_in_pieces(cluster: Cluster, tmp_path: Path) ->
         backend.store_result(result.id, f"{text}.", "PROGRESS")
         assert result.info == f"{text}."
         backend.mark_as_done(result.id, text)
-        backend.mark_as_failure(result.id, ValueError())
+        backend.mark_as_done(result.id, f"{text} again")
         assert result.get(WAIT) == text
         assert len(pieces()) == 4 and all(pieces())
         result.forget()
         assert not pieces()
+
+
+def test_a_large_result_may_change_while_it_is_read(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read_then_overwrite(keys: list[bytes]) -> Any:
+        monkeypatch.undo()
+        values = backend._read(keys)
+        backend.mark_as_done(project.name, 1)
+        return values
+
+    with Project(cluster.endpoints, tmp_path) as project:
+        backend = project.app.backend
+        backend.store_result(project.name, "x" * (2 << 20), "PROGRESS")
+        monkeypatch.setattr(backend, "_read", read_then_overwrite)
+        assert backend.get_state(project.name) == "SUCCESS"
+
+
+def test_a_large_result_expires_after_its_chord(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path, result_expires=600) as project:
+        _, (first, last) = start_chord(project)
+        project.app.backend.mark_as_done(first.id, "x" * (2 << 20), first)
+        finish(project, last)
+        pieces = project.client.keys.scan(f"celery/results/pieces/task/{first.id}")
+        assert pieces and all(lifetime(project, it.key) < 86_400 for it in pieces)
 
 
 def test_a_generator_header_is_stored_like_a_list(cluster: Cluster, tmp_path: Path) -> None:

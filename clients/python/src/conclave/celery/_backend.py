@@ -93,7 +93,7 @@ class Backend(KeyValueStoreBackend):
 
     def mget(self, keys: list[bytes]) -> list[bytes | None]:
         with _main_loop.reading():
-            return list(map(self._large.resolve, keys, self._read(keys)[0]))
+            return list(map(self._large.resolve_latest, keys, self._read(keys)[0]))
 
     def set(self, key: bytes, value: Data) -> None:
         stored = self._large.prepare(key, value, self.expires, self._write)
@@ -200,8 +200,11 @@ class Backend(KeyValueStoreBackend):
                 [current] = found(response)
                 revision = int(current["mod_revision"]) if current else 0
                 previous = decode(current["value"]) if current else b""
-                # The former is this write, whose response was lost.
-                if previous == stored or self._state_of(key, previous) in final:
+                # This write has succeeded, and its response was lost.
+                if previous == stored:
+                    break
+                if self._state_of(key, previous) in final:
+                    self._large.abandon(key, stored, write)
                     break
         return result
 
@@ -265,10 +268,11 @@ class Backend(KeyValueStoreBackend):
         return self._client._engine.block(persist(scan, _retry_timeout_min.get()))
 
     def _store(self, ttl: float | None, txn: Callable[[int], Json], is_final: bool = True) -> Json:
-        """A worker's write."""
+        """In a worker, this outlasts outages. A web request must not wait for so long."""
+        outage = STORE_TIMEOUT if _main_loop.is_in_worker() else 0
         # The main loop's reports are stored one at a time, so none may wait while others could go.
         waits_for_space = is_final and get_current_worker_task() is not None
-        return self._write(ttl, txn, STORE_TIMEOUT, STORE_TIMEOUT if waits_for_space else 0)
+        return self._write(ttl, txn, outage, STORE_TIMEOUT if waits_for_space else 0)
 
     def _write(
         self, ttl: float | None, txn: Callable[[int], Json], outage: float = 0, space: float = 0

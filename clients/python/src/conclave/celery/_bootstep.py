@@ -27,15 +27,18 @@ class PoolLimits(bootsteps.StartStopStep):
 
 def _free_slots(consumer: Any) -> int:
     """By Celery's rule for Redis. With autoscaling, the pool grows only once tasks wait."""
-    slots = getattr(consumer.controller, "max_concurrency", None) or consumer.pool.num_processes
+    pool = consumer.pool
+    # Before Celery 5.7, the gevent pool's `num_processes` counts only the running tasks.
+    size = pool.num_processes if isinstance(pool, prefork.TaskPool) else pool.limit
+    slots = getattr(consumer.controller, "max_concurrency", None) or size
     return int(slots) - len(state.reserved_requests)
 
 
-def _is_true(record: logging.LogRecord) -> bool:
+def _is_accurate(record: logging.LogRecord) -> bool:
     """Celery warns that it ignores `worker_disable_prefetch` on any broker but Redis."""
     return "transport: conclave. Ignoring disable_prefetch" not in str(record.msg)
 
 
 def install(sender: Any, **_: object) -> None:
     sender.app.steps["consumer"].add(PoolLimits)
-    tasks.logger.addFilter(_is_true)
+    tasks.logger.addFilter(_is_accurate)

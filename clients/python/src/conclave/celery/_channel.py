@@ -5,6 +5,7 @@ from typing import Any
 from uuid import uuid4
 
 from amqp.protocol import queue_declare_ok_t
+from kombu.exceptions import OperationalError
 
 from .. import aio
 from .._deadlines import deadline
@@ -14,6 +15,8 @@ from ._consuming import ConsumingChannel
 from ._exchanges import PUBLISH_ID, Binding
 
 TRANSIENT = 1
+# Those of remote control, such as `revoke`.
+COMMAND_HEADERS, COMMAND_TRIES = {"clock", "expires"}, 4
 
 
 class Channel(ConsumingChannel):
@@ -30,18 +33,21 @@ class Channel(ConsumingChannel):
         self._inplace_augment_message(message, exchange, routing_key)
         # kombu passes the same properties to each retry of a publish, and to no other publish.
         message["properties"].setdefault(PUBLISH_ID, os.urandom(16).hex())
-        with deadline(options.get("timeout") or self._timeout):
-            if not exchange:
-                body, settings = self._exchanges.job(message)
+        timeout, headers = options.get("timeout") or self._timeout, message["headers"]
+        if not exchange:
+            body, settings = self._exchanges.job(message)
+            with deadline(timeout):
                 self._queue(routing_key)._put_message(body, settings)
-            elif "task" in message["headers"]:
-                self._engine.block(self._exchanges.publish(exchange, message))
-            elif message["properties"].get("delivery_mode") == TRANSIENT:
-                # A worker's loop must not wait for its events and replies.
-                self._engine.post(self._exchanges.publish_soon, exchange, message)
-            else:
-                with _main_loop.stoppable(), _main_loop.tolerating(f"publish to {exchange!r}"):
-                    self._engine.block(self._exchanges.publish(exchange, message))
+        elif "task" in headers:
+            self._publish(exchange, message, timeout)
+        elif message["properties"].get("delivery_mode") == TRANSIENT:
+            # A worker's loop must not wait for its events and replies.
+            self._engine.post(self._exchanges.publish_soon, exchange, message)
+        elif headers.keys() >= COMMAND_HEADERS and not _main_loop.is_current():
+            self._publish_command(exchange, message, timeout)
+        else:
+            with _main_loop.stoppable(), _main_loop.tolerating(f"publish to {exchange!r}"):
+                self._publish(exchange, message, timeout)
 
     def exchange_delete(self, exchange: str, *_: Any, **__: Any) -> None:
         self._block(self._exchanges.delete(exchange))
@@ -91,6 +97,17 @@ class Channel(ConsumingChannel):
     def _next_delivery_tag(self) -> str:
         """A consumer derives the tag from its claim."""
         return ""
+
+    def _publish(self, exchange: str, message: Json, timeout: float) -> None:
+        with deadline(timeout):
+            self._engine.block(self._exchanges.publish(exchange, message))
+
+    def _publish_command(self, exchange: str, message: Json, timeout: float) -> None:
+        """Gives up when a task's publish would. kombu repeats a connection error for ever."""
+        try:
+            self._publish(exchange, message, COMMAND_TRIES * timeout)
+        except _main_loop.CONNECTION_ERRORS as error:
+            raise OperationalError(str(error)) from error
 
     def _bind(self, binding: Binding) -> int:
         with _main_loop.tolerating(f"bind the queue {binding.queue!r}"):

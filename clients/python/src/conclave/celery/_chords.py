@@ -105,15 +105,20 @@ class Chord:
 
     def _clean_up(self) -> None:
         """Deletes the chord's keys, and gives the results of its tasks their normal lifetime."""
-        steps = [{"request_range": key_range(self._parts, prefix=True)}, delete(self._group)]
-        steps.append({"request_delete_range": key_range(self._prefix, prefix=True)})
+        backend = self._backend
+        steps = [{"request_range": key_range(self._parts, prefix=True)}, backend._large.listing()]
+        steps += delete(self._group), {"request_delete_range": key_range(self._prefix, prefix=True)}
         ended = self._store(ENDED_TTL, lambda it: {"success": [*steps, put(self._end, ENDED, it)]})
-        if self._ttl and self._ttl != self._backend.expires:
-            parts = ended["responses"][0]["response_range"].get("kvs", [])
-            ids = (decode(it["key"]).removeprefix(self._parts) for it in parts)
-            keys, step = list(map(self._backend.get_key_for_task, ids)), OPERATIONS_MAX // 2
+        if self._ttl and self._ttl != backend.expires:
+            parts, pieces = map(_keys, ended["responses"][:2])
+            keys = [backend.get_key_for_task(it.removeprefix(self._parts)) for it in parts]
+            keys, step = keys + backend._large.pieces_of(keys, pieces), OPERATIONS_MAX // 2
             for start in range(0, len(keys), step):
-                self._store(self._backend.expires, partial(_move, keys[start : start + step]))
+                self._store(backend.expires, partial(_move, keys[start : start + step]))
+
+
+def _keys(response: Json) -> list[bytes]:
+    return [decode(it["key"]) for it in response["response_range"].get("kvs", [])]
 
 
 def _size(result: Any) -> int:

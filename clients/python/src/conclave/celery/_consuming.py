@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
+from celery._state import get_current_worker_task
 from kombu.transport import virtual
 from kombu.utils import json
 
@@ -29,7 +30,7 @@ class ConsumingChannel(virtual.Channel):
         super().__init__(connection)
         self._client: aio.Client = connection.conclave
         self._prefix: str = connection.prefix
-        self._timeout: float = connection.client.connect_timeout or self._engine.settings.timeout
+        self._connect_timeout: float | None = connection.client.connect_timeout
         self._exchanges = Exchanges(self._client, self._prefix)
         self.prefetch = Prefetch(self._client)
         # For each listener, its bindings and their revisions.
@@ -44,6 +45,14 @@ class ConsumingChannel(virtual.Channel):
     def _engine(self) -> Engine:
         """Not cached, since a web server may fork after its first message."""
         return self._client._engine
+
+    @property
+    def _timeout(self) -> float:
+        """Limits one try. A task waits longer, since the rest of its chain or chord is at stake."""
+        patient = self._engine.settings.timeout
+        short = self._connect_timeout or patient
+        is_patient = get_current_worker_task() is not None and not _main_loop.is_stopping()
+        return max(short, patient) if is_patient else short
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any) -> None:
         self._engine.post(self.prefetch.limit, prefetch_count)

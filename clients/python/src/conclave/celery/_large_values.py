@@ -19,7 +19,9 @@ Write = Callable[[float | None, Callable[[int], Json]], Json]
 class LargeValues:
     def __init__(self, backend: Any) -> None:
         self._backend = backend
-        self._prefix: bytes = backend._prefix.encode()
+        self._results: bytes = backend._prefix.encode()
+        # Apart from the results, whose watchers would receive the pieces.
+        self._prefix: bytes = self._results + b"pieces/"
 
     def prepare(self, key: bytes, value: Data, ttl: float | None, write: Write) -> bytes:
         """Returns what to put in `key`: the value, or a reference once its pieces are written."""
@@ -32,13 +34,34 @@ class LargeValues:
         return REFERENCE + b"%s %d" % (name, len(pieces))
 
     def resolve(self, key: bytes, stored: bytes | None) -> bytes | None:
-        """The value that `prepare` was given. None if its pieces have expired."""
+        """The value that `prepare` was given. None if its pieces are gone."""
         if not stored or not stored.startswith(REFERENCE):
             return stored
         name, count = stored.removeprefix(REFERENCE).split()
         keys = (self._pieces(key) + b"%s/%d" % (name, index) for index in range(int(count)))
         pieces = [self._backend._read([it])[0][0] or b"" for it in keys]
         return b"".join(pieces) if all(pieces) else None
+
+    def resolve_latest(self, key: bytes, stored: bytes | None) -> bytes | None:
+        """Like `resolve`, but moves on to a value that replaces this one meanwhile."""
+        while (value := self.resolve(key, stored)) is None and stored:
+            previous, [stored] = stored, self._backend._read([key])[0]
+            if stored == previous:
+                break
+        return value
+
+    def abandon(self, key: bytes, stored: bytes, write: Write) -> None:
+        """Undoes `prepare` for a value that was not stored after all."""
+        if operations := self.discard(key, stored):
+            write(None, lambda _: {"success": operations})
+
+    def listing(self) -> Json:
+        """The operation that reads the names of all pieces, for `pieces_of`."""
+        return {"request_range": key_range(self._prefix, prefix=True) | {"keys_only": True}}
+
+    def pieces_of(self, keys: list[bytes], listed: list[bytes]) -> list[bytes]:
+        starts = set(map(self._pieces, keys))
+        return [it for it in listed if it[: it.rfind(b"\0") + 1] in starts]
 
     def discard(self, key: bytes, stored: bytes) -> list[Json]:
         """The operations that delete the pieces of a value that is overwritten."""
@@ -50,8 +73,8 @@ class LargeValues:
         return _delete(self._pieces(key))
 
     def _pieces(self, key: bytes) -> bytes:
-        # Apart from the results, whose watchers would receive them. An ID may contain a slash.
-        return self._prefix + b"pieces/" + key.removeprefix(self._prefix) + b"\0"
+        # An ID may contain a slash.
+        return self._prefix + key.removeprefix(self._results) + b"\0"
 
 
 def _put(key: bytes, piece: bytes, lease: int) -> Json:

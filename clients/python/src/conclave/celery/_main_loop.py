@@ -40,6 +40,11 @@ def is_current() -> bool:
     return _current() is not None
 
 
+def is_in_worker() -> bool:
+    """Whether the caller is any part of a worker, unlike a web request."""
+    return _worker is not None or get_current_worker_task() is not None
+
+
 def is_stopping() -> bool:
     """Whether this process belongs to a worker that a signal has told to stop."""
     return bool(_worker and _worker.stop_flag[0])
