@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from celery import chord
 from celery.result import ResultSet
 from celery_harness import Project, kill, stop
 from harness import WAIT, Proxy, cli, free_port, leader, post, server, until
@@ -238,6 +239,70 @@ def test_an_outage_fails_the_calls_of_a_web_request(cluster: Cluster, tmp_path: 
             project.app.control.revoke("during")
         with pytest.raises(Unavailable):
             project.app.backend.store_result("during", None, "SENT")
+
+
+def test_an_outage_fails_a_ping_with_kombus_error(cluster: Cluster, tmp_path: Path) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        Project([proxy.endpoint], tmp_path) as project,
+    ):
+        proxy.reject.add(b"/v3/kv/put")
+        with pytest.raises(OperationalError):
+            project.app.control.ping()
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
+def test_a_task_whose_result_is_not_stored_runs_again(
+    cluster: Cluster, tmp_path: Path, pool: str
+) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        Project(cluster.endpoints, tmp_path, task_acks_late=True) as project,
+    ):
+        result = chord([project.task("block", "go")], project.task("note")).delay()
+        project.queue.configure(backoff=0.01)
+        project.settings |= {
+            "result_backend": f"conclave://{proxy.endpoint}",
+            "result_backend_transport_options": {"timeout": 1},
+        }
+        proxy.reject.add(b"/v3/kv/txn")
+        worker = project.worker(pool)
+        until(project.runs)
+        worker.terminate()
+        until(lambda: "Warm shutdown" in project.log())
+        (tmp_path / "go").touch()
+        assert worker.wait(WAIT) == 0
+        assert result.parent.results[0].state == "PENDING"
+        assert not project.is_drained()
+        proxy.reject.clear()
+        project.worker()
+        assert result.get(WAIT) == ["go"]
+
+
+@pytest.mark.parametrize(("pool", "canvas"), [("prefork", "chord"), ("threads", "chain")])
+def test_a_task_whose_successor_is_not_sent_runs_again(
+    cluster: Cluster, tmp_path: Path, pool: str, canvas: str
+) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        Project([proxy.endpoint], tmp_path, task_acks_late=True) as project,
+    ):
+        project.queue.configure(backoff=0.01)
+        first, last = project.task("note", "first"), project.task("add", 1, 1).set(immutable=True)
+        result = (chord([first], last) if canvas == "chord" else first | last).delay()
+        project.settings |= {
+            "task_publish_retry": False,
+            "broker_connection_timeout": 2,
+            "broker_transport_options": {"timeout": 2},
+        }
+        proxy.reject.add(b"/v1/queue/submit")
+        project.worker(pool)
+        until(lambda: len(project.runs()) > 1)
+        proxy.reject.clear()
+        # The first run's right to end the chord would last for a minute.
+        for key in project.client.keys.scan(f"celery/results/chord/{result.parent.id}.end"):
+            project.client.keys.delete(key.key)
+        assert result.get(WAIT) == 2
 
 
 def test_a_task_waits_longer_to_continue_its_chain(cluster: Cluster, tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from celery.exceptions import TimeoutError as ResultTimeout
 from celery_harness import Project
 from harness import WAIT, Proxy, post, until
 
+from conclave.celery import _options
 from conclave.testing import Cluster
 
 
@@ -210,6 +211,16 @@ def test_an_expired_chord_fails(cluster: Cluster, tmp_path: Path) -> None:
             project.client.keys.delete(key)
         finish(project, last)
         assert isinstance(result.result, ChordError)
+
+
+def test_a_prefix_for_the_broker_alone_logs_a_warning(
+    cluster: Cluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    _options._warn_once.cache_clear()
+    options = {"global_keyprefix": "staging:"}
+    with Project(cluster.endpoints, tmp_path, broker_transport_options=options) as project:
+        assert project.app.AsyncResult("unknown").state == "PENDING"
+        assert "does not apply to results" in caplog.text
 
 
 def test_overlapping_runs_send_one_chord_body(cluster: Cluster, tmp_path: Path) -> None:

@@ -23,11 +23,11 @@ from .._keys import Event, KeyValue, follow, has_revision
 from .._tasks import log
 from .._wire import Data, Json, decode, encode, is_transient, revision_of
 from ..errors import Error, Unavailable, WaitTimeout
-from . import _expiry, _main_loop
+from . import _expiry, _main_loop, _reruns
 from ._chords import Chord
 from ._large_values import LargeValues
 from ._lazy_headers import LazyHeader
-from ._options import BACKEND_OPTIONS, key_prefix, warn_of_unknown
+from ._options import BACKEND_OPTIONS, key_prefix, warn_of_lone_prefix, warn_of_unknown
 from ._persistence import is_out_of_space, persist
 from ._reports import report
 from ._txns import OPERATIONS_MAX, delete, found, get, put
@@ -65,6 +65,7 @@ class Backend(KeyValueStoreBackend):
         broker = app.connection_for_write()
         if self._address == Address() and str(broker.transport_cls).startswith("conclave"):
             self._address = broker.transport.address
+            warn_of_lone_prefix(broker.transport_options, settings)
             settings = broker.transport_options | settings
         self._client = self._address.client(settings)
         self._prefix = bytes_to_str(self.task_keyprefix).removesuffix("task/")
@@ -82,8 +83,15 @@ class Backend(KeyValueStoreBackend):
     def store_result(self, task_id: str, *args: Any, **options: Any) -> Any:
         return report(task_id, partial(super().store_result, task_id, *args, **options))
 
-    def mark_as_failure(self, task_id: str, *args: Any, **options: Any) -> None:
-        report(task_id, partial(super().mark_as_failure, task_id, *args, **options))
+    def mark_as_done(self, task_id: str, *args: Any, **options: Any) -> None:
+        with _reruns.recording(task_id):
+            super().mark_as_done(task_id, *args, **options)
+
+    def mark_as_failure(self, task_id: str, exc: Any, *args: Any, **options: Any) -> None:
+        with _reruns.recording(task_id):
+            if isinstance(exc, Exception):
+                _reruns.raise_unless_outcome(exc)
+            report(task_id, partial(super().mark_as_failure, task_id, exc, *args, **options))
 
     def mark_as_revoked(self, task_id: str, *args: Any, **options: Any) -> None:
         report(task_id, partial(super().mark_as_revoked, task_id, *args, **options))
@@ -100,7 +108,9 @@ class Backend(KeyValueStoreBackend):
         self._write(self.expires, lambda lease: {"success": [put(key, stored, lease)]})
 
     def delete(self, key: bytes) -> None:
-        self._write(None, lambda _: {"success": [delete(key), self._large.discard_all(key)]})
+        # Celery deletes a chord's group even if it has not sent the body.
+        if not _is_chord_interrupted():
+            self._write(None, lambda _: {"success": [delete(key), self._large.discard_all(key)]})
 
     def wait_for(self, task_id: str, **options: Any) -> Any:
         [(_, meta)] = self.get_many([task_id], **options)
@@ -168,11 +178,18 @@ class Backend(KeyValueStoreBackend):
             last = SimpleNamespace(group=request.group, chord={**request.chord, "chord_size": 1})
             send_body = partial(super().on_chord_part_return, last, state, result, **options)
             token = _retry_timeout_min.set(STORE_TIMEOUT)
+            _failed_task.set("")
             try:
-                with _surviving_the_quota(f"the end of task {request.id} in its chord"):
+                with _surviving(f"the end of task {request.id} in its chord", is_final=True):
                     Chord(self, request.group).finish_task(request.id, send_body)
             finally:
                 _retry_timeout_min.reset(token)
+
+    def chord_error_from_stack(self, callback: Any, exc: Any = None) -> Any:
+        # After a task has failed, the error is that task's own, whatever its type.
+        if _is_chord_interrupted() and not _failed_task.get():
+            raise
+        return super().chord_error_from_stack(callback, exc)
 
     def incr(self, key: bytes) -> int:
         return 1
@@ -186,7 +203,8 @@ class Backend(KeyValueStoreBackend):
         ttl = self.chord_ttl if getattr(request, "chord", None) else self.expires
         # A task reports its retry after sending it, so the next run may have failed by then.
         final = states.READY_STATES if state == states.RETRY else {states.SUCCESS}
-        write = partial(self._store, is_final=state in states.READY_STATES)
+        is_final = state in states.READY_STATES
+        write = partial(self._store, is_final=is_final)
         revision, previous = 0, b""
 
         def store(lease: int) -> Json:
@@ -194,7 +212,7 @@ class Backend(KeyValueStoreBackend):
             writes = [put(key, stored, lease), *self._large.discard(key, previous)]
             return {"compare": [expected], "success": writes, "failure": [get(key)]}
 
-        with _surviving_the_quota(f"the state {state} of task {task_id}"):
+        with _surviving(f"the state {state} of task {task_id}", is_final):
             stored = self._large.prepare(key, value, ttl, write)
             while not (response := write(ttl, store)).get("succeeded"):
                 [current] = found(response)
@@ -282,13 +300,23 @@ class Backend(KeyValueStoreBackend):
         return engine.block(persist(write, outage, space))
 
 
+def _is_chord_interrupted() -> bool:
+    """Whether Celery is handling an error at a chord's end that the task's next run can repair."""
+    is_ending_chord = bool(_retry_timeout_min.get())
+    return is_ending_chord and _reruns.is_possible() and _reruns.is_temporary(sys.exception())
+
+
 @contextmanager
-def _surviving_the_quota(subject: str) -> Iterator[None]:
-    """Celery would otherwise fail the task, or leave the rest of its report undone."""
+def _surviving(subject: str, is_final: bool) -> Iterator[None]:
+    """Drops a write if Celery would otherwise fail the task, or leave its report unfinished."""
     try:
         yield
     except Error as error:
-        if not is_out_of_space(error):
+        if is_out_of_space(error):
+            is_dropped = not (is_final and _reruns.is_possible())
+        else:
+            is_dropped = not is_final and _reruns.is_temporary(error) and _reruns.running_task()
+        if not is_dropped:
             raise
         log.error("failed to store %s: %s", subject, error)
 

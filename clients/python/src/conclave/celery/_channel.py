@@ -11,7 +11,7 @@ from .. import aio
 from .._deadlines import deadline
 from .._wire import Json
 from . import _main_loop
-from ._consuming import ConsumingChannel
+from ._consuming import ConsumingChannel, as_operational_error
 from ._exchanges import PUBLISH_ID, Binding
 
 TRANSIENT = 1
@@ -69,7 +69,8 @@ class Channel(ConsumingChannel):
         if not binding.listener:
             self._bind(binding)
         elif binding not in self._listeners.setdefault(queue, {}):
-            self._listeners[queue][binding] = self._bind(binding)
+            with as_operational_error():
+                self._listeners[queue][binding] = self._bind(binding)
 
     def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
         self._block(self._exchanges.unbind(self._binding(queue, exchange, routing_key)))

@@ -1,11 +1,13 @@
 """The half of a channel that consumes: claims and broadcasts become calls of kombu's callbacks."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, TypeVar
 
 from celery._state import get_current_worker_task
+from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 from kombu.utils import json
 
@@ -14,6 +16,7 @@ from .._deadlines import deadline
 from .._engine import Engine
 from .._tasks import Interrupted, log, until
 from .._wire import Json
+from ..errors import Unavailable
 from . import _main_loop
 from ._exchanges import Binding, Exchanges
 from ._inbox import Inbox
@@ -21,6 +24,19 @@ from ._prefetch import Prefetch
 
 T = TypeVar("T")
 Feed = Callable[[], Awaitable[object]]
+
+
+class BrokerUnavailable(OperationalError, Unavailable):
+    """What Celery's callers expect in an outage, and still a reason for consumers to reconnect."""
+
+
+@contextmanager
+def as_operational_error() -> Iterator[None]:
+    """For calls outside kombu's retries, which convert the error themselves."""
+    try:
+        yield
+    except _main_loop.CONNECTION_ERRORS as error:
+        raise BrokerUnavailable(str(error), error.reason) from error
 
 
 class ConsumingChannel(virtual.Channel):
@@ -127,7 +143,7 @@ class ConsumingChannel(virtual.Channel):
 
         def fail(error: Exception) -> None:
             if self._feeds.get(name) is task:
-                with _main_loop.reconnecting():
+                with as_operational_error(), _main_loop.reconnecting():
                     raise error
 
         try:

@@ -34,9 +34,18 @@ def key_prefix(options: Mapping[str, Any]) -> str:
 
 def warn_of_unknown(setting: str, options: Mapping[str, Any], known: frozenset[str]) -> None:
     for name in options.keys() - known:
-        _warn_once(setting, name)
+        _warn_once(f"the option {name!r} in {setting} has no effect on Conclave")
+
+
+def warn_of_lone_prefix(broker: Mapping[str, Any], backend: Mapping[str, Any]) -> None:
+    """A process that lacks its workers' prefix for results would wait for them in vain."""
+    if broker.get(KEY_PREFIX) and KEY_PREFIX not in backend:
+        _warn_once(
+            f"the broker's {KEY_PREFIX} does not apply to results: "
+            "set it in result_backend_transport_options too"
+        )
 
 
 @functools.cache
-def _warn_once(setting: str, name: str) -> None:
-    log.warning("the option %r in %s has no effect on Conclave", name, setting)
+def _warn_once(message: str) -> None:
+    log.warning(message)
