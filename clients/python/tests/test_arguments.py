@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import Context, copy_context
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -109,6 +110,23 @@ def test_an_empty_owner_admits_no_second_caller(client: Client, name: str) -> No
                 await asyncio.create_task(lock.acquire())
 
     asyncio.run(reenter())
+
+
+def test_an_empty_owner_ends_with_its_task(client: Client, name: str) -> None:
+    lock = client._inner.lock(name, owner="", reentrant=True, wait=0)
+
+    async def acquire() -> tuple[object, Context]:
+        return await lock.acquire(), copy_context()
+
+    async def main() -> None:
+        _grant, context = await asyncio.create_task(acquire())
+        await asyncio.sleep(0)
+        # One of them is likely to get the address of the task that has ended.
+        heirs = [asyncio.create_task(lock.acquire(), context=context.copy()) for _ in range(20)]
+        outcomes = await asyncio.gather(*heirs, return_exceptions=True)
+        assert all(isinstance(it, WaitTimeout) for it in outcomes)
+
+    asyncio.run(main())
 
 
 def test_wrong_types_change_nothing(client: Client, name: str) -> None:

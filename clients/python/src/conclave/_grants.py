@@ -2,10 +2,12 @@
 
 import asyncio
 import secrets
+import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, ClassVar, Generic, Self, TypeVar
+from weakref import ref
 
 from ._blocks import Block, Blocks, begin, enclosing, paired
 from ._decorators import within_async
@@ -16,8 +18,8 @@ from ._tasks import wait_for
 from ._wire import Json, Seconds, millis, revision_of, seconds
 from .errors import DeadlineExceeded, Error, LockLost, Loss, PermissionDenied, SessionLost
 
-# The ID of a thread or task, which another may get later, and an owner that is only its own.
-_runner_owner = ContextVar("conclave.owner", default=(0, ""))
+# A thread or task, and its own owner. An ID would not do, since an heir of the context may get it.
+_runner_owner: ContextVar[tuple[ref[object], str]] = ContextVar("conclave.owner")
 
 
 class Held(Resource):
@@ -216,7 +218,7 @@ class Contention(Remote, Generic[H]):
     def _acquire_for(self, runner: int) -> Coroutine[Any, Any, H]:
         """Runs in the calling thread or task, whose ID is `runner`."""
         # Distinct owners make the threads and tasks of one session exclude each other.
-        default = _owner_of(runner) if self._body.get("reentrant") else secrets.token_hex(8)
+        default = _own_owner() if self._body.get("reentrant") else secrets.token_hex(8)
         return self._acquire(self._owner or default, enclosing(runner))
 
     @remote
@@ -268,7 +270,13 @@ class Contention(Remote, Generic[H]):
         return within_async(self, function)
 
 
-def _owner_of(runner: int) -> str:
-    if _runner_owner.get()[0] != runner:
-        _runner_owner.set((runner, secrets.token_hex(8)))
-    return _runner_owner.get()[1]
+def _own_owner() -> str:
+    """An owner that only the calling task or thread has."""
+    runner: object = threading.current_thread()
+    with suppress(RuntimeError):
+        runner = asyncio.current_task() or runner
+    known = _runner_owner.get(None)
+    if known is None or known[0]() is not runner:
+        known = ref(runner), secrets.token_hex(8)
+        _runner_owner.set(known)
+    return known[1]
