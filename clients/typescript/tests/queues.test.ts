@@ -207,8 +207,14 @@ test("a heartbeat lets the completions of other jobs out before its handler can 
   });
   const client = cluster.connect(t, { endpoints });
   await client.putJobs(["long", "short"].map((body) => ({ queue: "gap", body })));
+  // A slow worker gives the second job back, and starts it later.
+  let endShort = (): void => {};
+  const shortEnded = new Promise<void>((resolve) => {
+    endShort = resolve;
+  });
   const handler: Handler = async (job) => {
-    if (`${job.body}` === "long") await job.extend(LONG).then(() => events.push("extended"));
+    if (`${job.body}` === "short") endShort();
+    else await shortEnded.then(() => job.extend(LONG)).then(() => events.push("extended"));
   };
   await using _worker = client.queue("gap").work(handler, { concurrency: 2 });
   await eventually("the heartbeat", () => events.includes("extended"));
