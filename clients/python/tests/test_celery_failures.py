@@ -142,7 +142,7 @@ def test_a_lost_session_drops_prefetched_tasks(cluster: Cluster, tmp_path: Path)
         until(lambda: "Connection to broker lost" in project.log())
         (tmp_path / "go").touch()
         project.task("note", "next").delay().get(WAIT)
-        assert "raised unexpected" not in project.log()
+        assert project.labels() == ["go", "next"]
 
 
 def test_a_task_that_kills_its_process_ends_up_dead(cluster: Cluster, tmp_path: Path) -> None:

@@ -106,10 +106,12 @@ class Chord:
     def _clean_up(self) -> None:
         """Deletes the chord's keys, and gives the results of its tasks their normal lifetime."""
         backend = self._backend
-        steps = [{"request_range": key_range(self._parts, prefix=True)}, backend._large.listing()]
+        moves_results = self._ttl and self._ttl != backend.expires
+        reads = {"request_range": key_range(self._parts, prefix=True)}, backend._large.listing()
+        steps = list[Json](reads if moves_results else ())
         steps += delete(self._group), {"request_delete_range": key_range(self._prefix, prefix=True)}
         ended = self._store(ENDED_TTL, lambda it: {"success": [*steps, put(self._end, ENDED, it)]})
-        if self._ttl and self._ttl != backend.expires:
+        if moves_results:
             parts, pieces = map(_keys, ended["responses"][:2])
             keys = [backend.get_key_for_task(it.removeprefix(self._parts)) for it in parts]
             keys, step = keys + backend._large.pieces_of(keys, pieces), OPERATIONS_MAX // 2
