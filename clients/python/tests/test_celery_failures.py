@@ -268,6 +268,10 @@ def test_a_task_whose_result_is_not_stored_runs_again(
         proxy.reject.add(b"/v3/kv/txn")
         worker = project.worker(pool)
         until(project.runs)
+        if pool == "prefork":
+            # At a shutdown, Celery forgets a task whose start a child has not reported yet.
+            inspect = project.app.control.inspect(["w0@test"], timeout=WAIT)
+            until(lambda: inspect.active()["w0@test"])
         worker.terminate()
         until(lambda: "Warm shutdown" in project.log())
         (tmp_path / "go").touch()
@@ -299,10 +303,34 @@ def test_a_task_whose_successor_is_not_sent_runs_again(
         project.worker(pool)
         until(lambda: len(project.runs()) > 1)
         proxy.reject.clear()
-        # The first run's right to end the chord would last for a minute.
-        for key in project.client.keys.scan(f"celery/results/chord/{result.parent.id}.end"):
-            project.client.keys.delete(key.key)
+
+        def is_ready_without_claim() -> bool:
+            # A failed run's right to end the chord would last for a minute.
+            for key in project.client.keys.scan(f"celery/results/chord/{result.parent.id}.end"):
+                project.client.keys.delete(key.key)
+            return bool(result.ready())
+
+        until(is_ready_without_claim)
         assert result.get(WAIT) == 2
+
+
+def test_a_task_whose_next_chord_cannot_start_runs_again(cluster: Cluster, tmp_path: Path) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        Project(cluster.endpoints, tmp_path, task_acks_late=True) as project,
+    ):
+        project.queue.configure(backoff=0.01)
+        header = [project.task("add", 1, it).set(immutable=True) for it in (1, 2)]
+        result = (project.task("note", "first") | chord(header, project.task("note"))).delay()
+        project.settings |= {
+            "result_backend": f"conclave://{proxy.endpoint}",
+            "result_backend_transport_options": {"timeout": 1},
+        }
+        proxy.reject.add(b"/v3/kv/txn")
+        project.worker("threads")
+        until(lambda: len(project.runs()) > 1)
+        proxy.reject.clear()
+        assert result.get(WAIT) == [2, 3]
 
 
 def test_a_task_waits_longer_to_continue_its_chain(cluster: Cluster, tmp_path: Path) -> None:

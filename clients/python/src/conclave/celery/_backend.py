@@ -25,6 +25,7 @@ from .._wire import Data, Json, decode, encode, is_transient, revision_of
 from ..errors import Error, Unavailable, WaitTimeout
 from . import _expiry, _main_loop, _reruns
 from ._chords import Chord
+from ._consuming import as_operational_error
 from ._large_values import LargeValues
 from ._lazy_headers import LazyHeader
 from ._options import BACKEND_OPTIONS, key_prefix, warn_of_lone_prefix, warn_of_unknown
@@ -159,15 +160,18 @@ class Backend(KeyValueStoreBackend):
 
     def _apply_chord_incr(self, header_result_args: Any, body: Any, **_: Any) -> None:
         group_id, results = header_result_args
-        if LazyHeader.follow(group_id, sys._getframe(1)):
-            Chord(self, group_id).open()
-        else:
-            Chord(self, group_id).start(results)
+        # A chain may continue with this chord, and Celery's tracer expects only kombu's error.
+        with as_operational_error():
+            if LazyHeader.follow(group_id, sys._getframe(1)):
+                Chord(self, group_id).open()
+            else:
+                Chord(self, group_id).start(results)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         """Called just before the last task of a header is sent."""
-        if (results := LazyHeader.finish(group_id)) is not None:
-            Chord(self, group_id).start(results)
+        with as_operational_error():
+            if (results := LazyHeader.finish(group_id)) is not None:
+                Chord(self, group_id).start(results)
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         Chord(self, chord_id).add(result)

@@ -50,7 +50,7 @@ def recording(task_id: str) -> Iterator[None]:
             raise
         log.error("failed to record the end of task %s: %s", task_id, error)
         if task.acks_late:
-            _requeue(task_id, error)
+            _requeue(task, error)
 
 
 def raise_unless_outcome(error: BaseException) -> None:
@@ -64,9 +64,17 @@ def raise_unless_outcome(error: BaseException) -> None:
         raise error
 
 
-def _requeue(task_id: str, error: Exception) -> None:
+def _requeue(task: Any, error: Exception) -> None:
     """Only the prefork pool handles a `Reject` from outside the task's body."""
-    if current_process_index() is None and (request := state.requests.get(task_id)):
+    if current_process_index() is None and (request := _request_of(task)):
         request.reject(requeue=True)
     else:
         raise Reject(str(error), requeue=True) from error
+
+
+def _request_of(task: Any) -> Any:
+    """The worker's request for this very delivery, since runs with one ID can overlap."""
+    # Other threads change the weak set, and only the copy of its plain set is atomic.
+    requests = (reference() for reference in state.active_requests.data.copy())
+    own = task.request.delivery_info
+    return next((it for it in requests if it and it.delivery_info is own), None)
