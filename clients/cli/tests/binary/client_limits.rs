@@ -228,10 +228,13 @@ async fn a_wait_that_lasts_says_what_it_waits_for() {
     let session = cluster.session(&cluster.client(), TTL).await;
     let _held = session.lock("held").await.unwrap();
     run(&cluster, "kv put shop/color green").await;
+    let host = rustix::system::uname();
+    let (host, pid) = (host.nodename().to_string_lossy(), std::process::id());
+    let holder = format!("`held`: held by {host}/{pid} (session");
     let waits = [
         ("lock shop", "non-lock key `shop/color`"),
         ("elect shop me", "non-lock key `shop/color`"),
-        ("lock free --with held", "`held`: held by "),
+        ("lock free --with held", &holder),
         ("barrier b --parties 2", "2 parties at `b`"),
         ("queue put q a --wait", "in `q`, which is ready"),
     ];
