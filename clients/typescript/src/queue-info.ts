@@ -17,7 +17,8 @@ export interface Ordering {
   fair?: boolean;
   /**
    * Groups serve only `fair` and `groupConcurrency`: a delayed or retrying job blocks nothing, and
-   * priorities apply within a group. A group's jobs from before and after a change do not wait for each other.
+   * priorities apply within a group. A group's older, ordered jobs go before its unordered ones only while they
+   * are ready.
    */
   unordered?: boolean;
 }

@@ -42,8 +42,8 @@ public final class Ordering {
 
   /**
    * Groups serve only {@link #fair} and {@link #groupConcurrency}: a delayed or retrying job blocks
-   * nothing, and priorities apply within a group. A group's jobs from before and after a change do
-   * not wait for each other.
+   * nothing, and priorities apply within a group. A group's older, ordered jobs go before its
+   * unordered ones only while they are ready.
    */
   public Ordering unordered(boolean isOn) {
     return with("unordered", isOn);
