@@ -530,7 +530,7 @@ impl Primitive for Queues {
         let state = stored::state(record);
         debug_assert!(matches!(state.state, Some(State::Claimed(_))));
         let number = stored::number(&record.key);
-        let state = Retries::of(&self.0, number, system).lost(state, "its worker was lost");
+        let state = Retries::of(&self.0, number, system).lost(state, retries::WORKER_LOST);
         Some(prost::Message::encode_to_vec(&state).into())
     }
 

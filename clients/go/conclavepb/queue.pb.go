@@ -938,8 +938,13 @@ type TakenJob struct {
 	// Identifies the claim in Finish.
 	Token uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
 	// Times the job was claimed, including this one.
-	Attempt       uint32 `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Job           *Job   `protobuf:"bytes,4,opt,name=job,proto3" json:"job,omitempty"`
+	Attempt uint32 `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Job     *Job   `protobuf:"bytes,4,opt,name=job,proto3" json:"job,omitempty"`
+	// The job may be what crashes its workers, so it should run by itself: its previous attempt
+	// lost its worker, and this one is at least its third, or its last.
+	Suspect bool `protobuf:"varint,5,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// The job is dead if this attempt fails.
+	LastAttempt   bool `protobuf:"varint,6,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1000,6 +1005,20 @@ func (x *TakenJob) GetJob() *Job {
 		return x.Job
 	}
 	return nil
+}
+
+func (x *TakenJob) GetSuspect() bool {
+	if x != nil {
+		return x.Suspect
+	}
+	return false
+}
+
+func (x *TakenJob) GetLastAttempt() bool {
+	if x != nil {
+		return x.LastAttempt
+	}
+	return false
 }
 
 type JobClaim struct {
@@ -5083,12 +5102,14 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\b_wait_ms\"r\n" +
 	"\x10TakeJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12)\n" +
-	"\x04jobs\x18\x02 \x03(\v2\x15.conclave.v1.TakenJobR\x04jobs\"v\n" +
+	"\x04jobs\x18\x02 \x03(\v2\x15.conclave.v1.TakenJobR\x04jobs\"\xb3\x01\n" +
 	"\bTakenJob\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\rR\aattempt\x12\"\n" +
-	"\x03job\x18\x04 \x01(\v2\x10.conclave.v1.JobR\x03job\"8\n" +
+	"\x03job\x18\x04 \x01(\v2\x10.conclave.v1.JobR\x03job\x12\x18\n" +
+	"\asuspect\x18\x05 \x01(\bR\asuspect\x12!\n" +
+	"\flast_attempt\x18\x06 \x01(\bR\vlastAttempt\"8\n" +
 	"\bJobClaim\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"\xe2\x03\n" +

@@ -22,6 +22,7 @@ use super::{
     parking,
     queue_index::QueueIndex,
     rate::Bucket,
+    retries::describe_attempt,
     settings::with_defaults,
     status::Status,
     stored,
@@ -167,6 +168,7 @@ impl Commands<'_, '_> {
             }
             let mut job = with_defaults(job, policy);
             let state = self.claim(&pick, (&job, before), session, timeout_ms);
+            describe_attempt(&mut job, &state, index.settings.as_ref());
             job.awaited = state.awaited;
             taken.push(Taken {
                 number,

@@ -180,6 +180,8 @@ impl<'a, 'b> Commands<'a, 'b> {
             unordered: ordering.unordered(),
             joined_late: false,
             awaited: Vec::new(),
+            suspect: false,
+            last_attempt: false,
         }
     }
 

@@ -18,6 +18,7 @@ use super::{
     progress::{batch_as_queue, batch_of, obstacles},
     queue_index::QueueIndex,
     rate::Bucket,
+    retries::describe_attempt,
     settings::{effective_settings, with_defaults},
     status::{Counts, Stage, Status},
     stored,
@@ -306,9 +307,12 @@ fn claimed_by(index: &Index, view: View<'_>, session: SessionId, limit: usize) -
 
 pub(super) fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Option<JobInfo> {
     let (queue, status) = index.find(number)?;
-    let job = stored::job(view.records.get(&stored::job_key(number))?);
+    let mut job = stored::job(view.records.get(&stored::job_key(number))?);
     let record = view.records.get(&stored::state_key(number));
     let state = record.map(stored::state).unwrap_or_default();
+    if status.is_claimed() {
+        describe_attempt(&mut job, &state, Some(&index.settings(queue)));
+    }
     let job = Job {
         obstacles: obstacles(index, number, &state),
         awaited: state.awaited,

@@ -2,7 +2,7 @@
 
 use conclave_core::{apply_version::QUEUE_POLICIES_SINCE, planted, system::System};
 use conclave_proto::internal::{
-    JobState, Queue,
+    Job, JobState, Queue,
     job_state::{Dead, State},
 };
 
@@ -10,11 +10,16 @@ use super::{
     commands::after,
     index::{Index, JobNumber},
     replace::restarted,
-    settings::effective_settings,
+    settings::{attempts_max, effective_settings},
 };
 
 /// The error of a job whose attempt has timed out.
 pub const TIMED_OUT: &str = "the attempt timed out";
+
+/// The error of a job whose claim ended with its session.
+pub(super) const WORKER_LOST: &str = "its worker was lost";
+/// An earlier attempt is a suspect only if it is the last, since most workers die for other reasons.
+const SUSPECT_ATTEMPT_MIN: u32 = 3;
 
 const SPREAD: u64 = 1 << 10;
 
@@ -134,6 +139,14 @@ impl<'a> Retries<'a> {
     fn has_policies(&self) -> bool {
         self.system.apply_version() >= QUEUE_POLICIES_SINCE
     }
+}
+
+/// Tells a worker what is at stake in the attempt that this state has claimed.
+pub(super) fn describe_attempt(job: &mut Job, state: &JobState, settings: Option<&Queue>) {
+    job.last_attempt = state.attempts >= attempts_max(job, settings) && state.restart.is_none();
+    // A redriven job starts again at attempt 1.
+    let has_lost_worker = state.attempts > 1 && state.error == WORKER_LOST;
+    job.suspect = has_lost_worker && (job.last_attempt || state.attempts >= SUSPECT_ATTEMPT_MIN);
 }
 
 /// A pseudo-random fraction of `ms`, uncorrelated between adjacent seeds.

@@ -60,6 +60,12 @@ pub(super) fn effective_settings(settings: Queue, apply_version: u32) -> Queue {
     }
 }
 
+/// How many attempts a job has in a queue with these settings.
+pub(super) fn attempts_max(job: &Job, settings: Option<&Queue>) -> u32 {
+    let of_queue = settings.map_or(0, Queue::attempts_max);
+    or(job.attempts_max, or(of_queue, ATTEMPTS_MAX))
+}
+
 /// Applies a queue's defaults to a job.
 pub(super) fn with_defaults(job: Job, policy: QueuePolicy) -> Job {
     Job {

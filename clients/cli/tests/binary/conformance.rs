@@ -38,6 +38,7 @@ macro_rules! way {
             );
             scenarios!(
                 $program, $way, $attribute, runtime: failures_explained orderly_stop many_results
+                crashing_job
             );
         }
     };

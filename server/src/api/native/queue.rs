@@ -195,21 +195,24 @@ async fn load_full_jobs(
     let (_, found, _) = jobs(context, Query::Numbers(numbers)).await?;
     let is_claimed = |info: &JobInfo| taken.iter().any(|taken| taken.token == info.token);
     let found = found.into_iter().filter(is_claimed);
-    let again = found.map(|info| v1::TakenJob {
+    let again = found.map(|info| Taken {
         number: info.number,
         token: info.token,
         attempt: info.attempts,
-        job: Some(as_job(info.job)),
+        job: Some(info.job),
     });
-    Ok(again.collect())
+    Ok(again.filter_map(taken_job).collect())
 }
 
 fn taken_job(taken: Taken) -> Option<v1::TakenJob> {
+    let job = taken.job?;
     Some(v1::TakenJob {
         number: taken.number,
         token: taken.token,
         attempt: taken.attempt,
-        job: Some(as_job(taken.job?)),
+        suspect: job.suspect,
+        last_attempt: job.last_attempt,
+        job: Some(as_job(job)),
     })
 }
 

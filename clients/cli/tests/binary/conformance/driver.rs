@@ -1,6 +1,7 @@
 //! Starts a client's driver, and sends it commands.
 
 use std::{
+    cell::RefCell,
     collections::HashMap,
     env,
     ffi::OsString,
@@ -16,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::way::Protocol;
-use crate::support::{TIMEOUT, conclave_at};
+use crate::support::{TIMEOUT, conclave_at, eventually};
 
 /// The value after `ok`, or the reason after `error`.
 pub type Reply = Result<String, String>;
@@ -228,6 +229,12 @@ impl Driver {
 
     pub fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    pub async fn exited(&mut self) {
+        let child = RefCell::new(&mut self.child);
+        let status = || async { child.borrow_mut().try_wait().unwrap() };
+        eventually("the driver's exit", status).await;
     }
 
     pub fn signal(&self, signal: Signal) {

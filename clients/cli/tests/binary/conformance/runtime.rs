@@ -1,6 +1,6 @@
 //! What a client must do whatever the habits of its language's runtime are.
 
-use conclave_client::{JobOutcome, NewJob};
+use conclave_client::{JobOutcome, NewJob, QueueSettings};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{
@@ -81,5 +81,46 @@ pub async fn many_results(subject: &Subject) {
     let replies = timeout(TIMEOUT, waits.join_all()).await;
     for reply in replies.expect("the deadlines hold") {
         assert_eq!(reply, Err("WAIT_TIMEOUT".to_owned()));
+    }
+}
+
+/// A job that kills its process costs its neighbours one attempt, but not their last.
+pub async fn crashing_job(subject: &Subject) {
+    const ATTEMPTS: u32 = 2;
+    let scene = Scene::new(subject).await;
+    let settings = QueueSettings {
+        attempts_max: Some(ATTEMPTS),
+        ..QueueSettings::default()
+    };
+    let queues = scene.client.queues();
+    queues.configure("q", settings).await.unwrap();
+    let before = scene.put("q", "sleep 1000").await;
+    let crashing = scene.put("q", "exit").await;
+    let after = scene.put("q", "sleep 1000").await;
+
+    for _ in 0..ATTEMPTS {
+        let mut driver = scene.driver(LONG).await;
+        let _serving = driver.send("serve q 4");
+        driver.exited().await;
+        // Spares the wait for the session's expiry.
+        let sessions = scene.client.sessions().await.unwrap();
+        let suffix = format!("/{}", driver.pid());
+        for session in sessions.iter().filter(|it| it.name.ends_with(&suffix)) {
+            scene
+                .client
+                .leases()
+                .revoke(session.session_id)
+                .await
+                .unwrap();
+        }
+    }
+    let mut driver = scene.driver(LONG).await;
+    let _serving = driver.send("serve q 4");
+    assert!(matches!(scene.outcome(crashing).await, JobOutcome::Dead(_)));
+    for healthy in [before, after] {
+        assert_eq!(
+            scene.outcome(healthy).await,
+            JobOutcome::Done("done".into())
+        );
     }
 }
