@@ -134,6 +134,9 @@ class Driver:
                 await self.count(f"{job.queue}-ended")
             case [b"crash"]:
                 raise Crash
+            case [b"exit"]:
+                await asyncio.sleep(0.3)
+                os._exit(1)
             case [b"wrap"]:
                 try:
                     raise ValueError("inner")

@@ -1,14 +1,15 @@
-"""A task that crashes its process costs the tasks beside it no more than their spare attempts."""
+"""A job that crashes its process costs the jobs beside it no more than their spare attempts."""
 
+import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from harness import WAIT, post, python, until
+from harness import WAIT, post, python, until, working
 
-from conclave import Client, _isolation
+from conclave import Client, Job, _isolation, aio
 from conclave.tasks import App
 from conclave.testing import Cluster
 
@@ -114,7 +115,7 @@ def test_one_lost_worker_isolates_nothing(cluster: Cluster, name: str) -> None:
 def test_many_lost_jobs_run_alone_for_long_only_on_their_last_attempt(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch, attempts: int, together: bool
 ) -> None:
-    monkeypatch.setattr(_isolation, "EARLY_MAX", 0.1, raising=False)
+    monkeypatch.setattr(_isolation, "EARLY_MAX", 0.1)
     app, meeting = App(cluster.endpoints), threading.Barrier(3)
 
     @app.task(queue=name, attempts=attempts)
@@ -157,6 +158,86 @@ def test_a_long_job_does_not_prolong_an_isolation(
     app.work(concurrency=2, drain=True)
     assert result.get(0)
     app.close()
+
+
+def test_a_plain_worker_runs_a_suspect_alone(cluster: Cluster, client: Client, name: str) -> None:
+    queue, started = client.queue(name), list[bytes]()
+    ends = {it: threading.Event() for it in (b"before", b"suspect", b"after")}
+
+    def hold(job: Job) -> None:
+        started.append(job.body)
+        ends[job.body].wait(WAIT)
+
+    queue.put("suspect", attempts=2)
+    with cluster.connect() as lost:
+        assert lost.queue(name).take()
+        queue.put("before")
+        with working(queue, hold, concurrency=3):
+            until(lambda: started and waiting_takes(cluster, name))
+            lost.close()
+            until(lambda: queue.stats().ready and not waiting_takes(cluster, name))
+            queue.put("after")
+            ends[b"before"].set()
+            until(lambda: len(started) > 1)
+            assert (started, queue.stats().ready) == ([b"before", b"suspect"], 1)
+            ends[b"suspect"].set()
+            until(lambda: b"after" in started)
+            ends[b"after"].set()
+
+
+@pytest.mark.parametrize("running", ["healthy", "suspect"])
+@pytest.mark.parametrize("ending", ["stop", "cancel"])
+def test_a_worker_ends_while_it_isolates(
+    cluster: Cluster, client: Client, name: str, running: str, ending: str
+) -> None:
+    queue, started = client.queue(name), list[str]()
+
+    async def hang(job: aio.Job) -> None:
+        started.append(job.body.decode())
+        await asyncio.Event().wait()
+
+    def wait_for_isolation() -> None:
+        until(lambda: started)
+        lost.close()
+        if running == "suspect":
+            queue.put("healthy")
+        until(lambda: queue.stats().ready and not waiting_takes(cluster, name))
+
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints) as own:
+            stop = asyncio.Event()
+            work = own.queue(name).work(hang, concurrency=3, stop=stop, stop_timeout=0.1)
+            worker = asyncio.create_task(work)
+            await asyncio.to_thread(wait_for_isolation)
+            (stop.set if ending == "stop" else worker.cancel)()
+            assert (await asyncio.wait([worker], timeout=WAIT))[0]
+            assert worker.cancelled() == (ending == "cancel")
+            await asyncio.to_thread(until, lambda: queue.stats().ready == 2)
+
+    queue.put("suspect", attempts=2)
+    with cluster.connect() as lost:
+        assert lost.queue(name).take()
+        if running == "suspect":
+            lost.close()
+        else:
+            queue.put("healthy")
+        asyncio.run(main())
+    assert started == [running]
+    assert [it.attempts for it in queue.find()] == [1, 0]
+
+
+def test_an_ordinary_retry_is_not_isolated(client: Client, name: str) -> None:
+    queue, together = client.queue(name), threading.Barrier(2, timeout=WAIT)
+
+    def meet(job: Job) -> int:
+        if job.attempt < 3:
+            raise ValueError("not yet")
+        return together.wait()
+
+    queue.configure(attempts=3, backoff=0.001, keep_result=600)
+    numbers = [queue.put("x") for _ in range(2)]
+    with working(queue, meet, concurrency=2):
+        assert sorted(queue.result(it, wait=WAIT) for it in numbers) == [b"0", b"1"]
 
 
 def lose_jobs(cluster: Cluster, name: str, count: int, times: int) -> None:

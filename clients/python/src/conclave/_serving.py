@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from ._client import Client
 from ._deadlines import no_deadline
 from ._handlers import Handlers
-from ._isolation import Isolation
 from ._jobs import Job
 from ._takes import Takes
 from ._tasks import Stop
@@ -52,15 +51,13 @@ async def serve(
         if prepare:
             await prepare()
             prepare = None
-        return await isolation.take(count)
+        return await (takes.take_remaining if drain else takes.take)(count)
 
     def stop_gracefully() -> None:
         worker.is_stopping = True
 
     with no_deadline():
-        worker = Worker(engine, take, workload.handlers(), concurrency, stop, stop_timeout)
-    take_any = takes.take_remaining if drain else takes.take
-    isolation = Isolation(takes, take_any, worker.wait_reported)
-    worker.stops_when_idle, worker.is_hurried, worker.on_stop = drain, is_hurried, takes.close
+        worker = Worker(engine, take, workload.handlers(), concurrency, stop, stop_timeout, takes)
+    worker.stops_when_idle, worker.is_hurried = drain, is_hurried
     await worker.run_for_task(on_cancel=stop_gracefully)
     return worker

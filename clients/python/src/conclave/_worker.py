@@ -11,6 +11,7 @@ from ._deadlines import no_deadline
 from ._engine import CLEANUP_TIMEOUT, Engine, waker
 from ._error_text import describe
 from ._handlers import CANCELLED, Handlers, Outcome
+from ._isolation import Isolation, Turns
 from ._jobs import Job
 from ._tasks import RETRY_PAUSE, SIGNAL_POLL, STOP_POLL, Stop, Tasks, log, wait_for
 from ._wire import invalid, millis
@@ -33,11 +34,12 @@ class Worker:
         concurrency: int,
         stop: Stop | None,
         stop_timeout: float | None,
+        turns: Turns | None = None,
     ) -> None:
         if not 1 <= concurrency <= 1000:
             raise invalid("the concurrency must be between 1 and 1,000")
         millis(stop_timeout)
-        self._engine, self._take, self._handlers = engine, take, handlers
+        self._engine, self._handlers, self._turns = engine, handlers, turns
         self._concurrency, self._stop, self._stop_timeout = concurrency, stop, stop_timeout
         # May be set from any thread.
         self.is_stopping = False
@@ -45,7 +47,6 @@ class Worker:
         self.is_hurried: Callable[[], bool] = lambda: False
         # Stops once `take` returns nothing while no job is running.
         self.stops_when_idle = False
-        self.on_stop: Callable[[], object] = lambda: None
         self.failures = 0
         # The jobs that were still running at the stop's deadline.
         self.overdue: list[Job] = []
@@ -57,6 +58,7 @@ class Worker:
         self._deadline = math.inf
         self._is_overdue = False
         self._failure: RuntimeError | None = None
+        self._take = Isolation(take, self._wait_reported, turns).take
 
     async def run(self) -> None:
         """Returns after the running jobs, once told to stop or refused by the cluster."""
@@ -105,11 +107,6 @@ class Worker:
         """Whether handlers, or threads that they have started, may outlive `run`."""
         return bool(self.overdue or self._stragglers)
 
-    async def wait_reported(self, timeout: float, job: Job | None) -> bool:
-        """Waits for a limited time until `job` is reported, or else all. Returns whether so."""
-        tasks = [task for it, task in self._unreported.items() if job in (it, None)]
-        return not tasks or not (await asyncio.wait(tasks, timeout=timeout))[1]
-
     async def release_overdue(self) -> None:
         """For a process that is about to end its handlers: their jobs keep their attempt."""
         for job in self.overdue:
@@ -156,7 +153,8 @@ class Worker:
         """Starts giving back the jobs of a take that is in flight."""
         claiming.cancel()
         await asyncio.wait([claiming])
-        self.on_stop()
+        if self._turns:
+            self._turns.close()
 
     async def _finish(self) -> None:
         if self._stop_timeout is not None:
@@ -214,6 +212,11 @@ class Worker:
         self._running.add(job)
         task = self._unreported[job] = self._tasks.spawn(self._process(job, outcome))
         task.add_done_callback(lambda _: self._made_room(self._unreported.pop(job)))
+
+    async def _wait_reported(self, timeout: float, job: Job | None) -> bool:
+        """Waits for a limited time until `job` is reported, or else all. Returns whether so."""
+        tasks = [task for it, task in self._unreported.items() if job in (it, None)]
+        return not tasks or not (await asyncio.wait(tasks, timeout=timeout))[1]
 
     def _made_room(self, _: object) -> None:
         self._has_room.set()

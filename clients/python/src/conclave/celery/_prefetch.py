@@ -43,7 +43,7 @@ class Prefetch(Remote):
     async def run(self, queues: list[str], emit: Callable[[list[aio.Job]], None]) -> None:
         """Emits jobs until it is cancelled or the session is lost."""
         takes = Takes(_PatientQueue(self._client._link, name) for name in queues)
-        take = (Isolation(takes, takes.take, self._wait_reported) if self.isolates else takes).take
+        take = (Isolation(takes.take, self._wait_reported, takes) if self.isolates else takes).take
         try:
             while True:
                 room = await self._wait_for_room()
