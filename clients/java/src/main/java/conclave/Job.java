@@ -141,6 +141,15 @@ public final class Job {
     return "job " + number() + " of " + queue() + ", attempt " + attempt();
   }
 
+  /** Whether it may be what crashes its workers. */
+  boolean isSuspect() {
+    return taken.path("suspect").asBoolean();
+  }
+
+  boolean isLastAttempt() {
+    return taken.path("last_attempt").asBoolean();
+  }
+
   void dropResult() {
     result = null;
   }

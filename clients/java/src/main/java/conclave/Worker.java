@@ -34,6 +34,7 @@ public final class Worker {
   private final Semaphore slots;
   private final Semaphore stragglers = new Semaphore(STRAGGLERS_MAX);
   private final Claims claims;
+  private final Isolation isolation = new Isolation(Time::now);
   private final ContextLoader creator = ContextLoader.current();
   private final AtomicBoolean hasRun = new AtomicBoolean();
   private final Interruption claiming = new Interruption();
@@ -147,7 +148,8 @@ public final class Worker {
       int free = 1 + slots.drainPermits();
       var unstarted = new ArrayDeque<Job>();
       try {
-        unstarted.addAll(queue.take(free));
+        unstarted.addAll(queue.take(isolation.awaitTurn(free)));
+        isolation.admit(unstarted);
         for (; !unstarted.isEmpty(); unstarted.remove()) {
           start(unstarted.element());
           free--;
@@ -192,6 +194,7 @@ public final class Worker {
     var done = Background.run(() -> loader.run(() -> process(job)));
     var vacated = new CompletableFuture<Void>();
     vacated.thenRun(slots::release);
+    isolation.track(job, vacated);
     done.whenComplete((value, e) -> vacated.complete(null));
     job.lost.thenRun(
         () ->

@@ -167,6 +167,10 @@ final class Driver {
       case "wrap" -> throw new IllegalStateException("outer", new IOException("inner"));
       case "garble" -> throw new Checks.Garbled();
       case "crash" -> throw new StackOverflowError();
+      case "exit" -> {
+        Thread.sleep(300);
+        Runtime.getRuntime().halt(1);
+      }
       case "hang" -> new Semaphore(0).acquireUninterruptibly();
       default -> throw new IOException("the job failed");
     }
