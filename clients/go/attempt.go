@@ -31,7 +31,7 @@ type attempt struct {
 // job is a chore of its session.
 func (w *worker) process(job *Job) {
 	s := job.queue.scope.fixed
-	if w.stopped.Err() != nil || s.life.Err() != nil {
+	if !w.mayStart(job) {
 		w.note(job, job.release())
 		s.chores.add(-1)
 		w.settle(job)
@@ -57,6 +57,10 @@ func (w *worker) process(job *Job) {
 		a.report(failure)
 	}()
 	failure, hasReturned = judge(w.handler(a.ctx, job)), true
+}
+
+func (w *worker) mayStart(job *Job) bool {
+	return w.stopped.Err() == nil && job.queue.scope.fixed.life.Err() == nil
 }
 
 // report sends the outcome of a handler that has ended.

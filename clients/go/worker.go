@@ -169,15 +169,20 @@ func (w *worker) start(job *Job) {
 func (w *worker) settle(job *Job) {
 	job.freeSlot()
 	w.unsettled.add(-1)
+	if job.settled != nil {
+		close(job.settled)
+	}
 }
 
 func (w *worker) claimJobs() error {
-	for w.stopped.Err() == nil {
-		free := w.reserve()
+	isolation := isolation{worker: w}
+	for isolation.awaitTurn() {
+		free := w.reserve(isolation.limit())
 		if free == 0 {
 			break
 		}
 		jobs, err := w.take(free)
+		jobs = isolation.admit(jobs)
 		for range free - len(jobs) {
 			<-w.busy
 		}
@@ -195,15 +200,15 @@ func (w *worker) claimJobs() error {
 	return nil
 }
 
-// reserve waits for a free slot and takes all that are free. It returns 0 if the worker is stopped.
-func (w *worker) reserve() int {
+// reserve waits for a free slot and takes all that are free, up to limit. It returns 0 if the worker is stopped.
+func (w *worker) reserve(limit int) int {
 	select {
 	case w.busy <- struct{}{}:
 	case <-w.stopped.Done():
 		return 0
 	}
 	free := 1
-	for ; free < takeMax && len(w.busy) < cap(w.busy); free++ {
+	for ; free < limit && len(w.busy) < cap(w.busy); free++ {
 		w.busy <- struct{}{}
 	}
 	return free

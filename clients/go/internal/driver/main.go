@@ -174,6 +174,9 @@ func (d *driver) serve(ctx context.Context, c *command, queue string, jobs int) 
 			return garbled{}
 		case "crash":
 			panic("the job crashed")
+		case "exit":
+			time.Sleep(300 * time.Millisecond)
+			os.Exit(1)
 		case "hang":
 			select {}
 		case "sleep":
