@@ -58,6 +58,9 @@ export interface Claim {
 
 export interface TakenJob extends Claim {
   attempt: number;
+  /** It may be what crashes its workers. Older members omit it, like `last_attempt`. */
+  suspect?: boolean;
+  last_attempt?: boolean;
   job: Pick<Job, "queue" | "headers" | "group" | "key"> & {
     body: string;
     scheduled_ms: string;
@@ -88,6 +91,16 @@ const SPACE_WAIT = 30_000;
 /** Sends reports, and returns the claims among them that had ended. */
 export async function sendReports(session: Session, body: object, signal?: AbortSignal): Promise<Claim[]> {
   return (await session.ask<{ stale: Claim[] }>("/v1/queue/complete", body, signal)).stale;
+}
+
+/** Gives back jobs that have not started, with their attempts. */
+export async function release(session: Session, jobs: TakenJob[]): Promise<void> {
+  if (jobs.length > 0) await sendReports(session, { releases: jobs.map(({ number, token }) => ({ number, token })) });
+}
+
+/** Names an attempt in messages. */
+export function nameOf(number: bigint, queue: string, attempt: number): string {
+  return `job ${number} of ${JSON.stringify(queue)} (attempt ${attempt})`;
 }
 
 /** A job as its worker sees it. */
@@ -158,7 +171,7 @@ export class ClaimedJob implements Job {
   }
 
   toString(): string {
-    return `job ${this.number} of ${JSON.stringify(this.queue)} (attempt ${this.attempt})`;
+    return nameOf(this.number, this.queue, this.attempt);
   }
 
   /** Calls the handler with the job's trace context, in a span if those are recorded. */

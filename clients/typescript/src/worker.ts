@@ -4,7 +4,8 @@ import { Claims } from "./claims.js";
 import { now } from "./clock.js";
 import { type Engine, STOP_TIMEOUT } from "./engine.js";
 import { describe, invalid, WaitTimeout } from "./errors.js";
-import { ClaimedJob, type Job, type Result, type Runner, sendReports, type TakenJob } from "./job.js";
+import { Isolation } from "./isolation.js";
+import { ClaimedJob, type Job, type Result, type Runner, release, sendReports, type TakenJob } from "./job.js";
 import { type Outcome, report } from "./report.js";
 import type { Session } from "./session.js";
 import { abortable, onAbort, pause, settles } from "./signals.js";
@@ -50,6 +51,7 @@ export class Worker implements AsyncDisposable {
   readonly #running = new Map<ClaimedJob, Promise<void>>();
   /** Those of `#running` whose handler has returned, and that only wait for the response to their report. */
   readonly #completing = new Set<ClaimedJob>();
+  readonly #isolation: Isolation;
   #current?: { claims: Claims; results: Batcher<Result, boolean> };
   #stragglers = 0;
   /** How long the end waits for the jobs of a take in flight to be given back, unless a stop times out first. */
@@ -75,6 +77,7 @@ export class Worker implements AsyncDisposable {
       stopping: this.#stopping.signal,
       heartbeatTimeoutMs: millis(heartbeatTimeoutMs) || undefined,
     };
+    this.#isolation = new Isolation(this.#running, this.#stopping.signal, engine.logger);
     onAbort(this.#stopping.signal, () => this.#madeRoom());
     this.done = engine.busy(() => this.#run(concurrency, signal));
   }
@@ -118,6 +121,7 @@ export class Worker implements AsyncDisposable {
       const busy = this.#running.size - Math.min(this.#completing.size, concurrency);
       const free = concurrency - busy - Math.max(this.#stragglers - STRAGGLERS_MAX, 0);
       await (free > 0 ? this.#fill(free) : this.#room());
+      await this.#isolation.turn();
       // The jobs that end in one turn of the event loop share one report and one take.
       await nextTurn();
     }
@@ -145,7 +149,7 @@ export class Worker implements AsyncDisposable {
     const session = await this.#engine.session(signal);
     const body = {
       queue: this.#queue,
-      max: Math.min(free, this.#takeMax),
+      max: Math.min(free, this.#takeMax, this.#isolation.takeMax),
       timeout_ms: this.#runner.heartbeatTimeoutMs,
     };
     const jobs = await session.wait(TAKE, body, waitMs, signal, {
@@ -153,7 +157,7 @@ export class Worker implements AsyncDisposable {
       undo: (request) => withdraw(session, body, request),
     });
     if (jobs.length === 0 && waitMs === 0) throw new WaitTimeout("no job is ready");
-    await this.#startAll(session, jobs, signal);
+    await this.#startAll(session, await this.#isolation.admit(session, jobs), signal);
   }
 
   /** If handlers block for long, reports their jobs, and gives the others back before they time out. */
@@ -241,9 +245,4 @@ async function withdraw(session: Session, body: object, request: number): Promis
   await session.repeat("/v1/session/withdraw", () => session.requestFields(request));
   const again = (): object => ({ ...body, wait_ms: 0, ...session.requestFields(request) });
   await release(session, (await session.repeat<{ jobs: TakenJob[] }>(TAKE, again)).jobs);
-}
-
-/** Gives back jobs that have not started, with their attempts. */
-async function release(session: Session, jobs: TakenJob[]): Promise<void> {
-  if (jobs.length > 0) await sendReports(session, { releases: jobs.map(({ number, token }) => ({ number, token })) });
 }

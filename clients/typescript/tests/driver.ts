@@ -71,6 +71,7 @@ async function handle(job: Job): Promise<unknown> {
   if (action === "hang") return new Promise(() => {});
   // Not even a string can be made of this.
   if (action === "crash") throw Object.create(null);
+  if (action === "exit") return sleep(300).then(() => process.kill(process.pid, "SIGKILL"));
   if (action === "wrap") throw new Error("outer", { cause: new Error("inner") });
   if (action === "garble") throw new Garbled();
   if (action !== "sleep") throw new Error("the job failed");
