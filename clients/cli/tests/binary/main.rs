@@ -40,6 +40,7 @@ mod on_call;
 mod overload;
 mod proxy_errors;
 mod queue_command;
+mod queue_isolation;
 mod queue_merging;
 mod queue_operations;
 mod queue_ordering;

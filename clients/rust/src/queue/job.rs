@@ -77,6 +77,9 @@ impl Clone for Job {
 pub struct Claim {
     job: Job,
     hold: Arc<Hold>,
+    /// Whether the job may be what crashes its workers.
+    pub(super) is_suspect: bool,
+    pub(super) is_last_attempt: bool,
 }
 
 /// Fails the job when it is dropped before the claim has ended. A claim shares it with its reports
@@ -194,7 +197,12 @@ impl Claim {
             claim: job.claim(),
             is_over: AtomicBool::new(false),
         });
-        Claim { job, hold }
+        Claim {
+            job,
+            hold,
+            is_suspect: taken.suspect,
+            is_last_attempt: taken.last_attempt,
+        }
     }
 
     /// The job that was claimed.

@@ -1,6 +1,7 @@
 //! A worker, which claims jobs from a queue and runs a handler for each.
 
 mod handler;
+mod isolation;
 mod running;
 
 use std::{fmt, future, pin::Pin, time::Duration};
@@ -15,6 +16,7 @@ use tokio::{
 
 use self::{
     handler::Handler,
+    isolation::{Isolation, Suspects},
     running::{Ack, Running},
 };
 use super::{add_trace, trace::TraceContext};
@@ -53,6 +55,9 @@ const TRANSIENT_REASONS: [&str; 4] = [
 /// their next `await`. A handler that blocks its thread cannot be dropped; the worker replaces it
 /// for as long as the runtime has other threads.
 ///
+/// A job that may have crashed its previous worker runs by itself, so that another crash costs no
+/// other job of this worker an attempt. The worker claims no jobs in the meantime.
+///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
 /// use conclave_client::NewJob;
@@ -81,6 +86,7 @@ pub struct Worker {
     is_stopped: bool,
     /// Whether jobs were still claimed when the worker stopped waiting for them.
     has_left_jobs: bool,
+    suspects: Suspects,
 }
 
 /// Where a worker claims jobs.
@@ -208,6 +214,7 @@ impl Worker {
             stop: Box::pin(future::pending()),
             is_stopped: false,
             has_left_jobs: false,
+            suspects: Suspects::default(),
         }
     }
 
@@ -300,32 +307,59 @@ impl Worker {
         start: &mut impl FnMut(Job) -> Handler,
     ) -> Result<(), Error> {
         let mut running = Running::new(self.jobs);
-        let mut taking = None;
+        let (mut taking, mut take_max) = (None, usize::MAX);
         let (phase, phases) = watch::channel(Phase::Claiming);
+        let grace = self.grace;
+        let mut spawn = move |claim: Claim, running: &mut Running| {
+            let handler = start(claim.job().clone());
+            running.spawn(finish(claim, handler, grace, phases.clone()))
+        };
         let result = loop {
             if taking.is_none() && running.free() > 0 {
                 running.settle().await?;
-                let free = running.free();
+                let free = running.free().min(take_max);
                 taking = (free > 0).then(|| Box::pin(take(queue.clone(), free)));
             }
+            let mut claims = tokio::select! {
+                biased;
+                limit = &mut self.stop => break Ok(limit),
+                Some(progress) = running.next() => {
+                    progress?;
+                    continue;
+                }
+                claims = async { taking.as_mut().expect("checked by `if`").await }, if taking.is_some() => {
+                    match claims {
+                        Ok(claims) => claims,
+                        Err(error) => break Err(error),
+                    }
+                }
+            };
+            (taking, take_max) = (None, usize::MAX);
+            let Some(suspect) = self.suspects.pick(&mut claims) else {
+                for claim in claims {
+                    spawn(claim, &mut running);
+                }
+                continue;
+            };
+            let isolation = Isolation::begin(suspect, claims, queue, &mut running);
             tokio::select! {
                 biased;
                 limit = &mut self.stop => break Ok(limit),
-                Some(progress) = running.next() => progress?,
-                claims = async { taking.as_mut().expect("checked by `if`").await }, if taking.is_some() => {
-                    taking = None;
-                    let claims = match claims {
-                        Ok(claims) => claims,
-                        Err(error) => break Err(error),
-                    };
-                    for claim in claims {
-                        let handler = start(claim.job().clone());
-                        running.spawn(finish(claim, handler, self.grace, phases.clone()));
-                    }
-                }
+                max = isolation.run(&mut spawn) => take_max = max?,
             }
         };
         drop(taking);
+        self.wind_down(queue, running, phase, result).await
+    }
+
+    /// Lets the running jobs finish. `result` is the stop timeout, or the error that ended the takes.
+    async fn wind_down(
+        &mut self,
+        queue: &Queue,
+        mut running: Running,
+        phase: watch::Sender<Phase>,
+        result: Result<Duration, Error>,
+    ) -> Result<(), Error> {
         self.is_stopped = result.is_ok();
         phase.send_replace(Phase::Stopping);
         let stopping = async {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    env, fmt, future, io,
+    env, fmt, future, io, process,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -225,6 +225,10 @@ impl Driver {
         let millis = match body.split_once(' ').unwrap_or((&body, "")) {
             ("sleep", millis) => millis.parse().unwrap(),
             ("crash", _) => panic!("the handler crashed"),
+            ("exit", _) => {
+                sleep(Duration::from_millis(300)).await;
+                process::exit(1)
+            }
             ("hang", _) => future::pending().await,
             ("wrap", _) => return Err(Outer(Some(io::Error::other("inner"))).into()),
             ("garble", _) => return Err(Outer(None).into()),
