@@ -668,3 +668,93 @@ async fn a_request_id_of_another_put_or_take_is_rejected() {
     let rejected = worker.queues.take(take).await.unwrap_err();
     assert_eq!(rejected.code(), Code::InvalidArgument);
 }
+
+/// How an attempt ends.
+enum End {
+    WorkerLost,
+    Released,
+    Failed,
+}
+
+/// Takes the job of the queue `crash` in a new session. Returns `attempt`, `suspect` and
+/// `last_attempt`, which a retry of the take must repeat.
+async fn attempt(client: &Client, end: End) -> (u32, bool, bool) {
+    let mut worker = Worker::new(client).await;
+    let take = worker.take("crash", LONG_MS);
+    let taken = worker.taken(take.clone()).await;
+    assert_eq!(worker.taken(take).await, taken);
+    let job = &taken[0];
+    let mut finish = v1::FinishJobsRequest::default();
+    match end {
+        End::WorkerLost => {}
+        End::Released => finish.releases.push(claim(job)),
+        End::Failed => finish.nacks.push(v1::JobNack {
+            claim: Some(claim(job)),
+            error: "failed".to_owned(),
+            ..v1::JobNack::default()
+        }),
+    }
+    if finish != v1::FinishJobsRequest::default() {
+        client.queues().finish(finish).await.unwrap();
+    }
+    let close = v1::CloseSessionRequest {
+        session_id: worker.session_id,
+        attachment: 0,
+    };
+    client.sessions().close(close).await.unwrap();
+    (job.attempt, job.suspect, job.last_attempt)
+}
+
+#[tokio::test]
+async fn a_job_that_lost_its_worker_is_a_suspect_from_its_third_attempt() {
+    let (_node, client) = Node::with_client().await;
+    let configure = v1::ConfigureQueueRequest {
+        queue: "crash".to_owned(),
+        settings: Some(v1::QueueSettings {
+            attempts_max: Some(5),
+            backoff_ms: Some(1),
+            ..v1::QueueSettings::default()
+        }),
+    };
+    client.queues().configure(configure).await.unwrap();
+    let mut producer = Worker::new(&client).await;
+    let numbers = producer.put(vec![job("crash", b"x")]).await.unwrap();
+    assert_eq!(attempt(&client, End::WorkerLost).await, (1, false, false));
+    assert_eq!(attempt(&client, End::WorkerLost).await, (2, false, false));
+    assert_eq!(attempt(&client, End::Released).await, (3, true, false));
+    assert_eq!(attempt(&client, End::Failed).await, (3, true, false));
+    assert_eq!(attempt(&client, End::WorkerLost).await, (4, false, false));
+    assert_eq!(attempt(&client, End::WorkerLost).await, (5, true, true));
+
+    let redrive = v1::RescheduleJobsRequest {
+        numbers,
+        dead_only: true,
+        ..v1::RescheduleJobsRequest::default()
+    };
+    client.queues().reschedule(redrive).await.unwrap();
+    assert_eq!(attempt(&client, End::Failed).await, (1, false, false));
+}
+
+#[tokio::test]
+async fn a_last_attempt_is_a_suspect_only_after_a_lost_worker() {
+    let (_node, client) = Node::with_client().await;
+    let mut producer = Worker::new(&client).await;
+    let limited = |attempts_max| v1::NewJob {
+        attempts_max,
+        ..job("crash", b"x")
+    };
+    for (end, is_suspect) in [(End::WorkerLost, true), (End::Failed, false)] {
+        producer.put(vec![limited(2)]).await.unwrap();
+        assert_eq!(attempt(&client, end).await, (1, false, false));
+        assert_eq!(attempt(&client, End::Failed).await, (2, is_suspect, true));
+    }
+
+    let numbers = producer.put(vec![limited(1)]).await.unwrap();
+    assert_eq!(attempt(&client, End::WorkerLost).await, (1, false, true));
+    let redrive = v1::RescheduleJobsRequest {
+        numbers,
+        ..v1::RescheduleJobsRequest::default()
+    };
+    client.queues().reschedule(redrive).await.unwrap();
+    assert_eq!(attempt(&client, End::Failed).await, (1, false, true));
+}

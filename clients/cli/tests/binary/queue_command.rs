@@ -46,6 +46,7 @@ async fn queue_commands_put_take_and_finish_jobs() {
         (&taken["body"], &taken["headers"]["to"]),
         (&"hello".into(), &"me".into())
     );
+    assert!(taken["suspect"] == false && taken["last_attempt"] == false);
     let none = cluster.run(take).await;
     assert_eq!(
         (none.code, none.error_message()),

@@ -429,6 +429,8 @@ pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
             "number": taken.number,
             "token": taken.token,
             "attempt": taken.attempt,
+            "suspect": taken.suspect,
+            "last_attempt": taken.last_attempt,
             "queue": job.queue,
             "group": job.group,
             "batch": job.batch,
