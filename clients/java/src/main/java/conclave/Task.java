@@ -16,9 +16,8 @@ import java.util.concurrent.ConcurrentHashMap;
  */
 public record Task<A extends Record, R>(
     String name, String queue, Class<A> argumentsType, Class<R> resultType) {
-  /** The IDs of the tasks whose code is in this program, and of those that it has warned about. */
-  private static final Set<String> HANDLED = ConcurrentHashMap.newKeySet(),
-      WARNED = ConcurrentHashMap.newKeySet();
+  /** The queues and names of the tasks that this program has warned about. */
+  private static final Set<String> WARNED = ConcurrentHashMap.newKeySet();
 
   /** The name and the type of the arguments must not be null. */
   public Task {
@@ -45,15 +44,15 @@ public record Task<A extends Record, R>(
 
   /**
    * The job of one call, to add options or to schedule it. Its result is kept for an hour.
+   * Arguments that would change, like a record in a component of type Object, are only logged, once
+   * per task, since the worker may want just that JSON.
    *
    * @throws IllegalArgumentException if the arguments cannot be decoded, like an interface without
-   *     Jackson's type information. Also if they would change, like a record in a component of type
-   *     Object, and this program has {@linkplain #handle the task's code}; otherwise that is logged
-   *     once, since a worker in another language may want just that JSON.
+   *     Jackson's type information.
    */
   public NewJob job(A arguments) {
     TaskFormat.Encoded call = TaskFormat.encode(name, arguments, argumentsType);
-    call.change().ifPresent(this::rejectOrWarn);
+    call.change().ifPresent(this::warnOnce);
     return NewJob.of(call.body()).queue(queue).keepResult(Duration.ofHours(1));
   }
 
@@ -78,7 +77,6 @@ public record Task<A extends Record, R>(
   /** Pairs the task with its code. */
   public Route handle(Body<A, R> body) {
     Objects.requireNonNull(body, "body");
-    HANDLED.add(id());
     return new Route(name, (call, job) -> body.run(TaskFormat.decode(call, argumentsType), job));
   }
 
@@ -102,14 +100,8 @@ public record Task<A extends Record, R>(
     };
   }
 
-  private String id() {
-    return queue + "/" + name;
-  }
-
-  private void rejectOrWarn(String change) {
-    if (HANDLED.contains(id())) {
-      throw TaskFormat.rejection(name, change, null);
-    } else if (WARNED.add(id())) {
+  private void warnOnce(String change) {
+    if (WARNED.add(queue + "/" + name)) {
       Log.warn("a Java worker would not get the arguments of " + name + " exactly: " + change);
     }
   }

@@ -82,13 +82,10 @@ final class TaskFormat {
       return new Encoded(plain, change);
     } catch (IOException | Permanent e) {
       String why = e instanceof JsonProcessingException json ? json.getOriginalMessage() : null;
-      throw rejection(task, why == null ? e.getMessage() : why, e);
+      throw new IllegalArgumentException(
+          "cannot encode the arguments of " + task + ": " + (why == null ? e.getMessage() : why),
+          e);
     }
-  }
-
-  static IllegalArgumentException rejection(String task, String why, Throwable cause) {
-    return new IllegalArgumentException(
-        "cannot encode the arguments of " + task + ": " + why, cause);
   }
 
   static Call parse(byte[] body) {

@@ -22,9 +22,12 @@ import java.time.ZonedDateTime;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.Set;
 import java.util.UUID;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
@@ -132,13 +135,13 @@ class TasksTest {
             new Agenda(Map.of(zoned, zoned), Collections.nCopies(50_000, 0.5)),
             new Anything(List.of((short) 1, BigInteger.ONE, BigDecimal.ONE, 1e10, -0.0, -0.0f)),
             new Sparse(null, untyped))) {
-      assertEquals(sent, trip(client, sent));
+      assertEquals(sent, exactTrip(client, sent));
     }
-    assertEquals(new Login("ann", null), trip(client, new Login("ann", "secret")));
+    assertEquals(new Login("ann", null), exactTrip(client, new Login("ann", "secret")));
     // Their `equals` compares the identities of the arrays.
-    assertEquals(zoned, trip(client, new Signed(new byte[1], UUID.randomUUID(), zoned)).at());
+    assertEquals(zoned, exactTrip(client, new Signed(new byte[1], UUID.randomUUID(), zoned)).at());
     var files = Set.of(new Box<>(new byte[] {1}), new Box<>(new byte[] {2}));
-    assertEquals(2, trip(client, new Order(name, List.of(), files)).files().size());
+    assertEquals(2, exactTrip(client, new Order(name, List.of(), files)).files().size());
   }
 
   @Test
@@ -167,16 +170,28 @@ class TasksTest {
   }
 
   @Test
-  void argumentsThatWouldChangeAreRejectedWhenEnqueued() {
-    taskOf(new Anything(null)).handle((anything, job) -> null);
-    for (Record sent :
-        List.of(
-            new Anything(new Address("Rome")),
-            new Anything(List.of(UUID.randomUUID())),
-            new Anything(Set.of(1)),
-            new Code(() -> {}))) {
-      assertThrows(IllegalArgumentException.class, () -> taskOf(sent).job(sent), sent::toString);
+  void argumentsThatWouldChangeAreLoggedOnceWhoeverHandlesThem(Client client) throws Exception {
+    var logged = new CopyOnWriteArrayList<String>();
+    Logger logger = Logger.getLogger("conclave");
+    logger.setFilter(it -> logged.add(it.getMessage()));
+    try {
+      for (Object value : List.of(new Address("Rome"), List.of(UUID.randomUUID()), Set.of(1))) {
+        var task = new Task<>("changing " + value, "tasks", Anything.class, Void.class);
+        task.job(new Anything(value));
+        task.handle((anything, job) -> null);
+        task.job(new Anything(value));
+      }
+    } finally {
+      logger.setFilter(null);
     }
+    assertEquals(3, logged.stream().filter(it -> it.contains("arguments of changing")).count());
+    assertEquals(Map.of("city", "Rome"), trip(client, new Anything(new Address("Rome"))).value());
+  }
+
+  @Test
+  void argumentsThatCannotBeDecodedAreRejectedWhenEnqueued() {
+    var code = new Code(() -> {});
+    assertThrows(IllegalArgumentException.class, () -> taskOf(code).job(code));
     assertThrows(IllegalArgumentException.class, () -> ECHO.job(null));
     assertThrows(NullPointerException.class, () -> ECHO.handle(null));
     PING.job(null);
@@ -185,6 +200,12 @@ class TasksTest {
   @SuppressWarnings("unchecked")
   private static <A extends Record> Task<A, Void> taskOf(A arguments) {
     return new Task<>("trip", "trips", (Class<A>) arguments.getClass(), Void.class);
+  }
+
+  /** A trip that gives no cause for a warning. */
+  private static <A extends Record> A exactTrip(Client client, A sent) throws Exception {
+    assertEquals(Optional.empty(), TaskFormat.encode("trip", sent, sent.getClass()).change());
+    return trip(client, sent);
   }
 
   private static <A extends Record> A trip(Client client, A sent) throws Exception {
