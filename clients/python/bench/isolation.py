@@ -2,8 +2,8 @@
 
 Usage: isolation.py conclave|etcd LABEL LEADER FOLLOWER
 
-Prints one row: the producers' rate, the elections and lost sessions, and the 99th percentile of
-each small call in ms, idle and under load. Half of the small calls go to a follower.
+Prints lines of the form `LABEL-CASE VALUE`: the producers' rate, the elections and lost leases, and
+the 99th percentile of each small call, idle and under load. Half of those calls go to a follower.
 """
 
 import base64
@@ -130,8 +130,12 @@ def main(system: str, label: str, leader: str, follower: str) -> None:
         is_alive = thread.submit(survives, follower, lease, until)
         loaded = percentiles(members, until)
     mbit = jobs.result() * JOB_BYTES * 8 / LOAD_SECONDS / 1e6
-    row = f"{label:<10} {system:<9} {mbit:7.1f} {term() - first_term:9} {1 - is_alive.result():5}"
-    print(row, *(f"{idle[kind]:6.0f} {loaded[kind]:6.0f}" for kind in idle))
+    print(f"{label}-produced-mbit {mbit:.2f}")
+    print(f"{label}-elections {term() - first_term}")
+    print(f"{label}-lost-leases {1 - is_alive.result()}")
+    for kind in idle:
+        print(f"{label}-{kind}-idle-ms {idle[kind]:.1f}")
+        print(f"{label}-{kind}-loaded-ms {loaded[kind]:.1f}")
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ const USAGE: &str = "etcd-compat calls|bench|watchers --endpoints A,B,C [--may-r
                      [--clients N] [--connections N] [--seconds S] [--keys N] [--pids P,P] \
                      [--watchers N] [--streams N] [NAME...]
 etcd-compat versus --conclave PATH --etcd|--against PATH [--rounds N] [--clients N] \
-                     [--connections N] [--seconds S] [--keys N] [NAME...]
+                     [--connections N] [--seconds S] [--keys N] [--print rounds] [NAME...]
 all take: [--certs DIR] [--user NAME:PASSWORD]";
 
 /// Numeric options; `OTHERS` has the rest.
@@ -50,7 +50,7 @@ const NUMBERS: [&str; 7] = [
     "streams",
     "watchers",
 ];
-const OTHERS: [&str; 8] = [
+const OTHERS: [&str; 9] = [
     "against",
     "certs",
     "conclave",
@@ -58,6 +58,7 @@ const OTHERS: [&str; 8] = [
     "etcd",
     "may-refuse",
     "pids",
+    "print",
     "user",
 ];
 

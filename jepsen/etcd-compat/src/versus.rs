@@ -136,7 +136,8 @@ impl Drop for Scratch {
     }
 }
 
-/// Runs the named workloads, or all, and prints a table of medians.
+/// Runs the named workloads, or all, and prints a table of medians, or every round's figures with
+/// `--print rounds`.
 pub async fn run(arguments: &Arguments) -> Result<(), Failure> {
     let option = |name: &str| arguments.options.get(name).map(String::as_str);
     let conclave = option("conclave").ok_or("--conclave PATH is required")?;
@@ -191,7 +192,10 @@ pub async fn run(arguments: &Arguments) -> Result<(), Failure> {
         clusters.reverse();
     }
     progress("");
-    print(&bench.names, rival, &measured);
+    match option("print") {
+        Some("rounds") => print_rounds(&bench.names, &measured),
+        _ => print(&bench.names, rival, &measured),
+    }
     Ok(())
 }
 
@@ -275,6 +279,18 @@ fn print(
                 p50.0,
                 p50.1
             );
+        }
+    }
+}
+
+/// Prints lines of the form `SYSTEM CASE VALUE`, in the order of the rounds, for .ci/bench-etcd.
+fn print_rounds(names: &[String], measured: &BTreeMap<(usize, &str, &str), Vec<Measured>>) {
+    for ((place, to, system), rounds) in measured {
+        let case = format!("{system} {}-at-{to}", names[*place]);
+        for one in rounds {
+            println!("{case} {}", one.ops_s());
+            println!("{case}-cpu-us {}", one.server_cpu_us.unwrap_or(0));
+            println!("{case}-p50-us {}", one.p50_us);
         }
     }
 }
