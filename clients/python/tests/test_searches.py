@@ -168,12 +168,12 @@ def test_dead_jobs_are_redriven_and_deleted_through_an_old_member(
         job.fail("broken", dead=True)
     with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as old:
         proxy.reject.add(b"/v1/queue/cancel")
-        proxy.reject_text.add(b'{"numbers": [%d], "dead_only"' % redriven)
+        proxy.reject_text |= {b'{"numbers": [%d], "dead_only"' % it for it in (redriven, deleted)}
         message = "invalid request: unrecognized field name 'dead_only' at line 1 column 29"
         proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
         assert old.queue(name).redrive_matching(body="redriven") == Matches([redriven], [])
         assert old.queue(name).cancel_matching(dead_only=True) == Matches([deleted], [])
-        assert proxy.rejected == 1
+        assert proxy.rejected == 2
 
 
 def test_a_redrive_tells_which_jobs_it_skipped(cluster: Cluster, name: str) -> None:

@@ -88,9 +88,8 @@ class Search:
         # Workers run between the calls, so a job must go before the one that holds it back.
         if len(numbers) > PER_CALL:
             numbers = await self._ranked(numbers)
-        with needing_upgrade("cancelling only dead jobs"):
-            send = self._delete_dead if "dead_only" in self._conditions else self._cancel
-            return await _change(numbers, send)
+        send = self._delete_dead if "dead_only" in self._conditions else self._cancel
+        return await _change(numbers, send)
 
     async def redrive(self) -> Matches:
         return await _change(await self._select({"dead_only": True}), self._redrive)
@@ -129,11 +128,13 @@ class Search:
 
     async def _delete_dead(self, request: Json) -> Json:
         # A cluster that ignores the flag would let Cancel stop a job that was redriven and runs.
-        request = request | {"dead_only": True}
-        return await self._transport.call("/v1/queue/delete", request, idempotent=False)
+        return await self._change_dead("/v1/queue/delete", request)
 
     async def _redrive(self, request: Json) -> Json:
-        path = "/v1/queue/reschedule"
+        return await self._change_dead("/v1/queue/reschedule", request)
+
+    async def _change_dead(self, path: str, request: Json) -> Json:
+        """While any member rejects the flag, the others ignore it, so omitting it loses nothing."""
         try:
             return await self._transport.call(path, request | {"dead_only": True}, idempotent=False)
         except Error as error:
