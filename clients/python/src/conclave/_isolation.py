@@ -3,19 +3,20 @@
 A crash costs each job of the process an attempt, and they all return together.
 """
 
+import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import Protocol
 
 from ._clock import now
 from ._jobs import Job
-from ._tasks import log
+from ._tasks import log, wait_for
 
 # A job that has run for this long delays no suspect.
 DRAIN_MAX = 60.0
 # A suspect may hang, or wait for another job.
 ALONE_MAX = 600.0
-# How long a process isolates attempts that are not the last, and how long it then does not. An
+# How long a worker isolates attempts that are not the last, and how long it then does not. An
 # outage makes every job a suspect, and one at a time they could take hours.
 EARLY_MAX, EARLY_PAUSE = 120.0, 1200.0
 
@@ -33,17 +34,18 @@ class Turns(Protocol):
 class Isolation:
     """Filters the jobs of `take`, which may belong to `turns`. Runs on the engine's loop.
 
-    `wait_reported` waits up to so many seconds until the consumer has reported a job, or for None
-    all its jobs, and says whether so.
+    The consumer keeps its jobs in `unreported`, and sets `has_room` when it removes one.
     """
 
     def __init__(
         self,
         take: Callable[[int], Awaitable[list[Job]]],
-        wait_reported: Callable[[float, Job | None], Awaitable[bool]],
+        unreported: Collection[Job],
+        has_room: asyncio.Event,
         turns: Turns | None,
     ) -> None:
-        self._take, self._wait_reported, self._turns = take, wait_reported, turns
+        self._take, self._turns = take, turns
+        self._unreported, self._has_room = unreported, has_room
         self._last_start = now()
         self._alone: Job | None = None
         self._alone_end = self._early_end = -math.inf
@@ -51,7 +53,7 @@ class Isolation:
     async def take(self, count: int) -> list[Job]:
         """Returns nothing only if `take` does. Cancelling loses no job."""
         if self._alone:
-            await self._wait_reported(self._alone_end - now(), self._alone)
+            await self._wait_reported(self._alone_end, self._alone)
             # The next one is probably a suspect too.
             self._alone, count = None, 1
         while jobs := await self._take(count):
@@ -80,7 +82,7 @@ class Isolation:
         """Leaves the suspect in `jobs` if it may start. Otherwise waits until it could."""
         drained = self._last_start + DRAIN_MAX
         # While it waited here, a running job could cost it its last attempt.
-        may_start = now() >= drained or await self._wait_reported(0, None)
+        may_start = now() >= drained or not self._unreported
         _give_back(jobs, keep=suspect if may_start else None)
         if self._turns:
             self._turns.close()
@@ -89,9 +91,15 @@ class Isolation:
             self._alone, self._alone_end = suspect, end
             log.warning("%s runs by itself, since its previous worker was lost", repr(suspect))
         else:
-            await self._wait_reported(min(drained, end) - now(), None)
+            await self._wait_reported(min(drained, end))
             if self._turns:
                 self._turns.prefer(suspect.queue)
+
+    async def _wait_reported(self, end: float, job: Job | None = None) -> None:
+        """Waits until `end` at most for the report of `job`, or else of all jobs."""
+        while (job in self._unreported if job else self._unreported) and now() < end:
+            self._has_room.clear()
+            await wait_for(self._has_room, end - now())
 
 
 def _give_back(jobs: list[Job], keep: Job | None = None) -> None:

@@ -51,14 +51,13 @@ class Worker:
         # The jobs that were still running at the stop's deadline.
         self.overdue: list[Job] = []
         self._tasks = Tasks()
-        self._running: set[Job] = set()
-        self._unreported: dict[Job, asyncio.Task[None]] = {}
+        self._unreported: dict[Job, asyncio.Future[Outcome]] = {}
         self._stragglers: set[asyncio.Future[Outcome]] = set()
         self._has_room = asyncio.Event()
         self._deadline = math.inf
         self._is_overdue = False
         self._failure: RuntimeError | None = None
-        self._take = Isolation(take, self._wait_reported, turns).take
+        self._take = Isolation(take, self._unreported, self._has_room, turns).take
 
     async def run(self) -> None:
         """Returns after the running jobs, once told to stop or refused by the cluster."""
@@ -163,8 +162,8 @@ class Worker:
             await self._tasks.join(STOP_POLL)
             if self.is_hurried():
                 self._deadline = min(self._deadline, now())
-        self._is_overdue, self.overdue = True, list(self._running)
-        for job in self._running:
+        self._is_overdue, self.overdue = True, self._running
+        for job in self.overdue:
             job._cancel()
         end = min(self._deadline + 2 * GRACE, now() + CLEANUP_TIMEOUT)
         await self._tasks.join(end - now())
@@ -209,14 +208,13 @@ class Worker:
             self._failure, self.is_stopping = error, True
             job._abandon()
             return
-        self._running.add(job)
-        task = self._unreported[job] = self._tasks.spawn(self._process(job, outcome))
+        self._unreported[job] = outcome
+        task = self._tasks.spawn(self._process(job, outcome))
         task.add_done_callback(lambda _: self._made_room(self._unreported.pop(job)))
 
-    async def _wait_reported(self, timeout: float, job: Job | None) -> bool:
-        """Waits for a limited time until `job` is reported, or else all. Returns whether so."""
-        tasks = [task for it, task in self._unreported.items() if job in (it, None)]
-        return not tasks or not (await asyncio.wait(tasks, timeout=timeout))[1]
+    @property
+    def _running(self) -> list[Job]:
+        return [job for job, outcome in self._unreported.items() if not outcome.done()]
 
     def _made_room(self, _: object) -> None:
         self._has_room.set()
@@ -227,7 +225,6 @@ class Worker:
         if not outcome.done():
             self._handlers.interrupt(job)
             await asyncio.wait([outcome], timeout=GRACE)
-        self._running.discard(job)
         if not outcome.done():
             self._leave_behind(job, outcome)
             return

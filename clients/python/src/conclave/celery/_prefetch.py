@@ -10,7 +10,7 @@ from .._clock import now, sleep
 from .._engine import Remote
 from .._isolation import Isolation
 from .._takes import Takes
-from .._tasks import RETRY_PAUSE, log, wait_for
+from .._tasks import RETRY_PAUSE, log
 from .._wire import Json, Seconds
 from ..errors import ClaimLost, Error, SessionLost
 
@@ -43,7 +43,9 @@ class Prefetch(Remote):
     async def run(self, queues: list[str], emit: Callable[[list[aio.Job]], None]) -> None:
         """Emits jobs until it is cancelled or the session is lost."""
         takes = Takes(_PatientQueue(self._client._link, name) for name in queues)
-        take = (Isolation(takes.take, self._wait_reported, takes) if self.isolates else takes).take
+        take = takes.take
+        if self.isolates:
+            take = Isolation(takes.take, self._held, self._has_room, takes).take
         try:
             while True:
                 room = await self._wait_for_room()
@@ -103,15 +105,6 @@ class Prefetch(Remote):
             if (slots := self.free_slots() - undelivered) > 0:
                 return min(room, slots)
             await sleep(SLOT_POLL)
-
-    async def _wait_reported(self, timeout: float, job: aio.Job | None) -> bool:
-        end = now() + timeout
-        while job in self._held if job else self._held:
-            if now() >= end:
-                return False
-            self._has_room.clear()
-            await wait_for(self._has_room, end - now())
-        return True
 
     def _free(self, job: aio.Job) -> None:
         self._held.discard(job)
