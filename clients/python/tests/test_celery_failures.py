@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from celery import chord
+from celery.exceptions import BackendError
 from celery.result import ResultSet
 from celery_harness import Project, kill, stop
 from harness import WAIT, Proxy, cli, free_port, leader, post, server, until
@@ -239,6 +240,35 @@ def test_an_outage_fails_the_calls_of_a_web_request(cluster: Cluster, tmp_path: 
             project.app.control.revoke("during")
         with pytest.raises(Unavailable):
             project.app.backend.store_result("during", None, "SENT")
+
+
+def test_an_outage_fails_the_backend_with_celerys_error(cluster: Cluster, tmp_path: Path) -> None:
+    settings = {"result_backend_transport_options": {"timeout": 0.3}}
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        Project([proxy.endpoint], tmp_path, **settings) as project,
+    ):
+        proxy.reject.add(b"/v3/kv/txn")
+        result = project.app.AsyncResult("task")
+        for call in (result.ready, result.forget, lambda: project.app.GroupResult.restore("group")):
+            with pytest.raises(BackendError) as raised:
+                call()
+            assert isinstance(raised.value, OperationalError)
+            assert isinstance(raised.value, Unavailable)
+
+
+@pytest.mark.parametrize("path", [b"/v1/queue/list", b"/v1/queue/purge"])
+def test_an_outage_fails_a_purge_with_kombus_error(
+    cluster: Cluster, tmp_path: Path, path: bytes
+) -> None:
+    settings = {"broker_connection_timeout": 1, "broker_transport_options": {"timeout": 1}}
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        Project([proxy.endpoint], tmp_path, **settings) as project,
+    ):
+        proxy.reject.add(path)
+        with pytest.raises(OperationalError):
+            project.app.control.purge()
 
 
 def test_an_outage_fails_a_ping_with_kombus_error(cluster: Cluster, tmp_path: Path) -> None:

@@ -69,8 +69,7 @@ class Channel(ConsumingChannel):
         if not binding.listener:
             self._bind(binding)
         elif binding not in self._listeners.setdefault(queue, {}):
-            with as_operational_error():
-                self._listeners[queue][binding] = self._bind(binding)
+            self._listeners[queue][binding] = self._bind(binding)
 
     def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
         self._block(self._exchanges.unbind(self._binding(queue, exchange, routing_key)))
@@ -139,7 +138,8 @@ class Channel(ConsumingChannel):
         # The purge's own count includes the kept keys of finished jobs.
         stats, body = self._block(self._queue(queue).stats()), {"queue": self._prefix + queue}
         while True:
-            step = self._engine.block(self._engine.call("/v1/queue/purge", body))
+            with as_operational_error():
+                step = self._engine.block(self._engine.call("/v1/queue/purge", body))
             if step["after"] == step["up_to"]:
                 return stats.ready + stats.delayed + stats.blocked + stats.retrying + stats.dead
             body |= {"after": step["after"], "up_to": step["up_to"]}

@@ -36,7 +36,9 @@ def as_operational_error() -> Iterator[None]:
     try:
         yield
     except _main_loop.CONNECTION_ERRORS as error:
-        raise BrokerUnavailable(str(error), error.reason) from error
+        raise BrokerUnavailable(
+            str(error), error.reason, error.may_have_applied, error.metadata
+        ) from error
 
 
 class ConsumingChannel(virtual.Channel):
@@ -117,7 +119,7 @@ class ConsumingChannel(virtual.Channel):
 
     def _block(self, work: Coroutine[Any, Any, T]) -> T:
         """Fails soon in an outage, so that Celery's retry policy decides what follows."""
-        with deadline(self._timeout):
+        with as_operational_error(), deadline(self._timeout):
             return self._engine.block(work)
 
     def _refeed(self, queue: str) -> None:

@@ -1,7 +1,9 @@
-"""Repeats a worker's calls to the result backend through an outage, or at a full quota."""
+"""Makes the result backend's calls, and repeats a worker's in an outage or at a full quota."""
 
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
+
+from celery.exceptions import BackendError, OperationalError
 
 from .._clock import now, sleep
 from .._tasks import RETRY_PAUSE, log
@@ -9,6 +11,10 @@ from ..errors import Error, Unavailable
 from . import _main_loop
 
 T = TypeVar("T")
+
+
+class BackendUnavailable(BackendError, OperationalError, Unavailable):
+    """Celery's error for a backend. It is also the broker's, so that one handler covers both."""
 
 
 async def persist(call: Callable[[], Awaitable[T]], outage: float, space: float = 0) -> T:
@@ -21,6 +27,10 @@ async def persist(call: Callable[[], Awaitable[T]], outage: float, space: float 
             is_full = is_out_of_space(error)
             limit = space if is_full else outage if isinstance(error, Unavailable) else 0
             if now() >= start + limit or _main_loop.is_stopping():
+                if isinstance(error, Unavailable):
+                    raise BackendUnavailable(
+                        str(error), error.reason, error.may_have_applied, error.metadata
+                    ) from error
                 raise
         if is_full and not is_logged:
             log.warning("the cluster is out of space; waiting to store a result")
