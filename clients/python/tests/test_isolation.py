@@ -10,6 +10,7 @@ import pytest
 from harness import WAIT, post, python, until, working
 
 from conclave import Client, Job, _isolation, aio
+from conclave._clock import now
 from conclave.tasks import App
 from conclave.testing import Cluster
 
@@ -158,6 +159,33 @@ def test_a_long_job_does_not_prolong_an_isolation(
     app.work(concurrency=2, drain=True)
     assert result.get(0)
     app.close()
+
+
+def test_only_a_job_that_still_runs_delays_a_suspect(
+    cluster: Cluster, client: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    queue, started, end = client.queue(name), list[bytes](), threading.Event()
+
+    def handle(job: Job) -> None:
+        started.append(job.body)
+        if job.body == b"long":
+            end.wait(2 * WAIT)
+
+    monkeypatch.setattr(_isolation, "DRAIN_MAX", 3600)
+    queue.configure(attempts=2)
+    for _ in range(2):
+        queue.put("suspect")
+    with cluster.connect() as lost:
+        assert len(lost.queue(name).take(2)) == 2
+        queue.put("long")
+        with working(queue, handle, concurrency=3):
+            try:
+                until(lambda: started and waiting_takes(cluster, name))
+                monkeypatch.setattr(_isolation, "now", lambda: now() + 3600)
+                lost.close()
+                until(lambda: started.count(b"suspect") == 2)
+            finally:
+                end.set()
 
 
 def test_a_plain_worker_runs_a_suspect_alone(cluster: Cluster, client: Client, name: str) -> None:

@@ -46,14 +46,15 @@ class Isolation:
     ) -> None:
         self._take, self._turns = take, turns
         self._unreported, self._has_room = unreported, has_room
-        self._last_start = now()
         self._alone: Job | None = None
         self._alone_end = self._early_end = -math.inf
 
     async def take(self, count: int) -> list[Job]:
         """Returns nothing only if `take` does. Cancelling loses no job."""
         if self._alone:
-            await self._wait_reported(self._alone_end, self._alone)
+            await self._wait_until(
+                lambda: self._alone_end if self._alone in self._unreported else -math.inf
+            )
             # The next one is probably a suspect too.
             self._alone, count = None, 1
         while jobs := await self._take(count):
@@ -67,8 +68,10 @@ class Isolation:
                 _give_back(jobs)
                 raise
             if jobs:
-                self._last_start = now()
                 break
+        start = now()
+        for job in jobs:
+            job._started = start
         return jobs
 
     def _end_of_isolation(self, suspect: Job) -> float:
@@ -80,9 +83,8 @@ class Isolation:
 
     async def _isolate(self, suspect: Job, jobs: list[Job], end: float) -> None:
         """Leaves the suspect in `jobs` if it may start. Otherwise waits until it could."""
-        drained = self._last_start + DRAIN_MAX
         # While it waited here, a running job could cost it its last attempt.
-        may_start = now() >= drained or not self._unreported
+        may_start = now() >= self._drained_at()
         _give_back(jobs, keep=suspect if may_start else None)
         if self._turns:
             self._turns.close()
@@ -91,15 +93,19 @@ class Isolation:
             self._alone, self._alone_end = suspect, end
             log.warning("%s runs by itself, since its previous worker was lost", repr(suspect))
         else:
-            await self._wait_reported(min(drained, end))
+            await self._wait_until(lambda: min(self._drained_at(), end))
             if self._turns:
                 self._turns.prefer(suspect.queue)
 
-    async def _wait_reported(self, end: float, job: Job | None = None) -> None:
-        """Waits until `end` at most for the report of `job`, or else of all jobs."""
-        while (job in self._unreported if job else self._unreported) and now() < end:
+    def _drained_at(self) -> float:
+        """When the running jobs stop delaying a suspect."""
+        return max((it._started for it in self._unreported), default=-math.inf) + DRAIN_MAX
+
+    async def _wait_until(self, end: Callable[[], float]) -> None:
+        """Each report may move the end."""
+        while (left := end() - now()) > 0:
             self._has_room.clear()
-            await wait_for(self._has_room, end - now())
+            await wait_for(self._has_room, left)
 
 
 def _give_back(jobs: list[Job], keep: Job | None = None) -> None:

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, NamedTuple, TypedDict, Unpack
 
 from ._claims import claim_of, encode_claim
-from ._clock import sleep
+from ._clock import now, sleep
 from ._engine import Engine, Resource, remote
 from ._session import Session
 from ._tasks import RETRY_PAUSE, log
@@ -193,6 +193,8 @@ class Job(Resource, JobFields):
         self._failure: str | None = None
         # Set by the worker that runs it, if there is one.
         self._is_stopping: Callable[[], bool] | None = None
+        # When its consumer got it; see `Isolation`.
+        self._started = now()
         self._reports = 0
         self._reporting: set[asyncio.Task[None]] = set()
         self._ended: asyncio.Future[None] = engine.loop.create_future()
