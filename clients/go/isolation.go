@@ -21,25 +21,39 @@ const (
 // isolation runs a job by itself if it may be what crashes its workers. A crash costs each job of the
 // process an attempt, and they all return together. Only the goroutine that takes jobs uses it.
 type isolation struct {
-	worker              *worker
-	lastStart, earlyEnd time.Time
-	// resume, if set, delays the next take until it is closed, or until resumeBy.
-	resume   <-chan struct{}
-	resumeBy time.Time
+	worker   *worker
+	earlyEnd time.Time
+	// recent has the jobs that may still delay a suspect, and awaited those that delay the next take.
+	recent, awaited []holdup
 	// followsSuspect: the next job is probably a suspect too.
 	followsSuspect bool
 }
 
+// holdup is a started job that others wait for until it is settled, or until end.
+type holdup struct {
+	settled <-chan struct{}
+	end     time.Time
+}
+
+func (h holdup) isOver(now time.Time) bool {
+	select {
+	case <-h.settled:
+		return true
+	default:
+		return !now.Before(h.end)
+	}
+}
+
 // awaitTurn waits until the worker may take jobs. It returns false if the worker is stopped.
 func (i *isolation) awaitTurn() bool {
-	if i.resume != nil {
+	for _, it := range i.awaited {
 		select {
-		case <-i.resume:
-		case <-time.After(time.Until(i.resumeBy)):
+		case <-it.settled:
+		case <-time.After(time.Until(it.end)):
 		case <-i.worker.stopped.Done():
 		}
-		i.resume = nil
 	}
+	i.awaited = nil
 	return i.worker.stopped.Err() == nil
 }
 
@@ -57,13 +71,28 @@ func (i *isolation) admit(jobs []*Job) []*Job {
 		return nil
 	}
 	now := time.Now()
+	i.forget(now)
 	for index, job := range jobs {
 		if end := i.endFor(job, now); end.After(now) {
 			return i.isolate(jobs, index, end)
 		}
 	}
-	i.lastStart, i.followsSuspect = now, false
+	i.followsSuspect = false
+	i.track(now, jobs...)
 	return jobs
+}
+
+// track notes jobs that are about to start.
+func (i *isolation) track(now time.Time, jobs ...*Job) {
+	for _, job := range jobs {
+		job.settled = make(chan struct{})
+		i.recent = append(i.recent, holdup{job.settled, now.Add(drainMax)})
+	}
+}
+
+// forget drops the jobs that delay no suspect any more.
+func (i *isolation) forget(now time.Time) {
+	i.recent = slices.DeleteFunc(i.recent, func(it holdup) bool { return it.isOver(now) })
 }
 
 // endFor returns until when the job may run by itself.
@@ -82,19 +111,20 @@ func (i *isolation) endFor(job *Job, now time.Time) time.Time {
 // isolate returns the suspect at index if it may start. Otherwise it delays the next take until it could.
 func (i *isolation) isolate(jobs []*Job, index int, end time.Time) []*Job {
 	w, suspect := i.worker, jobs[index]
-	if drained := i.lastStart.Add(drainMax); w.unsettled.add(0) > 0 && time.Now().Before(drained) {
+	if len(i.recent) > 0 {
 		// While the suspect waited here, a running job could cost it its last attempt.
 		i.giveBack(jobs)
-		i.resume, i.resumeBy = w.unsettled.zero(), slices.MinFunc([]time.Time{drained, end}, time.Time.Compare)
+		for _, it := range i.recent {
+			i.awaited = append(i.awaited, holdup{it.settled, slices.MinFunc([]time.Time{it.end, end}, time.Time.Compare)})
+		}
 		return nil
 	}
 	i.giveBack(slices.Delete(jobs, index, index+1))
 	if w.mayStart(suspect) {
 		w.log.Warn("conclave: a job runs by itself, since its previous worker was lost", "job", suspect.Number, "attempt", suspect.attempt)
 	}
-	suspect.settled = make(chan struct{})
-	i.resume, i.resumeBy = suspect.settled, end
-	i.lastStart, i.followsSuspect = time.Now(), true
+	i.track(time.Now(), suspect)
+	i.awaited, i.followsSuspect = []holdup{{suspect.settled, end}}, true
 	return []*Job{suspect}
 }
 

@@ -17,3 +17,17 @@ func TestOnlyLastAttemptsAreIsolatedWithoutAPause(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAYoungJobThatStillRunsDelaysASuspect(t *testing.T) {
+	var i isolation
+	now, long, short := time.Now(), &Job{}, &Job{}
+	i.track(now.Add(-drainMax), long)
+	i.track(now, short)
+	if i.forget(now); len(i.recent) != 1 {
+		t.Errorf("%d jobs delay a suspect, want only the young one", len(i.recent))
+	}
+	close(short.settled)
+	if i.forget(now); len(i.recent) != 0 {
+		t.Error("a job that has ended delays a suspect")
+	}
+}

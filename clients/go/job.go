@@ -42,7 +42,7 @@ type Job struct {
 	freeSlot func()
 	// What the cluster says of the attempt; see [isolation].
 	isSuspect, isLastAttempt bool
-	// settled, if set, is closed when the worker no longer waits for the attempt.
+	// settled is closed when the job's worker no longer waits for the attempt.
 	settled chan struct{}
 	// offline is set only in the jobs of package conclavetest.
 	offline *offline.Claim

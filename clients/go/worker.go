@@ -169,9 +169,7 @@ func (w *worker) start(job *Job) {
 func (w *worker) settle(job *Job) {
 	job.freeSlot()
 	w.unsettled.add(-1)
-	if job.settled != nil {
-		close(job.settled)
-	}
+	close(job.settled)
 }
 
 func (w *worker) claimJobs() error {
