@@ -19,9 +19,9 @@ const [EARLY_MAX, EARLY_PAUSE] = [120_000, 1_200_000];
 export class Isolation {
   /** One after a suspect, since the next job is probably one too. */
   takeMax = Infinity;
-  #lastStart = -Infinity;
+  readonly #starts = new WeakMap<ClaimedJob, number>();
   #earlyEnd = -Infinity;
-  /** The next take waits until `end` for the job with this number, or else for all. */
+  /** The next take waits until `end` for the job with this number, or else for those that delay a suspect. */
   #pause?: { end: number; number?: bigint };
 
   /** `running` has the worker's jobs until they are reported or left behind. */
@@ -31,13 +31,19 @@ export class Isolation {
     private readonly logger: Logger,
   ) {}
 
+  /** Notes that a job starts. */
+  track(job: ClaimedJob): void {
+    this.#starts.set(job, now());
+  }
+
   /** Waits until the worker may take jobs, or is stopped. */
   async turn(): Promise<void> {
     if (!this.#pause) return;
     const { end, number } = this.#pause;
     this.#pause = undefined;
     const awaited = [...this.running].filter(([job]) => number === undefined || job.number === number);
-    await this.#unlessStopped(settles(Promise.all(awaited.map(([, reported]) => reported)), end - now()));
+    const endFor = (job: ClaimedJob): number => (number === undefined ? Math.min(this.#drainedAt(job), end) : end);
+    await this.#unlessStopped(Promise.all(awaited.map(([job, reported]) => settles(reported, endFor(job) - now()))));
   }
 
   /** Returns the jobs of a take that may start, and gives back the others. */
@@ -45,9 +51,13 @@ export class Isolation {
     if (jobs.length === 0) return jobs;
     const suspect = jobs.find((it) => it.suspect && this.#endFor(it) > now());
     if (suspect) return this.#isolate(session, suspect, jobs);
-    this.#lastStart = now();
     this.takeMax = Infinity;
     return jobs;
+  }
+
+  /** When a running job stops delaying a suspect. */
+  #drainedAt(job: ClaimedJob): number {
+    return (this.#starts.get(job) ?? -Infinity) + DRAIN_MAX;
   }
 
   /** Until when a suspect may run by itself. */
@@ -60,11 +70,11 @@ export class Isolation {
   /** Returns the suspect if it may start. Otherwise delays the next take until it could. */
   async #isolate(session: Session, suspect: TakenJob, jobs: TakenJob[]): Promise<TakenJob[]> {
     const giveBack = (some: TakenJob[]): Promise<void> => this.#unlessStopped(session.giveBack(release(session, some)));
-    const [drained, end] = [this.#lastStart + DRAIN_MAX, this.#endFor(suspect)];
-    if (this.running.size > 0 && now() < drained) {
+    const end = this.#endFor(suspect);
+    if ([...this.running.keys()].some((it) => now() < this.#drainedAt(it))) {
       // While the suspect waited here, a running job could cost it its last attempt.
       await giveBack(jobs);
-      this.#pause = { end: Math.min(drained, end) };
+      this.#pause = { end };
       return [];
     }
     await giveBack(jobs.filter((it) => it !== suspect));
@@ -75,7 +85,6 @@ export class Isolation {
     const [number, { queue }] = [BigInt(suspect.number), suspect.job];
     this.logger.warn(`${nameOf(number, queue, suspect.attempt)} runs by itself, since its previous worker was lost`);
     this.#pause = { end, number };
-    this.#lastStart = now();
     this.takeMax = 1;
     return [suspect];
   }

@@ -187,6 +187,7 @@ export class Worker implements AsyncDisposable {
       giveUp = () => resolve(undefined);
     });
     claims.add(job);
+    this.#isolation.track(job);
     const processed = this.#process(job, ended).finally(() => {
       claims.delete(job);
       this.#running.delete(job);

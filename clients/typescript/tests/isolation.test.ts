@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { syncBuiltinESMExports } from "node:module";
+import os from "node:os";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Job, Queue, Worker } from "conclave-client";
@@ -126,4 +128,22 @@ test("neither a second attempt after a loss nor the last after a failure is isol
       end(Promise.reject(new Error("again")));
     }
   }
+});
+
+// The last test, since the client's clock never goes back.
+test("only a job that still runs delays a suspect", { skip: process.platform !== "linux" }, async (t) => {
+  const queue = cluster.connect(t, { ttlMs: 600_000 }).queue("long");
+  const lose = await doom(queue, 2, "suspect", "suspect");
+  await queue.put("long");
+  const { next } = step(queue);
+  await next();
+  await cluster.jobs("long", { waiting: 1 });
+  // A suspend of a minute ages the running job.
+  const [date, uptime] = [Date.now, os.uptime];
+  t.mock.method(os, "uptime", () => uptime() + 61);
+  syncBuiltinESMExports();
+  t.mock.method(Date, "now", () => date() + 61_000);
+  await lose();
+  (await next()).end();
+  (await next()).end();
 });
