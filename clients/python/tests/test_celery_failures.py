@@ -16,7 +16,7 @@ from celery_harness import Project, kill, stop
 from harness import WAIT, Proxy, cli, free_port, leader, post, server, until
 from kombu.exceptions import OperationalError
 
-from conclave import Unavailable
+from conclave import DeadlineExceeded, Unavailable, deadline
 from conclave.testing import Cluster
 
 TASKS = int(os.environ.get("CONCLAVE_CELERY_TASKS", "300"))
@@ -269,6 +269,14 @@ def test_an_outage_fails_a_purge_with_kombus_error(
         proxy.reject.add(path)
         with pytest.raises(OperationalError):
             project.app.control.purge()
+
+
+def test_a_deadline_keeps_its_error(cluster: Cluster, tmp_path: Path) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, Project([proxy.endpoint], tmp_path) as project:
+        proxy.reject.update([b"/v3/kv/txn", b"/v1/queue/list"])
+        for call in (project.app.AsyncResult("task").ready, project.app.control.purge):
+            with pytest.raises(DeadlineExceeded), deadline(1):
+                call()
 
 
 def test_an_outage_fails_a_ping_with_kombus_error(cluster: Cluster, tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from .._deadlines import deadline
 from .._engine import Engine
 from .._tasks import Interrupted, log, until
 from .._wire import Json
-from ..errors import Unavailable
+from ..errors import DeadlineExceeded, Unavailable
 from . import _main_loop
 from ._exchanges import Binding, Exchanges
 from ._inbox import Inbox
@@ -30,15 +30,18 @@ class BrokerUnavailable(OperationalError, Unavailable):
     """What Celery's callers expect in an outage, and still a reason for consumers to reconnect."""
 
 
+class BrokerDeadlineExceeded(BrokerUnavailable, DeadlineExceeded):
+    """Still what the caller of `deadline` expects."""
+
+
 @contextmanager
-def as_operational_error() -> Iterator[None]:
+def as_operational_error(late: type[BrokerUnavailable] = BrokerDeadlineExceeded) -> Iterator[None]:
     """For calls outside kombu's retries, which convert the error themselves."""
     try:
         yield
     except _main_loop.CONNECTION_ERRORS as error:
-        raise BrokerUnavailable(
-            str(error), error.reason, error.may_have_applied, error.metadata
-        ) from error
+        kind = late if isinstance(error, DeadlineExceeded) else BrokerUnavailable
+        raise kind(str(error), error.reason, error.may_have_applied, error.metadata) from error
 
 
 class ConsumingChannel(virtual.Channel):
@@ -145,7 +148,8 @@ class ConsumingChannel(virtual.Channel):
 
         def fail(error: Exception) -> None:
             if self._feeds.get(name) is task:
-                with as_operational_error(), _main_loop.reconnecting():
+                # kombu would take a `TimeoutError` for a wait without messages.
+                with as_operational_error(late=BrokerUnavailable), _main_loop.reconnecting():
                     raise error
 
         try:
