@@ -395,6 +395,7 @@ impl Consensus {
                 }
             }
             MessageType::MsgAppendResponse => self.step_append_response(message),
+            MessageType::MsgReadIndex if self.is_quorum_with(from) => self.confirm_for(message),
             MessageType::MsgTimeoutNow if !self.has_state() => {}
             _ => self.step_quietly(message),
         }

@@ -1,9 +1,17 @@
 //! Leadership confirmation by a quorum: raft-rs' ReadIndex, with a unique context per request.
+//!
+//! If the leader and the requesting follower are a quorum, as among three voters, the leader
+//! responds without a round of heartbeats. The follower accepts the response only if it has seen no
+//! later term. So both were still in the leader's term after the read began, which is all that a
+//! heartbeat's response would prove.
 
-use raft::ReadState;
+use raft::{
+    ReadState,
+    eraftpb::{Message, MessageType},
+};
 
 use super::Consensus;
-use crate::ids::Index;
+use crate::ids::{Index, NodeId};
 
 impl Consensus {
     /// Requests a leadership confirmation. `sequence` must be unique within this process, or a late
@@ -13,6 +21,30 @@ impl Consensus {
         let mut context = self.context_prefix();
         context.extend_from_slice(&sequence.to_be_bytes());
         self.raw.read_index(context);
+    }
+
+    /// Whether this leader and that follower are a majority of the voters.
+    pub(super) fn is_quorum_with(&self, follower: NodeId) -> bool {
+        let (members, both) = (self.membership(), [self.config.node, follower]);
+        let voters = both.iter().filter(|it| members.is_voter(**it)).count();
+        2 * voters > members.voters().count()
+    }
+
+    /// Responds to the request of such a follower.
+    pub(super) fn confirm_for(&mut self, request: Message) {
+        // Until then, the commit index may lack entries of earlier terms. The follower will retry.
+        if self.has_committed_in_term() {
+            let response = Message {
+                msg_type: MessageType::MsgReadIndexResp,
+                from: request.to,
+                to: request.from,
+                term: self.term(),
+                index: self.committed(),
+                entries: request.entries,
+                ..Message::default()
+            };
+            self.raw.raft.msgs.push(response);
+        }
     }
 
     pub(super) fn confirmed(&self, state: &ReadState) -> Option<(u64, Index)> {

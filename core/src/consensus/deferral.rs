@@ -67,8 +67,11 @@ struct DeferredAppend {
 }
 
 impl Deferral {
-    /// Records that a client of this follower sent a request.
+    /// Records that a client of this follower sent a request, which may need the deferred entries.
     pub(super) fn serves(&mut self, follower: u64, now_us: u64) {
+        if let Some(held) = self.held.get_mut(&follower) {
+            held.due_us = now_us;
+        }
         self.serves_until_us.insert(follower, now_us + SERVES_US);
     }
 
@@ -361,5 +364,13 @@ mod tests {
         assert_eq!(deferral.pass(vec![append(3, 1, 1)], 0).len(), 1);
         deferral.choose([(2, 5), (3, 1)].into_iter(), 100 + SERVES_US);
         assert_eq!(deferral.pass(vec![append(3, 2, 1)], 0), []);
+    }
+
+    #[test]
+    fn a_request_from_a_follower_releases_its_deferred_appends() {
+        let mut deferral = with_eager(&[(2, 5), (3, 4)]);
+        assert_eq!(deferral.pass(vec![append(3, 4, 2)], 0), []);
+        deferral.serves(3, 1);
+        assert_eq!(seen(&deferral.pass(vec![], 1)), [(3, 4, 2)]);
     }
 }

@@ -1,7 +1,7 @@
 //! Finds out whether appends were lost, without sending more entries.
 //!
-//! raft-rs lets every heartbeat response release another append, however many are in flight. Each
-//! read causes a heartbeat, so reads would fill a slow link. An empty append reveals a loss as well.
+//! raft-rs lets every heartbeat response release another append, however many are in flight. Reads
+//! cause heartbeats, so they would fill a slow link. An empty append reveals a loss as well.
 
 use raft::{
     ProgressState,

@@ -102,6 +102,7 @@ fn a_chosen_lease_id_can_be_reused_only_after_the_lease_has_ended() {
         cluster.ask(follower, Query::SessionIds),
         "Ok(SessionIds([SessionId(-5)]))"
     );
+    cluster.run_ms(100);
     cluster.assert_equal_states();
 }
 

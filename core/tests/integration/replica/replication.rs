@@ -234,6 +234,35 @@ fn a_read_on_any_member_sees_acknowledged_writes() {
 }
 
 #[test]
+fn a_read_at_a_follower_takes_one_round_trip_if_it_is_a_quorum_with_the_leader() {
+    for (size, round_trips) in [(3, 1), (5, 2)] {
+        let mut cluster = Cluster::ready(size);
+        let follower = cluster.follower();
+        cluster.delay_us = 50_000;
+        let number = cluster.read(follower);
+        cluster.run_ms(round_trips * 100 - 25);
+        assert!(!cluster.nodes[&follower].outcomes.contains_key(&number));
+        cluster.run_ms(70);
+        assert_eq!(cluster.outcome(follower, number), r#"Ok(Query(b""))"#);
+    }
+}
+
+#[test]
+fn a_leader_and_a_follower_without_a_quorum_confirm_no_read() {
+    for size in [4, 5] {
+        let mut cluster = Cluster::ready(size);
+        let (leader, follower) = (cluster.leader(), cluster.follower());
+        let others = (1..=size).map(NodeId);
+        cluster.cut = others
+            .filter(|it| ![leader, follower].contains(it))
+            .collect();
+        let number = cluster.read(follower);
+        cluster.run_ms(4_000);
+        assert!(cluster.outcome(follower, number).starts_with("Err("));
+    }
+}
+
+#[test]
 fn a_partitioned_leader_rejects_reads_and_reports_writes_as_unknown() {
     let mut cluster = Cluster::ready(3);
     let old = cluster.leader();
