@@ -86,7 +86,12 @@ impl<M: Machine> Replica<M> {
 
     /// Adds new commands to the batch and returns those to propose now.
     pub(super) fn batched(&mut self, arrived: Vec<Command>) -> Vec<Command> {
-        let is_urgent = !arrived.iter().all(|command| self.can_wait(command));
+        // Asking decodes a command, so do not if the answer cannot matter.
+        let was_urgent = self
+            .leadership
+            .as_ref()
+            .is_some_and(|it| it.batching.is_urgent);
+        let is_urgent = was_urgent || !arrived.iter().all(|command| self.can_wait(command));
         let committed = self.consensus.committed();
         let Some(leadership) = &mut self.leadership else {
             return arrived;
@@ -96,7 +101,7 @@ impl<M: Machine> Replica<M> {
         if batching.commands.is_empty() {
             return Vec::new();
         }
-        batching.is_urgent |= is_urgent;
+        batching.is_urgent = is_urgent;
         let now_us = self.now.boot_us;
         batching
             .due_us

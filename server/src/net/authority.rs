@@ -86,11 +86,13 @@ impl Names {
                 };
             }
             At::Head(mut head, seen) => {
-                head[seen] = bytes[0];
-                self.at = match seen + 1 {
+                let passed = length.min(head.len() - seen);
+                head[seen..][..passed].copy_from_slice(&bytes[..passed]);
+                self.at = match seen + passed {
                     9 => begun(head),
                     seen => At::Head(head, seen),
                 };
+                return passed;
             }
             At::Padding { flags, left } => {
                 self.at = headers(flags, left - 1, usize::from(bytes[0]));
