@@ -56,7 +56,10 @@ impl<T: Keyed> DenseMap<T> {
     where
         T::Key: Borrow<Q>,
     {
-        let (_, chunk) = self.chunks.range(up_to(key)).next_back()?;
+        let (_, chunk) = match self.chunks.len() {
+            1 => self.chunks.first_key_value(),
+            _ => self.chunks.range(up_to(key)).next_back(),
+        }?;
         Some(&chunk[search(chunk, key).ok()?])
     }
 

@@ -14,10 +14,12 @@
 mod bound;
 mod changes;
 mod chunks;
+mod copy;
 mod events;
 mod frozen;
 mod hash;
 mod history;
+mod key_map;
 mod order;
 mod overlay;
 mod range;
@@ -28,21 +30,24 @@ pub mod txn;
 use std::{cmp::Ordering, collections::BTreeMap, fmt};
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::Xxh3;
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use self::{
     bound::Bound,
     changes::{Changes, Kind},
     frozen::KeysCursor,
     history::{History, Past},
+    key_map::KeyMap,
 };
 use crate::{
-    dense::{DenseMap, Keyed},
+    dense::Keyed,
     frozen::InProgress,
     ids::{Revision, SessionId, WaiterId},
     limits,
 };
 
+pub use copy::with_encoding;
 pub use events::{Event, Excerpt, Interest};
 pub(crate) use frozen::FrozenKeys;
 pub use frozen::Versions;
@@ -148,7 +153,7 @@ pub struct Keyspace {
     /// See [`Self::reset_to_revision`]; 0 if the cluster was never restored.
     restored_at: Revision,
     /// The latest version of every existing key.
-    live: DenseMap<Record>,
+    live: KeyMap<Record>,
     live_bytes: u64,
     /// Replaced and deleted versions, except those created and ended in the same revision.
     past: History,
@@ -166,7 +171,7 @@ impl Keyspace {
         Self {
             revision: REVISION_FRESH,
             restored_at: 0,
-            live: DenseMap::default(),
+            live: KeyMap::default(),
             live_bytes: 0,
             past: History::default(),
             changes: Changes::default(),
@@ -189,10 +194,11 @@ impl Keyspace {
 
     /// Whether no key exists.
     pub fn is_empty(&self) -> bool {
-        self.live.is_empty()
+        self.len() == 0
     }
 
     /// A key's latest version, if the key exists.
+    #[inline]
     pub fn get(&self, key: &[u8]) -> Option<&Record> {
         self.live.get(key)
     }
@@ -375,8 +381,12 @@ impl Keyspace {
             "the writes are based on a different keyspace revision"
         );
         self.revision = first.revision;
-        let mut ended = Vec::with_capacity(changes.len());
-        ended.extend(changes.iter().filter_map(|change| self.apply(change)));
+        let mut ended = SmallVec::with_capacity(changes.len());
+        for change in &changes {
+            if let Some(record) = self.apply(change) {
+                ended.push(record);
+            }
+        }
         self.past.add(self.revision, ended);
         match has_repeats {
             true => self.index_net(&changes),
@@ -458,7 +468,7 @@ impl Keyspace {
             orders,
         } = frozen;
         let live_bytes = live.iter().map(Record::bytes).sum();
-        let live = DenseMap::from(live);
+        let live = KeyMap::from(live);
         let past = History::restore(compacted, past);
         Self {
             revision,
@@ -591,7 +601,7 @@ impl fmt::Debug for Keyspace {
 
 /// All versions by key, then oldest first. Past versions include their end revision.
 fn versions<'a>(
-    live: &'a DenseMap<Record>,
+    live: &'a KeyMap<Record>,
     past: &'a History,
 ) -> impl Iterator<Item = (Option<Revision>, &'a Record)> {
     let mut live = live.iter().peekable();
@@ -639,26 +649,48 @@ fn as_signed(number: u64) -> i64 {
 
 /// The history digest after `change`. Fixed widths and length prefixes keep the input unambiguous.
 fn chain(digest: u64, change: &Change) -> u64 {
-    let mut hasher = Xxh3::new();
-    let mut number = |n: u64| hasher.update(&n.to_le_bytes());
-    number(digest);
-    number(change.revision);
-    number(u64::from(change.sub));
-    number(
-        change
-            .before
-            .as_ref()
-            .map_or(0, |record| record.mod_revision),
-    );
-    if let Some(after) = &change.after {
-        number(after.create_revision);
-        number(after.version);
-        number(after.lease.map_or(0, |session| session.0.cast_unsigned()));
-        number(after.value.len() as u64);
-        hasher.update(&after.value);
+    let before = change.before.as_ref().map_or(0, |it| it.mod_revision);
+    let mut numbers = [
+        digest,
+        change.revision,
+        change.sub.into(),
+        before,
+        0,
+        0,
+        0,
+        0,
+    ];
+    let Some(after) = &change.after else {
+        let numbers = numbers.map(u64::to_le_bytes);
+        return hash_of([numbers[..4].as_flattened(), &[], &change.key]);
+    };
+    numbers[4..].copy_from_slice(&[
+        after.create_revision,
+        after.version,
+        after.lease.map_or(0, |session| session.0.cast_unsigned()),
+        after.value.len() as u64,
+    ]);
+    let numbers = numbers.map(u64::to_le_bytes);
+    hash_of([numbers.as_flattened(), &after.value, &change.key])
+}
+
+/// The hash of these parts in a row.
+#[inline(always)]
+fn hash_of(parts: [&[u8]; 3]) -> u64 {
+    // Copying a short input costs less than setting up a hasher.
+    let mut buffer = [0; 256];
+    let len = parts.iter().map(|part| part.len()).sum();
+    let Some(mut rest) = buffer.get_mut(..len) else {
+        let mut hasher = Xxh3::new();
+        parts.iter().for_each(|part| hasher.update(part));
+        return hasher.digest();
+    };
+    for part in parts {
+        let (filled, unfilled) = rest.split_at_mut(part.len());
+        filled.copy_from_slice(part);
+        rest = unfilled;
     }
-    hasher.update(&change.key);
-    hasher.digest()
+    xxh3_64(&buffer[..len])
 }
 
 #[cfg(test)]
@@ -812,6 +844,17 @@ mod tests {
         keyspace.sweep(9);
         assert_eq!((keyspace.past.len(), keyspace.history_bytes()), (0, 0));
         assert_eq!(versions_at(&keyspace, "a", 5), [2]);
+    }
+
+    #[test]
+    fn the_hash_of_parts_does_not_depend_on_how_it_is_computed() {
+        let bytes = Vec::from_iter((0..600_u32).map(|it| it as u8));
+        for len in 40..bytes.len() {
+            let mut hasher = Xxh3::new();
+            hasher.update(&bytes[..len]);
+            let parts = [&bytes[..32], &bytes[32..40], &bytes[40..len]];
+            assert_eq!(hash_of(parts), hasher.digest());
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! In reading order:
 //! - [`ids`], [`limits`]: basic types and limits; [`page`]: pagination with bounded work;
-//!   [`dense`]: a compact ordered collection; [`allowance`]: how memory is divided;
+//!   [`dense`], `numbered`: compact ordered collections; [`allowance`]: how memory is divided;
 //!   `space`: how the quota is shared; `flow`: how the links are shared;
 //! - [`replica`]: one member as a step function with effects, built on `consensus` (raft-rs),
 //!   `clock` (elapsed time) and `wall_clock` (wall-clock time). The leader issues timestamps
@@ -47,6 +47,8 @@ pub mod limits;
 pub mod log;
 pub mod machine;
 pub mod node;
+#[doc(hidden)]
+pub mod numbered;
 mod oracle;
 pub mod page;
 pub mod plant;

@@ -31,6 +31,8 @@ use crate::{
 
 pub use crate::ids::WaiterId;
 
+const CHANGES_REUSED_MAX: usize = 1_024;
+
 /// The replicated state machine. See the module for the contract.
 pub trait Machine: fmt::Debug + PartialEq + Sized {
     /// A decoded command.
@@ -278,6 +280,14 @@ impl Changes {
     pub(crate) fn len(&self) -> usize {
         self.keys.len() + self.records.len()
     }
+
+    /// Drops the changes, and keeps enough of their memory for most commands.
+    pub(crate) fn clear(&mut self) {
+        for changes in [&mut self.keys, &mut self.records] {
+            changes.clear();
+            changes.shrink_to(CHANGES_REUSED_MAX);
+        }
+    }
 }
 
 /// Why keys and records changed.
@@ -364,17 +374,19 @@ impl Written {
 #[derive(Debug, Default)]
 pub(crate) struct Staged {
     pub(crate) withdrawn: Option<(SessionId, u64)>,
-    pub(crate) forced: Option<ForcedRelease>,
+    pub(crate) forced: Option<Box<ForcedRelease>>,
     pub(crate) gives_back: bool,
     pub(crate) lacks_space: bool,
     pub(crate) events: Vec<(Category, history::Event)>,
 }
 
 impl<'a> Context<'a> {
-    pub(crate) fn new(state: View<'a>, footprint: Footprint) -> Self {
-        let overlay = state.keyspace.overlay();
+    /// Collects its writes in the vectors of `empty`.
+    #[inline]
+    pub(crate) fn new(state: View<'a>, footprint: Footprint, empty: Changes) -> Self {
+        let overlay = state.keyspace.overlay().reusing(empty.keys);
         Self {
-            records: state.records.overlay(overlay.revision()),
+            records: (state.records.overlay(overlay.revision())).reusing(empty.records),
             overlay,
             state,
             footprint,
@@ -382,6 +394,7 @@ impl<'a> Context<'a> {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn into_parts(self) -> (Written, Staged) {
         let written = Written {
             keys: self.overlay.into_writes(),
@@ -490,6 +503,6 @@ impl<'a> Context<'a> {
 
     /// Records a forced release, so that the former holder can learn of it later.
     pub fn record_forced_release(&mut self, record: ForcedRelease) {
-        self.staged.forced = Some(record);
+        self.staged.forced = Some(Box::new(record));
     }
 }

@@ -45,7 +45,8 @@ use crate::{
     },
     limits,
     machine::{
-        Cause, Changes, Context, Machine, Outcome, Settled, Staged, View, WaiterId, Written,
+        Cause, Changes, Context, Executed, Machine, Outcome, Settled, Staged, View, WaiterId,
+        Written,
     },
 };
 
@@ -60,6 +61,9 @@ use self::{
     session::Sessions,
     system::{PublishedMember, System},
 };
+
+type SettledBy<M> =
+    Settled<<M as Machine>::Reply, <M as Machine>::Rejection, <M as Machine>::Event>;
 
 /// The replicated state.
 #[derive(Debug, PartialEq)]
@@ -78,6 +82,8 @@ pub struct State<M: Machine> {
     call: Call,
     /// See [`State::take_audited`].
     audited: InProgress<Vec<history::Event>>,
+    /// The memory of the last command's changes.
+    spare: InProgress<Changes>,
 }
 
 /// A frozen view in progress: the data copied at its start and the parts read so far.
@@ -160,6 +166,7 @@ impl<M: Machine> State<M> {
             cursor: InProgress::default(),
             call: Call::default(),
             audited: InProgress::default(),
+            spare: InProgress::default(),
         }
     }
 
@@ -293,6 +300,7 @@ impl<M: Machine> State<M> {
             cursor: InProgress::default(),
             call: Call::default(),
             audited: InProgress::default(),
+            spare: InProgress::default(),
         }
     }
 
@@ -697,29 +705,33 @@ impl<M: Machine> State<M> {
         request_id: Option<(SessionId, u64)>,
         applied: &mut Applied<M>,
     ) -> Outcome<AnswerBody<M>> {
-        let mut context = self.context();
-        match self.machine.execute(&mut context, command) {
-            Ok(executed) => {
-                let (written, staged) = context.into_parts();
-                if staged.lacks_space || !staged.gives_back && self.lacks_space_for(&written) {
-                    return Outcome::Done(AnswerBody::NoSpace);
-                }
-                let changes = self.keep(written);
-                self.keep_staged(staged);
-                if let (Some((id, number)), Outcome::Waiting(place)) =
-                    (request_id, &executed.outcome)
-                {
-                    // This must come first, since `settle` may already end the wait.
-                    self.sessions.wait(id, number, place.clone());
-                }
-                self.settle(&changes, Cause::Machine(&executed.note), applied);
-                match executed.outcome {
-                    Outcome::Done(reply) => Outcome::Done(AnswerBody::Machine(Ok(reply))),
-                    Outcome::Waiting(place) => Outcome::Waiting(place),
-                }
-            }
-            Err(rejection) => Outcome::Done(AnswerBody::Machine(Err(rejection))),
+        let spare = self.spare.0.take().unwrap_or_default();
+        let mut context = self.context_reusing(spare);
+        let Executed { outcome, note } = match self.machine.execute(&mut context, command) {
+            Ok(executed) => executed,
+            Err(rejection) => return Outcome::Done(AnswerBody::Machine(Err(rejection))),
+        };
+        let (written, staged) = context.into_parts();
+        if staged.lacks_space || !staged.gives_back && self.lacks_space_for(&written) {
+            return Outcome::Done(AnswerBody::NoSpace);
         }
+        let mut changes = self.keep(written);
+        self.keep_staged(staged);
+        let settled = self.update_machine(&changes, Cause::Machine(&note), applied);
+        if let (Some(request_id), Outcome::Waiting(place)) = (request_id, &outcome) {
+            // Most acquires end their own wait.
+            match settled.resolved.iter().find(|(ended, _)| ended == place) {
+                Some((_, result)) => {
+                    let completed = self.completed_now(KeptReply::Machine(M::keep(result)));
+                    self.sessions.skip_wait(request_id, place, completed);
+                }
+                None => self.sessions.wait(request_id, place.clone()),
+            }
+        }
+        self.announce(settled, applied);
+        changes.clear();
+        self.spare.0 = Some(changes);
+        outcome.map(|reply| AnswerBody::Machine(Ok(reply)))
     }
 
     /// Whether the NOSPACE alarm forbids these writes. Deletes are allowed, so that releases work
@@ -739,7 +751,12 @@ impl<M: Machine> State<M> {
     }
 
     fn context(&self) -> Context<'_> {
-        Context::new(self.view(), self.machine.footprint())
+        self.context_reusing(Changes::default())
+    }
+
+    #[inline]
+    fn context_reusing(&self, empty: Changes) -> Context<'_> {
+        Context::new(self.view(), self.machine.footprint(), empty)
     }
 
     fn keep_staged(&mut self, staged: Staged) {
@@ -751,7 +768,7 @@ impl<M: Machine> State<M> {
             });
         }
         if let Some(record) = staged.forced {
-            self.system.record_forced(record);
+            self.system.record_forced(*record);
         }
         for (category, event) in staged.events {
             self.record(category, event);
@@ -759,31 +776,42 @@ impl<M: Machine> State<M> {
     }
 
     fn settle(&mut self, changes: &Changes, cause: Cause<'_, M::Note>, applied: &mut Applied<M>) {
+        let settled = self.update_machine(changes, cause, applied);
+        self.announce(settled, applied);
+    }
+
+    fn update_machine(
+        &mut self,
+        changes: &Changes,
+        cause: Cause<'_, M::Note>,
+        applied: &mut Applied<M>,
+    ) -> SettledBy<M> {
         if changes.is_empty() {
-            return;
+            return Settled::default();
         }
         applied.work += changes.len();
-        let Settled { resolved, events } = match self.recorder() {
+        match self.recorder() {
             (machine, Some(mut recorder)) => {
                 machine.settle_and_record(changes, cause, &mut recorder)
             }
             (machine, None) => machine.settle(changes, cause),
-        };
-        let revision = self.keyspace.revision();
-        for (place, result) in &resolved {
-            if self.sessions.waits_at(place).is_some() {
-                let completed = self.completed_now(KeptReply::Machine(M::keep(result)));
-                self.sessions.resolve(place, completed);
-            }
         }
-        let resolved = resolved.into_iter();
-        applied
-            .resolved
-            .extend(resolved.map(|(place, result)| Resolved {
+    }
+
+    /// Stores the responses to resolved waits, and adds them and the events to the entry's results.
+    fn announce(&mut self, Settled { resolved, events }: SettledBy<M>, applied: &mut Applied<M>) {
+        let revision = self.keyspace.revision();
+        for (place, result) in resolved {
+            self.sessions.resolve(&place, || Answered {
+                revision,
+                reply: KeptReply::Machine(M::keep(&result)),
+            });
+            applied.resolved.push(Resolved {
                 place,
                 revision,
                 result,
-            }));
+            });
+        }
         applied
             .events
             .extend(events.into_iter().map(|(session, event)| SessionEvent {

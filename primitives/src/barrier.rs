@@ -38,7 +38,7 @@ use crate::{
     described::{Described, END_REASONS, Kind, code, decoded, session_ended},
     name::{INVALID, validate_name},
     permissions::Kind as Resource,
-    primitive::{Primitive, Read},
+    primitive::{Primitive, Read, writes_under},
     waits::{self, Wait, WaitChange, Waits},
 };
 
@@ -245,6 +245,10 @@ impl Primitive for Barriers {
             outcome: Outcome::Waiting(self.waits.begin(context, &wait)),
             note: Note::Arrived,
         })
+    }
+
+    fn is_affected(changes: &Changes) -> bool {
+        writes_under(changes, [WAITS])
     }
 
     fn settle(

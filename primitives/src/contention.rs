@@ -61,7 +61,7 @@ use crate::{
     Invalid,
     described::{Described, Kind, session_ended},
     name, permissions,
-    primitive::{Primitive, Read},
+    primitive::{Primitive, Read, writes_under},
     sequence::is_sequence,
 };
 
@@ -342,6 +342,10 @@ impl Primitive for Contenders {
             Command::ElectProclaim(command) => election::proclaim(self, context, command),
             Command::ElectResign(command) => election::resign(self, context, command),
         }
+    }
+
+    fn is_affected(changes: &Changes) -> bool {
+        !changes.keys.is_empty() || writes_under(changes, [sets::SETS])
     }
 
     fn settle(

@@ -70,6 +70,21 @@ impl Coordinator {
     }
 }
 
+fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
+    }
+}
+
+/// Like `extend`, but an empty list takes over the memory of the items' vector if they fit.
+fn append<T>(list: &mut Vec<T>, items: impl Iterator<Item = T>) {
+    match list.is_empty() {
+        true => *list = items.collect(),
+        false => list.extend(items),
+    }
+}
+
 /// A command with an optional guard.
 #[derive(Debug, PartialEq)]
 pub struct Guarded {

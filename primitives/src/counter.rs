@@ -41,7 +41,7 @@ use crate::{
     described::{Described, END_REASONS, Kind, code, decoded, session_ended},
     name::{INVALID, validate_name},
     permissions::Kind as Resource,
-    primitive::{Primitive, Read},
+    primitive::{Primitive, Read, writes_under},
     waits::{self, Wait, WaitChange, Waits},
 };
 
@@ -294,6 +294,10 @@ impl Primitive for Counters {
         };
         let note = Note::Asked;
         Ok(Executed { outcome, note })
+    }
+
+    fn is_affected(changes: &Changes) -> bool {
+        writes_under(changes, [COUNTERS, WAITS])
     }
 
     fn settle(

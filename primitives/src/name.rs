@@ -8,7 +8,7 @@
 //! Data that does not fit into a contender's value goes into a companion key: `_conclave/elect/N/S`
 //! for a candidate, and `_conclave/lock/N/S` for a plain lock contender that has to wait.
 
-use std::fmt::Write as _;
+use std::array;
 
 use bytes::Bytes;
 use conclave_core::{
@@ -18,7 +18,9 @@ use conclave_core::{
         OWNER_BYTES_MAX, REASON_BYTES_MAX,
     },
 };
+use memchr::memrchr;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use smallvec::SmallVec;
 
 use crate::described::{Described, Kind};
 
@@ -30,8 +32,16 @@ const CAMPAIGNS: &[u8] = b"_conclave/elect/";
 const PLAIN_WAITS: &[u8] = b"_conclave/lock/";
 
 const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
-/// Space for a `/` and a session ID.
-const SUFFIX_BYTES: usize = 18;
+/// The value of each of those, and 16 for all other bytes.
+const HEX_VALUES: [u8; 256] = {
+    let (mut values, mut value) = ([16; 256], 0);
+    while value < 16 {
+        values[HEX_DIGITS[value as usize] as usize] = value;
+        value += 1;
+    }
+    values
+};
+const ID_DIGITS_MAX: usize = 16;
 
 /// Why an argument is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -180,18 +190,23 @@ pub fn validate_reason(reason: &str) -> Result<(), Invalid> {
 pub fn contender_key(name: &str, session: SessionId, owner: &str) -> Result<Bytes, Invalid> {
     validate_name(name)?;
     validate_owner(owner)?;
-    let mut key = String::with_capacity(name.len() + SUFFIX_BYTES);
-    write!(key, "{name}/{session}").expect("writing to a String cannot fail");
+    // As `SessionId` displays itself, but several times as fast.
+    let id = session.0.unsigned_abs();
+    let digits: [u8; ID_DIGITS_MAX] =
+        array::from_fn(|at| HEX_DIGITS[(id >> (60 - 4 * at) & 0xf) as usize]);
+    let mut key = SmallVec::<[u8; 64]>::from_slice(name.as_bytes());
+    key.extend_from_slice(if session.0 < 0 { b"/-" } else { b"/" });
+    key.extend_from_slice(&digits[(id | 1).leading_zeros() as usize / 4..]);
     if !owner.is_empty() {
-        key.push(':');
-        percent_encode(owner, &mut key);
+        key.push(b':');
+        percent_encoded(owner).for_each(|part| key.extend_from_slice(part.as_bytes()));
     }
-    Ok(key.into())
+    Ok(Bytes::from_owner(key))
 }
 
 /// The UTF-8 name of the lock or election that a key contends for, if any. Shares the key's memory.
 pub fn lock_of(key: &Bytes) -> Option<Bytes> {
-    let slash = key.iter().rposition(|byte| *byte == b'/')?;
+    let slash = memrchr(b'/', key)?;
     validate_name(str::from_utf8(&key[..slash]).ok()?).ok()?;
     Some(key.slice(..slash))
 }
@@ -235,40 +250,51 @@ pub fn owner_of(key: &[u8]) -> String {
 
 /// Whether the key is named after this session, with or without an owner.
 pub fn is_of(key: &[u8], session: SessionId) -> bool {
-    // This runs for every contender's key, so compare the ID without formatting it.
-    let id = suffix(key).split(|byte| *byte == b':').next();
-    let sign: &[u8] = if session.0 < 0 { b"-" } else { b"" };
-    let Some(digits) = id.and_then(|id| id.strip_prefix(sign)) else {
-        return false;
-    };
-    let value = session.0.unsigned_abs();
-    let places = value.checked_ilog2().unwrap_or(0) / 4 + 1;
-    let wanted = (0..places).rev().map(|place| value >> (4 * place) & 0xf);
-    let wanted = wanted.map(|digit| HEX_DIGITS[digit as usize]);
-    digits.iter().copied().eq(wanted)
+    session_of(key) == Some(session)
 }
 
 /// The session that a key is named after, if the key has the native format.
 pub fn session_of(key: &[u8]) -> Option<SessionId> {
-    let id = suffix(key).split(|byte| *byte == b':').next()?;
-    let id = i64::from_str_radix(str::from_utf8(id).ok()?, 16).ok()?;
-    Some(SessionId(id)).filter(|session| is_of(key, *session))
+    let (is_negative, digits) = match suffix(key) {
+        [b'-', digits @ ..] => (true, digits),
+        digits => (false, digits),
+    };
+    let (mut id, mut places) = (0_u64, 0);
+    for digit in digits.iter().take(ID_DIGITS_MAX) {
+        let value @ ..16 = HEX_VALUES[usize::from(*digit)] else {
+            break;
+        };
+        (id, places) = (id << 4 | u64::from(value), places + 1);
+    }
+    // Each ID has one spelling.
+    let is_canonical = match digits.split_at(places) {
+        (_, [next, ..]) if *next != b':' => false,
+        ([b'0'], _) => !is_negative,
+        ([] | [b'0', ..], _) => false,
+        _ => true,
+    };
+    let id = if is_negative {
+        -i128::from(id)
+    } else {
+        id.into()
+    };
+    is_canonical.then_some(SessionId(id.try_into().ok()?))
 }
 
 /// The part after the last `/`, or the entire key if there is none.
 fn suffix(key: &[u8]) -> &[u8] {
-    let slash = key.iter().rposition(|byte| *byte == b'/');
+    let slash = memrchr(b'/', key);
     &key[slash.map_or(0, |slash| slash + 1)..]
 }
 
-/// Appends `text`, escaping all but RFC 3986's unreserved characters, so the result has no `/`.
-pub(crate) fn percent_encode(text: &str, to: &mut String) {
+/// Escapes all but RFC 3986's unreserved characters, so the result has no `/`.
+pub(crate) fn percent_encoded(text: &str) -> impl Iterator<Item = &str> {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')
         .remove(b'_')
         .remove(b'~');
-    to.extend(utf8_percent_encode(text, ESCAPED));
+    utf8_percent_encode(text, ESCAPED)
 }
 
 /// Returns `None` unless this is valid percent-encoded UTF-8.

@@ -6,7 +6,7 @@
 
 use conclave_core::auth::{Denied, Permit};
 
-use crate::name::percent_encode;
+use crate::name::percent_encoded;
 
 /// A primitive without keys.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ impl Kind {
 
     fn prefix_of(self, name: &str) -> String {
         let mut prefix = self.prefix().to_owned();
-        percent_encode(name, &mut prefix);
+        prefix.extend(percent_encoded(name));
         prefix.push('/');
         prefix
     }

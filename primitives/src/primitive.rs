@@ -85,6 +85,9 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     /// Handles a retry of the request that waits at `place`. Must not end any wait.
     fn retried(&self, _context: &mut Context<'_>, _command: &Self::Command, _place: &WaiterId) {}
 
+    /// Whether the index depends on any of these changes. If not, `settle` is not called.
+    fn is_affected(changes: &Changes) -> bool;
+
     /// Updates the index with changes from any source. Returns the resolved waits and the events.
     /// There is a recorder once the cluster has a history.
     fn settle(
@@ -162,4 +165,11 @@ pub trait Read<Query> {
 
     /// The cost of the response, in key lookups.
     fn work(result: &Self::Result) -> usize;
+}
+
+/// Whether a record with one of these prefixes has changed.
+#[inline]
+pub(crate) fn writes_under<const N: usize>(changes: &Changes, prefixes: [&[u8]; N]) -> bool {
+    let has_prefix = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix));
+    changes.records.iter().any(|change| has_prefix(&change.key))
 }

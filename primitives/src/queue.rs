@@ -42,9 +42,11 @@ mod history;
 mod index;
 mod operator;
 mod parking;
+mod per_queue;
 mod progress;
 mod queries;
 mod queue_index;
+mod queue_indexes;
 mod rate;
 mod ready;
 mod replace;
@@ -57,6 +59,7 @@ mod settings;
 mod status;
 mod stored;
 mod text;
+mod timers;
 mod totals;
 mod turns;
 
@@ -100,14 +103,15 @@ pub use self::{
 };
 use self::{
     commands::Commands,
-    index::{Effect, Index, Timer},
+    index::{Effect, Index},
     retries::Retries,
+    timers::Timer,
 };
 use crate::{
     Invalid,
     described::{Described, END_REASONS, Kind, code, decoded, session_ended},
     name::INVALID,
-    primitive::{Primitive, Read},
+    primitive::{Primitive, Read, writes_under},
 };
 
 /// The index of all queues.
@@ -417,6 +421,10 @@ impl Primitive for Queues {
         if let Some(Command::Take(take)) = &command.command {
             parking::call_began(context, place, take.tag);
         }
+    }
+
+    fn is_affected(changes: &Changes) -> bool {
+        writes_under(changes, [stored::COMMON_PREFIX, stored::QUEUES])
     }
 
     fn settle(

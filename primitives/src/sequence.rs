@@ -166,6 +166,10 @@ impl Primitive for Sequences {
         })
     }
 
+    fn is_affected(_: &Changes) -> bool {
+        false
+    }
+
     fn settle(
         &mut self,
         _: &Changes,

@@ -16,10 +16,10 @@ use conclave_core::{
 };
 use conclave_primitives::{Coordinator, coordinator, queue};
 use conclave_proto::internal::{
-    Command, DeleteRange, Entry, JobClaim, JobNack, LockAcquire, LockRelease, NewJob, OpenSession,
-    Operation, Origin, Put, QueueCommand, QueueFinish, QueuePut, QueueTake, Request, Stamp, Txn,
-    command::Body, operation::Operation as Kind, primitive_command::Contention as Primitive,
-    queue_command,
+    Command, Compact, DeleteRange, Entry, JobClaim, JobNack, LockAcquire, LockRelease, NewJob,
+    OpenSession, Operation, Origin, Put, QueueCommand, QueueFinish, QueuePut, QueueTake, Request,
+    Stamp, Txn, command::Body, operation::Operation as Kind,
+    primitive_command::Contention as Primitive, queue_command,
 };
 use prost::Message as _;
 
@@ -31,6 +31,8 @@ const OVER_PERCENT_MAX: u64 = 25;
 /// How far it may be above. Overestimating only fills the quota early. The worst case is many
 /// versions of few keys, which use little more than half their reported size.
 const UNDER_PERCENT_MAX: u64 = 65;
+/// The memory of a waiting job with a body of 100 bytes.
+const WAITING_JOB_BYTES_MAX: usize = 350;
 /// Commands per entry.
 const BATCH_SIZE: usize = 256;
 
@@ -137,6 +139,26 @@ fn plain_keys() -> Fixture {
 fn versions_of_few_keys() -> Fixture {
     let mut made = Fixture::new();
     made.run((0..60_000).map(|number| put(format!("config/service/{:08}", number % 5_000), 60)));
+    made
+}
+
+/// The history is compacted, so only the short values count.
+fn shortened_values() -> Fixture {
+    let mut made = Fixture::new();
+    for bytes in [200, 1] {
+        made.run((0..20_000).map(|number| put(format!("config/service/{number:08}"), bytes)));
+    }
+    let revision = made.state.keyspace().revision();
+    made.run([Body::Compact(Compact { revision })]);
+    while made.state.keyspace().has_superseded() {
+        made.run([put("sweeps".to_owned(), 1)]);
+    }
+    made
+}
+
+fn keys_in_own_directories() -> Fixture {
+    let mut made = Fixture::new();
+    made.run((0..20_000).map(|number| put(format!("services/{number:08}/address"), 60)));
     made
 }
 
@@ -266,9 +288,11 @@ fn failed(mut made: Fixture) -> Fixture {
 #[expect(clippy::print_stdout, reason = "the sizing page quotes these figures")]
 fn the_reported_state_size_is_close_to_the_allocated_memory() {
     type Make = fn() -> Fixture;
-    let mixes: [(&str, Make); 12] = [
+    let mixes: [(&str, Make); 14] = [
         ("plain keys", plain_keys),
         ("versions of few keys", versions_of_few_keys),
+        ("shortened values", shortened_values),
+        ("keys in own directories", keys_in_own_directories),
         ("deleted keys", deleted_keys),
         ("large values", large_values),
         ("held locks", held_locks),
@@ -296,6 +320,10 @@ fn the_reported_state_size_is_close_to_the_allocated_memory() {
         is_off |= takes.saturating_sub(counts) * 100 > takes * OVER_PERCENT_MAX;
         is_off |= counts.saturating_sub(takes) * 100 > takes * UNDER_PERCENT_MAX;
     }
-    println!("{measured:#?}");
+    let before = ALLOCATOR.allocated();
+    let backlog = jobs(|_| ("q".into(), String::new()));
+    let job_bytes = (ALLOCATOR.allocated() - before) / backlog.state.records().len();
+    println!("{measured:#?}\na waiting job: {job_bytes} bytes");
+    assert!(job_bytes <= WAITING_JOB_BYTES_MAX, "{job_bytes}");
     assert!(!is_off, "{measured:#?}");
 }

@@ -1,10 +1,11 @@
 //! An index from sessions to the live keys bound to them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
-use super::{Record, merge_by};
+use super::{Record, key_map::KeyMap, merge_by};
 use crate::ids::SessionId;
 
 /// The maximum length of a session's linearly searched list of recent keys.
@@ -17,12 +18,13 @@ pub(super) struct Bound {
 }
 
 /// A session's keys. Sessions usually release their newest key first, so recent keys are in a short
-/// list: a briefly held lock never enters the set, however many others the session holds.
+/// list: a briefly held lock never enters the map, however many others the session holds.
 #[derive(Clone, Debug, Default)]
 struct Keys {
     /// The most recent keys, oldest first.
-    recent: Vec<Bytes>,
-    rest: BTreeSet<Bytes>,
+    recent: SmallVec<[Bytes; 1]>,
+    /// Boxed, since most sessions have few keys.
+    rest: Option<Box<KeyMap<(Bytes, ())>>>,
 }
 
 impl Bound {
@@ -57,12 +59,11 @@ impl Bound {
     }
 
     pub(super) fn remove(&mut self, session: SessionId, key: &Bytes) {
-        let Some(keys) = self.sessions.get_mut(&session) else {
-            return;
-        };
-        keys.remove(key);
-        if keys.len() == 0 {
-            self.sessions.remove(&session);
+        if let Entry::Occupied(mut keys) = self.sessions.entry(session) {
+            keys.get_mut().remove(key);
+            if keys.get().len() == 0 {
+                keys.remove();
+            }
         }
     }
 }
@@ -72,24 +73,36 @@ impl Keys {
         let mut restored = Self::default();
         match keys.len() <= RECENT_MAX {
             true => restored.recent = keys.collect(),
-            false => restored.rest = keys.collect(),
+            false => {
+                let keys = Vec::from_iter(keys.map(|key| (key, ())));
+                restored.rest = Some(Box::new(keys.into()));
+            }
         }
         restored
     }
 
     fn len(&self) -> usize {
-        self.recent.len() + self.rest.len()
+        self.recent.len() + self.rest.as_ref().map_or(0, |rest| rest.len())
     }
 
     fn in_order(&self) -> impl Iterator<Item = &Bytes> {
         let mut recent: Vec<_> = self.recent.iter().collect();
         recent.sort_unstable();
-        merge_by(recent.into_iter(), self.rest.iter(), |key| *key, |a, _| a)
+        let rest = self.rest.iter().flat_map(|rest| rest.iter());
+        merge_by(
+            recent.into_iter(),
+            rest.map(|(key, ())| key),
+            |key| *key,
+            |a, _| a,
+        )
     }
 
     fn insert(&mut self, key: Bytes) {
         if self.recent.len() == RECENT_MAX {
-            self.rest.extend(self.recent.drain(..RECENT_MAX / 2));
+            let rest = self.rest.get_or_insert_default();
+            for older in self.recent.drain(..RECENT_MAX / 2) {
+                rest.insert((older, ()));
+            }
         }
         self.recent.push(key);
     }
@@ -98,13 +111,11 @@ impl Keys {
         match self.recent.iter().rposition(|recent| recent == key) {
             Some(at) => {
                 self.recent.remove(at);
-                if self.recent.len() <= RECENT_MAX / 4 {
-                    self.recent.shrink_to(RECENT_MAX / 2);
+                if self.recent.len() <= RECENT_MAX / 4 && self.recent.capacity() > RECENT_MAX / 2 {
+                    self.recent.grow(RECENT_MAX / 2);
                 }
             }
-            None => {
-                self.rest.remove(key);
-            }
+            None => drop(self.rest.as_mut().and_then(|rest| rest.remove(key))),
         }
     }
 }
@@ -117,6 +128,8 @@ impl PartialEq for Keys {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use proptest::prelude::*;
 
     use super::*;

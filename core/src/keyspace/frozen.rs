@@ -13,9 +13,10 @@ use super::{
     Keyspace, Record,
     changes::Changes,
     history::{History, Past},
+    key_map::KeyMap,
     order::WriteOrder,
 };
-use crate::{dense::DenseMap, ids::Revision};
+use crate::ids::Revision;
 
 /// All versions of all keys at one point in time.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +59,7 @@ impl Walk {
     /// with its end revision or `STILL_LIVE`. Returns whether the walk has finished.
     pub(super) fn advance(
         &mut self,
-        live: &DenseMap<Record>,
+        live: &KeyMap<Record>,
         past: &History,
         max: usize,
         mut meet: impl FnMut(Revision, &Record) -> bool,
@@ -136,7 +137,7 @@ impl KeysCursor {
     }
 
     /// Visits up to `max` versions. Returns whether it has finished.
-    pub(super) fn walk(&mut self, live: &DenseMap<Record>, past: &History, max: usize) -> bool {
+    pub(super) fn walk(&mut self, live: &KeyMap<Record>, past: &History, max: usize) -> bool {
         let frozen = &mut self.frozen;
         self.walk.advance(live, past, max, |ended, record| {
             frozen.take(ended, record);

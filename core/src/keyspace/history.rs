@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::{KeyRange, Record, chunks::Chunks};
 use crate::ids::Revision;
@@ -152,7 +153,7 @@ impl History {
 
     /// Adds the versions that revision `ended` replaced or deleted, one per key. `ended` must
     /// increase with each call.
-    pub(super) fn add(&mut self, ended: Revision, mut records: Vec<Record>) {
+    pub(super) fn add(&mut self, ended: Revision, mut records: SmallVec<[Record; 1]>) {
         // A restored state has this order, and must drop the same versions at the same entries.
         if !records.is_sorted_by_key(|record| &record.key) {
             records.sort_unstable_by(|a, b| a.key.cmp(&b.key));

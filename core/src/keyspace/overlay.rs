@@ -1,11 +1,13 @@
 //! Buffers a command's writes on top of the keyspace.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use prost::Message;
 
-use super::{Change, KeyRange, Keyspace, Record, merge_by};
+use super::{Change, KeyRange, Keyspace, Record, copy, key_map::KeyMap, merge_by};
 use crate::ids::{Revision, SessionId};
+
+/// Up to this many changes are searched without an index.
+const SCANNED_MAX: usize = 8;
 
 /// The keyspace plus a command's writes, which are visible to its reads and committed atomically.
 #[derive(Debug)]
@@ -14,8 +16,9 @@ pub struct Overlay<'a> {
     /// The revision of this command's writes.
     revision: Revision,
     changes: Vec<Change>,
-    /// The position of the last change of each changed key.
-    newest: BTreeMap<Bytes, usize>,
+    /// The position of the last change of each changed key, once there are many changes.
+    newest: Option<Box<KeyMap<(Bytes, usize)>>>,
+    has_repeats: bool,
     /// What a client's range deletes removed, for the history.
     pub(crate) deleted_ranges: Vec<DeletedRange>,
 }
@@ -32,7 +35,7 @@ pub(crate) struct DeletedRange {
 #[derive(Debug)]
 pub struct Writes {
     changes: Vec<Change>,
-    /// Whether some key was written more than once.
+    /// Whether some key may have been written more than once.
     has_repeats: bool,
 }
 
@@ -42,7 +45,8 @@ impl<'a> Overlay<'a> {
             base,
             revision,
             changes: Vec::new(),
-            newest: BTreeMap::new(),
+            newest: None,
+            has_repeats: false,
             deleted_ranges: Vec::new(),
         }
     }
@@ -58,11 +62,35 @@ impl<'a> Overlay<'a> {
     }
 
     /// A key, as this command sees it.
+    #[inline]
     pub fn get(&self, key: &[u8]) -> Option<&Record> {
-        match self.newest.get(key) {
-            Some(change) => self.changes[*change].after.as_ref(),
+        match self.last_change(key) {
+            Some(change) => change.after.as_ref(),
             None => self.base.get(key),
         }
+    }
+
+    #[inline]
+    fn last_change(&self, key: &[u8]) -> Option<&Change> {
+        match &self.newest {
+            Some(newest) => newest.get(key).map(|(_, at)| &self.changes[*at]),
+            None => self.changes.iter().rfind(|change| change.key == key),
+        }
+    }
+
+    /// The last change of each key in a range, in key order.
+    fn last_changes(&self, range: &KeyRange) -> impl Iterator<Item = &Change> {
+        let (from, to) = range.bounds();
+        let mut scanned = Vec::new();
+        if self.newest.is_none() {
+            let changes = self.changes.iter().rev();
+            scanned.extend(changes.filter(|change| range.contains(&change.key)));
+            scanned.sort_by_key(|change| &change.key);
+            scanned.dedup_by_key(|change| &change.key);
+        }
+        let indexed = self.newest.iter().flat_map(move |it| it.range(from, to));
+        let indexed = indexed.filter(|(key, _)| !range.excludes(key));
+        indexed.map(|(_, at)| &self.changes[*at]).chain(scanned)
     }
 
     /// The live keys in a range, in order, as this command sees them.
@@ -70,12 +98,10 @@ impl<'a> Overlay<'a> {
         let untouched = self
             .base
             .range(range, None)
-            .filter(|record| !self.newest.contains_key(&record.key));
+            .filter(|record| self.last_change(&record.key).is_none());
         let written = self
-            .newest
-            .range::<[u8], _>(range.bounds())
-            .filter(|(key, _)| !range.excludes(key))
-            .filter_map(|(_, change)| self.changes[*change].after.as_ref());
+            .last_changes(range)
+            .filter_map(|change| change.after.as_ref());
         merge_by(
             untouched,
             written,
@@ -94,24 +120,58 @@ impl<'a> Overlay<'a> {
 
     /// [`Overlay::put`] for borrowed bytes.
     pub fn put_slices(&mut self, key: &[u8], value: &[u8], lease: Option<SessionId>) {
+        self.put_copies(key, value, lease, copy::apart);
+    }
+
+    /// Like [`Overlay::put_slices`], but a new key may keep its first value in memory for as long as
+    /// it exists. That saves an allocation for records that are rarely rewritten, or are tiny.
+    #[doc(hidden)]
+    pub fn put_joined(&mut self, key: &[u8], value: &[u8], lease: Option<SessionId>) {
+        self.put_copies(key, value, lease, copy::together);
+    }
+
+    /// [`Overlay::put_joined`] for the encoding of a message.
+    #[doc(hidden)]
+    pub fn put_message(&mut self, key: &[u8], value: &impl Message, lease: Option<SessionId>) {
+        copy::with_encoding(value, |value| self.put_joined(key, value, lease));
+    }
+
+    fn put_copies(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        lease: Option<SessionId>,
+        copy_new: fn(&[u8], &[u8]) -> (Bytes, Bytes),
+    ) {
         assert!(!key.is_empty(), "key must not be empty");
         let revision = self.revision();
-        let before = self.get(key).cloned();
-        let key = before
-            .as_ref()
-            .map_or_else(|| Bytes::copy_from_slice(key), |record| record.key.clone());
+        let before = self.about_to_change(key);
+        let (key, value) = match &before {
+            Some(before) => (before.key.clone(), copy::joined(value, &[])),
+            None => copy_new(key, value),
+        };
         let (create_revision, version) = before.as_ref().map_or((revision, 0), |record| {
             (record.create_revision, record.version)
         });
         let after = Record {
             key: key.clone(),
-            value: Bytes::copy_from_slice(value),
+            value,
             create_revision,
             mod_revision: revision,
             version: version + 1,
             lease,
         };
         self.write(key, before, Some(after));
+    }
+
+    /// The current version of a key that will be written.
+    fn about_to_change(&mut self, key: &[u8]) -> Option<Record> {
+        let Some(change) = self.last_change(key) else {
+            return self.base.get(key).cloned();
+        };
+        let current = change.after.clone();
+        self.has_repeats = true;
+        current
     }
 
     /// Deletes a key. Returns whether it existed.
@@ -121,26 +181,32 @@ impl<'a> Overlay<'a> {
 
     /// Like [`Overlay::delete`], but returns the deleted record.
     pub fn remove(&mut self, key: &[u8]) -> Option<&Record> {
-        let record = self.get(key)?.clone();
+        let record = self.about_to_change(key)?;
         self.write(record.key.clone(), Some(record), None);
         self.changes.last()?.before.as_ref()
     }
 
     /// Deletes records that [`Self::range`] returned. There may be millions of them.
     pub(super) fn delete_found(&mut self, found: Vec<Record>) {
-        let places = self.changes.len()..;
-        let keys = found.iter().map(|record| record.key.clone());
-        // Sorted input builds the tree in one pass.
-        let mut newest: BTreeMap<_, _> = keys.zip(places).collect();
-        match newest.len() < self.newest.len() {
-            true => self.newest.extend(newest),
-            false => self.newest.append(&mut newest),
-        }
+        let is_large = found.len() > self.changes.len().max(SCANNED_MAX);
+        self.has_repeats |= found.iter().any(|it| it.mod_revision == self.revision);
         self.changes.reserve(found.len());
         for record in found {
-            let change = self.change(record.key.clone(), Some(record), None);
-            self.changes.push(change);
+            match is_large {
+                true => self.push(record.key.clone(), Some(record), None),
+                false => self.write(record.key.clone(), Some(record), None),
+            }
         }
+        if is_large {
+            self.index_all();
+        }
+    }
+
+    /// Collects the writes in this empty vector, which saves allocating one.
+    #[inline]
+    pub(crate) fn reusing(self, changes: Vec<Change>) -> Self {
+        debug_assert!(changes.is_empty() && self.changes.is_empty());
+        Self { changes, ..self }
     }
 
     /// Makes room for this many further writes.
@@ -154,30 +220,43 @@ impl<'a> Overlay<'a> {
     }
 
     /// Ends the borrow of the keyspace, so that [`Keyspace::keep`] can take the writes.
+    #[inline]
     pub fn into_writes(self) -> Writes {
         Writes {
-            has_repeats: self.newest.len() < self.changes.len(),
+            has_repeats: self.has_repeats,
             changes: self.changes,
         }
     }
 
+    /// Inlined, since the records are large, and can then be built in place.
+    #[inline(always)]
     fn write(&mut self, key: Bytes, before: Option<Record>, after: Option<Record>) {
-        let change = self.change(key.clone(), before, after);
-        self.newest.insert(key, self.changes.len());
-        // Most commands write one key or none, and a change is large.
-        (self.changes).reserve_exact(usize::from(self.changes.is_empty()));
-        self.changes.push(change);
+        if let Some(newest) = &mut self.newest {
+            newest.insert((key.clone(), self.changes.len()));
+        }
+        self.push(key, before, after);
+        if self.changes.len() > SCANNED_MAX && self.newest.is_none() {
+            self.index_all();
+        }
     }
 
-    fn change(&self, key: Bytes, before: Option<Record>, after: Option<Record>) -> Change {
-        Change {
-            revision: self.revision(),
-            sub: u32::try_from(self.changes.len())
-                .expect("the number of writes in a command fits in u32"),
+    #[inline(always)]
+    fn push(&mut self, key: Bytes, before: Option<Record>, after: Option<Record>) {
+        let sub = u32::try_from(self.changes.len());
+        self.changes.push(Change {
+            revision: self.revision,
+            sub: sub.expect("the number of writes in a command fits in u32"),
             before,
             after,
             key,
-        }
+        });
+    }
+
+    /// Builds the index in one pass, which is much faster than key by key.
+    fn index_all(&mut self) {
+        let newest_first = self.changes.iter().enumerate().rev();
+        let places = Vec::from_iter(newest_first.map(|(at, change)| (change.key.clone(), at)));
+        self.newest = Some(Box::new(places.into()));
     }
 }
 
@@ -192,7 +271,7 @@ impl Writes {
         self.changes.iter().any(|change| change.after.is_some())
     }
 
-    /// The changes in order, and whether some key was written more than once.
+    /// The changes in order, and whether some key may have been written more than once.
     pub(super) fn into_changes(self) -> (Vec<Change>, bool) {
         (self.changes, self.has_repeats)
     }
@@ -200,6 +279,10 @@ impl Writes {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use proptest::{collection::vec, prelude::*};
+
     use super::*;
 
     fn put(overlay: &mut Overlay<'_>, key: &'static str, value: &'static str) {
@@ -232,6 +315,47 @@ mod tests {
         assert!(!overlay.delete(b"a") && !overlay.delete(b"b"));
         assert_eq!(overlay.get(b"c").unwrap().create_revision, 2);
         assert_eq!(keyspace.get(b"c").unwrap().value, "1");
+    }
+
+    proptest! {
+        /// Covers short and indexed lists of changes, and the transition.
+        #[test]
+        fn an_overlay_behaves_like_a_map(
+            first in vec(0..40_u8, 0..40),
+            steps in vec((0..5_u8, 0..40_u8, 0..40_u8), 0..30),
+        ) {
+            let key = |n: u8| Bytes::from([&b"k"[..], &[0; 7][usize::from(n % 2)..], &[n]].concat());
+            let (mut keyspace, mut model) = (Keyspace::new(), BTreeMap::new());
+            let mut overlay = keyspace.overlay();
+            for n in first {
+                overlay.put(key(n), Bytes::new(), None);
+                model.insert(key(n), Bytes::new());
+            }
+            let writes = overlay.into_writes();
+            keyspace.keep(writes);
+            let mut overlay = keyspace.overlay();
+            for (step, (action, n, end)) in (0..).zip(steps) {
+                let range = KeyRange::new(key(n), key(end));
+                match action {
+                    0 => assert_eq!(overlay.delete(&key(n)), model.remove(&key(n)).is_some()),
+                    1 => {
+                        overlay.delete_found(overlay.range(&range).cloned().collect());
+                        model.retain(|key, _| !range.contains(key));
+                    }
+                    _ => {
+                        overlay.put(key(n), vec![step].into(), None);
+                        model.insert(key(n), vec![step].into());
+                    }
+                }
+                assert_eq!(overlay.get(&key(end)).map(|it| &it.value), model.get(&key(end)));
+                for range in [range, KeyRange::prefix(b"")] {
+                    let seen = overlay.range(&range).map(|it| (&it.key, &it.value));
+                    assert!(seen.eq(model.iter().filter(|(key, _)| range.contains(key))));
+                }
+                let keys = BTreeSet::from_iter(overlay.changes.iter().map(|it| &it.key));
+                assert!(overlay.has_repeats || keys.len() == overlay.changes.len());
+            }
+        }
     }
 
     #[test]

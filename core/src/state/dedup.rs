@@ -10,8 +10,7 @@ use crate::{
     auth::Caller,
     ids::{SessionId, Term},
     machine::{Cause, Machine, Outcome, WaiterId},
-    planted,
-    requests::{Answered, KeptReply, NotRun, RequestStatus, Slot},
+    requests::{Answered, KeptReply, RequestStatus, Slot},
 };
 
 impl<M: Machine> State<M> {
@@ -38,19 +37,15 @@ impl<M: Machine> State<M> {
         if let (Some(_), Err(why)) = (&new_owner, permitted) {
             return denied(why);
         }
-        let request_id = match M::request(&command) {
-            Some((id, request)) if self.sessions.get(id).is_some() => {
-                match self.admit(term, id, request) {
-                    ControlFlow::Continue(number) => (number != 0).then_some((id, number)),
-                    ControlFlow::Break(known) => {
-                        if let Outcome::Waiting(place) = &known {
-                            self.retried(&command, place, applied);
-                        }
-                        return known;
-                    }
+        let admitted = M::request(&command).map(|(id, request)| self.admit(term, id, request));
+        let request_id = match admitted.unwrap_or(ControlFlow::Continue(None)) {
+            ControlFlow::Continue(request_id) => request_id,
+            ControlFlow::Break(known) => {
+                if let Outcome::Waiting(place) = &known {
+                    self.retried(&command, place, applied);
                 }
+                return known;
             }
-            _ => None,
         };
         // Only now, so that a retry of a request that already ran gets its original response.
         if let Err(why) = permitted {
@@ -94,42 +89,25 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// Processes a request's acknowledgements. Returns its ID if it should run, else its outcome.
+    /// Processes a request's acknowledgements. Breaks with its outcome if it must not run, and
+    /// otherwise continues with its live session and ID, if it has both.
     fn admit(
         &mut self,
         term: Term,
         id: SessionId,
         request: &Request,
-    ) -> ControlFlow<Outcome<Answer<M>>, u64> {
-        let reject = |state: &Self, why| {
-            let response = state.response(term, AnswerBody::NotRun(why));
-            ControlFlow::Break(Outcome::Done(response))
-        };
-        let session = self.sessions.get(id);
-        if session.is_some_and(|session| session.requests.fences(request.attachment)) {
-            return reject(self, NotRun::Superseded);
-        }
-        let version = self.system.apply_version();
-        self.sessions
-            .change(id, |requests| requests.acknowledge(request, version));
-        let number = request.number;
-        let Some(session) = self.sessions.get(id).filter(|_| number != 0) else {
-            return ControlFlow::Continue(number);
-        };
-        if planted!(RetryRunsTwice) {
-            return ControlFlow::Continue(number);
-        }
-        match session.requests.status(number) {
-            RequestStatus::New if session.requests.has_room_for(number) => {
-                ControlFlow::Continue(number)
+    ) -> ControlFlow<Outcome<Answer<M>>, Option<(SessionId, u64)>> {
+        let (version, number) = (self.system.apply_version(), request.number);
+        let admitted = self.sessions.change(id, |it| it.admit(request, version));
+        ControlFlow::Break(match admitted {
+            None => return ControlFlow::Continue(None),
+            Some(Ok(Slot::Expected)) => {
+                return ControlFlow::Continue((number != 0).then_some((id, number)));
             }
-            RequestStatus::New => reject(self, NotRun::TooMany),
-            RequestStatus::Over => reject(self, NotRun::Over),
-            RequestStatus::Waiting(place) => ControlFlow::Break(Outcome::Waiting(place.clone())),
-            RequestStatus::Answered(completed) => {
-                ControlFlow::Break(Outcome::Done(replay_response(term, completed)))
-            }
-        }
+            Some(Ok(Slot::Waiting(place))) => Outcome::Waiting(place),
+            Some(Ok(Slot::Answered(completed))) => Outcome::Done(replay_response(term, &completed)),
+            Some(Err(why)) => Outcome::Done(self.response(term, AnswerBody::NotRun(why))),
+        })
     }
 }
 

@@ -18,7 +18,7 @@ use conclave_proto::internal::Request;
 use crate::{
     apply_version::FREED_SLOTS_UNCOUNTED_SINCE,
     ids::{Revision, WaiterId},
-    limits,
+    limits, planted,
 };
 
 /// A session's deduplication table.
@@ -168,6 +168,25 @@ impl Requests {
         })
     }
 
+    /// Processes the acknowledgements of an arriving request, and returns its slot:
+    /// [`Slot::Expected`] if it is to run now.
+    pub(crate) fn admit(&mut self, request: &Request, apply_version: u32) -> Result<Slot, NotRun> {
+        if self.fences(request.attachment) {
+            return Err(NotRun::Superseded);
+        }
+        self.acknowledge(request, apply_version);
+        if request.number == 0 || planted!(RetryRunsTwice) {
+            return Ok(Slot::Expected);
+        }
+        match self.status(request.number) {
+            RequestStatus::New if self.has_room_for(request.number) => Ok(Slot::Expected),
+            RequestStatus::New => Err(NotRun::TooMany),
+            RequestStatus::Over => Err(NotRun::Over),
+            RequestStatus::Waiting(place) => Ok(Slot::Waiting(place.clone())),
+            RequestStatus::Answered(completed) => Ok(Slot::Answered(completed.clone())),
+        }
+    }
+
     /// Records that the client has finished all requests up to an ID, except the sorted
     /// `unfinished` ones and waiting requests. Acknowledgements stay true, so they may arrive in
     /// any order.
@@ -192,6 +211,10 @@ impl Requests {
             && (apply_version < FREED_SLOTS_UNCOUNTED_SINCE || is_over(left()))
         {
             return;
+        }
+        while let Some(first) = self.slots.front().filter(|first| !stays(first)) {
+            self.bytes -= first.1.bytes();
+            self.slots.pop_front();
         }
         if self.slots.front().is_some_and(|(first, _)| *first <= upto) {
             let mut freed = 0;
@@ -220,6 +243,7 @@ impl Requests {
                 self.bytes -= self.slots[at].1.bytes();
                 self.slots[at].1 = slot;
             }
+            Err(at) if at == self.slots.len() => self.slots.push_back((number, slot)),
             Err(at) => self.slots.insert(at, (number, slot)),
         }
     }

@@ -240,15 +240,19 @@ impl Sessions {
         Some(removed)
     }
 
-    /// Modifies a session's requests. `change` must not touch waiting requests, which
+    /// Modifies a live session's requests. `change` must not touch waiting requests, which
     /// [`Self::wait`] and [`Self::resolve`] index.
-    pub(crate) fn change(&mut self, id: SessionId, change: impl FnOnce(&mut Requests)) {
+    pub(crate) fn change<R>(
+        &mut self,
+        id: SessionId,
+        change: impl FnOnce(&mut Requests) -> R,
+    ) -> Option<R> {
         self.rescue(id);
-        if let Some(session) = self.live.get_mut(&id) {
-            self.bytes -= session.requests.bytes();
-            change(&mut session.requests);
-            self.bytes += session.requests.bytes();
-        }
+        let requests = &mut self.live.get_mut(&id)?.requests;
+        self.bytes -= requests.bytes();
+        let result = change(requests);
+        self.bytes += requests.bytes();
+        Some(result)
     }
 
     /// Assigns an owner to an unowned session.
@@ -262,9 +266,20 @@ impl Sessions {
     }
 
     /// Records that a request with an ID is now waiting.
-    pub(crate) fn wait(&mut self, id: SessionId, number: u64, place: WaiterId) {
+    pub(crate) fn wait(&mut self, (id, number): (SessionId, u64), place: WaiterId) {
         self.waiting.insert(place.clone(), (id, number));
         self.change(id, |requests| requests.set(number, Slot::Waiting(place)));
+    }
+
+    /// Has the effect of [`Self::wait`] followed by [`Self::resolve`].
+    pub(crate) fn skip_wait(
+        &mut self,
+        (id, number): (SessionId, u64),
+        place: &WaiterId,
+        completed: Answered,
+    ) {
+        self.waiting.remove(place);
+        self.change(id, |it| it.set(number, Slot::Answered(completed)));
     }
 
     /// The session and request ID of a waiter.
@@ -272,11 +287,11 @@ impl Sessions {
         self.waiting.get(place).copied()
     }
 
-    /// Stores the response for a waiter's request.
-    pub(crate) fn resolve(&mut self, place: &WaiterId, completed: Answered) {
+    /// Stores the response for a waiter's request, if that has an ID.
+    pub(crate) fn resolve(&mut self, place: &WaiterId, completed: impl FnOnce() -> Answered) {
         if let Some((id, number)) = self.waiting.remove(place) {
             self.change(id, |requests| {
-                requests.set(number, Slot::Answered(completed));
+                requests.set(number, Slot::Answered(completed()));
             });
         }
     }

@@ -5,11 +5,11 @@
 //!
 //! The index is derived from keys and records. Every change, whatever its source, passes through
 //! [`Contenders::update`], and [`Contenders::rebuild`] builds the same index from the state alone.
-//!
-//! All names share one ordered map, so there is no per-name overhead. An operation costs O(log n)
-//! in the total number of contenders.
+//! An operation costs O(log n) in the total number of contenders.
 
+mod fronts;
 mod holders;
+mod lines;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +24,9 @@ use conclave_core::{
     planted,
     records::Records,
 };
+use smallvec::SmallVec;
 
+use self::{fronts::Fronts, lines::Lines};
 use super::{
     counts::decrement,
     sets::{self, Sets, Standing},
@@ -37,16 +39,13 @@ use crate::{invariant, name};
 #[derive(Debug, Default, PartialEq)]
 pub struct Contenders {
     /// Every contender, and every lock-delay.
-    tickets: BTreeMap<Ticket, ContenderKind>,
+    lines: Lines,
     /// The requests that are shared or for several locks.
     pub(super) sets: Sets,
     /// The admitted shared contenders, with their permits.
     sharing: BTreeMap<Ticket, u32>,
     /// The sum of those permits per lock.
     permits: BTreeMap<Bytes, u64>,
-    /// The number of contenders and lock-delays per name. Any key with a `/` has a ticket, but only
-    /// these names are listed.
-    lock_keys: BTreeMap<Bytes, usize>,
     /// The number of candidates per election, counted by their companion keys.
     elections: BTreeMap<Bytes, usize>,
     /// The number of plain contenders per lock that had to wait and so have a companion key.
@@ -59,13 +58,15 @@ pub struct Contenders {
     timers: BTreeSet<(LogTime, Ticket)>,
 }
 
+type Granted = SmallVec<[Ticket; 1]>;
+
 /// How a command changed the queues.
 #[derive(Debug, Default)]
 pub(crate) struct QueueChanges {
     /// Pre-existing contenders in order of removal, including those that left a lock-delay.
-    pub(crate) gone: Vec<RemovedContender>,
+    pub(crate) gone: SmallVec<[RemovedContender; 1]>,
     /// New holders, sorted by name. A set is represented by its first ticket.
-    pub(crate) granted: Vec<Ticket>,
+    pub(crate) granted: Granted,
     /// The keys of removed candidates.
     pub(crate) campaigns_over: BTreeSet<Bytes>,
 }
@@ -77,6 +78,8 @@ pub(crate) struct RemovedContender {
     pub(crate) held: bool,
     /// The session that its key was bound to.
     pub(crate) session: Option<SessionId>,
+    /// Whether its key was named after that session.
+    pub(crate) is_of_session: bool,
     /// Whether the native lock API created it.
     pub(crate) is_native: bool,
 }
@@ -93,14 +96,14 @@ impl Contenders {
             contenders.insert_companion(record);
             contenders.insert_plain_wait(&record.key);
             if let Some(lock) = name::lock_of(&record.key) {
-                contenders.count(record, &lock);
-                tickets.push((Ticket::of(record, &lock), ContenderKind::of(record)));
+                let kind = ContenderKind::of(record);
+                contenders.count(record, kind);
+                tickets.push((Ticket::of(record, &lock), kind));
             }
         }
-        // The tickets are nearly sorted, so `collect` sorts fast and builds the tree in one pass.
-        contenders.tickets = tickets.into_iter().collect();
+        contenders.lines = tickets.into();
         contenders.rebuild_holders();
-        let ends = contenders.tickets.iter();
+        let ends = contenders.lines.all();
         let ends = ends.filter_map(|(ticket, kind)| Some((kind.end()?, ticket)));
         let deadlines = contenders
             .deadlines
@@ -120,11 +123,10 @@ impl Contenders {
     /// that was first only in the middle of the command never held the lock.
     pub(crate) fn update(&mut self, changes: &Changes) -> QueueChanges {
         let mut shift = QueueChanges::default();
-        // The changed locks, each with the contender that was at its front.
-        let downgraded = self.update_sets(&changes.records).into_iter();
-        let mut fronts: BTreeMap<_, _> = downgraded
-            .map(|lock| (lock.clone(), self.front(&lock).cloned()))
-            .collect();
+        let mut fronts = Fronts::default();
+        for lock in self.update_sets(&changes.records) {
+            fronts.note(&lock, self);
+        }
         // Contenders that replaced a lock-delay in this command, and so count as new.
         let mut over_delays = BTreeSet::new();
         for change in &changes.keys {
@@ -136,9 +138,7 @@ impl Contenders {
             let Some(lock) = name::lock_of(candidate.as_ref().unwrap_or(&change.key)) else {
                 continue;
             };
-            let front = fronts
-                .entry(lock.clone())
-                .or_insert_with(|| self.front(&lock).cloned());
+            let front = fronts.note(&lock, self);
             if let Some(candidate) = candidate {
                 self.update_companion(change);
                 if change.after.is_none() {
@@ -150,7 +150,7 @@ impl Contenders {
             let removed = before.and_then(|record| self.remove(record, &lock));
             let inserted = after.and_then(|record| self.insert(record, &lock));
             if let Some(record) = before.filter(|record| self.set_of(record).is_some()) {
-                if let Some(ticket) = removed.filter(|it| inserted.as_ref() != Some(it)) {
+                if let Some((ticket, _)) = removed.filter(|it| inserted.as_ref() != Some(&it.0)) {
                     self.break_set(ticket, &mut shift);
                 }
                 if after.is_none() {
@@ -163,23 +163,22 @@ impl Contenders {
             if removed.is_none() {
                 over_delays.extend(inserted.clone().filter(was_before));
             }
-            if let Some(ticket) = removed
+            if let Some((ticket, kind)) = removed
                 && inserted.as_ref() != Some(&ticket)
                 && was_before(&ticket)
                 && !over_delays.contains(&ticket)
             {
                 let session = before.and_then(|record| record.lease);
                 shift.gone.push(RemovedContender {
-                    held: front.as_ref() == Some(&ticket),
+                    held: front == Some(&ticket),
+                    is_of_session: kind.is_lock_key(),
                     ticket,
                     session,
                     is_native: before.is_some_and(|it| value::ends_with_mark(&it.value)),
                 });
             }
         }
-        for (lock, before) in fronts {
-            self.grant(&lock, before.as_ref(), &mut shift.granted);
-        }
+        fronts.in_order(|lock, before| self.grant(lock, before, &mut shift.granted));
         shift
     }
 
@@ -192,22 +191,22 @@ impl Contenders {
     }
 
     /// Finds the new holders of a lock. `before` was at its front before the command.
-    fn grant(&mut self, lock: &Bytes, before: Option<&Ticket>, granted: &mut Vec<Ticket>) {
-        let Some((first, kind)) = self.entries(lock).next() else {
+    fn grant(&mut self, lock: &Bytes, before: Option<&Ticket>, granted: &mut Granted) {
+        let Some((first, kind)) = self.lines.first(lock) else {
             return;
         };
-        let (first, kind) = (first.clone(), *kind);
+        let first = first.clone();
         let waiter = &first.waiter;
         if self.sets.of(&waiter.key, waiter.revision).is_some() {
             return self.advance(lock, granted);
         }
-        let ContenderKind::Contends(wait) = kind else {
+        if kind.is_delay() {
             return;
-        };
+        }
         let is_in_order = before.is_none_or(|before| *before <= first);
         invariant::check(is_in_order, "tokens increase", first.waiter.revision);
         self.check_alone(&first);
-        self.stop_wait(&first, wait);
+        self.stop_wait(&first, kind.end());
         let second = planted!(GrantSecond, self.queue(lock).nth(1).cloned(), None);
         let holder = second.unwrap_or(first);
         if before != Some(&holder) {
@@ -221,37 +220,28 @@ impl Contenders {
     /// The first contender; `None` during a lock-delay. Unless it is part of a set, it is the only
     /// holder or the leader.
     pub(crate) fn front(&self, lock: &Bytes) -> Option<&Ticket> {
-        let (first, kind) = self.entries(lock).next()?;
+        let (first, kind) = self.lines.first(lock)?;
         (!kind.is_delay()).then_some(first)
     }
 
     /// The head of the queue: a contender, or the lock-delay of a former holder.
     pub(crate) fn first(&self, lock: &Bytes) -> Option<&Ticket> {
-        self.queue(lock).next()
+        self.lines.first(lock).map(|(first, _)| first)
     }
 
     /// Whether this is the lock-delay of a former holder.
     pub(crate) fn is_delay(&self, ticket: &Ticket) -> bool {
-        self.tickets.get(ticket).is_some_and(|kind| kind.is_delay())
+        self.lines.kind(ticket).is_some_and(ContenderKind::is_delay)
     }
 
     /// All contenders for this name, in queue order.
     pub(crate) fn queue(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
-        self.entries(lock).map(|(ticket, _)| ticket)
-    }
-
-    /// Scans to the end of the name instead of seeking it, which saves a tree descent.
-    fn entries(&self, lock: &Bytes) -> impl Iterator<Item = (&Ticket, &ContenderKind)> {
-        let behind = self.tickets.range(Ticket::before(lock)..);
-        behind.take_while(move |(ticket, _)| ticket.name() == lock)
+        self.lines.of(lock)
     }
 
     /// The head of the queue of every later lock or election, sorted by name.
     pub(crate) fn firsts_after(&self, lock: Bytes) -> impl Iterator<Item = &Ticket> {
-        let behind = self
-            .lock_keys
-            .range((Bound::Excluded(lock), Bound::Unbounded));
-        behind.filter_map(|(lock, _)| self.first(lock))
+        self.lines.firsts_after(lock)
     }
 
     /// The elections after this name that have native candidates, sorted by name.
@@ -260,9 +250,12 @@ impl Contenders {
         self.elections.range(behind).map(|(name, _)| name)
     }
 
-    /// Whether a contender for this name may have a companion key. Saves lookups for most names.
-    pub(crate) fn has_companions(&self, lock: &[u8]) -> bool {
-        self.elections.contains_key(lock) || self.plain_waits.contains_key(lock)
+    /// Whether a contender's key may have a companion. Saves lookups for most names.
+    pub(crate) fn may_have_companions(&self, key: &Bytes) -> bool {
+        let has_some =
+            |lock| self.elections.contains_key(&lock) || self.plain_waits.contains_key(&lock);
+        self.elections.len() + self.plain_waits.len() > 0
+            && name::lock_of(key).is_some_and(has_some)
     }
 
     /// How many locks and elections a session holds or waits for, counting each owner separately.
@@ -288,7 +281,7 @@ impl Contenders {
                 self.deadlines.remove(&ticket);
                 self.timers.remove(&(end, ticket.clone()));
             }
-            decrement(&mut self.elections, ticket.name());
+            decrement(&mut self.elections, ticket.lock());
         }
         if let Some(record) = &change.after {
             self.insert_companion(record);
@@ -311,7 +304,7 @@ impl Contenders {
             (None, Some(_)) => self.insert_plain_wait(&change.key),
             (Some(_), None) => {
                 if let Some(lock) = name::plain_wait_of(&change.key) {
-                    decrement(&mut self.plain_waits, &lock);
+                    decrement(&mut self.plain_waits, lock);
                 }
             }
             _ => {}
@@ -331,32 +324,26 @@ impl Contenders {
         if let Some(end) = kind.end() {
             self.timers.insert((end, ticket.clone()));
         }
-        self.count(record, lock);
-        self.tickets.insert(ticket.clone(), kind);
-        matches!(kind, ContenderKind::Contends(_)).then_some(ticket)
+        self.count(record, kind);
+        self.lines.insert(ticket.clone(), kind);
+        (!kind.is_delay()).then_some(ticket)
     }
 
-    /// Returns the ticket, unless it was a lock-delay.
-    fn remove(&mut self, record: &Record, lock: &Bytes) -> Option<Ticket> {
+    /// Returns the ticket and its kind, unless it was a lock-delay.
+    fn remove(&mut self, record: &Record, lock: &Bytes) -> Option<(Ticket, ContenderKind)> {
         let ticket = Ticket::of(record, lock);
-        let kind = self.tickets.remove(&ticket)?;
-        if let Some(session) = contends_as(record) {
-            decrement(&mut self.of_sessions, &session);
-        }
-        if is_lock_key(record) {
-            decrement(&mut self.lock_keys, lock);
+        let kind = self.lines.remove(&ticket)?;
+        if let Some(session) = kind.session(record) {
+            decrement(&mut self.of_sessions, session);
         }
         if let Some(end) = kind.end() {
             self.timers.remove(&(end, ticket.clone()));
         }
-        matches!(kind, ContenderKind::Contends(_)).then_some(ticket)
+        (!kind.is_delay()).then_some((ticket, kind))
     }
 
-    fn count(&mut self, record: &Record, lock: &Bytes) {
-        if is_lock_key(record) {
-            *self.lock_keys.entry(lock.clone()).or_default() += 1;
-        }
-        if let Some(session) = contends_as(record) {
+    fn count(&mut self, record: &Record, kind: ContenderKind) {
+        if let Some(session) = kind.session(record) {
             *self.of_sessions.entry(session).or_default() += 1;
         }
     }
@@ -380,7 +367,7 @@ fn is_same_contender(change: &Change) -> bool {
 
 /// Whether this is a contender (native or etcd) or lock-delay, not just a key that contains a `/`.
 pub(crate) fn is_lock_key(record: &Record) -> bool {
-    contends_as(record).is_some() || ContenderKind::of(record).is_delay()
+    ContenderKind::of(record).is_lock_key()
 }
 
 /// The session that the key is both bound to and named after. Any other key may be a plain key.

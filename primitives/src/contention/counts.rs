@@ -1,14 +1,11 @@
 //! Maps of counts that omit zeros, so that an updated index equals a rebuilt one.
 
-use std::{borrow::Borrow, collections::BTreeMap};
+use std::collections::{BTreeMap, btree_map::Entry};
 
-pub(super) fn decrement<K: Borrow<Q> + Ord, Q: Ord + ?Sized>(
-    counts: &mut BTreeMap<K, usize>,
-    of: &Q,
-) {
-    let count = counts.get_mut(of).expect("counted on insertion");
-    *count -= 1;
-    if *count == 0 {
-        counts.remove(of);
+pub(super) fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, of: K) {
+    match counts.entry(of) {
+        Entry::Occupied(count) if *count.get() == 1 => drop(count.remove()),
+        Entry::Occupied(mut count) => *count.get_mut() -= 1,
+        Entry::Vacant(_) => unreachable!("counted on insertion"),
     }
 }

@@ -45,7 +45,7 @@ impl Contenders {
     ) {
         for gone in shift.gone.iter().filter(|gone| gone.held) {
             let key = &gone.ticket.waiter.key;
-            if name::session_of(key).is_some() {
+            if gone.is_of_session || name::session_of(key).is_some() {
                 let is_term = shift.campaigns_over.contains(key);
                 let session = gone.session.and_then(|id| recorder.sessions.get(id));
                 let has_native_session = session.is_some_and(Session::is_native);

@@ -38,7 +38,6 @@ use conclave_core::{
     system::ForcedRelease,
 };
 use conclave_proto::internal::{Campaign, LockAcquire, LockForceRelease, LockRelease};
-use prost::Message as _;
 
 use super::{
     Executed, Rejection, Reply,
@@ -82,7 +81,7 @@ pub(crate) fn acquire(
         plain,
         ..
     } = command;
-    let lock = Bytes::from(name);
+    let lock = key.slice(..name.len());
     remove_if_restored(contenders, context, &key);
     if plain {
         return acquire_plain(contenders, context, &lock, key, (id, hold));
@@ -98,8 +97,7 @@ pub(crate) fn acquire(
         return Err(Rejection::TooManyLocks);
     }
     let value = value::new(context.now(), hold, wait_ms, delay_ms, reentrant);
-    let value = value.encode_to_vec().into();
-    context.overlay.put(key.clone(), value, Some(id));
+    context.overlay.put_message(&key, &value, Some(id));
     Ok(waiting_on(live(context.overlay.get(&key))))
 }
 
@@ -212,7 +210,7 @@ pub(crate) fn release(
         remove_set(contenders, context, set);
         return Ok(done(Reply::ReleasedAfterLoss, Note::Released));
     }
-    let lock = Bytes::from(name);
+    let lock = key.slice(..name.len());
     let grant = context.overlay.get(&key).filter(|record| {
         record.create_revision == token
             && standing(contenders, &lock, record) != Standing::Waits

@@ -19,7 +19,6 @@ use conclave_core::{
     system::ForcedRelease,
 };
 use conclave_proto::internal::{Campaign, LockCancel, LockContender};
-use prost::Message as _;
 
 use super::{
     Event, Executed, QueryResult, Rejection, Reply, Settled,
@@ -456,7 +455,7 @@ pub(crate) fn leave(
     record: &Record,
     hold: u64,
 ) {
-    let shared = value::native_or_lost(record).and_then(|value| value::without(value, hold));
+    let shared = value::reentered(record).and_then(|value| value::without(value, hold));
     let shared = shared.filter(|_| !planted!(OneReleaseFreesAll));
     match shared {
         Some(value) => {
@@ -468,8 +467,7 @@ pub(crate) fn leave(
 }
 
 pub(crate) fn rewrite(context: &mut Context<'_>, record: &Record, value: &LockContender) {
-    let (key, value) = (record.key.clone(), value.encode_to_vec());
-    context.overlay.put(key, value.into(), record.lease);
+    (context.overlay).put_message(&record.key, value, record.lease);
 }
 
 /// Removes a leased contender that was restored from a snapshot, so that its next request queues
@@ -519,7 +517,7 @@ pub(crate) fn remove_set(contenders: &Contenders, context: &mut Context<'_>, set
 
 /// The companion keys that a contender's key may have.
 fn companions(contenders: &Contenders, key: &Bytes) -> impl Iterator<Item = Bytes> + use<> {
-    let may = lock_of(key).is_some_and(|lock| contenders.has_companions(&lock));
+    let may = contenders.may_have_companions(key);
     may.then(|| name::companion_keys(key)).into_iter().flatten()
 }
 
@@ -530,8 +528,7 @@ pub(crate) fn put_companion(
     campaign: &Campaign,
     lease: Option<SessionId>,
 ) {
-    let value = campaign.encode_to_vec();
-    context.overlay.put(companion, value.into(), lease);
+    context.overlay.put_message(&companion, campaign, lease);
 }
 
 /// Handles a retried call to etcd's services whose contender already exists.

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::name::contender_key;
 
-const SETS: &[u8] = b"lock-set/";
+pub(super) const SETS: &[u8] = b"lock-set/";
 
 /// Whether a contender holds its lock. All keys of a set have the same standing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +169,7 @@ impl Sets {
             return;
         };
         for lock in set.shared_locks() {
-            decrement(&mut self.shared, &lock);
+            decrement(&mut self.shared, lock);
         }
         self.by_request.remove(&(set.session, set.request, token));
         self.ended.remove(&token);

@@ -30,11 +30,6 @@ impl Ticket {
         }
     }
 
-    /// Sorts before every ticket of a name.
-    pub(super) fn before(lock: &Bytes) -> Self {
-        Self::new(lock.clone(), lock, Revision::MIN)
-    }
-
     /// Sorts after every ticket of a name, since no key has this revision.
     pub(super) fn behind(lock: &Bytes) -> Self {
         Self::new(lock.clone(), lock, Revision::MAX)

@@ -22,26 +22,40 @@ use crate::name;
 
 /// Marks the value of every native lock contender.
 const MARK: u32 = 0xC0_9C_1A_7E;
+/// The tags of `LockContender::inner`.
+const INNER: u8 = 0x38;
+const INNER_PACKED: u8 = 0x3a;
 
-/// What a contender's key represents.
+/// What a key in a queue represents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ContenderKind {
-    /// A contender, with its wait deadline.
-    Contends(Option<LogTime>),
+    /// Any key that is not bound to the session it is named after. It may be a plain key.
+    Other,
+    /// A native or etcd contender, with its wait deadline; 0 means none.
+    OfSession(LogTime),
     /// The lock-delay of a lost holder, until this time.
     Delays(LogTime),
 }
 
 impl ContenderKind {
     pub(crate) fn of(record: &Record) -> Self {
-        match delay(record) {
-            Some(value) => Self::Delays(value.delay_until_ms),
-            None => Self::Contends(
-                native(record)
-                    .map(|value| value.wait_until_ms)
-                    .filter(|end| *end != 0),
-            ),
+        match record.lease {
+            None => delay(record).map_or(Self::Other, |it| Self::Delays(it.delay_until_ms)),
+            Some(session) if name::is_of(&record.key, session) => {
+                Self::OfSession(decode(record).map_or(0, |value| value.wait_until_ms))
+            }
+            Some(_) => Self::Other,
         }
+    }
+
+    /// Whether it is meant as a lock's, unlike a key that only contains a `/`.
+    pub(crate) fn is_lock_key(self) -> bool {
+        self != Self::Other
+    }
+
+    /// The session that contends with this record, which is of this kind.
+    pub(crate) fn session(self, record: &Record) -> Option<SessionId> {
+        record.lease.filter(|_| matches!(self, Self::OfSession(_)))
     }
 
     pub(crate) fn is_delay(self) -> bool {
@@ -51,8 +65,8 @@ impl ContenderKind {
     /// When its timer fires, if it has one.
     pub(crate) fn end(self) -> Option<LogTime> {
         match self {
-            Self::Contends(end) => end,
-            Self::Delays(end) => Some(end),
+            Self::Other | Self::OfSession(0) => None,
+            Self::OfSession(end) | Self::Delays(end) => Some(end),
         }
     }
 }
@@ -98,6 +112,14 @@ pub fn is_lock_delay(value: &Bytes) -> bool {
 /// The value of a native contender or of its lock-delay.
 pub(crate) fn native_or_lost(record: &Record) -> Option<LockContender> {
     native(record).or_else(|| delay(record))
+}
+
+/// The same, if several acquires share it.
+pub(crate) fn reentered(record: &Record) -> Option<LockContender> {
+    // Few are, and most others have no byte that could start the tag of that field.
+    let may_be_tag = |byte: &&u8| matches!(**byte & 0x7f, INNER | INNER_PACKED);
+    record.value.iter().find(may_be_tag)?;
+    native_or_lost(record).filter(|value| !value.inner.is_empty())
 }
 
 /// The session that a key is bound to. For a lock-delay, the session of the lost holder.
@@ -164,7 +186,7 @@ fn lock_value(bytes: &Bytes) -> Option<LockContender> {
     if !is_possible_first_byte(*bytes.first()?) {
         return None;
     }
-    let value = LockContender::decode(bytes.clone()).ok()?;
+    let value = LockContender::decode(&bytes[..]).ok()?;
     let is_ours = value.mark == MARK && value.encoded_len() == bytes.len();
     is_ours.then_some(value)
 }
@@ -172,16 +194,15 @@ fn lock_value(bytes: &Bytes) -> Option<LockContender> {
 /// A cheap filter for most foreign values: whether a [`LockContender`] without unknown fields can
 /// start with this byte, the first of a field tag.
 fn is_possible_first_byte(byte: u8) -> bool {
-    const VARINTS: [u8; 7] = [0x08, 0x10, 0x18, 0x20, 0x28, 0x30, 0x38];
-    const PACKED: u8 = 0x3a;
+    const VARINTS: [u8; 7] = [0x08, 0x10, 0x18, 0x20, 0x28, 0x30, INNER];
     const FIXED: u8 = 0x45;
     let tag = byte & 0x7f;
-    VARINTS.contains(&tag) || matches!(tag, PACKED | FIXED)
+    VARINTS.contains(&tag) || matches!(tag, INNER_PACKED | FIXED)
 }
 
 /// The request in a companion key.
 pub(crate) fn campaign(record: &Record) -> Option<Campaign> {
-    let value = Campaign::decode(record.value.clone()).ok()?;
+    let value = Campaign::decode(&record.value[..]).ok()?;
     (value.encoded_len() == record.value.len()).then_some(value)
 }
 
@@ -235,5 +256,21 @@ mod tests {
     fn an_end_time_beyond_the_maximum_saturates() {
         assert_eq!(end_of(5, 10), 16);
         assert_eq!(end_of(5, u64::MAX), u64::MAX);
+    }
+
+    #[test]
+    fn a_lock_is_reentered_in_any_encoding_of_its_acquires() {
+        let encodings: [&[u8]; 3] = [&[0x3a, 1, 1], &[0x38, 1, 0x38, 1], &[0xb8, 0, 1]];
+        for inner in encodings {
+            let record = Record {
+                key: "l/7".into(),
+                value: [inner, &[0x45], &MARK.to_le_bytes()].concat().into(),
+                create_revision: 2,
+                mod_revision: 2,
+                version: 1,
+                lease: Some(SessionId(7)),
+            };
+            assert_eq!(reentered(&record).unwrap().inner[0], 1);
+        }
     }
 }

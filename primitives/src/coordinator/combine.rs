@@ -14,13 +14,12 @@ macro_rules! combine {
             $($field: $Family,)*
         }
 
-        /// A command of a primitive.
+        /// A command of a primitive. Boxed, since it is large and passes through many functions.
         #[derive(Debug, PartialEq)]
         #[non_exhaustive]
         #[expect(missing_docs, reason = "one variant per primitive")]
-        #[expect(clippy::large_enum_variant, reason = "a command is decoded, run and dropped")]
         pub enum Command {
-            $($Name(<$Family as Primitive>::Command),)*
+            $($Name(Box<<$Family as Primitive>::Command>),)*
         }
 
         /// The result of a successful command.
@@ -109,7 +108,7 @@ macro_rules! combine {
 
         $(impl From<<$Family as Primitive>::Command> for Command {
             fn from(command: <$Family as Primitive>::Command) -> Self {
-                Self::$Name(command)
+                Self::$Name(Box::new(command))
             }
         })*
 
@@ -130,7 +129,7 @@ macro_rules! combine {
                 mut recorder: Option<&mut Recorder<'_>>,
             ) -> Settled<Reply, Rejection, Event> {
                 let mut all = Settled::default();
-                $({
+                $(if <$Family as Primitive>::is_affected(changes) {
                     // A primitive treats another primitive's writes like those of any client.
                     let cause = match &cause {
                         Cause::Machine(Note::$Name(note)) => Cause::Machine(note),
@@ -142,9 +141,9 @@ macro_rules! combine {
                     let resolved = resolved.into_iter().map(|(place, result)| {
                         (place, result.map(Reply::$Name).map_err(Rejection::$Name))
                     });
-                    all.resolved.extend(resolved);
+                    append(&mut all.resolved, resolved);
                     let events = events.into_iter();
-                    all.events.extend(events.map(|(session, event)| (session, Event::$Name(event))));
+                    append(&mut all.events, events.map(|(to, event)| (to, Event::$Name(event))));
                 })*
                 all
             }
@@ -156,7 +155,7 @@ macro_rules! combine {
             ) -> Result<Executed<Reply, Note>, Rejection> {
                 match command {
                     $(Command::$Name(command) => {
-                        let executed = self.$field.execute(context, command);
+                        let executed = self.$field.execute(context, *command);
                         let Executed { outcome, note } = executed.map_err(Rejection::$Name)?;
                         Ok(Executed {
                             outcome: outcome.map(Reply::$Name),
@@ -288,7 +287,9 @@ macro_rules! combine {
             }
 
             fn next_date(&self) -> Option<u64> {
-                [$(self.$field.next_date()),*].into_iter().flatten().min()
+                let due = None;
+                $(let due = earlier(due, self.$field.next_date());)*
+                due
             }
 
             fn can_wait(&self, view: View<'_>, command: &Guarded) -> bool {
@@ -302,7 +303,9 @@ macro_rules! combine {
             }
 
             fn next_due(&self) -> Option<LogTime> {
-                [$(self.$field.next_due()),*].into_iter().flatten().min()
+                let due = None;
+                $(let due = earlier(due, self.$field.next_due());)*
+                due
             }
 
             fn fire(&self, context: &mut Context<'_>) -> Note {

@@ -19,13 +19,15 @@ pub fn command(command: impl Into<Guarded>) -> Body {
 /// Decodes a command; `None` if it has parts that this version does not know.
 pub(super) fn decode(bytes: Bytes) -> Option<Guarded> {
     let length = bytes.len();
-    let mut whole = PrimitiveCommand::decode(bytes).ok()?;
+    // In place, since it is large.
+    let mut whole = PrimitiveCommand::default();
+    whole.merge(bytes).ok()?;
     // Decoding drops unknown fields. The length shows whether there were any.
     if whole.encoded_len() != length {
         return None;
     }
     let guard = whole.guard.take();
-    let command = Command::from_schema(whole)?;
+    let command = Command::from_schema(&mut whole)?;
     Some(Guarded { guard, command })
 }
 
@@ -48,19 +50,19 @@ macro_rules! schema {
         impl Command {
             fn into_schema(self) -> internal::PrimitiveCommand {
                 let (contention, other) = match self {
-                    Self::Contention(command) => (Some(command), None),
+                    Self::Contention(command) => (Some(*command), None),
                     $(Self::$Name(command) => {
-                        (None, Some(internal::primitive_command::Other::$Name(command)))
+                        (None, Some(internal::primitive_command::Other::$Name(*command)))
                     })*
                 };
                 internal::PrimitiveCommand { guard: None, contention, other }
             }
 
-            fn from_schema(whole: internal::PrimitiveCommand) -> Option<Self> {
-                match (whole.contention, whole.other) {
-                    (Some(command), None) => Some(Self::Contention(command)),
+            fn from_schema(whole: &mut internal::PrimitiveCommand) -> Option<Self> {
+                match (&whole.contention, &mut whole.other) {
+                    (Some(_), None) => whole.contention.take().map(Self::from),
                     $((None, Some(internal::primitive_command::Other::$Name(command))) => {
-                        Some(Self::$Name(command))
+                        Some(std::mem::take(command).into())
                     })*
                     _ => None,
                 }

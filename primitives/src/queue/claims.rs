@@ -11,7 +11,6 @@ use conclave_proto::internal::{
     Job, JobState, JobWaiter, QueueTake,
     job_state::{Claimed, State},
 };
-use prost::Message as _;
 
 use super::{
     Error, Rejection, Reply, Taken,
@@ -59,8 +58,7 @@ impl Commands<'_, '_> {
         if index.is_some_and(QueueIndex::is_at_waiter_limit) || !self.has_space_for_wait() {
             return Err(Rejection::TooManyWaits.into());
         }
-        let revision = self.context.records.revision();
-        let key = stored::wait_key(revision);
+        let key = stored::wait_key(self.context.records.revision());
         let now = self.context.now();
         let wait = JobWaiter {
             queue: take.queue,
@@ -71,9 +69,10 @@ impl Commands<'_, '_> {
             calls: parking::first_calls(self.context, request, take.tag),
             is_parked: false,
         };
-        let value = wait.encode_to_vec().into();
-        self.context.records.put(key.clone(), value, bound(session));
-        Ok(Outcome::Waiting(WaiterId { revision, key }))
+        let records = &mut self.context.records;
+        records.put_message(&key, &wait, bound(session));
+        let record = records.get(&key).expect("just written");
+        Ok(Outcome::Waiting(WaiterId::of(record)))
     }
 
     /// Ends the wait of a disconnected client.
@@ -153,7 +152,7 @@ impl Commands<'_, '_> {
             .min(index.free_claims())
             .min(self.room(session));
         let mut bytes = 0;
-        let mut taken = Vec::new();
+        let mut taken = Vec::with_capacity(max.min(index.counts().ready));
         let mut started = BTreeMap::new();
         for pick in ready.take(max) {
             let number = pick.number;
@@ -282,7 +281,7 @@ mod tests {
             ..Job::default()
         };
         let mut group = Group::default();
-        group.insert(1, &Entry::new("q".into(), job, Some(&in_state(state))));
+        group.insert(1, &Entry::new("q".into(), &job, Some(&in_state(state))));
         group
     }
 

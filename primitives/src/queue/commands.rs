@@ -1,16 +1,15 @@
 //! The context in which commands run, and the command that enqueues jobs.
 
-use bytes::Bytes;
 use conclave_core::{
     apply_version::{ORDERED_DELETES_SINCE, QUEUE_POLICIES_SINCE},
     ids::{LogTime, SessionId},
+    keyspace::with_encoding,
     machine::Context,
     planted,
 };
 use conclave_proto::internal::{
     Job, JobNumber as Newest, JobState, NewJob, QueuePut, job_state::State,
 };
-use prost::Message as _;
 
 use super::{
     Error,
@@ -59,7 +58,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         let mut commands = Self {
             index,
             context,
-            totals: TotalsDeltas::new(),
+            totals: TotalsDeltas::default(),
             turnover: ResultChanges::default(),
             batches: BatchChanges::default(),
             unstamped: Vec::new(),
@@ -86,7 +85,10 @@ impl<'a, 'b> Commands<'a, 'b> {
             .newest()
             .max(self.context.restored_after(0).unwrap_or(0));
         let mut newest = before;
-        let mut numbers = Numbers::default();
+        let mut numbers = Numbers {
+            all: Vec::with_capacity(jobs.len()),
+            known: Vec::new(),
+        };
         self.join_batches(&jobs, before);
         for mut job in jobs {
             check_job(&job)?;
@@ -108,32 +110,42 @@ impl<'a, 'b> Commands<'a, 'b> {
             }
             let mut job = self.job(job, growth);
             job.joined_late = joined_late;
-            let value = job.encode_to_vec();
+            numbers.all.push(newest);
+            if numbers.all.len() > 1 && planted!(PutOnlyTheFirstJob) {
+                continue;
+            }
+            self.add(newest, &job, superseded, growth)?;
+        }
+        self.check_half_of_quota(growth)?;
+        if newest > before {
+            (self.context.records).put_message(stored::NEWEST, &Newest { newest }, None);
+        }
+        Ok(numbers)
+    }
+
+    /// Stores a new job, in place of the one that it supersedes, if there is room.
+    fn add(
+        &mut self,
+        number: JobNumber,
+        job: &Job,
+        superseded: Option<JobNumber>,
+        growth: &mut Growth,
+    ) -> Result<(), Error> {
+        with_encoding(job, |value| {
             // This comes first, since a schedule's timer must fail before it writes.
             let added = i64::from(superseded.is_none());
-            self.make_room_for(&job, (added, value.len()), growth)?;
+            self.make_room_for(job, (added, value.len()), growth)?;
             if let Some(number) = superseded {
                 self.delete_one(number, growth);
                 let gain = Gain {
                     jobs: 1,
                     ..Gain::default()
                 };
-                growth.add(&job.queue, gain);
+                growth.add(&job.queue[..].into(), gain);
             }
-            numbers.all.push(newest);
-            if numbers.all.len() > 1 && planted!(PutOnlyTheFirstJob) {
-                continue;
-            }
-            let key = stored::job_key(newest);
-            self.context.records.put_slices(&key, &value, None);
-        }
-        self.check_half_of_quota(growth)?;
-        if newest > before {
-            let value = Newest { newest }.encode_to_vec();
-            let key = Bytes::from_static(stored::NEWEST);
-            self.context.records.put(key, value.into(), None);
-        }
-        Ok(numbers)
+            (self.context.records).put_joined(&stored::job_key(number), value, None);
+            Ok(())
+        })
     }
 
     fn job(&self, new: NewJob, growth: &Growth) -> Job {
@@ -229,7 +241,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             };
             growth.add(&entry.queue, gain);
             let (failures, deaths) = entry.failures_and_deaths();
-            let totals = self.totals.entry(&entry.queue).or_default();
+            let totals = self.totals.of(&&*entry.queue);
             totals.removed += 1;
             totals.failures += failures;
             totals.deaths += deaths;
@@ -331,8 +343,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         state: &JobState,
         session: Option<SessionId>,
     ) {
-        let (key, value) = (stored::state_key(number), state.encode_to_vec());
-        self.context.records.put_slices(&key, &value, session);
+        (self.context.records).put_message(&stored::state_key(number), state, session);
     }
 }
 

@@ -48,7 +48,7 @@ struct Extras {
 /// A ready job's position in the claim order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
-    priority: Reverse<i32>,
+    pub(super) priority: Reverse<i32>,
     since: Moment,
     pub(super) number: JobNumber,
 }
@@ -82,6 +82,15 @@ impl Moment {
 }
 
 impl Rank {
+    /// The rank of a job that no turn has moved.
+    pub(super) fn unmoved(priority: Reverse<i32>, number: JobNumber) -> Self {
+        Self {
+            priority,
+            since: Moment::of_job(number),
+            number,
+        }
+    }
+
     /// The same rank, but no earlier than this turn.
     pub(super) fn after(self, turn: Option<Turn>) -> Self {
         let since = turn.map_or(self.since, |turn| self.since.max(Moment::of(turn)));
@@ -90,27 +99,24 @@ impl Rank {
 
     /// Whether a turn has moved the job behind newer ones.
     pub(super) fn is_moved(self) -> bool {
-        self.since.token != 0
-    }
-
-    /// Sorts after all jobs of this priority.
-    pub(super) fn end_of_priority(self) -> Self {
-        Self {
-            since: Moment::of_job(JobNumber::MAX),
-            ..self
-        }
+        self.since != Moment::of_job(self.number)
     }
 }
 
-impl Entry {
-    pub(super) fn new(queue: Arc<str>, job: Job, state: Option<&JobState>) -> Self {
-        let status = Status::of_new(&job);
-        let has_key_or_result = !job.key.is_empty() || job.result_kept_ms != 0;
-        let extras = Extras {
-            group: job.group.into(),
-            key: job.key.into(),
-            batch: job.batch.into(),
-            after: job.after.into(),
+impl Extras {
+    fn of(job: &Job) -> Option<Box<Self>> {
+        let has_labels = job.group.len() + job.key.len() + job.batch.len() + job.after.len() > 0;
+        let has_limits = job.expires_ms != 0 || job.attempts_max != 0 || job.group_concurrency != 0;
+        let has_flags = job.halt_on_dead
+            || job.is_replaceable
+            || job.unordered
+            || job.even_if_failed
+            || job.joined_late;
+        let extras = || Self {
+            group: job.group[..].into(),
+            key: job.key[..].into(),
+            batch: job.batch[..].into(),
+            after: job.after[..].into(),
             expires: job.expires_ms,
             attempts_max: job.attempts_max,
             group_concurrency: job.group_concurrency,
@@ -119,16 +125,22 @@ impl Entry {
             is_unordered: job.unordered,
             even_if_failed: job.even_if_failed,
             joined_late: job.joined_late,
-            ..Extras::default()
+            ..Self::default()
         };
+        (has_labels || has_limits || has_flags).then(|| Box::new(extras()))
+    }
+}
+
+impl Entry {
+    pub(super) fn new(queue: Arc<str>, job: &Job, state: Option<&JobState>) -> Self {
         let mut entry = Self {
             queue,
             priority: job.priority,
-            status,
-            has_key_or_result,
+            status: Status::of_new(job),
+            has_key_or_result: !job.key.is_empty() || job.result_kept_ms != 0,
             is_scheduled: !job.schedule.is_empty(),
             state_bytes: 0,
-            extras: (extras != Extras::default()).then(|| Box::new(extras)),
+            extras: Extras::of(job),
         };
         if let Some(state) = state {
             entry.set_state(state);
@@ -244,12 +256,7 @@ impl Entry {
     /// The job's own rank, without its group's turn.
     pub(super) fn rank(&self, number: JobNumber) -> Rank {
         let turn = self.extras.as_ref().and_then(|it| it.turn.as_deref());
-        let rank = Rank {
-            priority: Reverse(self.priority),
-            since: Moment::of_job(number),
-            number,
-        };
-        rank.after(turn.copied())
+        Rank::unmoved(Reverse(self.priority), number).after(turn.copied())
     }
 
     pub(super) fn group_turn(&self) -> Option<Turn> {

@@ -154,7 +154,7 @@ impl Group {
             .waiting_after(started.in_order)
             .and_then(|(number, ready)| {
                 let concurrency = ready?;
-                Some((entries.get(&number)?.1.rank(number), concurrency))
+                Some((entries.get(number)?.rank(number), concurrency))
             });
         if self.line.is_empty() {
             return ordered;

@@ -5,17 +5,16 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    mem,
     ops::Bound,
     sync::Arc,
 };
 
 use conclave_core::{
-    dense::DenseMap,
     ids::{LogTime, Revision},
     keyspace::{Change, KeyRange, Record},
     limits,
     machine::WaiterId,
+    numbered::NumberMap,
     records::Records,
     space::Footprint,
 };
@@ -27,18 +26,20 @@ use super::{
     entry::Entry,
     group::Group,
     queue_index::QueueIndex,
+    queue_indexes::QueueIndexes,
     results::Results,
     status::Status,
     stored::{
         self, BATCH_ENDS, BATCHES, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS,
         WAITS,
     },
+    timers::{Timer, Timers, WallClockTimer},
 };
 
 /// A job's number, never reused within the cluster.
 pub type JobNumber = u64;
 
-pub(super) type Entries = DenseMap<(JobNumber, Entry)>;
+pub(super) type Entries = NumberMap<Entry>;
 
 /// A schedule with fewer known run times needs more.
 pub(super) const RUN_TIMES_MIN: usize = 8;
@@ -47,25 +48,16 @@ pub(super) const RUN_TIMES_MIN: usize = 8;
 pub(super) struct Index {
     jobs: Entries,
     pub(super) batches: Batches,
-    /// Boxed, since the nodes of a map are often half empty.
-    queues: BTreeMap<Arc<str>, Box<QueueIndex>>,
-    /// The sum over all queues.
-    footprint: Footprint,
+    pub(super) queues: QueueIndexes,
     /// The waits of all queues.
     waits: u64,
-    timers: BTreeSet<(LogTime, Timer)>,
-    wall_timers: BTreeSet<(u64, WallClockTimer)>,
-    /// Queues that have both ready jobs and waiting requests. `fire` hands these jobs over right
-    /// after the command, so this is empty between commands.
-    matched: BTreeSet<Arc<str>>,
+    timers: Timers,
     /// The waits of requests without an ID, by tag.
     tagged: BTreeMap<u64, Revision>,
     /// Schedules that need more run times.
     short_schedules: BTreeSet<String>,
     /// Schedules by the last run time that they reached.
     reached: BTreeSet<(u64, String)>,
-    /// Queues with only their totals left, by when those last changed.
-    idle: BTreeSet<(Revision, Arc<str>)>,
     pub(super) results: Results,
 }
 
@@ -76,28 +68,6 @@ pub(super) enum Effect {
     Changed(JobNumber),
     /// The job was deleted, and had this status.
     Removed(JobNumber, Status),
-}
-
-/// A log-time timer.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Timer {
-    /// A job's current status expires.
-    Job(JobNumber),
-    /// A wait times out.
-    Wait(Revision),
-    /// A throttled queue resumes handing out jobs.
-    Rest(Arc<str>),
-    /// The retention of a finished job expires.
-    Result(JobNumber),
-}
-
-/// A wall-clock timer.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum WallClockTimer {
-    /// A job becomes ready.
-    Job(JobNumber),
-    /// A schedule enqueues a job.
-    Schedule(String),
 }
 
 impl Index {
@@ -150,39 +120,42 @@ impl Index {
         if key.starts_with(JOBS) {
             self.add_job(record, None);
         } else if let Some(name) = stored::name_after(TOTALS, key) {
-            self.change_queue(&name, |queue| {
+            self.queues.change(name, |queue| {
                 queue.totals_revision = Some(record.mod_revision)
             });
         } else if key.starts_with(RESULTS) {
-            self.timers.insert(result_timer(record));
+            self.timers.log_time.insert(result_timer(record));
             self.results.insert(record);
         } else if let Some(name) = stored::name_after(BATCHES, key) {
             self.batches
-                .set_since(&name, Some(stored::batch(record).since));
+                .set_since(name, Some(stored::batch(record).since));
         } else if key.starts_with(WAITS) {
             let wait = stored::wait(record);
             let (revision, until) = (record.create_revision, wait.wait_until_ms);
             if until != 0 {
-                self.timers.insert((until, Timer::Wait(revision)));
+                self.timers.log_time.insert((until, Timer::Wait(revision)));
             }
             if wait.request > limits::REQUEST_NUMBER_MAX {
                 self.tagged.insert(wait.request, revision);
             }
-            self.change_queue(&wait.queue, |queue| {
+            self.queues.change(&wait.queue, |queue| {
                 queue.set_wait(revision, wait.is_parked)
             });
         } else if let Some((revision, name)) = stored::batch_end_of(key) {
             let end = stored::batch_end(record);
             self.batches.set_end(name, revision, Some(end));
         } else if let Some(name) = stored::name_after(SCHEDULES, key) {
-            self.add_schedule(name, &stored::schedule(record));
+            self.add_schedule(name.to_owned(), &stored::schedule(record));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
-            let timer = Timer::Rest(name.as_str().into());
-            self.timers.insert((stored::throttled_until(record), timer));
-            self.change_queue(&name, |queue| queue.is_throttled = true);
+            let timer = Timer::Rest(name.into());
+            self.timers
+                .log_time
+                .insert((stored::throttled_until(record), timer));
+            self.queues.change(name, |queue| queue.is_throttled = true);
         } else if let Some(name) = stored::name_after(QUEUES, key) {
             let settings = stored::settings(record);
-            self.change_queue(&name, |queue| queue.settings = Some(settings));
+            self.queues
+                .change(name, |queue| queue.settings = Some(settings));
         }
     }
 
@@ -191,30 +164,33 @@ impl Index {
         if key.starts_with(JOBS) {
             return self.remove_job(record);
         } else if key.starts_with(RESULTS) {
-            self.timers.remove(&result_timer(record));
+            self.timers.log_time.remove(&result_timer(record));
             self.results.remove(record);
         } else if let Some(name) = stored::name_after(BATCHES, key) {
-            self.batches.set_since(&name, None);
+            self.batches.set_since(name, None);
         } else if let Some(name) = stored::name_after(TOTALS, key) {
-            self.change_queue(&name, |queue| queue.totals_revision = None);
+            self.queues
+                .change(name, |queue| queue.totals_revision = None);
         } else if key.starts_with(SCHEDULES) {
             self.remove_schedule(record);
         } else if key.starts_with(WAITS) {
             let wait = stored::wait(record);
             let revision = record.create_revision;
             let timer = (wait.wait_until_ms, Timer::Wait(revision));
-            self.timers.remove(&timer);
+            self.timers.log_time.remove(&timer);
             self.tagged.remove(&wait.request);
             self.waits -= 1;
-            self.change_queue(&wait.queue, |queue| queue.remove_wait(revision));
+            self.queues
+                .change(&wait.queue, |queue| queue.remove_wait(revision));
             return Some(Effect::WaitEnded(WaiterId::of(record)));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
-            let timer = Timer::Rest(name.as_str().into());
+            let timer = Timer::Rest(name.into());
             self.timers
+                .log_time
                 .remove(&(stored::throttled_until(record), timer));
-            self.change_queue(&name, |queue| queue.is_throttled = false);
+            self.queues.change(name, |queue| queue.is_throttled = false);
         } else if let Some(name) = stored::name_after(QUEUES, key) {
-            self.change_queue(&name, |queue| queue.settings = None);
+            self.queues.change(name, |queue| queue.settings = None);
         } else if let Some((revision, name)) = stored::batch_end_of(key) {
             self.batches.set_end(name, revision, None);
         }
@@ -224,19 +200,25 @@ impl Index {
     fn add_job(&mut self, record: &Record, state: Option<&Record>) {
         let (number, job) = (stored::number(&record.key), stored::job(record));
         let decoded = state.map(stored::state);
-        let mut entry = Entry::new(self.name_of(&job.queue), job, decoded.as_ref());
-        entry.set_state_bytes(state.map_or(0, Record::bytes));
-        self.link(number, entry, Some(record.value.len() as u64));
+        let (jobs, timers, batches) = (&mut self.jobs, &mut self.timers, &mut self.batches);
+        self.queues.change(&job.queue, |queue| {
+            let mut entry = Entry::new(Arc::clone(&queue.name), &job, decoded.as_ref());
+            entry.set_state_bytes(state.map_or(0, Record::bytes));
+            timers.insert_job(number, &entry);
+            batches.insert(number, &entry);
+            jobs.insert(number, entry);
+            queue.admit(number, record.value.len() as u64);
+            queue.insert(number, jobs);
+        });
     }
 
     /// Accounts for a job that was replaced, or stripped down to retain its key.
     fn rewrite_job(&mut self, before: &Record, after: &Record) {
         let (number, job) = (stored::number(&after.key), stored::job(after));
-        if let Some((_, mut entry)) = self.jobs.remove(&number) {
+        if let Some(entry) = self.jobs.get_mut(number) {
             entry.rewrite(&job);
-            self.jobs.insert((number, entry));
         }
-        self.change_queue(&job.queue, |queue| {
+        self.queues.change(&job.queue, |queue| {
             queue.bytes += after.value.len() as u64;
             queue.bytes -= before.value.len() as u64;
         });
@@ -244,67 +226,34 @@ impl Index {
 
     fn remove_job(&mut self, record: &Record) -> Option<Effect> {
         let number = stored::number(&record.key);
-        let (_, entry) = self.jobs.remove(&number)?;
-        self.end_timers(number, &entry);
+        let entry = self.jobs.remove(number)?;
+        self.timers.remove_job(number, &entry);
         self.batches.remove(number, &entry);
-        self.change_jobs(&entry.queue, |queue, jobs| {
+        self.queues.change(&entry.queue, |queue| {
             queue.dismiss(number, record.value.len() as u64);
-            queue.remove(number, &entry, jobs);
+            queue.remove(number, &entry, &self.jobs);
         });
         Some(Effect::Removed(number, entry.status))
     }
 
     fn set_state(&mut self, record: &Record) -> Option<Effect> {
         let (number, state) = (stored::number(&record.key), &stored::state(record));
-        let (_, mut entry) = self.jobs.remove(&number)?;
-        let (before, status) = (entry.status, Status::of(state));
-        self.end_timers(number, &entry);
-        self.batches.remove(number, &entry);
-        // Not through `change_queue`, which would remove the queue with its last job.
-        let queue = self.queues.get_mut(&entry.queue);
-        queue
-            .expect("a job's queue is indexed")
-            .remove(number, &entry, &self.jobs);
-        entry.set_state(state);
-        entry.set_state_bytes(record.bytes());
-        self.link(number, entry, None);
+        let (jobs, timers, batches) = (&mut self.jobs, &mut self.timers, &mut self.batches);
+        let entry = jobs.get(number)?;
+        let (name, before, status) = (Arc::clone(&entry.queue), entry.status, Status::of(state));
+        timers.remove_job(number, entry);
+        batches.remove(number, entry);
+        self.queues.change(&name, |queue| {
+            queue.remove(number, jobs.get(number).expect("found above"), jobs);
+            let entry = jobs.get_mut(number).expect("found above");
+            entry.set_state(state);
+            entry.set_state_bytes(record.bytes());
+            timers.insert_job(number, entry);
+            batches.insert(number, entry);
+            queue.insert(number, jobs);
+        });
         let has_ended = before.is_claimed() && !status.is_claimed() || !status.is_live();
         has_ended.then_some(Effect::Changed(number))
-    }
-
-    /// Adds a job to all indexes. A new one comes with the size of its record.
-    fn link(&mut self, number: JobNumber, entry: Entry, bytes: Option<u64>) {
-        self.set_timers(number, &entry);
-        self.batches.insert(number, &entry);
-        let name = Arc::clone(&entry.queue);
-        self.jobs.insert((number, entry));
-        self.change_jobs(&name, |queue, jobs| {
-            let (_, entry) = jobs.get(&number).expect("just inserted");
-            if let Some(bytes) = bytes {
-                queue.admit(number, bytes);
-            }
-            queue.insert(number, entry, jobs);
-        });
-    }
-
-    fn set_timers(&mut self, number: JobNumber, entry: &Entry) {
-        if let Some(due) = entry.due() {
-            self.timers.insert((due, Timer::Job(number)));
-        }
-        if let Some(due_ms) = entry.status.due_ms() {
-            self.wall_timers
-                .insert((due_ms, WallClockTimer::Job(number)));
-        }
-    }
-
-    fn end_timers(&mut self, number: JobNumber, entry: &Entry) {
-        if let Some(due) = entry.due() {
-            self.timers.remove(&(due, Timer::Job(number)));
-        }
-        if let Some(due_ms) = entry.status.due_ms() {
-            self.wall_timers
-                .remove(&(due_ms, WallClockTimer::Job(number)));
-        }
     }
 
     fn add_schedule(&mut self, name: String, schedule: &JobSchedule) {
@@ -321,7 +270,8 @@ impl Index {
         }
         self.reached.insert((schedule.reached_ms, name.clone()));
         let next = schedule.dates.first().filter(|_| !waits_for_more);
-        self.wall_timers
+        self.timers
+            .wall_clock
             .extend(next.map(|due_ms| (*due_ms, WallClockTimer::Schedule(name))));
     }
 
@@ -329,76 +279,29 @@ impl Index {
         let Some(name) = stored::name_after(SCHEDULES, &record.key) else {
             return;
         };
-        self.short_schedules.remove(&name);
+        self.short_schedules.remove(name);
+        let name = name.to_owned();
         let schedule = stored::schedule(record);
         self.reached.remove(&(schedule.reached_ms, name.clone()));
         if let Some(due_ms) = schedule.dates.first() {
-            self.wall_timers
+            self.timers
+                .wall_clock
                 .remove(&(*due_ms, WallClockTimer::Schedule(name)));
-        }
-    }
-
-    /// The name of a queue, shared with the index if the queue exists.
-    fn name_of(&self, name: &str) -> Arc<str> {
-        let known = self.queues.get_key_value(name);
-        known.map_or_else(|| name.into(), |(name, _)| Arc::clone(name))
-    }
-
-    fn change_queue(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex)) {
-        self.change_jobs(name, |queue, _| change(queue));
-    }
-
-    /// Modifies a queue and updates `matched`. Creates the queue if needed and removes it if empty.
-    fn change_jobs(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex, &Entries)) {
-        if !self.queues.contains_key(name) {
-            self.queues.insert(name.into(), Box::default());
-        }
-        let queue = self.queues.get_mut(name).expect("just inserted");
-        let was_idle = queue.was_idle;
-        change(queue, &self.jobs);
-        let now = queue.footprint();
-        let (before, sum) = (
-            mem::replace(&mut queue.was_footprint, now),
-            &mut self.footprint,
-        );
-        sum.uncounted_bytes = sum.uncounted_bytes + now.uncounted_bytes - before.uncounted_bytes;
-        sum.job_bytes = sum.job_bytes + now.job_bytes - before.job_bytes;
-        let (is_idle, is_matched) = (queue.idle_since(), queue.is_matched());
-        queue.was_idle = is_idle;
-        let is_gone = queue.is_unused() && is_idle.is_none();
-        if is_matched != queue.was_matched {
-            queue.was_matched = is_matched;
-            let name = self.name_of(name);
-            match is_matched {
-                true => self.matched.insert(name),
-                false => self.matched.remove(&name),
-            };
-        }
-        if was_idle != is_idle {
-            let name = self.name_of(name);
-            if let Some(since) = was_idle {
-                self.idle.remove(&(since, Arc::clone(&name)));
-            }
-            self.idle.extend(is_idle.map(|since| (since, name)));
-        }
-        if is_gone {
-            self.queues.remove(name);
         }
     }
 
     /// A queue with both ready jobs and waiting requests, and its oldest wait.
     pub(super) fn first_match(&self) -> Option<(&str, Revision)> {
-        let name = self.matched.first()?;
-        let first = self.queues.get(name)?.waits.first()?;
-        Some((name, *first))
+        let queue = self.queues.first_matched()?;
+        Some((&queue.name, *queue.waits.first()?))
     }
 
     pub(super) fn first_timer(&self) -> Option<&(LogTime, Timer)> {
-        self.timers.first()
+        self.timers.log_time.first()
     }
 
     pub(super) fn first_wall_timer(&self) -> Option<&(u64, WallClockTimer)> {
-        self.wall_timers.first()
+        self.timers.wall_clock.first()
     }
 
     /// Finds the wait of a request without an ID by its tag.
@@ -422,28 +325,17 @@ impl Index {
         ahead.map(|(_, name)| name.as_str())
     }
 
-    /// The queues with only their totals left, least recently used first.
-    pub(super) fn idle_queues(&self) -> impl ExactSizeIterator<Item = &str> {
-        self.idle.iter().map(|(_, name)| &**name)
-    }
-
-    /// All queues after this name, sorted by name.
-    pub(super) fn queues_after(&self, name: &str) -> impl Iterator<Item = (&str, &QueueIndex)> {
-        let behind = (Bound::Excluded(name), Bound::Unbounded);
-        let behind = self.queues.range::<str, _>(behind);
-        behind.map(|(name, queue)| (&**name, &**queue))
-    }
-
     pub(super) fn queue(&self, name: &str) -> Option<&QueueIndex> {
-        self.queues.get(name).map(Box::as_ref)
+        self.queues.get(name)
     }
 
     pub(super) fn footprint(&self) -> Footprint {
+        let queues = self.queues.footprint();
         let batches = self.batches.len() as u64 * cost::BATCH_BYTES;
         let schedules = self.reached.len() as u64 * cost::SCHEDULE_BYTES;
         Footprint {
-            uncounted_bytes: self.footprint.uncounted_bytes + batches + schedules,
-            job_bytes: self.footprint.job_bytes + self.results.bytes(),
+            uncounted_bytes: queues.uncounted_bytes + batches + schedules,
+            job_bytes: queues.job_bytes + self.results.bytes(),
         }
     }
 
@@ -466,7 +358,7 @@ impl Index {
     }
 
     pub(super) fn entry(&self, number: JobNumber) -> Option<&Entry> {
-        self.jobs.get(&number).map(|(_, entry)| entry)
+        self.jobs.get(number)
     }
 
     pub(super) fn group_of(&self, entry: &Entry) -> Option<&Group> {
@@ -482,7 +374,8 @@ impl Index {
     pub(super) fn is_blocked(&self, number: JobNumber) -> bool {
         let entry = self.entry(number);
         let entry = entry.filter(|entry| entry.status == Status::Ready);
-        entry.is_some_and(|entry| !self.queues[&entry.queue].is_next(number, entry))
+        let is_next = |entry: &Entry| Some(self.queue(&entry.queue)?.is_next(number, entry));
+        entry.and_then(is_next) == Some(false)
     }
 
     /// The key of a job; empty if it has none.

@@ -155,7 +155,7 @@ impl Commands<'_, '_> {
             if status.is_claimed() && self.has_policies() {
                 job.result_kept_ms = job.result_kept_ms.max(limits::CANCELLED_CLAIM_KEPT_MS);
             }
-            self.totals.entry(queue).or_default().cancelled += 1;
+            self.totals.of(&queue).cancelled += 1;
             let end = FinishedJob {
                 cancelled: true,
                 ..FinishedJob::default()
@@ -204,7 +204,7 @@ impl Commands<'_, '_> {
             let settings = stored::queue_key(&purge.queue);
             self.context.records.delete(&settings);
             self.reset_rate(&purge.queue);
-            self.totals.clear();
+            self.totals = Default::default();
             self.context
                 .records
                 .delete(&stored::totals_key(&purge.queue));

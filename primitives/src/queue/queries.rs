@@ -183,7 +183,7 @@ pub(super) fn run(index: &Index, view: View<'_>, query: Query) -> QueryResult {
         }
         Query::Queues { after, limit } => {
             let limit = at_most(limit, limits::LIST_QUEUES_MAX);
-            let page = Page::read(index.queues_after(&after), limit, |(name, _)| {
+            let page = Page::read(index.queues.after(&after), limit, |(name, _)| {
                 Kind::Queue.read(&view.reader, name).is_ok()
             });
             let info = |(name, queue)| queue_info(view, name, queue);
@@ -378,7 +378,8 @@ fn schedules<'a>(
     records: impl Iterator<Item = &'a Record>,
     limit: usize,
 ) -> QueryResult {
-    let name = |record: &Record| stored::name_after(stored::SCHEDULES, &record.key);
+    let name =
+        |record: &Record| stored::name_after(stored::SCHEDULES, &record.key).map(str::to_owned);
     let page = Page::read(records, limit, |record| {
         name(record).is_some_and(|name| Kind::Schedule.read(&view.reader, &name).is_ok())
     });

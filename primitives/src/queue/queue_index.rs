@@ -2,10 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Bound,
+    sync::Arc,
 };
 
-use conclave_core::{ids::Revision, limits, planted, space::Footprint};
+use conclave_core::{ids::Revision, limits, numbered::NumberSet, planted, space::Footprint};
 use conclave_proto::internal::{Queue, QueueObstacles, QueueOrdering, QueuePolicy};
 
 use super::{
@@ -19,20 +19,22 @@ use super::{
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct QueueIndex {
+    /// Shared with the entries of its jobs.
+    pub(super) name: Arc<str>,
     /// `None` if the queue was never configured.
     pub(super) settings: Option<Queue>,
-    jobs: BTreeSet<JobNumber>,
+    jobs: NumberSet,
     /// The jobs that can be claimed, of each group only the next.
     ready: Ready,
     /// Boxed, since a map allocates room for eleven values at once.
     groups: BTreeMap<String, Box<Group>>,
     halted_groups: u64,
     /// Live jobs that wait for a batch, by [`Entry::joined_late`].
-    held: [BTreeSet<JobNumber>; 2],
+    held: [NumberSet; 2],
     /// Jobs by key, excluding dead jobs that have given theirs up.
     keys: BTreeMap<String, JobNumber>,
     /// The jobs of each [`Stage`].
-    stages: [BTreeSet<JobNumber>; 4],
+    stages: [NumberSet; 4],
     /// The waits that can get jobs.
     pub(super) waits: BTreeSet<Revision>,
     parked: BTreeSet<Revision>,
@@ -42,14 +44,8 @@ pub(super) struct QueueIndex {
     /// The sums of [`Entry::record_bytes`] and [`Entry::uncounted_bytes`].
     record_bytes: u64,
     uncounted_bytes: u64,
-    /// The last result of `footprint`, and so the queue's part of that of the index.
-    pub(super) was_footprint: Footprint,
     /// Whether the queue is throttled until a later entry.
     pub(super) is_throttled: bool,
-    /// The last result of `is_matched`, and so whether the queue is in `Index::matched`.
-    pub(super) was_matched: bool,
-    /// The last result of `idle_since`, and so the queue's position in `Index::idle`.
-    pub(super) was_idle: Option<Revision>,
     /// Sums over the current jobs.
     pub(super) failures: u64,
     pub(super) deaths: u64,
@@ -58,6 +54,13 @@ pub(super) struct QueueIndex {
 }
 
 impl QueueIndex {
+    pub(super) fn new(name: &str) -> Self {
+        Self {
+            name: name.into(),
+            ..Self::default()
+        }
+    }
+
     /// Counts a new job whose record has this size. A change of its state does not affect this.
     pub(super) fn admit(&mut self, number: JobNumber, bytes: u64) {
         self.jobs.insert(number);
@@ -65,12 +68,13 @@ impl QueueIndex {
     }
 
     pub(super) fn dismiss(&mut self, number: JobNumber, bytes: u64) {
-        self.jobs.remove(&number);
+        self.jobs.remove(number);
         self.bytes -= bytes;
     }
 
     /// Indexes the state of a job, which `entries` must contain.
-    pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry, entries: &Entries) {
+    pub(super) fn insert(&mut self, number: JobNumber, entries: &Entries) {
+        let entry = entries.get(number).expect("the job is indexed");
         *self.counts.of(entry.status) += 1;
         self.record_bytes += entry.record_bytes();
         self.uncounted_bytes += entry.uncounted_bytes();
@@ -102,12 +106,12 @@ impl QueueIndex {
         self.failures -= failures;
         self.deaths -= deaths;
         if let Some(stage) = entry.status.stage() {
-            self.stages[stage as usize].remove(&number);
+            self.stages[stage as usize].remove(number);
         }
         if self.keys.get(entry.key()) == Some(&number) {
             self.keys.remove(entry.key());
         }
-        self.held[usize::from(entry.joined_late())].remove(&number);
+        self.held[usize::from(entry.joined_late())].remove(number);
         if Group::includes(entry) {
             self.change_group(entry.group(), entries, |group| group.remove(number, entry));
         } else if entry.status == Status::Ready {
@@ -158,7 +162,8 @@ impl QueueIndex {
 
     /// The queue's part of the projected size.
     pub(super) fn size(&self) -> u64 {
-        self.was_footprint.uncounted_bytes + self.was_footprint.job_bytes
+        let footprint = self.footprint();
+        footprint.uncounted_bytes + footprint.job_bytes
     }
 
     pub(super) fn ordering(&self) -> QueueOrdering {
@@ -317,11 +322,23 @@ impl QueueIndex {
 }
 
 fn between(
-    jobs: &BTreeSet<JobNumber>,
+    jobs: &NumberSet,
     after: JobNumber,
     up_to: JobNumber,
 ) -> impl DoubleEndedIterator<Item = JobNumber> {
-    // An inverted range would panic.
-    let range = (Bound::Excluded(after), Bound::Included(up_to.max(after)));
-    jobs.range(range).copied()
+    let first = after.checked_add(1).into_iter();
+    first.flat_map(move |first| jobs.range(first..=up_to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_job_follows_the_highest_number() {
+        let (mut jobs, highest) = (NumberSet::default(), JobNumber::MAX);
+        jobs.insert(highest);
+        assert_eq!(between(&jobs, highest - 1, highest).count(), 1);
+        assert_eq!(between(&jobs, highest, highest).count(), 0);
+    }
 }

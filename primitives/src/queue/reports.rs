@@ -6,7 +6,6 @@ use conclave_proto::internal::{
     FinishedJob, Job, JobClaim, JobExtension, JobNack, JobResult, JobSnooze, JobState, QueueFinish,
     job_state::State,
 };
-use prost::Message as _;
 
 use super::{
     Error, Rejection, Reply,
@@ -92,7 +91,7 @@ impl Commands<'_, '_> {
             return Ok(());
         }
         self.leave_batch(number, Exit::Done);
-        self.totals.entry(&entry.queue).or_default().done += 1;
+        self.totals.of(&&*entry.queue).done += 1;
         // Most jobs leave nothing behind, and need not be decoded again.
         let policy = self.index.policy(&entry.queue);
         let may_be_retained = entry.has_key_or_result || policy.result_kept_ms() != 0;
@@ -130,8 +129,7 @@ impl Commands<'_, '_> {
             headers: Vec::new(),
             ..job
         };
-        let (key, value) = (stored::job_key(number), rest.encode_to_vec());
-        self.context.records.put_slices(&key, &value, None);
+        (self.context.records).put_message(&stored::job_key(number), &rest, None);
         self.write(number, &state, None);
         true
     }

@@ -1,6 +1,6 @@
 //! Decides whether a queue may grow: within its own limits, and in the space that all share.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use conclave_core::{limits, planted};
 use conclave_proto::internal::Job;
@@ -9,7 +9,9 @@ use super::{
     Error, Rejection, Shortage,
     commands::{Commands, or},
     cost,
+    entry::Entry,
     index::JobNumber,
+    per_queue::PerQueue,
     queue_index::QueueIndex,
     settings::JOBS_MAX,
 };
@@ -27,7 +29,7 @@ pub(super) struct Growth {
     /// The schedule that enqueues the jobs, and its run time.
     pub(super) schedule: String,
     pub(super) scheduled_ms: u64,
-    by_queue: BTreeMap<String, Gain>,
+    by_queue: PerQueue<Arc<str>, Gain>,
     /// What all queues have gained in projected size.
     projected: i64,
     /// The part of that for new queues and groups, whose removal is never counted.
@@ -63,11 +65,8 @@ impl Growth {
     }
 
     /// Adds to a queue's gain, and returns its total so far.
-    pub(super) fn add(&mut self, queue: &str, gain: Gain) -> Gain {
-        if !self.by_queue.contains_key(queue) {
-            self.by_queue.insert(queue.to_owned(), Gain::default());
-        }
-        let gained = self.by_queue.get_mut(queue).expect("just inserted");
+    pub(super) fn add(&mut self, queue: &Arc<str>, gain: Gain) -> Gain {
+        let gained = self.by_queue.of(queue);
         gained.jobs += gain.jobs;
         gained.bytes += gain.bytes;
         gained.overhead += gain.overhead;
@@ -110,7 +109,7 @@ impl Commands<'_, '_> {
         let index = self.index.queue(&job.queue);
         let labels = cost::of_labels(&job.group, &job.key, &job.batch, &job.after);
         let mut indexes = 0;
-        if !index.is_some_and(QueueIndex::is_stored) && !growth.by_queue.contains_key(&job.queue) {
+        if !index.is_some_and(QueueIndex::is_stored) && !growth.by_queue.contains(&job.queue) {
             indexes += cost::QUEUE_BYTES;
         }
         if !job.group.is_empty() && index.is_none_or(|it| it.group(&job.group).is_none()) {
@@ -151,7 +150,10 @@ impl Commands<'_, '_> {
         gain: Gain,
         growth: &mut Growth,
     ) -> Result<(), Error> {
-        let gained = growth.add(queue, gain);
+        let gained = match index {
+            Some(index) => growth.add(&index.name, gain),
+            None => growth.add(&queue.into(), gain),
+        };
         let shortage = if growth.is_unlimited {
             return Ok(());
         } else if exceeds_limits(index, gained) {
@@ -179,9 +181,9 @@ impl Commands<'_, '_> {
     /// Up to apply version 6, no queue grows once the records take half of the quota.
     pub(super) fn check_half_of_quota(&self, growth: &Growth) -> Result<(), Error> {
         let applies = self.is_at_half_of_quota();
-        match growth.by_queue.first_key_value() {
+        match growth.by_queue.iter().next() {
             Some((queue, _)) if applies && !growth.is_unlimited && !growth.adds_nothing() => {
-                Err(Rejection::Full(queue.clone()).into())
+                Err(Rejection::Full(queue.to_owned()).into())
             }
             _ => Ok(()),
         }
@@ -197,7 +199,7 @@ impl Commands<'_, '_> {
     ) -> Cow<'e, str> {
         let paid = before.len().max(cost::ERROR_BYTES);
         let may_be_cut = error.len() > paid && self.context.space().is_some();
-        let Some((queue, _)) = self.index.find(number).filter(|_| may_be_cut) else {
+        let Some(Entry { queue, .. }) = self.index.entry(number).filter(|_| may_be_cut) else {
             return error.into();
         };
         let more = (error.len() - paid) as i64;

@@ -14,9 +14,9 @@ use super::{
     conflict::{Conflict, check_job},
     cost,
     history::Run,
-    index::WallClockTimer,
     room::Growth,
     stored,
+    timers::WallClockTimer,
 };
 use crate::name::validate_name;
 

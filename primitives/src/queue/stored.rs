@@ -28,9 +28,12 @@ use conclave_proto::internal::{
     QueueTotals, job_state::State,
 };
 use prost::Message;
+use smallvec::SmallVec;
 
 use crate::name::validate_name;
 
+/// The prefix that all these keys share, except those of settings.
+pub(super) const COMMON_PREFIX: &[u8] = b"job";
 pub(super) const QUEUES: &[u8] = b"queue/";
 pub(super) const JOBS: &[u8] = b"job/";
 pub(super) const STATES: &[u8] = b"job-state/";
@@ -45,6 +48,8 @@ pub(super) const RESULTS: &[u8] = b"job-result/";
 pub(super) const BATCHES: &[u8] = b"job-batch/";
 pub(super) const BATCH_ENDS: &[u8] = b"job-batch-end/";
 pub(super) const NEWEST: &[u8] = b"job-number";
+
+const WELL_FORMED: &str = "only this state machine writes these records";
 
 pub(super) fn queue_key(name: &str) -> Bytes {
     [QUEUES, name.as_bytes()].concat().into()
@@ -67,8 +72,8 @@ fn number_key<const LEN: usize>(prefix: &[u8], number: u64) -> [u8; LEN] {
     key
 }
 
-pub(super) fn wait_key(revision: Revision) -> Bytes {
-    [WAITS, &revision.to_be_bytes()].concat().into()
+pub(super) fn wait_key(revision: Revision) -> [u8; WAITS.len() + 8] {
+    number_key(WAITS, revision)
 }
 
 pub(super) fn throttle_key(queue: &str) -> Bytes {
@@ -83,8 +88,10 @@ pub(super) fn rate_key(queue: &str) -> Bytes {
     [RATES, queue.as_bytes()].concat().into()
 }
 
-pub(super) fn totals_key(queue: &str) -> Bytes {
-    [TOTALS, queue.as_bytes()].concat().into()
+pub(super) fn totals_key(queue: &str) -> SmallVec<[u8; 64]> {
+    let mut key = SmallVec::from_slice(TOTALS);
+    key.extend_from_slice(queue.as_bytes());
+    key
 }
 
 pub(super) fn result_key(number: u64) -> Bytes {
@@ -112,9 +119,10 @@ pub(super) fn number(key: &[u8]) -> u64 {
     u64::from_be_bytes(*digits)
 }
 
-pub(super) fn name_after(prefix: &[u8], key: &[u8]) -> Option<String> {
-    let name = key.strip_prefix(prefix)?;
-    Some(String::from_utf8_lossy(name).into_owned())
+/// All names are valid UTF-8; see [`is_well_formed`].
+#[inline]
+pub(super) fn name_after<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
+    str::from_utf8(key.strip_prefix(prefix)?).ok()
 }
 
 pub(super) fn throttled_until(record: &Record) -> LogTime {
@@ -126,7 +134,7 @@ pub(super) fn settings(record: &Record) -> Queue {
 }
 
 pub(super) fn job(record: &Record) -> Job {
-    decoded(record)
+    shared(record)
 }
 
 pub(super) fn state(record: &Record) -> JobState {
@@ -138,7 +146,7 @@ pub(super) fn wait(record: &Record) -> JobWaiter {
 }
 
 pub(super) fn schedule(record: &Record) -> JobSchedule {
-    decoded(record)
+    shared(record)
 }
 
 pub(super) fn totals(record: &Record) -> QueueTotals {
@@ -146,7 +154,7 @@ pub(super) fn totals(record: &Record) -> QueueTotals {
 }
 
 pub(super) fn finished(record: &Record) -> FinishedJob {
-    decoded(record)
+    shared(record)
 }
 
 pub(super) fn batch(record: &Record) -> JobBatch {
@@ -197,7 +205,16 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
     }
 }
 
-/// The result shares the record's memory.
+/// Faster than [`shared`] for a message without a body.
 fn decoded<M: Message + Default>(record: &Record) -> M {
-    M::decode(record.value.clone()).expect("only this state machine writes these records")
+    let mut message = M::default();
+    message.merge(&record.value[..]).expect(WELL_FORMED);
+    message
+}
+
+/// The result shares the record's memory.
+fn shared<M: Message + Default>(record: &Record) -> M {
+    let mut message = M::default();
+    message.merge(record.value.clone()).expect(WELL_FORMED);
+    message
 }

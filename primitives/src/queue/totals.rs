@@ -4,13 +4,10 @@
 //! current jobs. So enqueuing or failing a job writes no totals, and neither does the end of a
 //! session, which can change only its own records.
 
-use std::collections::BTreeMap;
-
 use conclave_core::{limits, machine::View};
 use conclave_proto::internal::QueueTotals;
-use prost::Message as _;
 
-use super::{commands::Commands, queue_index::QueueIndex, stored};
+use super::{commands::Commands, per_queue::PerQueue, queue_index::QueueIndex, stored};
 
 /// The cumulative counters of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,7 +25,7 @@ pub struct Totals {
 }
 
 /// A command's increments to the totals records, by queue.
-pub(super) type TotalsDeltas<'a> = BTreeMap<&'a str, QueueTotals>;
+pub(super) type TotalsDeltas<'a> = PerQueue<&'a str, QueueTotals>;
 
 impl Totals {
     pub(super) fn of(view: View<'_>, name: &str, queue: &QueueIndex) -> Self {
@@ -61,10 +58,10 @@ impl Commands<'_, '_> {
         if self.totals.is_empty() || !self.has_policies() {
             return;
         }
-        let idle = self.index.idle_queues();
+        let idle = self.index.queues.idle();
         let is_at_idle_limit = idle.len() >= limits::IDLE_QUEUES_MAX;
         let mut displaced = idle.filter(|_| is_at_idle_limit);
-        for (queue, added) in &self.totals {
+        for (queue, added) in self.totals.iter() {
             let key = stored::totals_key(queue);
             let before = self.context.records.get(&key).map(stored::totals);
             if before.is_none() {
@@ -81,9 +78,7 @@ impl Commands<'_, '_> {
                 done: before.done.wrapping_add(added.done),
                 cancelled: before.cancelled.wrapping_add(added.cancelled),
             };
-            self.context
-                .records
-                .put(key, totals.encode_to_vec().into(), None);
+            self.context.records.put_message(&key, &totals, None);
         }
     }
 }

@@ -7,9 +7,10 @@ use conclave_proto::internal::{
 
 use crate::{barrier, contention, coordinator, counter, described::Described, queue, sequence};
 
-/// Defines an enum, with conversions from and to the coordinator's enum of the same name.
+/// Defines an enum, with conversions from and to the coordinator's enum of the same name. The
+/// function after `by` converts that enum's payloads.
 macro_rules! frozen {
-    ($($(#[$attribute:meta])* pub enum $Enum:ident { $($Name:ident($Payload:ty),)* })*) => {$(
+    ($($(#[$attribute:meta])* pub enum $Enum:ident { $($Name:ident($Payload:ty),)* } by $narrow:path;)*) => {$(
         $(#[$attribute])*
         #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum $Enum {
@@ -28,7 +29,7 @@ macro_rules! frozen {
             /// Panics on what only a later apply version produces.
             pub(super) fn of(wide: coordinator::$Enum) -> Self {
                 match wide {
-                    $(coordinator::$Enum::$Name(it) => Self::$Name(it.into()),)*
+                    $(coordinator::$Enum::$Name(it) => Self::$Name($narrow(it)),)*
                     later => unreachable!("{later:?} needs a later apply version"),
                 }
             }
@@ -53,7 +54,7 @@ frozen! {
         Queue(QueueCommand),
         Sequence(SequenceCommand),
         Barrier(BarrierCommand),
-    }
+    } by unboxed;
 
     /// The result of a successful command.
     #[derive(Clone, Debug, PartialEq)]
@@ -63,7 +64,7 @@ frozen! {
         Queue(queue::Reply),
         Sequence(sequence::Reply),
         Barrier(barrier::Opened),
-    }
+    } by Into::into;
 
     /// The result of a command that changed nothing, or of a wait that failed.
     #[derive(Clone, Debug, PartialEq)]
@@ -73,7 +74,7 @@ frozen! {
         Queue(queue::Rejection),
         Sequence(sequence::Rejection),
         Barrier(barrier::Rejection),
-    }
+    } by Into::into;
 
     /// Why a command changed something.
     #[derive(Debug)]
@@ -83,7 +84,7 @@ frozen! {
         Queue(queue::Note),
         Sequence(()),
         Barrier(barrier::Note),
-    }
+    } by Into::into;
 
     /// An event for a session.
     #[derive(Clone, Debug, PartialEq)]
@@ -93,7 +94,12 @@ frozen! {
         Queue(queue::Event),
         Sequence(sequence::Nothing),
         Barrier(barrier::Event),
-    }
+    } by Into::into;
+}
+
+#[expect(clippy::boxed_local, reason = "that is its purpose")]
+fn unboxed<T>(boxed: Box<T>) -> T {
+    *boxed
 }
 
 impl Command {

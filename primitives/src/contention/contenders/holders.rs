@@ -5,7 +5,7 @@
 //! admitted, so only shared ones are indexed. An admitted contender holds the lock, unless it is a
 //! lock-delay or its set is incomplete.
 
-use std::{collections::BTreeSet, ops::Bound};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use conclave_core::{
@@ -14,7 +14,7 @@ use conclave_core::{
     planted,
 };
 
-use super::{Contenders, QueueChanges, RemovedContender};
+use super::{Contenders, Granted, QueueChanges, RemovedContender};
 use crate::{
     contention::{
         mode::Mode,
@@ -40,7 +40,7 @@ impl Contenders {
         if let Some(set) = self.sets.of(&ticket.waiter.key, ticket.waiter.revision) {
             return set.standing;
         }
-        match self.entries(&ticket.lock()).next() {
+        match self.lines.first(ticket.name()) {
             Some((first, kind)) if first == ticket && kind.is_delay() => Standing::Lost,
             Some((first, _)) if first == ticket => Standing::Holds,
             _ => Standing::Waits,
@@ -53,9 +53,7 @@ impl Contenders {
 
     /// The first contender for a lock that has this token.
     pub(crate) fn find(&self, lock: &Bytes, token: Revision) -> Option<&Ticket> {
-        let from = Ticket::new(lock.clone(), lock, token);
-        let (ticket, _) = self.tickets.range(from..).next()?;
-        (ticket.name() == lock && ticket.waiter.revision == token).then_some(ticket)
+        self.lines.find(lock, token)
     }
 
     /// The admitted contenders for a lock, in order.
@@ -68,19 +66,13 @@ impl Contenders {
     /// The contenders behind the admitted ones, in order.
     pub(crate) fn waiters(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
         let last = self.last_admitted(lock);
-        last.into_iter().flat_map(|last| self.behind(last))
+        last.into_iter().flat_map(|last| self.lines.behind(last))
     }
 
     /// Whether a new contender in this mode would be admitted behind the current ones.
     pub(crate) fn has_room(&self, lock: &Bytes, mode: Mode) -> bool {
-        let is_open = |last| self.behind(last).next().is_none();
+        let is_open = |last| self.lines.behind(last).next().is_none();
         self.last_sharing(lock).is_some_and(is_open) && mode.fits_behind(self.permits_taken(lock))
-    }
-
-    fn behind<'a>(&'a self, ticket: &'a Ticket) -> impl Iterator<Item = &'a Ticket> {
-        let later = (Bound::Excluded(ticket), Bound::Unbounded);
-        let later = self.tickets.range(later).map(|(later, _)| later);
-        later.take_while(|later| later.name() == ticket.name())
     }
 
     fn last_admitted(&self, lock: &Bytes) -> Option<&Ticket> {
@@ -115,8 +107,8 @@ impl Contenders {
     fn admit_next(&mut self, lock: &Bytes) -> Option<Revision> {
         let fits = |next: &&Ticket| self.mode(next).fits_behind(self.permits_taken(lock));
         let next = match self.last_sharing(lock) {
-            Some(last) if planted!(LetReadersPassAWaiter) => self.behind(last).find(fits),
-            Some(last) => self.behind(last).next().filter(fits),
+            Some(last) if planted!(LetReadersPassAWaiter) => self.lines.behind(last).find(fits),
+            Some(last) => self.lines.behind(last).next().filter(fits),
             None if planted!(ShareWithAWriter) => self.queue(lock).take(2).find(fits),
             None => self.first(lock).filter(fits),
         };
@@ -144,7 +136,7 @@ impl Contenders {
     }
 
     /// Admits all contenders for a lock that now fit, and grants the sets that this completes.
-    pub(super) fn advance(&mut self, lock: &Bytes, granted: &mut Vec<Ticket>) {
+    pub(super) fn advance(&mut self, lock: &Bytes, granted: &mut Granted) {
         let mut next = self.first(lock).map(|first| first.waiter.revision);
         while let Some(token) = next {
             granted.extend(self.grant_if_complete(token));
@@ -163,7 +155,7 @@ impl Contenders {
             self.check_alone(ticket);
         }
         self.sets.set_standing(token, Standing::Holds);
-        let wait = self.tickets.get(&first).and_then(|kind| kind.end());
+        let wait = self.lines.kind(&first).and_then(|kind| kind.end());
         self.stop_wait(&first, wait);
         Some(first)
     }
@@ -189,13 +181,14 @@ impl Contenders {
             ticket,
             held,
             session,
+            is_of_session: true,
             is_native: true,
         });
     }
 
     /// Marks a set for removal if it has no keys left.
     pub(super) fn end_set_if_empty(&mut self, token: Revision) {
-        let is_empty = |set: &Set| !set.tickets().any(|it| self.tickets.contains_key(it));
+        let is_empty = |set: &Set| !set.tickets().any(|it| self.lines.kind(it).is_some());
         if self.sets.get(token).is_some_and(is_empty) {
             self.sets.ended.insert(token);
         }
@@ -227,7 +220,7 @@ impl Contenders {
         for token in self.sets.tokens().collect::<Vec<_>>() {
             let tickets = || self.sets.get(token).into_iter().flat_map(Set::tickets);
             locks.extend(tickets().map(Ticket::lock));
-            let contends = |it| self.tickets.get(it).is_some_and(|kind| !kind.is_delay());
+            let contends = |it| self.lines.kind(it).is_some_and(|kind| !kind.is_delay());
             // A waiting set that loses a key is removed at once, so this one had been granted.
             if !tickets().all(contends) {
                 self.sets.set_standing(token, Standing::Lost);
@@ -235,7 +228,7 @@ impl Contenders {
             }
         }
         for lock in locks {
-            self.advance(&lock, &mut Vec::new());
+            self.advance(&lock, &mut Granted::new());
         }
     }
 }
@@ -254,8 +247,8 @@ mod tests {
     /// An index with one exclusive contender, whose token is 5.
     fn contenders() -> Contenders {
         let mut contenders = Contenders::default();
-        let kind = ContenderKind::Contends(None);
-        contenders.tickets.insert(ticket(5), kind);
+        let kind = ContenderKind::Other;
+        contenders.lines.insert(ticket(5), kind);
         contenders
     }
 
@@ -268,10 +261,10 @@ mod tests {
 
     #[test]
     fn a_corrupt_index_is_reported_without_a_panic() {
-        assert_reported(|| contenders().grant(&LOCK, Some(&ticket(6)), &mut Vec::new()));
+        assert_reported(|| contenders().grant(&LOCK, Some(&ticket(6)), &mut Granted::new()));
         let mut shared = contenders();
         shared.sharing.insert(ticket(4), 0);
-        assert_reported(|| shared.grant(&LOCK, None, &mut Vec::new()));
+        assert_reported(|| shared.grant(&LOCK, None, &mut Granted::new()));
         assert_reported(|| contenders().check_shareable(&ticket(6)));
     }
 }

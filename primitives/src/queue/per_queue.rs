@@ -1,0 +1,41 @@
+//! What one command has done to each queue so far.
+
+use std::ops::Deref;
+
+use smallvec::SmallVec;
+
+/// Values by queue name, sorted. Most commands affect one queue, which takes no allocation.
+pub(super) struct PerQueue<Name, T>(SmallVec<[(Name, T); 1]>);
+
+impl<Name: Deref<Target = str> + Clone, T: Default> PerQueue<Name, T> {
+    /// A queue's value, which starts as the default.
+    pub(super) fn of(&mut self, name: &Name) -> &mut T {
+        let at = self.find(name).unwrap_or_else(|at| {
+            self.0.insert(at, (name.clone(), T::default()));
+            at
+        });
+        &mut self.0[at].1
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.find(name).is_ok()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &T)> {
+        self.0.iter().map(|(name, value)| (&**name, value))
+    }
+
+    fn find(&self, name: &str) -> Result<usize, usize> {
+        self.0.binary_search_by(|(other, _)| (**other).cmp(name))
+    }
+}
+
+impl<Name, T> Default for PerQueue<Name, T> {
+    fn default() -> Self {
+        Self(SmallVec::new())
+    }
+}
