@@ -321,7 +321,7 @@ fn the_reported_state_size_is_close_to_the_allocated_memory() {
         is_off |= counts.saturating_sub(takes) * 100 > takes * UNDER_PERCENT_MAX;
     }
     let before = ALLOCATOR.allocated();
-    let backlog = jobs(|_| ("q".into(), String::new()));
+    let backlog = jobs(|_| ("thumbnails".into(), String::new()));
     let job_bytes = (ALLOCATOR.allocated() - before) / backlog.state.records().len();
     println!("{measured:#?}\na waiting job: {job_bytes} bytes");
     assert!(job_bytes <= WAITING_JOB_BYTES_MAX, "{job_bytes}");
