@@ -16,7 +16,7 @@ from celery_harness import Project, kill, stop
 from harness import WAIT, Proxy, cli, free_port, leader, post, server, until
 from kombu.exceptions import OperationalError
 
-from conclave import DeadlineExceeded, Unavailable, deadline
+from conclave import DeadlineExceeded, SessionLost, Unavailable, deadline
 from conclave.testing import Cluster
 
 TASKS = int(os.environ.get("CONCLAVE_CELERY_TASKS", "300"))
@@ -277,6 +277,25 @@ def test_a_deadline_keeps_its_error(cluster: Cluster, tmp_path: Path) -> None:
         for call in (project.app.AsyncResult("task").ready, project.app.control.purge):
             with pytest.raises(DeadlineExceeded), deadline(1):
                 call()
+
+
+def test_a_lost_session_keeps_its_error(cluster: Cluster, tmp_path: Path) -> None:
+    with (
+        Proxy(cluster.endpoints[0]) as proxy,
+        Project([proxy.endpoint], tmp_path) as project,
+        project.app.connection_for_read() as connection,
+        ThreadPoolExecutor() as threads,
+    ):
+        channel, client = connection.default_channel, connection.transport.conclave
+        session = client._engine.block(client.session())
+        proxy.cut, proxy.hold = True, {b"/v1/queue/take"}
+        getting = threads.submit(channel.basic_get, project.name)
+        assert proxy.holding.wait(WAIT)
+        post(cluster.endpoints[0], "/v3/lease/revoke", ID=session.id)
+        proxy.resume.set()
+        with pytest.raises(SessionLost) as raised:
+            getting.result(WAIT)
+        assert isinstance(raised.value, OperationalError)
 
 
 def test_an_outage_fails_a_ping_with_kombus_error(cluster: Cluster, tmp_path: Path) -> None:

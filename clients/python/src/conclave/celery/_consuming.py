@@ -16,7 +16,7 @@ from .._deadlines import deadline
 from .._engine import Engine
 from .._tasks import Interrupted, log, until
 from .._wire import Json
-from ..errors import DeadlineExceeded, Unavailable
+from ..errors import DeadlineExceeded, SessionLost, Unavailable
 from . import _main_loop
 from ._exchanges import Binding, Exchanges
 from ._inbox import Inbox
@@ -34,13 +34,21 @@ class BrokerDeadlineExceeded(BrokerUnavailable, DeadlineExceeded):
     """Still what the caller of `deadline` expects."""
 
 
+class BrokerSessionLost(BrokerUnavailable, SessionLost):
+    """Still what a caller that handles a lost session expects."""
+
+
 @contextmanager
 def as_operational_error(late: type[BrokerUnavailable] = BrokerDeadlineExceeded) -> Iterator[None]:
     """For calls outside kombu's retries, which convert the error themselves."""
     try:
         yield
     except _main_loop.CONNECTION_ERRORS as error:
-        kind = late if isinstance(error, DeadlineExceeded) else BrokerUnavailable
+        kind = BrokerUnavailable
+        if isinstance(error, DeadlineExceeded):
+            kind = late
+        elif isinstance(error, SessionLost):
+            kind = BrokerSessionLost
         raise kind(str(error), error.reason, error.may_have_applied, error.metadata) from error
 
 
