@@ -650,28 +650,19 @@ fn as_signed(number: u64) -> i64 {
 /// The history digest after `change`. Fixed widths and length prefixes keep the input unambiguous.
 fn chain(digest: u64, change: &Change) -> u64 {
     let before = change.before.as_ref().map_or(0, |it| it.mod_revision);
-    let mut numbers = [
-        digest,
-        change.revision,
-        change.sub.into(),
-        before,
-        0,
-        0,
-        0,
-        0,
-    ];
+    let place = [digest, change.revision, change.sub.into(), before].map(u64::to_le_bytes);
     let Some(after) = &change.after else {
-        let numbers = numbers.map(u64::to_le_bytes);
-        return hash_of([numbers[..4].as_flattened(), &[], &change.key]);
+        return hash_of([place.as_flattened(), &[], &change.key]);
     };
-    numbers[4..].copy_from_slice(&[
+    let record = [
         after.create_revision,
         after.version,
         after.lease.map_or(0, |session| session.0.cast_unsigned()),
         after.value.len() as u64,
-    ]);
-    let numbers = numbers.map(u64::to_le_bytes);
-    hash_of([numbers.as_flattened(), &after.value, &change.key])
+    ];
+    let numbers = [place, record.map(u64::to_le_bytes)];
+    let numbers = numbers.as_flattened().as_flattened();
+    hash_of([numbers, &after.value, &change.key])
 }
 
 /// The hash of these parts in a row.
