@@ -126,6 +126,8 @@ class LocksTest {
     Grant grant = client.lock(LockSpec.exclusive("delayed").lockDelay(Duration.ofMinutes(1)));
     forceRelease(client, "delayed");
     assertTrue(client.tryLock("delayed", Duration.ZERO).isEmpty());
+    // The release succeeds during the delay, so only the event can report this loss.
+    grant.onLoss().get();
     assertThrows(LockLostException.class, grant::close);
     assertTrue(client.tryLock("delayed", Duration.ZERO).isPresent());
   }
