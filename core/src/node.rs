@@ -318,6 +318,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         } = self.shared.take();
         self.is_more_left = is_more_left;
         let stopping = inbox.stopping;
+        if inbox.abstains {
+            self.replica.abstain();
+        }
         let mut inputs = self.checkpoints_done()?;
         // Compact before handing out the log: under load it is rarely back by the next iteration.
         self.compact_log()?;
@@ -545,6 +548,11 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// See [`Replica::limit_watch_buffer`].
     pub fn limit_watch_buffer(&mut self, bytes_max: u64) {
         self.replica.limit_watch_buffer(bytes_max);
+    }
+
+    /// See [`Replica::set_leader_priority`].
+    pub fn set_leader_priority(&mut self, priority: u32) {
+        self.replica.set_leader_priority(priority);
     }
 
     fn publish_status(&self) {

@@ -26,6 +26,7 @@
 //! - `leadership`: leader-only state; `compaction`, `quota`, `wall_clock`: the leader's decisions;
 //! - `peers`, `outbox`: incoming and outgoing peer messages; `saving`: persistence;
 //! - `log_cache`: reading old entries from disk; `slow_disk`: handing over when syncs are slow;
+//! - `priority`: handing over to the member that the operator prefers;
 //! - `replay`: not serving an older state after a restart;
 //! - `admission`, `install`: admitting a new data directory and installing a checkpoint;
 //! - `members`: membership changes; `restore`: the first entry after a restore;
@@ -49,6 +50,7 @@ mod members;
 mod outbox;
 mod peers;
 mod piggybacked;
+mod priority;
 mod queries;
 mod quota;
 mod reads;
@@ -76,6 +78,7 @@ use self::{
     leadership::{Leadership, Taken},
     members::Announced,
     outbox::Outbox,
+    priority::Priorities,
     queries::Queries,
     reads::{LeaderRequest, Reads, ReplyTo},
     replay::{CatchUp, Replay},
@@ -164,6 +167,7 @@ pub struct Replica<M: Machine> {
     outbox: Outbox,
     saving: Saving,
     sync_times: SyncTimes,
+    priorities: Priorities,
     output: Finished<M>,
     status: Status,
     /// The count of publications that `status.members` reflects.
@@ -231,6 +235,7 @@ impl<M: Machine> Replica<M> {
             State::new(identity.cluster)
         });
         consensus.learn(state.system().roster());
+        let priorities = Priorities::new(config.heartbeat_ms);
         let mut replica = Self {
             consensus,
             clock: Clock::new(now, config.heartbeat_ms * 1_000, state.system().log_time()),
@@ -264,6 +269,7 @@ impl<M: Machine> Replica<M> {
             outbox: Outbox::default(),
             saving,
             sync_times: SyncTimes::default(),
+            priorities,
             output: Finished::default(),
             status: Status::default(),
             published_seen: 0,
@@ -552,8 +558,8 @@ impl<M: Machine> Replica<M> {
             }),
             Input::Timestamps { number, count } => self.take_timestamps(number, count),
             Input::Hash { number, revision } => self.hash(number, revision),
-            Input::HandOver(to) => self.consensus.hand_over_to(to),
-            Input::Resign => self.consensus.hand_over(),
+            Input::HandOver(to) => self.leave_to(to),
+            Input::Resign => self.resign(),
         }
         Ok(())
     }
@@ -574,6 +580,7 @@ impl<M: Machine> Replica<M> {
         self.broadcast_min_matched();
         self.poll_clocks();
         self.check_disk();
+        self.follow_priorities();
         self.yield_while_replaying();
     }
 

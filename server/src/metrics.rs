@@ -247,6 +247,7 @@ pub(crate) struct LinkReport {
 pub(crate) struct Snapshot<'a> {
     pub(crate) status: &'a Status,
     pub(crate) member: &'a str,
+    pub(crate) leader_priority: u32,
     pub(crate) watched_sessions: usize,
     pub(crate) log_bytes: u64,
     pub(crate) log_cache_bytes: u64,
@@ -372,6 +373,7 @@ fn render_status(page: &mut Page, snapshot: &Snapshot<'_>) {
     );
     page.one(HAS_LEADER, u8::from(status.leader.is_some()));
     page.one(IS_LEADER, u8::from(status.role == Role::Leader));
+    page.one(LEADER_PRIORITY, snapshot.leader_priority);
     page.one(TERM, status.term);
     page.one(COMMITTED, status.committed);
     page.one(APPLIED, status.applied);
@@ -509,6 +511,7 @@ mod tests {
         metrics.render(&Snapshot {
             status: &Status::default(),
             member: "a \"b\"",
+            leader_priority: 0,
             watched_sessions: 3,
             log_bytes: 4,
             log_cache_bytes: 2,

@@ -391,6 +391,7 @@ impl Server {
     /// the node reject work and transfer leadership, because clients do not retry rejected writes.
     async fn leave(&self) {
         self.phase.send_replace(Phase::Draining);
+        self.context.handle.abstain();
         self.context.hub.close();
         let (clients, pending_cleanup) = (&self.clients_served, &self.context.pending_cleanup);
         clients.close();

@@ -239,6 +239,13 @@ impl<M: Machine> Handle<M> {
         Sent { all, transfer }
     }
 
+    /// Announces a shutdown, so that no leader chooses this member for its priority meanwhile.
+    #[doc(hidden)]
+    pub fn abstain(&self) {
+        unpoisoned(self.shared.inbox.lock()).abstains = true;
+        (self.shared.wake)();
+    }
+
     /// Shuts down gracefully, within one election timeout: rejects new requests, transfers
     /// leadership, and finishes pending requests except queued waits, such as for a lock.
     pub fn stop(&self) {

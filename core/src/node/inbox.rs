@@ -33,6 +33,7 @@ pub(super) struct Inbox<M: Machine> {
     pub(super) watches: Queue<watch::Request, ()>,
     pub(super) inspections: Queue<Inspector<M>, ()>,
     pub(super) hand_over: Option<NodeId>,
+    pub(super) abstains: bool,
     pub(super) copies: Vec<SyncSender<Part>>,
     pub(super) stopping: bool,
 }
@@ -143,6 +144,7 @@ impl<M: Machine> Default for Inbox<M> {
             watches: Queue::default(),
             inspections: Queue::default(),
             hand_over: None,
+            abstains: false,
             copies: Vec::new(),
             stopping: false,
         }
@@ -328,6 +330,7 @@ impl<M: Machine> Shared<M> {
             watches: inbox.watches.take(limits::REQUESTS_PER_TURN_MAX),
             inspections: inbox.inspections.take(1),
             hand_over: inbox.hand_over.take(),
+            abstains: mem::take(&mut inbox.abstains),
             copies: mem::take(&mut inbox.copies),
             stopping,
         };

@@ -60,7 +60,7 @@ impl<M: Machine> Replica<M> {
         match self.decide(asked, &Caller::from_schema(command.caller.clone())) {
             Ok(next) if !next.is_voter(self.config.node) => {
                 // The client retries with the next leader.
-                self.consensus.hand_over();
+                self.resign();
                 self.reject_commands(vec![command]);
             }
             Ok(next) => {
@@ -153,7 +153,7 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    fn is_alive(&self, node: NodeId) -> bool {
+    pub(super) fn is_alive(&self, node: NodeId) -> bool {
         let leadership = self.leadership.as_ref();
         let heard_us = leadership.and_then(|it| it.followers.heard_us.get(&node));
         let is_recent = |heard_us: &u64| self.now.boot_us < heard_us + self.election_us();
@@ -161,7 +161,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// A member publishes itself only when it has applied the log up to its own addition.
-    fn is_in_sync(&self, node: NodeId) -> bool {
+    pub(super) fn is_in_sync(&self, node: NodeId) -> bool {
         let mark = self.leadership.as_ref().map(|it| it.followers.mark);
         self.is_alive(node)
             && self.state.system().members().contains_key(&node)

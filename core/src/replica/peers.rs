@@ -63,6 +63,8 @@ impl<M: Machine> Replica<M> {
             Message::TimestampReply(reply) => self.receive_timestamps(&reply),
             Message::Clock(reading) => self.receive_clock(from, reading),
             Message::SyncTime(report) => self.sync_times.receive(from, report),
+            Message::Fitness(report) => self.receive_fitness(from, report),
+            Message::FitnessAck(_) => self.priorities.acknowledged(from, self.now.boot_us),
             Message::StateDigest(digest) => return self.receive_digest(from, digest),
             // Impossible: an entry held by all members would also be in this log.
             Message::Held(Held { index }) if index > self.consensus.last_index() => {}
@@ -93,6 +95,7 @@ impl<M: Machine> Replica<M> {
     /// Handles a broken connection: requests to the peer and its responses may be lost.
     pub(super) fn lose_peer(&mut self, peer: NodeId) {
         self.consensus.unreachable(peer);
+        self.priorities.lost(peer);
         if let Some(leadership) = &mut self.leadership {
             leadership.followers.heard_us.remove(&peer);
         }

@@ -151,7 +151,7 @@ impl<M: Machine> Replica<M> {
             "this leader's disk is slow; transferring leadership to a member with a faster one"
         );
         self.sync_times.next_transfer_us = self.now.boot_us + COOLDOWN_US;
-        self.consensus.hand_over_to(to);
+        self.leave_to(to);
     }
 
     fn log_disk(&mut self, was_slow: bool) {

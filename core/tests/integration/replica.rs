@@ -9,6 +9,7 @@ mod links;
 mod maintenance;
 mod members;
 mod peers;
+mod priority;
 mod quota;
 mod replay;
 mod replication;

@@ -122,6 +122,8 @@ struct Running {
     saved_commit: Index,
     /// Set if it reads its log slowly until that is applied.
     slow_replay: Option<SlowReplay>,
+    /// Whether it was handing over to a higher priority in its last iteration.
+    was_yielding: bool,
 }
 
 /// A sync in progress. The log cannot be used until it ends.

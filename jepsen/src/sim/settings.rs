@@ -70,6 +70,8 @@ pub(crate) struct Settings {
     pub(crate) log_cache_bytes: u64,
     /// The leader's disk slows down after the other faults.
     pub(crate) slow_leader: bool,
+    /// Members have leader priorities, which change with each start.
+    pub(crate) priorities: bool,
     /// The quota for the size of the state.
     pub(crate) quota_bytes: u64,
     /// The maximum bytes of events queued for one watch stream.
@@ -108,6 +110,7 @@ impl Settings {
             quota_bytes: flood::QUOTA_BYTES,
             hold_upgrade: false,
             slow_leader: false,
+            priorities: false,
             // Checkpoints of a full state would take most of the CPU time.
             checkpoint_every: settings.checkpoint_every.max(500),
             heal_us: settings.heal_us.saturating_sub(saturation::LASTS_US),
@@ -151,6 +154,8 @@ impl Settings {
             },
             log_cache_bytes: *pick(rng, &[0, 4 << 10, 64 << 10, u64::MAX]),
             slow_leader: rng.chance(300_000),
+            // From a stream of its own, so that the seeds without them still find their planted bugs.
+            priorities: Rng::new(rng.clone().next()).chance(200_000),
             heal_us,
             drain_us,
             end_us,

@@ -98,6 +98,7 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
     let text = context.metrics.render(&Snapshot {
         status: &status,
         member: &context.settings.name,
+        leader_priority: context.settings.extra.leader_priority,
         watched_sessions: context.hub.watched(),
         log_bytes: context.handle.log_bytes(),
         log_cache_bytes: context.handle.log_cache_bytes(),

@@ -48,6 +48,7 @@ catalog! {
     INFO = gauge "conclave_info" "Always 1; the labels describe the build.";
     HAS_LEADER = gauge "conclave_has_leader" "Whether this member knows a leader.";
     IS_LEADER = gauge "conclave_is_leader" "Whether this member is the leader.";
+    LEADER_PRIORITY = gauge "conclave_leader_priority" "This member's --leader-priority.";
     TERM = gauge "conclave_term" "The current Raft term.";
     COMMITTED = gauge "conclave_committed_index" "Index of the last entry known to be committed.";
     APPLIED = gauge "conclave_applied_index" "Index of the last applied entry.";

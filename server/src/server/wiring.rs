@@ -96,6 +96,7 @@ pub(crate) fn open_node(
         mailboxes,
     });
     node.limit_watch_buffer(context.budget.watch_bytes());
+    node.set_leader_priority(context.settings.extra.leader_priority);
     let event_loop = event_loop::run(
         node,
         arrived,

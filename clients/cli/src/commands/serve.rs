@@ -133,6 +133,14 @@ pub(crate) struct ServeArgs {
     /// Election timeout, in milliseconds; defaults to 500 or five heartbeats, whichever is greater.
     #[arg(long, value_name = "MS")]
     pub(crate) election_timeout: Option<u64>,
+    /// Leadership moves to the healthy member with the highest priority.
+    #[arg(
+        long,
+        default_value_t = 0,
+        value_name = "N",
+        allow_negative_numbers = true
+    )]
+    pub(crate) leader_priority: u32,
     /// Maximum client request size; at most 33554432 (32 MiB).
     #[arg(long, default_value_t = 1_572_864, value_name = "BYTES")]
     pub(crate) max_request_bytes: usize,
@@ -342,6 +350,7 @@ impl From<ServeArgs> for Options {
 fn extra_options(args: &ServeArgs) -> ExtraOptions {
     let mut extra = args.access.extra_options();
     extra.peer_skip_client_san_verification = args.tls.peer_skip_client_san_verification;
+    extra.leader_priority = args.leader_priority;
     extra.slow_request_threshold = Some(args.warning_unary_request_duration);
     extra.transfer_bytes_per_second = args.transfer_bytes_per_second;
     extra

@@ -28,6 +28,7 @@ mod history;
 mod install;
 mod kv_command;
 mod large_requests;
+mod leader_priority;
 mod lock_command;
 mod lock_modes;
 mod lock_sets;

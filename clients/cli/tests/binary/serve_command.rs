@@ -80,6 +80,7 @@ async fn wrong_serve_flags_are_usage_errors_and_create_no_files() {
         ),
         ("--max-request-bytes 1", "--max-request-bytes"),
         ("--transfer-bytes-per-second 48", "at least 1048576"),
+        ("--leader-priority -1", "--leader-priority"),
         ("--initial-cluster-state joined", "--initial-cluster-state"),
         ("--cert-file x", "--cert-file"),
         ("--name", "--name"),

@@ -30,7 +30,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The server's default, for tests in which a hung leader must be replaced within a TTL.
 pub const QUICK_ELECTIONS: &[&str] = &["--election-timeout=500"];
 /// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A temporary directory that is removed on drop, unless the test failed.
 pub struct Directory(Scratch);

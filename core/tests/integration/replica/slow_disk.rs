@@ -4,7 +4,7 @@ use super::*;
 
 impl Cluster {
     /// Writes for some seconds, while each member reports syncs of the given milliseconds.
-    fn sync_for(&mut self, seconds: u64, mut ms: impl FnMut(NodeId) -> u64) {
+    pub(super) fn sync_for(&mut self, seconds: u64, mut ms: impl FnMut(NodeId) -> u64) {
         for _ in 0..5 * seconds {
             self.append(self.leader(), "a");
             for (id, node) in &mut self.nodes {

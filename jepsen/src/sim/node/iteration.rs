@@ -169,6 +169,10 @@ impl Node {
             Err(fatal) => return context.checks.node_failed(index, &fatal),
         };
         self.had_slow_disk |= running.replica.is_disk_slow();
+        let is_yielding = running.replica.is_yielding();
+        if !mem::replace(&mut running.was_yielding, is_yielding) && is_yielding {
+            context.did(Operation::YieldedToPriority);
+        }
         let status = running.replica.status();
         context.checks.uses(&status.roster);
         if let Some(why) = status.dropped_message {

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use conclave_core::{
@@ -27,6 +28,9 @@ use crate::sim::{
 };
 
 type OpenedLog = (Log<SimDisk>, Recovered, Evicted);
+
+/// A tenth of the real one, so that a preferred member takes over between two faults.
+const FITNESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Possible wall-clock offsets. Only a minority of nodes has a wrong wall clock.
 const WALL_CLOCK_OFFSETS_MS: [i64; 4] = [0, 3_600_000, -3_600_000, 100_000_000_000];
@@ -122,7 +126,11 @@ impl Node {
         let allowance = Allowance::default().with_log_cache(context.settings.log_cache_bytes);
         let now = self.clocks(context);
         let saved_commit = recovered.hard_state.commit;
-        let replica = Replica::bounded(config, allowance, evicted, recovered, state, now);
+        let mut replica = Replica::bounded(config, allowance, evicted, recovered, state, now);
+        if context.settings.priorities {
+            replica.set_leader_priority(context.rng.below(4) as u32);
+            replica.set_fitness_interval(FITNESS_INTERVAL);
+        }
         context.checks.has_status(self.index, replica.status());
         context.stall_free[self.index].start(self.clock, context.now_us);
         let settings = &context.settings;
@@ -148,6 +156,7 @@ impl Node {
             calls: 0,
             applied: restored,
             saved_commit,
+            was_yielding: false,
             slow_replay: SlowReplay::draw(saved_commit.saturating_sub(restored), context),
         });
         self.paused = false;

@@ -26,6 +26,8 @@ pub struct ExtraOptions {
     pub transfer_bytes_per_second: u64,
     /// Log unary calls that take this long, at most one per second. `None` and zero mean 300 ms.
     pub slow_request_threshold: Option<Duration>,
+    /// A leader hands over to a member with a higher priority, once that one has proved stable.
+    pub leader_priority: u32,
 }
 
 /// When metrics show queue names. Otherwise the queues are aggregated into one.
