@@ -235,8 +235,8 @@ impl<M: Machine> Replica<M> {
             State::new(identity.cluster)
         });
         consensus.learn(state.system().roster());
-        let priorities = Priorities::new(config.heartbeat_ms);
         let mut replica = Self {
+            priorities: Priorities::new(config.heartbeat_ms),
             consensus,
             clock: Clock::new(now, config.heartbeat_ms * 1_000, state.system().log_time()),
             wall_clock: WallClock::starting_at(state.system().date_ms(), now),
@@ -269,7 +269,6 @@ impl<M: Machine> Replica<M> {
             outbox: Outbox::default(),
             saving,
             sync_times: SyncTimes::default(),
-            priorities,
             output: Finished::default(),
             status: Status::default(),
             published_seen: 0,

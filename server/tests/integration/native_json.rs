@@ -115,6 +115,18 @@ fn a_misspelled_or_stale_guard_writes_nothing() {
 }
 
 #[test]
+fn a_client_can_finish_sending_an_oversized_request() {
+    let api = Api::start();
+    let length = 64 << 20;
+    let mut stream = TcpStream::connect(api.address).unwrap();
+    let head = "POST /v1/queue/put HTTP/1.1\r\nHost: a\r\nConnection: close";
+    write!(stream, "{head}\r\nContent-Length: {length}\r\n\r\n").unwrap();
+    stream.write_all(&vec![b' '; length]).unwrap();
+    let response = io::read_to_string(stream).unwrap();
+    assert!(response.contains("REQUEST_TOO_LARGE"), "{response}");
+}
+
+#[test]
 fn every_error_has_a_reason_and_says_whether_it_may_have_applied() {
     let mut api = Api::start();
     let acquire = |wait_ms| json!({"name": "l", "session_id": api.session(), "wait_ms": wait_ms});

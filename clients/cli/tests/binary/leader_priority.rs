@@ -1,17 +1,11 @@
 //! Tests `--leader-priority` on real servers.
 
-use tokio::time::{sleep, timeout};
-
-use crate::support::{Cluster, POLL_INTERVAL, TIMEOUT, http_get};
+use crate::support::{Cluster, TIMEOUT, http_get, within};
 
 async fn leads(cluster: &Cluster, node: usize) {
-    let waiting = async {
-        while cluster.leader().await != node {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
+    let leads = || async { (cluster.leader().await == node).then_some(()) };
     // Each stall of a loaded machine restarts the ten seconds.
-    timeout(4 * TIMEOUT, waiting).await.expect("a takeover");
+    within(4 * TIMEOUT, "a takeover", leads).await;
 }
 
 #[tokio::test]

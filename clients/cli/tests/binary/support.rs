@@ -30,7 +30,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The server's default, for tests in which a hung leader must be replaced within a TTL.
 pub const QUICK_ELECTIONS: &[&str] = &["--election-timeout=500"];
 /// The polling interval.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A temporary directory that is removed on drop, unless the test failed.
 pub struct Directory(Scratch);
@@ -616,9 +616,18 @@ pub async fn ready(port: u16) {
 /// Polls `attempt` until it returns a value. Panics on timeout.
 pub async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
+    attempt: impl FnMut() -> F,
+) -> T {
+    within(TIMEOUT, what, attempt).await
+}
+
+/// Like [`eventually`], with another timeout.
+pub async fn within<T, F: Future<Output = Option<T>>>(
+    timeout: Duration,
+    what: &str,
     mut attempt: impl FnMut() -> F,
 ) -> T {
-    let until = Instant::now() + TIMEOUT;
+    let until = Instant::now() + timeout;
     loop {
         if let Some(value) = attempt().await {
             return value;

@@ -100,7 +100,11 @@ impl Token {
             ready(self.clients[*n]).await;
             let client = Client::builder([format!("127.0.0.1:{}", self.clients[*n])]);
             let client = client.connect().unwrap();
-            let mut members = client.members().list().await.unwrap();
+            let mut members = eventually("the members to publish their names", || async {
+                let members = client.members().list().await.unwrap();
+                (members.iter().all(|it| !it.name.is_empty())).then_some(members)
+            })
+            .await;
             members.sort_by(|a, b| a.name.cmp(&b.name));
             assert_eq!(Vec::from_iter(members.iter().map(|it| &*it.name)), names);
             ids.push(Vec::from_iter(members.iter().map(|it| it.id)));

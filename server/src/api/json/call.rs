@@ -31,6 +31,9 @@ use crate::{
 const METADATA_PREFIX: &str = "grpc-metadata-";
 /// Without this header, nginx holds back a response until its buffer is full.
 const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
+/// How much of an oversized body is read before it is rejected. A client that is still sending
+/// when the connection closes may miss the rejection, as the JDK's does, and retry forever.
+const DISCARDED_BYTES_MAX: usize = 1 << 30;
 
 #[derive(Clone)]
 pub(super) struct Call<S> {
@@ -105,7 +108,7 @@ impl<S: Services> Call<S> {
         let too_many = self.json_max + 1;
         let bytes = match len.map(|len| usize::try_from(len).unwrap_or(usize::MAX)) {
             Some(len) if len >= too_many => {
-                reader.skip(too_many).await?;
+                reader.skip(DISCARDED_BYTES_MAX).await?;
                 return Err(too_large(self.json_max));
             }
             Some(len) => len,
@@ -117,7 +120,7 @@ impl<S: Services> Call<S> {
         (reader.begin_or_skip(&self.budget, self.method.rpc, bytes)).await?;
         let json = Some(reader.take(bytes).await?).filter(|json| json.len() < too_many);
         // Reach the end of the body, or HTTP/2 would reset the stream.
-        reader.peek(1).await?;
+        reader.skip(DISCARDED_BYTES_MAX).await?;
         json.ok_or_else(|| too_large(self.json_max))
     }
 

@@ -141,7 +141,7 @@ class CallsTest {
   }
 
   @Test
-  void aMemberRejectsALargeRequestBeforeItsEnd(TestCluster cluster) throws Exception {
+  void aMemberRejectsALargeRequest(TestCluster cluster) throws Exception {
     try (Client sender = settings(cluster.environment().get("CONCLAVE_ENDPOINTS")).connect()) {
       JobQueue queue = sender.queue("large");
       queue.put("");
