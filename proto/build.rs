@@ -4,7 +4,7 @@ use std::{env, error::Error, fs, path::PathBuf};
 
 use prost::Message as _;
 
-const SCHEMAS: [&str; 20] = [
+const SCHEMAS: [&str; 21] = [
     "conclave/v1/session.proto",
     "conclave/v1/counter.proto",
     "conclave/v1/barrier.proto",
@@ -13,6 +13,7 @@ const SCHEMAS: [&str; 20] = [
     "conclave/v1/oracle.proto",
     "conclave/v1/lock.proto",
     "conclave/v1/election.proto",
+    "conclave/v1/slots.proto",
     "conclave/v1/cluster.proto",
     "conclave/v1/inspect.proto",
     "conclave/v1/history.proto",

@@ -12,7 +12,7 @@
 //! | 4 | 0.1.1 | 4 | membership changes and restores |
 //! | 5 | 0.1.2 | 4 | shared locks, sets of locks, barriers, queue policies and large commands |
 //! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
-//! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups and the outcomes of batches |
+//! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, and slots |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
@@ -119,3 +119,6 @@ pub const ORDERED_DELETES_SINCE: u32 = 7;
 /// A report can always evict enough results for its own, however many it has.
 #[doc(hidden)]
 pub const EVICTIONS_BY_SIZE_SINCE: u32 = 7;
+/// Candidates have priorities, leadership can be transferred, and slots exist.
+#[doc(hidden)]
+pub const SUCCESSION_SINCE: u32 = 7;

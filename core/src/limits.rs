@@ -52,6 +52,22 @@ pub const DEADLOCK_KEYS_MAX: usize = 32_768;
 /// Locks and elections that a session may hold, lead or wait for. They are listed, handed over and
 /// ended together, which takes about 10 ms at this limit.
 pub const SESSION_LOCKS_MAX: usize = 16_384;
+/// Native candidates of an election that has priorities. One arrival may move all of them.
+pub const RANKED_CANDIDATES_MAX: usize = 256;
+/// How long a leader has to step down, after a preemption and by default.
+pub const TRANSFER_WITHIN_MS_DEFAULT: u64 = 30_000;
+/// The longest time that a transfer may give a leader.
+pub const TRANSFER_WITHIN_MS_MAX: u64 = 24 * 3_600_000;
+/// Slots under one name.
+pub const SLOTS_MAX: u32 = 4_096;
+/// Members under one name. Each move of a slot examines them all.
+pub const SLOT_MEMBERS_MAX: usize = 1_024;
+/// The size of a member's value, which each of its slots copies. Lists of candidates omit longer
+/// values.
+pub const SHORT_VALUE_BYTES_MAX: usize = 1_024;
+/// How long joins are gathered before slots move, so that instances which start together do not
+/// hand slots to each other.
+pub const SLOT_JOINS_GATHERED_MS: u64 = 2_000;
 
 /// Ended sessions whose end reason is retained.
 pub const ENDED_SESSIONS_KEPT: usize = 10_000;

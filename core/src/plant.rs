@@ -184,6 +184,11 @@ plants! {
     CountDeadJobsAsDone "count-dead-jobs-as-done" 1,
     DeleteTheBlockerFirst "delete-the-blocker-first" 1,
     FindOtherGroups "find-other-groups" 1,
+    IgnorePriorities "ignore-priorities" 1,
+    OvertakeAnEtcdCandidate "overtake-an-etcd-candidate" 1,
+    ForceOutEarly "force-out-early" 1,
+    TakeASlotAway "take-a-slot-away" 1,
+    IgnoreTheRemainder "ignore-the-remainder" 1,
 }
 
 /// The planted bugs that show only during membership changes.

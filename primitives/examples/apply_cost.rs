@@ -14,7 +14,8 @@ use conclave_core::{
     state::State,
 };
 use conclave_primitives::{
-    Coordinator, contention,
+    Coordinator,
+    contention::{self, Response::Replied},
     coordinator::{self, Reply},
     queue,
 };
@@ -242,7 +243,7 @@ fn claims(reply: &Reply, count: usize) -> Vec<JobClaim> {
 
 fn token(reply: &Reply) -> u64 {
     match reply {
-        Reply::Contention(contention::Reply::Granted { token, .. }) => *token,
+        Reply::Contention(Replied(contention::Reply::Granted { token, .. })) => *token,
         other => panic!("no grant: {other:?}"),
     }
 }

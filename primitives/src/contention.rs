@@ -9,31 +9,40 @@
 //! - [`mutex`]: the rules of the mutex;
 //! - [`shared`]: the rules of shared locks, semaphores and several locks at once;
 //! - [`election`]: the rules of the election, on the same queues;
+//! - `succession`: priorities, preemption and deadlines; `transfer`: planned handovers;
+//! - [`slots`]: many elections, spread over members; `timetable`: the timers of both;
 //! - [`observer`]: derives the leader from the keys of an election;
 //! - `access`: the permissions that commands need;
-//! - `listing`, `deadlock`, `history`: reports for operators;
+//! - `listing`, `details`, `deadlock`, `history`: reports for operators;
+//! - `results`: the types that extend the released replies, rejections and events;
 //! - `stored_response`: the stored form of responses, for request deduplication.
 
 mod access;
 mod contenders;
 mod counts;
 mod deadlock;
+mod details;
 pub mod election;
 mod history;
 mod listing;
 mod mode;
 pub mod mutex;
 pub mod observer;
+mod results;
 mod rules;
 mod sets;
 pub mod shared;
+pub mod slots;
 mod stored_response;
+mod succession;
 mod ticket;
+mod timetable;
+mod transfer;
 mod value;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{APPLY_VERSION_FIRST, LOCK_SETS_SINCE, PARTIES_SINCE},
+    apply_version::{APPLY_VERSION_FIRST, LOCK_SETS_SINCE, PARTIES_SINCE, SUCCESSION_SINCE},
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, Revision, SessionId},
@@ -46,29 +55,31 @@ use conclave_core::{
 };
 use conclave_proto::internal::{Guard, Request, kept_answer, primitive_command};
 
-pub(crate) use self::sets::is_well_formed;
 pub use self::{
     contenders::Contenders,
     deadlock::DeadlockWait,
+    details::{Candidacy, Detailed, Details},
     election::{ElectionInfo, Leader},
     listing::{Contender, LockInfo},
     mode::{Mode, validate_locks},
+    results::{Error, Notice, Response, StepDown},
     rules::{Grant, Held, LossReason, Note, Waiting},
     sets::Standing,
+    transfer::{Obstacle, Transfer},
     value::is_lock_delay,
 };
 use crate::{
     Invalid,
     described::{Described, Kind, session_ended},
     name, permissions,
-    primitive::{Primitive, Read, writes_under},
+    primitive::{Primitive, Read, earlier, writes_under},
     sequence::is_sequence,
 };
 
 pub use primitive_command::Contention as Command;
 
-type Executed = machine::Executed<Reply, Note>;
-type Settled = machine::Settled<Reply, Rejection, Event>;
+type Executed = machine::Executed<Response, Note>;
+type Settled = machine::Settled<Response, Error, Notice>;
 
 /// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -257,11 +268,11 @@ impl Contenders {
 
 impl Primitive for Contenders {
     type Command = Command;
-    type Reply = Reply;
-    type Rejection = Rejection;
+    type Reply = Response;
+    type Rejection = Error;
     type Kept = kept_answer::Contention;
     type Note = Note;
-    type Event = Event;
+    type Event = Notice;
 
     fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
         Self::rebuild(keyspace, records)
@@ -280,8 +291,22 @@ impl Primitive for Contenders {
         sender(command).map_or_else(NamedSessions::default, |(id, _)| NamedSessions::sender(id))
     }
 
+    fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
+        let (name, _) = slots::member_of(&record.key)?;
+        Some(permissions::write_keys(
+            permit,
+            &String::from_utf8_lossy(&name),
+        ))
+    }
+
     fn known_since(command: &Command) -> u32 {
         match command {
+            Command::ElectCampaign(it) if it.priority != 0 || it.preempt_after_ms.is_some() => {
+                SUCCESSION_SINCE
+            }
+            Command::ElectTransfer(_) | Command::SlotsJoin(_) | Command::SlotsLeave(_) => {
+                SUCCESSION_SINCE
+            }
             Command::LockAcquire(_)
             | Command::LockRelease(_)
             | Command::LockCancel(_)
@@ -300,11 +325,14 @@ impl Primitive for Contenders {
             | Command::LockCancel(_)
             | Command::LockForceRelease(_)
             | Command::LockDowngrade(_)
-            | Command::ElectResign(_) => true,
+            | Command::ElectResign(_)
+            | Command::ElectTransfer(_)
+            | Command::SlotsLeave(_) => true,
             Command::LockAcquire(_)
             | Command::LockAcquireSet(_)
             | Command::ElectCampaign(_)
-            | Command::ElectProclaim(_) => false,
+            | Command::ElectProclaim(_)
+            | Command::SlotsJoin(_) => false,
         }
     }
 
@@ -313,15 +341,15 @@ impl Primitive for Contenders {
         Some((SessionId(session), request?))
     }
 
-    fn keep(response: Result<&Reply, &Rejection>) -> kept_answer::Contention {
+    fn keep(response: Result<&Response, &Error>) -> kept_answer::Contention {
         stored_response::keep(response)
     }
 
-    fn recall(kept: kept_answer::Contention) -> Option<Result<Reply, Rejection>> {
+    fn recall(kept: kept_answer::Contention) -> Option<Result<Response, Error>> {
         stored_response::recall(kept)
     }
 
-    fn execute(&self, context: &mut Context<'_>, command: Command) -> Result<Executed, Rejection> {
+    fn execute(&self, context: &mut Context<'_>, command: Command) -> Result<Executed, Error> {
         let needs_sequence = match &command {
             Command::LockAcquire(it) => is_sequence(context, &it.name),
             Command::LockAcquireSet(it) => it.locks.iter().any(|it| is_sequence(context, &it.name)),
@@ -329,23 +357,29 @@ impl Primitive for Contenders {
             _ => false,
         };
         if needs_sequence {
-            return Err(Rejection::Invalid(Invalid::NameOfSequence));
+            return Err(Invalid::NameOfSequence.into());
         }
-        match command {
-            Command::LockAcquire(command) => mutex::acquire(self, context, command),
-            Command::LockAcquireSet(command) => shared::acquire(self, context, command),
-            Command::LockDowngrade(command) => shared::downgrade(self, context, command),
-            Command::LockRelease(command) => mutex::release(self, context, command),
-            Command::LockCancel(command) => rules::cancel(self, context, command),
-            Command::LockForceRelease(command) => mutex::force_release(self, context, command),
-            Command::ElectCampaign(command) => election::campaign(self, context, command),
-            Command::ElectProclaim(command) => election::proclaim(self, context, command),
-            Command::ElectResign(command) => election::resign(self, context, command),
-        }
+        let kept = |response| rules::done(response, Note::Kept);
+        Ok(match command {
+            Command::LockAcquire(command) => mutex::acquire(self, context, command)?,
+            Command::LockAcquireSet(command) => shared::acquire(self, context, command)?,
+            Command::LockDowngrade(command) => shared::downgrade(self, context, command)?,
+            Command::LockRelease(command) => mutex::release(self, context, command)?,
+            Command::LockCancel(command) => rules::cancel(self, context, command)?,
+            Command::LockForceRelease(command) => mutex::force_release(self, context, command)?,
+            Command::ElectCampaign(command) => election::campaign(self, context, command)?,
+            Command::ElectProclaim(command) => election::proclaim(self, context, command)?,
+            Command::ElectResign(command) => election::resign(self, context, command)?,
+            Command::ElectTransfer(command) => kept(transfer::transfer(self, context, command)?),
+            Command::SlotsJoin(command) => kept(slots::join(self, context, command)?),
+            Command::SlotsLeave(command) => {
+                rules::done(slots::leave(self, context, command)?, Note::Released)
+            }
+        })
     }
 
     fn is_affected(changes: &Changes) -> bool {
-        !changes.keys.is_empty() || writes_under(changes, [sets::SETS])
+        !changes.keys.is_empty() || writes_under(changes, [sets::SETS, slots::MEMBERS])
     }
 
     fn settle(
@@ -359,19 +393,29 @@ impl Primitive for Contenders {
             self.record(&shift, &cause, recorder);
         }
         self.remove_deleted_sets(changes);
-        rules::settle(shift, cause)
+        rules::settle(self, shift, cause)
     }
 
     fn next_due(&self) -> Option<LogTime> {
-        rules::next_due(self)
+        let planned = earlier(self.steps.next_due(), self.slots.steps.next_due());
+        earlier(rules::next_due(self), planned)
     }
 
     fn fire(&self, context: &mut Context<'_>) -> Note {
-        rules::fire(self, context)
+        let due = self.next_due();
+        if let Some((_, step)) = self.steps.first_at(due) {
+            succession::fire(self, context, step)
+        } else if let Some((name, step)) = self.slots.steps.first_at(due) {
+            slots::fire(self, context, name, step);
+            Note::Kept
+        } else {
+            rules::fire(self, context)
+        }
     }
 
     fn withdraw(&self, context: &mut Context<'_>, session: SessionId, ends: &dyn Fn(u64) -> bool) {
         rules::withdraw(self, context, session, ends);
+        slots::withdraw(self, context, session);
     }
 
     fn end_wait(&self, context: &mut Context<'_>, place: &WaiterId) {
@@ -381,6 +425,11 @@ impl Primitive for Contenders {
     fn reach(command: &Command) -> usize {
         match command {
             Command::LockAcquireSet(command) => command.locks.len(),
+            // A move deletes two keys and creates them again.
+            Command::ElectCampaign(it) if it.priority != 0 => 4 * limits::RANKED_CANDIDATES_MAX,
+            Command::ElectTransfer(_) => 4 * limits::RANKED_CANDIDATES_MAX,
+            Command::SlotsJoin(command) => command.count as usize,
+            Command::SlotsLeave(command) if !command.drain => limits::SLOTS_MAX as usize,
             _ => 0,
         }
     }
@@ -388,7 +437,9 @@ impl Primitive for Contenders {
     fn can_wait(&self, view: View<'_>, command: &Command) -> bool {
         let (name, session, owner, wait_ms) = match command {
             Command::LockAcquire(it) => (&it.name, it.session_id, &it.owner, it.wait_ms),
-            Command::ElectCampaign(it) => (&it.name, it.session_id, &it.owner, it.wait_ms),
+            Command::ElectCampaign(it) if it.priority == 0 => {
+                (&it.name, it.session_id, &it.owner, it.wait_ms)
+            }
             _ => return false,
         };
         let session = SessionId(session);
@@ -484,6 +535,11 @@ impl Read<Query> for Contenders {
     }
 }
 
+/// See [`crate::is_well_formed`].
+pub(crate) fn is_well_formed(record: &Record) -> bool {
+    sets::is_well_formed(record) || slots::is_well_formed(record)
+}
+
 /// The session that sent a command, and its request metadata, if any.
 fn sender(command: &Command) -> Option<(i64, Option<&Request>)> {
     let (session, request) = match command {
@@ -492,7 +548,9 @@ fn sender(command: &Command) -> Option<(i64, Option<&Request>)> {
         Command::LockDowngrade(command) => (command.session_id, &command.request),
         Command::LockRelease(command) => (command.session_id, &command.request),
         Command::LockCancel(command) => (command.session_id, &command.request),
-        Command::LockForceRelease(_) => return None,
+        Command::LockForceRelease(_) | Command::ElectTransfer(_) => return None,
+        Command::SlotsJoin(command) => (command.session_id, &command.request),
+        Command::SlotsLeave(command) => (command.session_id, &command.request),
         Command::ElectCampaign(command) => (command.session_id, &command.request),
         Command::ElectProclaim(command) => (command.session_id, &command.request),
         Command::ElectResign(command) => (command.session_id, &command.request),

@@ -27,7 +27,7 @@ use crate::{
     barrier, contention, counter,
     described::Described,
     permissions::{read_keys, see_grants},
-    primitive::{Primitive, Read},
+    primitive::{Primitive, Read, earlier},
     queue, sequence,
 };
 
@@ -46,6 +46,8 @@ combine::combine! {
         Barrier(barrier::Query) in barriers: barrier::Barriers,
         Batch(queue::BatchQuery) in queues: queue::Queues,
         Search(queue::SearchStep) in queues: queue::Queues,
+        Detailed(contention::Detailed) in contenders: contention::Contenders,
+        Slots(contention::slots::Query) in contenders: contention::Contenders,
     }
 }
 wire::schema! {
@@ -67,13 +69,6 @@ impl Coordinator {
         read_keys(&view.reader, name)?;
         let name = Bytes::copy_from_slice(name.as_bytes());
         Ok(self.contenders.held(view, &name).take(limit).collect())
-    }
-}
-
-fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
-    match (one, other) {
-        (Some(one), Some(other)) => Some(one.min(other)),
-        _ => one.or(other),
     }
 }
 

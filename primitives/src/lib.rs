@@ -7,7 +7,7 @@
 //! - `permissions`: the key ranges that represent primitives in role permissions;
 //! - `primitive`: the traits of a primitive and of its queries;
 //! - `invariant`: assertions that release builds keep;
-//! - [`contention`]: locks and elections;
+//! - [`contention`]: locks, elections and slots;
 //! - `waits`: the waiting requests of counters and barriers;
 //! - [`counter`]: counters that clients can wait on;
 //! - [`barrier`]: barriers that release their parties together;

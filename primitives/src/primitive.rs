@@ -173,3 +173,12 @@ pub(crate) fn writes_under<const N: usize>(changes: &Changes, prefixes: [&[u8]; 
     let has_prefix = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix));
     changes.records.iter().any(|change| has_prefix(&change.key))
 }
+
+/// The earlier of two timers.
+#[inline]
+pub(crate) fn earlier(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        _ => one.or(other),
+    }
+}

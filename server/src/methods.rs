@@ -124,14 +124,17 @@ impl Method {
 
     /// Whether the call waits in the server rather than in a queue of the state machine.
     pub(crate) fn waits_for_events(self) -> bool {
-        matches!(self.row().wait, Wait::ForClaims | Wait::ForResult)
+        matches!(
+            self.row().wait,
+            Wait::ForClaims | Wait::ForResult | Wait::ForLeader
+        )
     }
 
     /// Who makes this call, if it can block for a long time.
     pub(crate) fn waiter(self) -> Option<Waiter> {
         match self.row().wait {
             Wait::Never => None,
-            Wait::InLine => Some(Waiter::Contender),
+            Wait::InLine | Wait::ForLeader => Some(Waiter::Contender),
             Wait::ForJobs | Wait::ForClaims => Some(Waiter::Worker),
             Wait::ForResult => Some(Waiter::Producer),
         }
@@ -176,7 +179,7 @@ enum Budget {
     Exempt,
     /// It reserves a page of a list before it runs.
     Page,
-    /// It reserves a page of jobs, which is larger.
+    /// It reserves a page of jobs or the like, which is larger.
     JobPage,
 }
 
@@ -192,6 +195,8 @@ enum Wait {
     ForClaims,
     /// It waits in the server, until a job ends.
     ForResult,
+    /// It waits in the server, until an election has another leader.
+    ForLeader,
 }
 
 /// What a call means to an operator.

@@ -23,7 +23,7 @@ use conclave_core::{
     replica::{Role, Status},
     watch::SharedBuffer,
 };
-use conclave_primitives::queue::QueueInfo;
+use conclave_primitives::{contention::slots, queue::QueueInfo};
 use futures_util::Stream;
 use tonic::Code;
 
@@ -262,6 +262,7 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) watch_buffer: SharedBuffer,
     pub(crate) links: Vec<LinkReport>,
     pub(crate) queues: &'a [QueueInfo],
+    pub(crate) slots: &'a [slots::Summary],
     pub(crate) projected_bytes: u64,
     pub(crate) is_short_of_space: bool,
     /// Certificate expiry times, in Unix seconds.
@@ -278,6 +279,7 @@ impl Metrics {
         render_budget(&mut page, &snapshot.budget, snapshot.watch_buffer);
         page.one(WAITING_CALL_REJECTIONS, snapshot.waiting_call_rejections);
         render_queues(&mut page, snapshot.queues);
+        render_slots(&mut page, snapshot.slots);
         render_space(&mut page, snapshot);
         page.one(CONNECTIONS, load(&self.connections));
         page.begin(PLAIN);
@@ -441,6 +443,20 @@ pub(crate) fn queue_bytes(queue: &QueueInfo) -> u64 {
     queue.bytes + queue.counts.sum() as u64 * RECORD_OVERHEAD_BYTES
 }
 
+/// Only totals, which reveal no names and keep the number of series fixed.
+fn render_slots(page: &mut Page, slots: &[slots::Summary]) {
+    let sum = |of: fn(&slots::Summary) -> u32| slots.iter().map(of).map(u64::from).sum::<u64>();
+    page.begin(SLOTS);
+    for (status, count) in [
+        ("kept", sum(|it| it.owned - it.stepping_down)),
+        ("stepping_down", sum(|it| it.stepping_down)),
+        ("unowned", sum(|it| it.count - it.owned)),
+    ] {
+        page.series(SLOTS, &[("status", status)], count);
+    }
+    page.one(SLOT_MEMBERS, sum(|it| it.members));
+}
+
 fn render_queues(page: &mut Page, queues: &[QueueInfo]) {
     page.begin(QUEUE_JOBS);
     for queue in queues {
@@ -513,6 +529,7 @@ mod tests {
             member: "a \"b\"",
             leader_priority: 0,
             watched_sessions: 3,
+            slots: &[],
             log_bytes: 4,
             log_cache_bytes: 2,
             is_disk_slow: false,

@@ -15,7 +15,10 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{Event as LockEvent, Leader, LossReason, Reply as LockReply, observer::Observer},
+    contention::{
+        Event as LockEvent, Leader, LossReason, Notice::Happened, Reply as LockReply,
+        Response::Replied, observer::Observer,
+    },
     coordinator, queue,
 };
 use conclave_proto::internal::{Campaign, LockContender};
@@ -190,10 +193,9 @@ impl Checks {
                 let verdict = self.early_expiry.expired(session, at, led_since(since));
                 self.note(verdict);
             }
-            SessionEventBody::Machine(coordinator::Event::Contention(LockEvent::GrantLost {
-                grant,
-                reason,
-            })) => {
+            SessionEventBody::Machine(coordinator::Event::Contention(Happened(
+                LockEvent::GrantLost { grant, reason },
+            ))) => {
                 if matches!(reason, LossReason::Forced(_)) {
                     self.forced(grant.token);
                 }
@@ -233,10 +235,9 @@ impl Checks {
             (
                 CallInfo::Acquire { lock, session, .. }
                 | CallInfo::PlainLock(Plain { lock, session, .. }),
-                AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
-                    token,
-                    ..
-                }))),
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
+                    LockReply::Granted { token, .. },
+                )))),
             ) => {
                 let is_forced = |token| state.system().forced_release(token).is_some();
                 let verdict = self.lock_delay.responded(now_us, lock, *token, is_forced);
@@ -250,9 +251,9 @@ impl Checks {
             }
             (
                 about,
-                AnswerBody::Machine(Ok(coordinator::Reply::Contention(
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
                     LockReply::Released | LockReply::Resigned,
-                ))),
+                )))),
             ) => self.released(about, response.revision, state),
             _ => Ok(()),
         };

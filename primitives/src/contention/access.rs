@@ -7,7 +7,7 @@ use conclave_core::{
     machine::View,
 };
 
-use super::{Command, Contenders, sets::Set};
+use super::{Command, Contenders, sets::Set, slots};
 use crate::{name::contender_key, permissions::write_keys};
 
 impl Contenders {
@@ -45,6 +45,9 @@ impl Contenders {
             Command::ElectCampaign(command) => &command.name,
             Command::ElectProclaim(command) => &command.name,
             Command::ElectResign(command) => &command.name,
+            Command::ElectTransfer(command) => &command.name,
+            Command::SlotsJoin(command) => &command.name,
+            Command::SlotsLeave(command) => &command.name,
         };
         write_keys(permit, name)
     }
@@ -61,6 +64,7 @@ impl Contenders {
             Command::LockRelease(it) => (&it.name, it.session_id, &it.owner, Some(it.token), 0),
             Command::ElectResign(it) => (&it.name, it.session_id, &it.owner, Some(it.token), 0),
             Command::LockCancel(it) => (&it.name, it.session_id, &it.owner, None, it.hold),
+            Command::SlotsLeave(it) => (&it.name, it.session_id, &it.owner, None, 0),
             _ => return false,
         };
         let session = SessionId(session);
@@ -68,6 +72,10 @@ impl Contenders {
         let is_own = view.sessions.get(session).is_some_and(|it| permit.owns(it));
         if view.system.apply_version() < RELEASE_WITHOUT_PERMISSION_SINCE || !is_own {
             return false;
+        }
+        if let Command::SlotsLeave(_) = command {
+            let key = slots::member_key(name, session, owner);
+            return key.is_ok_and(|key| view.records.get(&key).is_some());
         }
         let Ok(key) = contender_key(name, session, owner) else {
             return false;

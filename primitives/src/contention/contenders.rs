@@ -7,14 +7,12 @@
 //! [`Contenders::update`], and [`Contenders::rebuild`] builds the same index from the state alone.
 //! An operation costs O(log n) in the total number of contenders.
 
+pub(super) mod candidates;
 mod fronts;
 mod holders;
 mod lines;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Bound,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use conclave_core::{
@@ -24,12 +22,15 @@ use conclave_core::{
     planted,
     records::Records,
 };
+use conclave_proto::internal::Campaign;
 use smallvec::SmallVec;
 
-use self::{fronts::Fronts, lines::Lines};
+use self::{candidates::Candidates, fronts::Fronts, lines::Lines};
 use super::{
     counts::decrement,
     sets::{self, Sets, Standing},
+    slots::index::Slots,
+    succession::Steps,
     ticket::Ticket,
     value::{self, ContenderKind},
 };
@@ -46,14 +47,14 @@ pub struct Contenders {
     sharing: BTreeMap<Ticket, u32>,
     /// The sum of those permits per lock.
     permits: BTreeMap<Bytes, u64>,
-    /// The number of candidates per election, counted by their companion keys.
-    elections: BTreeMap<Bytes, usize>,
+    pub(super) candidates: Candidates,
+    /// The pending moves, preemptions and deadlines of transfers.
+    pub(super) steps: Steps,
+    pub(super) slots: Slots,
     /// The number of plain contenders per lock that had to wait and so have a companion key.
     plain_waits: BTreeMap<Bytes, usize>,
     /// The number of locks and elections that each session contends for.
     of_sessions: BTreeMap<SessionId, usize>,
-    /// The wait deadlines of candidates.
-    deadlines: BTreeMap<Ticket, LogTime>,
     /// Wait deadlines and lock-delay expirations. A holder has no timer.
     timers: BTreeSet<(LogTime, Ticket)>,
 }
@@ -67,8 +68,28 @@ pub(crate) struct QueueChanges {
     pub(crate) gone: SmallVec<[RemovedContender; 1]>,
     /// New holders, sorted by name. A set is represented by its first ticket.
     pub(crate) granted: Granted,
-    /// The keys of removed candidates.
-    pub(crate) campaigns_over: BTreeSet<Bytes>,
+    /// The removed candidates, by key.
+    pub(crate) campaigns_over: BTreeMap<Bytes, RemovedCampaign>,
+    /// The grants of slots and the requests to step down, in order.
+    pub(crate) announcements: Vec<Announcement>,
+    /// Whether the command moved a candidate, and so did nothing else.
+    is_move: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct RemovedCampaign {
+    pub(crate) ticket: Ticket,
+    pub(crate) campaign: Campaign,
+    /// Whether it was the leader rather than a waiter.
+    pub(crate) held: bool,
+}
+
+/// A leader that has been asked to step down, or else the new owner of a slot.
+#[derive(Debug)]
+pub(crate) struct Announcement {
+    pub(crate) session: SessionId,
+    pub(crate) ticket: Ticket,
+    pub(crate) campaign: Campaign,
 }
 
 #[derive(Debug)]
@@ -93,7 +114,9 @@ impl Contenders {
             ..Self::default()
         };
         for record in keyspace.range(&keys, None) {
-            contenders.insert_companion(record);
+            if let Some((ticket, campaign)) = candidates::of_companion(record) {
+                contenders.candidates.insert(ticket, campaign);
+            }
             contenders.insert_plain_wait(&record.key);
             if let Some(lock) = name::lock_of(&record.key) {
                 let kind = ContenderKind::of(record);
@@ -105,17 +128,18 @@ impl Contenders {
         contenders.rebuild_holders();
         let ends = contenders.lines.all();
         let ends = ends.filter_map(|(ticket, kind)| Some((kind.end()?, ticket)));
-        let deadlines = contenders
-            .deadlines
-            .iter()
-            .map(|(ticket, end)| (*end, ticket));
         let mut timers = Vec::new();
-        for (end, ticket) in ends.chain(deadlines) {
+        for (end, ticket) in ends.chain(contenders.candidates.deadlines()) {
             if contenders.is_delay(ticket) || contenders.standing(ticket) == Standing::Waits {
                 timers.push((end, ticket.clone()));
             }
         }
         contenders.timers = timers.into_iter().collect();
+        let elections = contenders.candidates.elections_after(Bytes::new());
+        for name in Vec::from_iter(elections.cloned()) {
+            contenders.plan_succession(&name);
+        }
+        contenders.slots = Slots::rebuild(records, &contenders);
         contenders
     }
 
@@ -139,11 +163,8 @@ impl Contenders {
                 continue;
             };
             let front = fronts.note(&lock, self);
-            if let Some(candidate) = candidate {
-                self.update_companion(change);
-                if change.after.is_none() {
-                    shift.campaigns_over.insert(candidate);
-                }
+            if candidate.is_some() {
+                self.update_companion(change, front, &mut shift);
                 continue;
             }
             let (before, after) = (change.before.as_ref(), change.after.as_ref());
@@ -178,8 +199,25 @@ impl Contenders {
                 });
             }
         }
-        fronts.in_order(|lock, before| self.grant(lock, before, &mut shift.granted));
+        self.conclude(fronts, changes, &mut shift);
         shift
+    }
+
+    /// Determines the new holders, and what is due next in the changed elections and slots.
+    fn conclude(&mut self, fronts: Fronts, changes: &Changes, shift: &mut QueueChanges) {
+        let mut slots = Vec::new();
+        fronts.in_order(|lock, before| {
+            self.grant(lock, before, &mut shift.granted);
+            self.plan_succession(lock);
+            if self.slots.contains(lock) {
+                slots.push(lock.clone());
+            }
+        });
+        self.update_slots(changes, &slots);
+        if shift.is_move {
+            shift.gone.clear();
+            shift.campaigns_over.clear();
+        }
     }
 
     /// Completes [`Contenders::update`]. Until then, the sets of removed contenders are known.
@@ -244,17 +282,17 @@ impl Contenders {
         self.lines.firsts_after(lock)
     }
 
-    /// The elections after this name that have native candidates, sorted by name.
-    pub(crate) fn elections_after(&self, name: Bytes) -> impl Iterator<Item = &Bytes> {
-        let behind = (Bound::Excluded(name), Bound::Unbounded);
-        self.elections.range(behind).map(|(name, _)| name)
+    /// The contenders behind the head, last first.
+    pub(crate) fn waiters_backwards(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
+        self.lines.backwards(lock)
     }
 
     /// Whether a contender's key may have a companion. Saves lookups for most names.
     pub(crate) fn may_have_companions(&self, key: &Bytes) -> bool {
-        let has_some =
-            |lock| self.elections.contains_key(&lock) || self.plain_waits.contains_key(&lock);
-        self.elections.len() + self.plain_waits.len() > 0
+        let has_some = |lock: Bytes| {
+            self.candidates.counts(&lock).is_some() || self.plain_waits.contains_key(&lock)
+        };
+        !(self.candidates.is_empty() && self.plain_waits.is_empty())
             && name::lock_of(key).is_some_and(has_some)
     }
 
@@ -274,29 +312,50 @@ impl Contenders {
         self.timers.first()
     }
 
-    /// Applies a change to a candidate's companion key.
-    fn update_companion(&mut self, change: &Change) {
-        if let Some((ticket, end)) = change.before.as_ref().and_then(companion) {
-            if let Some(end) = end {
-                self.deadlines.remove(&ticket);
-                self.timers.remove(&(end, ticket.clone()));
+    /// Applies a change to a candidate's companion key. `front` led before the command.
+    fn update_companion(
+        &mut self,
+        change: &Change,
+        front: Option<&Ticket>,
+        shift: &mut QueueChanges,
+    ) {
+        let before = change.before.as_ref().and_then(candidates::of_companion);
+        let was_asked = before
+            .as_ref()
+            .map(|(_, it)| (it.step_down_ms, it.force_out_ms));
+        if let Some((ticket, campaign)) = before {
+            self.stop_wait(&ticket, None);
+            self.candidates.remove(&ticket);
+            if change.after.is_none() {
+                let (key, held) = (ticket.waiter.key.clone(), front == Some(&ticket));
+                let removed = RemovedCampaign {
+                    ticket,
+                    campaign,
+                    held,
+                };
+                shift.campaigns_over.insert(key, removed);
             }
-            decrement(&mut self.elections, ticket.lock());
         }
-        if let Some(record) = &change.after {
-            self.insert_companion(record);
-        }
-    }
-
-    fn insert_companion(&mut self, record: &Record) {
-        let Some((ticket, end)) = companion(record) else {
+        let Some(after) = &change.after else { return };
+        let Some((ticket, campaign)) = candidates::of_companion(after) else {
             return;
         };
-        *self.elections.entry(ticket.lock()).or_default() += 1;
-        if let Some(end) = end {
-            self.timers.insert((end, ticket.clone()));
-            self.deadlines.insert(ticket, end);
+        let is_news = match was_asked {
+            Some(asked) => asked != (campaign.step_down_ms, campaign.force_out_ms),
+            None => campaign.slot,
+        };
+        if let Some(session) = after.lease.filter(|_| is_news) {
+            shift.announcements.push(Announcement {
+                session,
+                ticket: ticket.clone(),
+                campaign,
+            });
         }
+        shift.is_move |= was_asked.is_none() && campaign.original_revision != 0;
+        if let Some(end) = candidates::deadline(&campaign) {
+            self.timers.insert((end, ticket.clone()));
+        }
+        self.candidates.insert(ticket, campaign);
     }
 
     fn update_plain_waits(&mut self, change: &Change) {
@@ -349,7 +408,8 @@ impl Contenders {
     }
 
     fn stop_wait(&mut self, ticket: &Ticket, wait: Option<LogTime>) {
-        for end in wait.into_iter().chain(self.deadlines.get(ticket).copied()) {
+        let of_candidate = self.candidates.get(ticket).and_then(candidates::deadline);
+        for end in wait.into_iter().chain(of_candidate) {
             self.timers.remove(&(end, ticket.clone()));
         }
     }
@@ -375,13 +435,4 @@ pub(crate) fn contends_as(record: &Record) -> Option<SessionId> {
     record
         .lease
         .filter(|session| name::is_of(&record.key, *session))
-}
-
-/// The ticket and wait deadline of the candidate with this companion key.
-fn companion(record: &Record) -> Option<(Ticket, Option<LogTime>)> {
-    let key = name::candidate_of(&record.key)?;
-    let lock = name::lock_of(&key)?;
-    let ticket = Ticket::new(key, &lock, record.create_revision);
-    let end = value::campaign(record)?.wait_until_ms;
-    Some((ticket, (end != 0).then_some(end)))
 }

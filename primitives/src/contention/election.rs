@@ -10,6 +10,8 @@
 //!   revision is the term and the fencing token.
 //! - Leadership ends like a lock grant: the leader resigns or withdraws, its session ends, an
 //!   operator force-releases it, or its key is deleted.
+//! - Priorities and transfers change the order of the waiters, by creating their keys again.
+//! - The lock-delay of a leader that a transfer forced out ends when it resigns or campaigns again.
 //! - Only the leader can proclaim and resign, and both are fenced by the term.
 //! - A lock and an election of the same name share one queue, so a candidate waits for the lock
 //!   holder and there is no leader meanwhile. Each session and owner can be queued only once, for
@@ -20,6 +22,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::SUCCESSION_SINCE,
     ids::{Revision, SessionId},
     keyspace::Record,
     limits,
@@ -30,12 +33,12 @@ use conclave_core::{
 use conclave_proto::internal::{Campaign, ElectCampaign, ElectProclaim, ElectResign};
 
 use super::{
-    Executed, QueryResult, Rejection, Reply,
-    contenders::Contenders,
+    Error, Executed, QueryResult, Rejection, Reply,
+    contenders::{Contenders, candidates::is_movable},
     listing::{Contender, ListBudget},
     rules::{
         Note, done, found, handle_retry, has_others, hold_of, is_holder, live, not_holder,
-        put_companion, remove, remove_if_restored, waiting_on,
+        put_companion, remove, remove_if_restored, remove_key, waiting_on,
     },
     value,
 };
@@ -98,7 +101,7 @@ pub(crate) fn campaign(
     contenders: &Contenders,
     context: &mut Context<'_>,
     command: ElectCampaign,
-) -> Result<Executed, Rejection> {
+) -> Result<Executed, Error> {
     let id = SessionId(command.session_id);
     let key = contender_key(&command.name, id, &command.owner)?;
     context.session(id).map_err(Rejection::SessionEnded)?;
@@ -109,10 +112,15 @@ pub(crate) fn campaign(
         wait_ms,
         value,
         plain,
+        priority,
+        preempt_after_ms,
         ..
     } = command;
     let lock = Bytes::from(name);
     remove_if_restored(contenders, context, &key);
+    if forced_out(context, &key).is_some() {
+        remove_key(contenders, context, &key);
+    }
     if let Some(record) = context.overlay.get(&key).cloned() {
         if plain && leads(&record) {
             return Ok(campaign_again(
@@ -120,14 +128,14 @@ pub(crate) fn campaign(
             ));
         }
         let token = record.create_revision;
-        return Err(Rejection::AlreadyContending { token });
+        return Err(Rejection::AlreadyContending { token }.into());
     }
     let waits = has_others(contenders, &lock, &key);
     if wait_ms == Some(0) && waits {
-        return Err(Rejection::Held);
+        return Err(Rejection::Held.into());
     }
     if !plain && contenders.contends_for(id) >= limits::SESSION_LOCKS_MAX {
-        return Err(Rejection::TooManyLocks);
+        return Err(Rejection::TooManyLocks.into());
     }
     let now = context.now();
     let campaign = Campaign {
@@ -135,10 +143,30 @@ pub(crate) fn campaign(
         request: if plain && !waits { 0 } else { request },
         wait_until_ms: wait_ms.map_or(0, |ms| value::end_of(now, ms)),
         asked_ms: now,
+        priority,
+        preempt_after_ms,
+        ..Campaign::default()
     };
+    if !has_room(contenders, &lock, &campaign) {
+        return Err(Error::TooManyCandidates);
+    }
     context.overlay.put(key.clone(), value, Some(id));
     put_companion(context, campaign_key(&key), &campaign, Some(id));
     Ok(waiting_on(live(context.overlay.get(&key))))
+}
+
+/// Whether the election stays small enough to be sorted, if it has to be.
+fn has_room(contenders: &Contenders, name: &[u8], campaign: &Campaign) -> bool {
+    let counts = contenders.candidates.counts(name).unwrap_or_default();
+    let is_ranked = campaign.priority != 0 || counts.with_priority != 0;
+    !is_ranked || !is_movable(campaign) || counts.movable < limits::RANKED_CANDIDATES_MAX
+}
+
+/// The term of the leader with this key, during the lock-delay after it was forced out.
+fn forced_out(context: &Context<'_>, key: &Bytes) -> Option<Revision> {
+    let applies = context.view().system.apply_version() >= SUCCESSION_SINCE;
+    let record = context.overlay.get(key)?;
+    (applies && value::is_leader_delay(record)).then_some(record.create_revision)
 }
 
 /// Handles a campaign whose candidate (or etcd lock contender) already exists. As in etcd's
@@ -193,8 +221,11 @@ pub(crate) fn resign(
     } = command;
     let key = contender_key(&name, SessionId(session_id), &owner)?;
     let lock = Bytes::from(name);
-    let leader = leading(contenders, context, &lock, &key, token)?;
-    remove(contenders, context, &leader);
+    match leading(contenders, context, &lock, &key, token) {
+        Ok(leader) => remove(contenders, context, &leader),
+        Err(_) if forced_out(context, &key) == Some(token) => remove_key(contenders, context, &key),
+        Err(rejection) => return Err(rejection),
+    }
     Ok(done(Reply::Resigned, Note::Released))
 }
 
@@ -238,7 +269,8 @@ fn leader_of(contenders: &Contenders, view: View<'_>, lock: &Bytes) -> Option<Le
     leads(record).then(|| Leader::of(record))
 }
 
-/// Returns the named election, whatever its contenders, or a page of those with native candidates.
+/// Returns the named election, whatever its contenders, or a page of those with native candidates
+/// that are not slots.
 pub(crate) fn elections(
     contenders: &Contenders,
     view: View<'_>,
@@ -262,9 +294,10 @@ pub(crate) fn elections(
         0 => limits::LIST_LOCKS_MAX,
         limit => limit.min(limits::LIST_LOCKS_MAX),
     };
-    let names = contenders.elections_after(Bytes::from(after));
+    let names = contenders.candidates.elections_after(Bytes::from(after));
     let page = Page::read(names, limit, |name| {
-        read_keys(&view.reader, &String::from_utf8_lossy(name)).is_ok()
+        !contenders.slots.contains(name)
+            && read_keys(&view.reader, &String::from_utf8_lossy(name)).is_ok()
     });
     let mut next = page
         .next

@@ -1,4 +1,5 @@
 //! The events of locks and elections: grants that lasted or were lost, and all terms.
+//! Slots count as locks, since their many moves would evict the terms of elections.
 //!
 //! Any key with a `/` queues like a contender. Only one that is named after its session means to.
 
@@ -12,9 +13,9 @@ use conclave_core::{
 
 use super::{
     Contender, Contenders, Note, Standing,
-    contenders::{QueueChanges, RemovedContender, contends_as},
+    contenders::{Announcement, QueueChanges, RemovedContender, contends_as},
     mode::Mode,
-    rules::is_candidate,
+    succession::DEADLINE_PASSED,
     ticket::Ticket,
 };
 use crate::name;
@@ -34,6 +35,8 @@ enum End<'a> {
     /// With its etcd lease. That is also how etcd's clients close a session.
     LeaseRevoked,
     Forced(&'a str),
+    /// At the deadline of a transfer, which needs no administrator.
+    Overdue,
 }
 
 impl Contenders {
@@ -46,11 +49,16 @@ impl Contenders {
         for gone in shift.gone.iter().filter(|gone| gone.held) {
             let key = &gone.ticket.waiter.key;
             if gone.is_of_session || name::session_of(key).is_some() {
-                let is_term = shift.campaigns_over.contains(key);
+                let campaign = shift.campaigns_over.get(key).map(|it| &it.campaign);
+                let is_term = campaign.is_some_and(|it| !it.slot);
                 let session = gone.session.and_then(|id| recorder.sessions.get(id));
                 let has_native_session = session.is_some_and(Session::is_native);
-                let is_native = gone.is_native || is_term && has_native_session;
-                let end = end_of(cause, is_native);
+                let is_native = gone.is_native || campaign.is_some() && has_native_session;
+                let has_deadline = campaign.is_some_and(|it| it.force_out_ms != 0);
+                let end = match end_of(cause, is_native) {
+                    End::Forced(DEADLINE_PASSED) if has_deadline => End::Overdue,
+                    end => end,
+                };
                 self.record_end(gone, is_term, end, recorder);
             }
         }
@@ -58,6 +66,9 @@ impl Contenders {
             if name::session_of(&waiter.key).is_some_and(|id| recorder.sessions.get(id).is_some()) {
                 recorder.begin_grant(waiter.revision);
             }
+        }
+        for announced in shift.announcements.iter().filter(|it| !it.campaign.slot) {
+            record_transfer(announced, recorder);
         }
     }
 
@@ -98,6 +109,7 @@ impl Contenders {
                 End::Expired => ended("expired", ""),
                 End::Removed(action) => recorder.by_caller(ended(action, "")),
                 End::Forced(reason) => ended("forced", reason),
+                End::Overdue => ended("forced", DEADLINE_PASSED),
             };
             recorder.record(category, ended);
         }
@@ -111,13 +123,27 @@ impl Contenders {
             let Ticket { waiter, .. } = ticket;
             let session = view.keyspace.get(&waiter.key).and_then(contends_as)?;
             let since_ms = view.system.history().grant_start_ms(waiter.revision);
-            let is_term = is_candidate(view.keyspace, &waiter.key);
+            let is_term = self.candidates.get(ticket).is_some_and(|it| !it.slot);
             Some(Event {
                 since_ms: since_ms.unwrap_or(0),
                 ..grant(view.sessions, ticket, session, is_term)
             })
         })
     }
+}
+
+/// Records that a leader was asked to step down. A preemption has no caller.
+fn record_transfer(announced: &Announcement, recorder: &mut Recorder<'_>) {
+    let asked = Event {
+        action: "transfer".to_owned(),
+        ..grant(
+            recorder.sessions,
+            &announced.ticket,
+            announced.session,
+            true,
+        )
+    };
+    recorder.record(Category::Terms, recorder.by_caller(asked));
 }
 
 /// Records the forced removal of a contender that has no grant.

@@ -21,8 +21,8 @@ use conclave_core::{
 use conclave_proto::internal::{Campaign, LockCancel, LockContender};
 
 use super::{
-    Event, Executed, QueryResult, Rejection, Reply, Settled,
-    contenders::{Contenders, QueueChanges},
+    Event, Executed, Notice, QueryResult, Rejection, Reply, Response, Settled, StepDown,
+    contenders::{Announcement, Contenders, QueueChanges, candidates::wait_of},
     mode::Mode,
     sets::{self, Set, Standing},
     ticket::Ticket,
@@ -189,8 +189,10 @@ pub(crate) fn withdraw(
 pub(crate) fn end_wait(contenders: &Contenders, context: &mut Context<'_>, place: &WaiterId) {
     let found = context.view().keyspace.get(&place.key);
     let waits = |record: &&Record| {
-        record.create_revision == place.revision
-            && lock_of(&place.key).is_some_and(|lock| !is_holder(contenders, &lock, record))
+        lock_of(&place.key).is_some_and(|lock| {
+            contenders.candidates.wait_of(Ticket::of(record, &lock)) == *place
+                && !is_holder(contenders, &lock, record)
+        })
     };
     if let Some(record) = found.filter(waits) {
         remove(contenders, context, record);
@@ -242,29 +244,57 @@ pub(crate) fn fire(contenders: &Contenders, context: &mut Context<'_>) -> Note {
     Note::WaitTimedOut
 }
 
-/// Reports the ended waits, the new holders and the lost grants.
-pub(crate) fn settle(shift: QueueChanges, cause: Cause<'_, Note>) -> Settled {
+/// Reports the ended waits, the new holders, the lost grants and the announcements.
+pub(crate) fn settle(
+    contenders: &Contenders,
+    shift: QueueChanges,
+    cause: Cause<'_, Note>,
+) -> Settled {
     let mut settled = Settled::default();
+    let has_moved = |campaign: &Campaign| campaign.original_revision != 0;
     for gone in shift.gone {
-        if !gone.held {
-            let place = gone.ticket.waiter.clone();
-            settled.resolved.push((place, Err(wait_ended(&cause))));
-        } else if let (Some(session), Some(reason)) = (gone.session, loss(&cause)) {
-            let is_candidate = shift.campaigns_over.contains(&gone.ticket.waiter.key);
-            let grant = grant(&gone.ticket, is_candidate);
+        let removed = shift.campaigns_over.get(&gone.ticket.waiter.key);
+        if gone.held {
+            if let (Some(session), Some(reason)) = (gone.session, loss(&cause)) {
+                let grant = grant(&gone.ticket, removed.is_some());
+                let lost = Event::GrantLost { grant, reason };
+                settled.events.push((session, lost.into()));
+            }
+        } else if !removed.is_some_and(|it| has_moved(&it.campaign)) {
+            let ended = Err(wait_ended(&cause).into());
+            settled.resolved.push((gone.ticket.waiter, ended));
+        }
+    }
+    // Only its companion knew the ID of such a wait, so the wait ends even if the key remains.
+    for removed in shift.campaigns_over.into_values() {
+        if has_moved(&removed.campaign) && !removed.held {
+            let place = wait_of(removed.ticket, &removed.campaign);
             settled
-                .events
-                .push((session, Event::GrantLost { grant, reason }));
+                .resolved
+                .push((place, Err(wait_ended(&cause).into())));
         }
     }
     for ticket in shift.granted {
-        let place = ticket.waiter.clone();
-        let (key, token) = (ticket.waiter.key, ticket.waiter.revision);
-        settled
-            .resolved
-            .push((place, Ok(Reply::Granted { key, token })));
+        let (key, token) = (ticket.waiter.key.clone(), ticket.waiter.revision);
+        let place = contenders.candidates.wait_of(ticket);
+        let granted = Response::Replied(Reply::Granted { key, token });
+        settled.resolved.push((place, Ok(granted)));
+    }
+    for announced in shift.announcements {
+        settled.events.push((announced.session, notice(&announced)));
     }
     settled
+}
+
+fn notice(
+    Announcement {
+        ticket, campaign, ..
+    }: &Announcement,
+) -> Notice {
+    match StepDown::of(ticket, campaign, campaign.step_down_ms.unwrap_or(0)) {
+        Some(request) => Notice::StepDown(request),
+        None => Notice::SlotGranted(grant(ticket, true)),
+    }
 }
 
 /// The response to a waiting request whose key was deleted.
@@ -408,9 +438,9 @@ pub(crate) fn live(record: Option<&Record>) -> &Record {
     record.expect("the index refers only to live keys")
 }
 
-pub(crate) fn done(reply: Reply, note: Note) -> Executed {
+pub(crate) fn done(reply: impl Into<Response>, note: Note) -> Executed {
     Executed {
-        outcome: Outcome::Done(reply),
+        outcome: Outcome::Done(reply.into()),
         note,
     }
 }
@@ -430,7 +460,10 @@ pub(crate) fn found(contenders: &Contenders, lock: &Bytes, record: &Record) -> E
             let (key, token) = (record.key.clone(), record.create_revision);
             done(Reply::Granted { key, token }, Note::Kept)
         }
-        false => waiting_on(record),
+        false => Executed {
+            outcome: Outcome::Waiting(contenders.candidates.wait_of(Ticket::of(record, lock))),
+            note: Note::Kept,
+        },
     }
 }
 

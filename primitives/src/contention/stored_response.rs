@@ -10,29 +10,44 @@ use conclave_proto::internal::{
     },
 };
 
-use super::{LossReason, Rejection, Reply};
+use super::{Error, LossReason, Rejection, Reply, Response, slots::INVALID_JOINS};
 use crate::{
     described::{END_REASONS, code, decoded},
     name::INVALID,
 };
 
 /// Converts a response into its stored form.
-pub(super) fn keep(response: Result<&Reply, &Rejection>) -> Kept {
-    match response {
-        Ok(Reply::Granted { key, token }) => Kept::Granted(Granted {
+pub(super) fn keep(response: Result<&Response, &Error>) -> Kept {
+    let kind = match response {
+        Ok(Response::Replied(reply)) => return keep_reply(reply),
+        Ok(Response::Joined) => return Kept::Joined(true),
+        Ok(Response::Left) => return Kept::Left(true),
+        Ok(Response::Transferring(_)) | Err(Error::NoTransfer(_)) => {
+            unreachable!("a transfer has no request ID")
+        }
+        Err(Error::Rejected(rejection)) => kind_of(rejection),
+        Err(Error::TooManyCandidates) => Kind::TooManyCandidates(true),
+        Err(Error::InvalidJoin(invalid)) => Kind::InvalidJoin(code(&INVALID_JOINS, invalid)),
+        Err(Error::OtherCount(count)) => Kind::OtherCount(*count),
+    };
+    Kept::Refused(Refusal {
+        refusal: Some(kind),
+    })
+}
+
+fn keep_reply(reply: &Reply) -> Kept {
+    match reply {
+        Reply::Granted { key, token } => Kept::Granted(Granted {
             key: key.clone(),
             token: *token,
         }),
-        Ok(Reply::Released) => Kept::Released(true),
-        Ok(Reply::ReleasedAfterLoss) => Kept::Released(false),
-        Ok(Reply::Downgraded) => Kept::Downgraded(true),
-        Ok(Reply::Cancelled) => Kept::Cancelled(true),
-        Ok(Reply::Proclaimed) => Kept::Proclaimed(true),
-        Ok(Reply::Resigned) => Kept::Resigned(true),
-        Ok(Reply::ForceReleased(_)) => unreachable!("a forced release has no request ID"),
-        Err(rejection) => Kept::Refused(Refusal {
-            refusal: Some(kind_of(rejection)),
-        }),
+        Reply::Released => Kept::Released(true),
+        Reply::ReleasedAfterLoss => Kept::Released(false),
+        Reply::Downgraded => Kept::Downgraded(true),
+        Reply::Cancelled => Kept::Cancelled(true),
+        Reply::Proclaimed => Kept::Proclaimed(true),
+        Reply::Resigned => Kept::Resigned(true),
+        Reply::ForceReleased(_) => unreachable!("a forced release has no request ID"),
     }
 }
 
@@ -64,21 +79,27 @@ fn kind_of(rejection: &Rejection) -> Kind {
 }
 
 /// The inverse of [`keep`]; `None` for a value that it cannot have produced.
-pub(super) fn recall(kept: Kept) -> Option<Result<Reply, Rejection>> {
-    Some(match kept {
-        Kept::Granted(Granted { key, token }) => Ok(Reply::Granted { key, token }),
-        Kept::Released(true) => Ok(Reply::Released),
-        Kept::Released(false) => Ok(Reply::ReleasedAfterLoss),
-        Kept::Downgraded(_) => Ok(Reply::Downgraded),
-        Kept::Cancelled(_) => Ok(Reply::Cancelled),
-        Kept::Proclaimed(_) => Ok(Reply::Proclaimed),
-        Kept::Resigned(_) => Ok(Reply::Resigned),
-        Kept::Refused(stored) => Err(rejection_of(stored.refusal?)?),
-    })
+pub(super) fn recall(kept: Kept) -> Option<Result<Response, Error>> {
+    let reply = match kept {
+        Kept::Granted(Granted { key, token }) => Reply::Granted { key, token },
+        Kept::Released(true) => Reply::Released,
+        Kept::Released(false) => Reply::ReleasedAfterLoss,
+        Kept::Downgraded(_) => Reply::Downgraded,
+        Kept::Cancelled(_) => Reply::Cancelled,
+        Kept::Proclaimed(_) => Reply::Proclaimed,
+        Kept::Resigned(_) => Reply::Resigned,
+        Kept::Joined(_) => return Some(Ok(Response::Joined)),
+        Kept::Left(_) => return Some(Ok(Response::Left)),
+        Kept::Refused(stored) => return error_of(stored.refusal?).map(Err),
+    };
+    Some(Ok(reply.into()))
 }
 
-fn rejection_of(kind: Kind) -> Option<Rejection> {
-    Some(match kind {
+fn error_of(kind: Kind) -> Option<Error> {
+    let rejection = match kind {
+        Kind::TooManyCandidates(_) => return Some(Error::TooManyCandidates),
+        Kind::InvalidJoin(code) => return decoded(&INVALID_JOINS, code).map(Error::InvalidJoin),
+        Kind::OtherCount(count) => return Some(Error::OtherCount(count)),
         Kind::Invalid(code) => Rejection::Invalid(decoded(&INVALID, code)?),
         Kind::SessionEnded(code) => Rejection::SessionEnded(decoded(&END_REASONS, code)?),
         Kind::Held(_) => Rejection::Held,
@@ -99,7 +120,8 @@ fn rejection_of(kind: Kind) -> Option<Rejection> {
         Kind::TooManyLocks(_) => Rejection::TooManyLocks,
         Kind::TooManyShared(_) => Rejection::TooManyShared,
         Kind::NotExclusive(_) => Rejection::NotExclusive,
-    })
+    };
+    Some(rejection.into())
 }
 
 fn forced_record(release: &ForcedRelease) -> internal::ForcedRelease {
@@ -181,6 +203,11 @@ mod tests {
         responses.extend(END_REASONS.map(|end| Err(Rejection::SessionEnded(end))));
         let lost = |end| Err(Rejection::PlaceLost(LossReason::SessionEnded(end)));
         responses.extend(END_REASONS.map(lost));
+        let released = responses.into_iter();
+        let mut responses = Vec::from_iter(released.map(|it| Ok(it?.into())));
+        responses.extend([Response::Joined, Response::Left].map(Ok));
+        responses.extend([Error::TooManyCandidates, Error::OtherCount(8)].map(Err));
+        responses.extend(INVALID_JOINS.map(|invalid| Err(invalid.into())));
         for response in responses {
             assert_eq!(recall(keep(response.as_ref())), Some(response));
         }

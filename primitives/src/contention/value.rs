@@ -140,6 +140,21 @@ pub(crate) fn lock_delay_value(holder: &Record, now: LogTime) -> Option<Bytes> {
     Some(left.encode_to_vec().into())
 }
 
+/// The lock-delay value for a leader that is forced out now. Unlike a lock's, it has no `delay_ms`.
+pub(crate) fn leader_delay(now: LogTime, ttl_ms: u64) -> LockContender {
+    LockContender {
+        asked_ms: now,
+        delay_until_ms: end_of(now, ttl_ms.min(limits::LOCK_DELAY_MS_MAX)),
+        mark: MARK,
+        ..LockContender::default()
+    }
+}
+
+/// Whether this is the lock-delay of a leader that was forced out.
+pub(crate) fn is_leader_delay(record: &Record) -> bool {
+    delay(record).is_some_and(|value| value.delay_ms == 0)
+}
+
 /// The IDs of all acquires that share a grant or queue position, oldest first.
 pub(crate) fn holds(value: &LockContender) -> impl Iterator<Item = u64> {
     std::iter::once(value.request).chain(value.inner.iter().copied())

@@ -261,7 +261,7 @@ macro_rules! combine {
             }
 
             fn withdrawn() -> Rejection {
-                Rejection::Contention(contention::Rejection::Cancelled)
+                Rejection::Contention(contention::Rejection::Cancelled.into())
             }
 
             fn execute(
@@ -283,7 +283,7 @@ macro_rules! combine {
 
             fn check_guard(&self, context: &Context<'_>, guard: Guard) -> Result<(), Rejection> {
                 let held = self.contenders.check_guard(context, guard);
-                held.map_err(Rejection::Contention)
+                held.map_err(|why| Rejection::Contention(why.into()))
             }
 
             fn next_date(&self) -> Option<u64> {

@@ -141,11 +141,11 @@ mod tests {
     #[test]
     fn commands_with_unknown_fields_are_not_decoded() {
         let known = wrapped(release());
-        // An unknown field 15 outside and inside the command, and an unknown command 15.
-        let outside = [&known[..], &[0x78, 1]].concat();
+        // An unknown field outside and inside the command, and an unknown command.
+        let outside = [&known[..], &[0xf8, 0x7f, 1]].concat();
         let mut inside = [&known[..], &[0x78, 1]].concat();
         inside[1] += 2;
-        let other = vec![0x7a, 0];
+        let other = vec![0xfa, 0x7f, 0];
         for bytes in [outside, inside, other, vec![], vec![0xff]] {
             assert_eq!(decode(bytes.into()), None);
         }

@@ -17,6 +17,7 @@ use conclave_core::{
 use conclave_primitives::{
     contention::{
         Event, Leader, LossReason, Query, QueryResult, Rejection, Reply,
+        Response::Replied,
         observer::{Observation, Observer},
     },
     coordinator::{self, command},
@@ -700,7 +701,9 @@ impl World {
             revision: 0,
             term: 0,
             has_waited: false,
-            body: AnswerBody::Machine(Ok(coordinator::Reply::Contention(Reply::Cancelled))),
+            body: AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
+                Reply::Cancelled,
+            )))),
         };
         let outcome = Outcome::Done(response);
         (Step { outcome, applied }, expected)

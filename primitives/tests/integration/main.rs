@@ -20,4 +20,6 @@ mod replay;
 mod schedules;
 mod scripts;
 mod shared_locks;
+mod slots;
 mod space;
+mod succession;

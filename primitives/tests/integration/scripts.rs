@@ -50,7 +50,7 @@ use conclave_primitives::{
     Coordinator,
     contention::{
         Contender, Event, Held, Leader, LossReason, Query, QueryResult as Found, Rejection, Reply,
-        Waiting,
+        Response::Replied, Waiting,
     },
     coordinator::{self, command},
 };
@@ -439,6 +439,7 @@ impl Script {
                 wait_ms: words.number("wait"),
                 value: words.text("value").into(),
                 plain: words.named.contains_key("plain"),
+                ..ElectCampaign::default()
             }),
             "proclaim" => Command::ElectProclaim(ElectProclaim {
                 name,
@@ -655,10 +656,10 @@ impl Script {
         let mut out = String::new();
         for resolved in applied.resolved {
             let WaiterId { revision, key } = resolved.place;
-            if let Ok(coordinator::Reply::Contention(Reply::Granted {
+            if let Ok(coordinator::Reply::Contention(Replied(Reply::Granted {
                 key: granted,
                 token,
-            })) = &resolved.result
+            }))) = &resolved.result
             {
                 assert_eq!((granted, *token), (&key, revision));
             }

@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::time;
 
 use crate::{
-    api::native::queue,
+    api::native::{queue, slots},
     config::{
         options::{QueueNames, Settings},
         tls::{Port, Tls},
@@ -95,6 +95,7 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         true => queues.named(),
         false => queues.unnamed(),
     };
+    let slots = caller::as_member(slots::summaries(&context)).await;
     let text = context.metrics.render(&Snapshot {
         status: &status,
         member: &context.settings.name,
@@ -113,6 +114,7 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         watch_buffer: context.handle.watch_buffer(),
         links: context.peers.reports(),
         queues: &queues,
+        slots: &slots,
         projected_bytes: context.handle.projected_bytes(),
         is_short_of_space: context.handle.is_short_of_space(),
         certificates: certificates(&context.settings),

@@ -16,5 +16,6 @@ pub(crate) mod lock;
 pub(crate) mod oracle;
 pub(crate) mod queue;
 pub(crate) mod session;
+pub(crate) mod slots;
 mod validate;
 mod waiter;

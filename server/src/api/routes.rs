@@ -8,6 +8,7 @@ use conclave_proto::v1::{
     counter_server::CounterServer, election_server::ElectionServer, history_server::HistoryServer,
     inspect_server::InspectServer, keys_server::KeysServer, lock_server::LockServer,
     oracle_server::OracleServer, queue_server::QueueServer, session_server::SessionServer,
+    slots_server::SlotsServer,
 };
 use futures_util::{TryFutureExt as _, future::Either};
 use tokio::{sync::watch, time};
@@ -34,7 +35,7 @@ use crate::{
             barrier::BarrierService, channel::ChannelService, cluster::ClusterService,
             counter::CounterService, election::ElectionService, history::HistoryService,
             inspect::InspectService, keys::KeysService, lock::LockService, oracle::OracleService,
-            queue::QueueService, session::SessionService,
+            queue::QueueService, session::SessionService, slots::SlotsService,
         },
         request::Intake,
         response::body::trailers,
@@ -190,6 +191,7 @@ fn native_services(
             SessionServer::new(SessionService(Arc::clone(context))),
             LockServer::new(LockService(Arc::clone(context))),
             ElectionServer::new(ElectionService(Arc::clone(context))),
+            SlotsServer::new(SlotsService(Arc::clone(context))),
             CounterServer::new(CounterService(Arc::clone(context))),
             BarrierServer::new(BarrierService(Arc::clone(context))),
             QueueServer::new(QueueService(Arc::clone(context))),

@@ -97,6 +97,8 @@ catalog! {
     QUEUE_HALTED = gauge "conclave_queue_halted_groups" "Groups that a dead job blocks, by queue.";
     QUEUE_EVENTS = counter "conclave_queue_events_total"
         "Jobs enqueued, done, dead or cancelled, and failed attempts, by queue and event.";
+    SLOTS = gauge "conclave_slots" "Slots of all names that have members, by status.";
+    SLOT_MEMBERS = gauge "conclave_slot_members" "Members of the slots of all names.";
     MEMBERS = gauge "conclave_members" "Cluster members, by voting status.";
     BACKUP_SAVED = gauge "conclave_snapshot_saved_timestamp_seconds"
         "Time when the latest snapshot in --snapshot-dir was saved; 0 if there is none.";

@@ -45,6 +45,9 @@ pub(crate) enum ApiError {
     /// The named schedule does not exist.
     #[error("there is no schedule with this name")]
     NoSchedule,
+    /// The term has ended, but the wanted successor does not lead.
+    #[error("the transfer failed: {0}")]
+    TransferFailed(&'static str),
     /// The request was not run because of its session's request state.
     #[error("{}", not_run(*.0))]
     NotRun(NotRun),
@@ -111,6 +114,7 @@ impl ApiError {
                 (code_of(described.kind), described.reason)
             }
             Self::NoSchedule => (Code::NotFound, "NO_SCHEDULE"),
+            Self::TransferFailed(_) => (Code::Aborted, "TRANSFER_FAILED"),
             Self::NotRun(why) => not_run_status(*why),
             Self::Denied(why) => match why {
                 Denied::Nobody => (Code::Unauthenticated, "LOGIN_NEEDED"),
@@ -143,6 +147,7 @@ impl ApiError {
             | Self::SessionEnded(_)
             | Self::NoSession
             | Self::NoSchedule
+            | Self::TransferFailed(_)
             | Self::Denied(_)
             | Self::Revision(_)
             | Self::NoSpace => vec![],
@@ -259,7 +264,7 @@ mod tests {
     use super::*;
 
     fn rejected(rejection: R) -> ApiError {
-        ApiError::Rejected(Rejection::Contention(rejection))
+        ApiError::Rejected(Rejection::Contention(rejection.into()))
     }
 
     fn forced() -> ForcedRelease {

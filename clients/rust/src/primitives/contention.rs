@@ -295,6 +295,7 @@ impl Pending {
                     number,
                     wait_ms,
                     value: value.clone(),
+                    ..CampaignRequest::default()
                 };
                 let response = long_poll(self.core.transport(), wait, left, request).await?;
                 let CampaignResponse { header, key, term } = response;

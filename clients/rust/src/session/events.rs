@@ -160,6 +160,7 @@ impl Events {
             Event::Ended(ended) if (1..=core.attachment()).contains(&ended.attachment) => {}
             Event::Ended(ended) => core.ended(loss_reason(ended.reason(), String::new())),
             Event::GrantLost(lost) => deliver_loss(&core, lost),
+            Event::StepDown(_) | Event::SlotGranted(_) => {}
         }
     }
 

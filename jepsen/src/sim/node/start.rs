@@ -17,6 +17,8 @@ use conclave_core::{
     state::State,
 };
 
+use conclave_primitives::Coordinator;
+
 use super::{CLUSTER, LAYOUT, Node, Running, SlowReplay, id};
 use crate::sim::{
     alarm::{Alarm, Owner},
@@ -127,10 +129,7 @@ impl Node {
         let now = self.clocks(context);
         let saved_commit = recovered.hard_state.commit;
         let mut replica = Replica::bounded(config, allowance, evicted, recovered, state, now);
-        if context.settings.priorities {
-            replica.set_leader_priority(context.rng.below(4) as u32);
-            replica.set_fitness_interval(FITNESS_INTERVAL);
-        }
+        draw_priority(&mut replica, context);
         context.checks.has_status(self.index, replica.status());
         context.stall_free[self.index].start(self.clock, context.now_us);
         let settings = &context.settings;
@@ -212,5 +211,12 @@ impl Node {
             context.checks.checkpoint_missing(self.index);
         }
         is_damaged
+    }
+}
+
+fn draw_priority(replica: &mut Replica<Coordinator>, context: &mut SimContext) {
+    if context.settings.priorities {
+        replica.set_leader_priority(context.rng.below(4) as u32);
+        replica.set_fitness_interval(FITNESS_INTERVAL);
     }
 }

@@ -3,7 +3,7 @@
 use conclave_client::requests::Outcome;
 use conclave_core::replica::{Answer, AnswerBody, Query};
 use conclave_primitives::{
-    contention::{Query as LockQuery, QueryResult as LockResult, Rejection},
+    contention::{Error::Rejected, Query as LockQuery, QueryResult as LockResult, Rejection},
     coordinator,
 };
 use conclave_proto::internal::{
@@ -164,7 +164,7 @@ impl Paced for Operator {
             (
                 Outcome::Answered(_)
                 | Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
-                    Rejection::NotHeld,
+                    Rejected(Rejection::NotHeld),
                 ))),
                 _,
             ) => {}

@@ -11,7 +11,11 @@ use conclave_core::{
     limits,
     replica::{Answer, AnswerBody},
 };
-use conclave_primitives::{Coordinator, contention::Reply as LockReply, coordinator};
+use conclave_primitives::{
+    Coordinator,
+    contention::{Reply as LockReply, Response::Replied},
+    coordinator,
+};
 use conclave_proto::internal::{DeleteRange, LockAcquire, LockCancel, command, primitive_command};
 
 use crate::sim::{
@@ -181,10 +185,9 @@ impl PlainClient {
             }
             (
                 InFlight::Lock(lock),
-                AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
-                    key,
-                    token,
-                }))),
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
+                    LockReply::Granted { key, token },
+                )))),
                 Some(lease),
             ) => {
                 lease.renewed(pending.sent_us);

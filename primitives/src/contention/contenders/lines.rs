@@ -77,6 +77,16 @@ impl Lines {
         later.take_while(|later| later.name() == ticket.name())
     }
 
+    /// The tickets behind the head of a name, last first.
+    pub(super) fn backwards<'a>(
+        &'a self,
+        name: &Bytes,
+    ) -> impl Iterator<Item = &'a Ticket> + use<'a> {
+        let behind = self.head(name).map_or(0, |head| head.behind as usize);
+        let tickets = self.rest.range(..Ticket::behind(name)).rev();
+        tickets.map(|(ticket, _)| ticket).take(behind)
+    }
+
     /// The first ticket of a name that has this token.
     pub(super) fn find(&self, name: &Bytes, token: Revision) -> Option<&Ticket> {
         let found = match self.first(name)? {
@@ -233,6 +243,8 @@ mod tests {
                 let of = |name: &'static str| model.keys().filter(move |it| it.name() == name.as_bytes());
                 for name in NAMES {
                     assert!(lines.of(name.as_bytes()).eq(of(name)));
+                    let waiters = Vec::from_iter(of(name).skip(1));
+                    assert!(lines.backwards(&name.into()).eq(waiters.into_iter().rev()));
                     let found = of(name).find(|it| it.waiter.revision == token);
                     assert_eq!(lines.find(&name.into(), token), found);
                 }

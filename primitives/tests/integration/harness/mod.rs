@@ -1,5 +1,7 @@
 //! Runs the state machine under test as core does, on one state with one command per entry.
 
+pub(crate) mod leading;
+
 use bytes::Bytes;
 use conclave_core::{
     checkpoint::{Reader, records},
@@ -276,8 +278,8 @@ pub(crate) fn lock_result(
     result: Result<coordinator::Reply, coordinator::Rejection>,
 ) -> Result<Reply, Rejection> {
     match result {
-        Ok(coordinator::Reply::Contention(reply)) => Ok(reply),
-        Err(coordinator::Rejection::Contention(rejection)) => Err(rejection),
+        Ok(coordinator::Reply::Contention(reply)) => Ok(reply.into()),
+        Err(coordinator::Rejection::Contention(rejection)) => Err(rejection.into()),
         other => panic!("no answer of a lock: {other:?}"),
     }
 }
@@ -285,7 +287,7 @@ pub(crate) fn lock_result(
 /// Unwraps a lock or election event.
 pub(crate) fn lock_event(event: coordinator::Event) -> Event {
     match event {
-        coordinator::Event::Contention(event) => event,
+        coordinator::Event::Contention(event) => event.into(),
         other => panic!("no event of a lock: {other:?}"),
     }
 }

@@ -138,6 +138,7 @@ impl From<ApiError> for Error {
             | ApiError::SessionEnded(_)
             | ApiError::NoSession
             | ApiError::NoSchedule
+            | ApiError::TransferFailed(_)
             | ApiError::NotRun(_)
             | ApiError::Denied(_)
             | ApiError::LoginEnded
@@ -403,6 +404,7 @@ fn api_error(error: &ApiError) -> (Code, &'static str) {
         | ApiError::WaitEnded(_)
         | ApiError::Revision(_)
         | ApiError::NoSchedule
+        | ApiError::TransferFailed(_)
         | ApiError::CatchingUp
         | ApiError::SlowReader => {
             tracing::error!(refusal = %error, "bug: unexpected error for the etcd API");

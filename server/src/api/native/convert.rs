@@ -130,6 +130,7 @@ pub(crate) fn contender(contender: contention::Contender) -> v1::Contender {
         },
         reserved,
         lost,
+        ..v1::Contender::default()
     }
 }
 
@@ -166,11 +167,41 @@ pub(crate) fn leader(leader: contention::Leader) -> v1::Leader {
     }
 }
 
-pub(crate) fn election(election: contention::ElectionInfo) -> v1::ElectionInfo {
-    v1::ElectionInfo {
-        name: election.name,
-        leader: election.leader.map(leader),
-        candidates: election.candidates.into_iter().map(contender).collect(),
-        candidates_total: election.candidates_total as u64,
+pub(crate) fn step_down(request: contention::StepDown) -> v1::StepDown {
+    v1::StepDown {
+        name: request.name,
+        token: request.token,
+        within_ms: request.within_ms,
+    }
+}
+
+/// The other arguments are the elections' [details](contention::Details).
+pub(crate) fn elections(
+    elections: Vec<contention::ElectionInfo>,
+    candidacies: Vec<contention::Candidacy>,
+    step_downs: Vec<contention::StepDown>,
+) -> Vec<v1::ElectionInfo> {
+    let mut candidacies = candidacies.into_iter();
+    let mut step_downs = step_downs.into_iter().peekable();
+    let elections = elections.into_iter().map(|election| {
+        let candidates = election.candidates.into_iter().zip(&mut candidacies);
+        v1::ElectionInfo {
+            step_down: (step_downs.next_if(|it| it.name == election.name)).map(step_down),
+            name: election.name,
+            leader: election.leader.map(leader),
+            candidates: candidates.map(candidate).collect(),
+            candidates_total: election.candidates_total as u64,
+        }
+    });
+    elections.collect()
+}
+
+fn candidate((listed, candidacy): (contention::Contender, contention::Candidacy)) -> v1::Contender {
+    v1::Contender {
+        value: candidacy.value,
+        priority: candidacy.priority,
+        preempt_after_ms: candidacy.preempt_after_ms,
+        chosen: candidacy.is_chosen,
+        ..contender(listed)
     }
 }

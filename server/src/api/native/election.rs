@@ -1,5 +1,7 @@
 //! `conclave.v1.Election`.
 
+mod transfer;
+
 use std::sync::Arc;
 
 use conclave_core::ids::SessionId;
@@ -16,11 +18,12 @@ use conclave_proto::{
 use futures_util::stream::{BoxStream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
+use self::transfer::transfer;
 use crate::{
     api::native::{
         convert,
         dispatch::service,
-        lock::{cancel, of_contention, query, run},
+        lock::{cancel, detailed, of_contention, query, run},
         validate,
     },
     api::response::{self, Placeholder},
@@ -29,7 +32,7 @@ use crate::{
     node::{
         context::ServiceContext,
         observe,
-        replicated::{REQUEST_ID_REUSED, filled_page, run_without_request_id},
+        replicated::{Header, REQUEST_ID_REUSED, filled_page, run_without_request_id},
         status::ApiError,
     },
 };
@@ -44,6 +47,7 @@ service! {
         cancel(CancelRequest) -> CancelResponse: ElectionCancel,
         leader(LeaderRequest) -> LeaderResponse: ElectionLeader,
         list(ListElectionsRequest) -> ListElectionsResponse: ElectionList,
+        transfer(TransferRequest) -> TransferResponse: ElectionTransfer,
     }
 
     type ObserveStream = Placeholder<v1::ObserveResponse>;
@@ -80,6 +84,9 @@ pub(crate) async fn campaign(
         wait_ms: request.wait_ms,
         value: request.value,
         plain: false,
+        priority: request.priority,
+        // No leader has a lower priority than 0.
+        preempt_after_ms: request.preempt_after_ms.filter(|_| request.priority != 0),
     };
     let (name, session_id, owner) = candidate.clone();
     let (header, reply) = if has_request_id {
@@ -196,26 +203,29 @@ async fn list(
     let name = validate::listed(name, &after)?;
     // The primitive caps the limit and treats 0 as its maximum.
     let limit = limit as usize;
-    let read = async |after| {
-        let name = name.clone();
-        match query(context, Query::Elections { name, after, limit }).await? {
-            (
-                header,
-                QueryResult::Elections {
-                    elections, next, ..
-                },
-            ) => Ok((
-                header,
-                elections.into_iter().map(convert::election).collect(),
-                next,
-            )),
-            _ => Err(UNEXPECTED_RESPONSE),
-        }
-    };
+    let read = async |after| page(context, name.clone(), after, limit).await;
     let (header, elections, more) = filled_page(after, read).await?;
     Ok(v1::ListElectionsResponse {
         header,
         elections,
         more,
     })
+}
+
+/// One election or a page of them, with the cursor for the next page.
+async fn page(
+    context: &ServiceContext,
+    name: Option<String>,
+    after: String,
+    limit: usize,
+) -> Result<(Header, Vec<v1::ElectionInfo>, Option<String>), ApiError> {
+    let (header, details) = detailed(context, Query::Elections { name, after, limit }).await?;
+    let QueryResult::Elections {
+        elections, next, ..
+    } = details.result
+    else {
+        return Err(UNEXPECTED_RESPONSE);
+    };
+    let elections = convert::elections(elections, details.candidacies, details.step_downs);
+    Ok((header, elections, next))
 }

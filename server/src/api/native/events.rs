@@ -17,7 +17,7 @@ use conclave_core::{
     session::EndReason,
 };
 use conclave_primitives::{
-    contention::{self, QueryResult as Found},
+    contention::{self, Details, Notice, QueryResult as Found},
     coordinator, see_grants,
 };
 use conclave_proto::v1::{self, session_event};
@@ -115,11 +115,17 @@ impl Attachments {
         if let AnswerBody::Denied(why) = response.body {
             return Err(ApiError::Denied(why));
         }
-        let AnswerBody::Query(coordinator::QueryResult::Contention(Found::Grants {
+        let AnswerBody::Query(coordinator::QueryResult::Detailed(details)) = response.body else {
+            return Err(ApiError::Internal("session details"));
+        };
+        let Details {
+            result, step_downs, ..
+        } = *details;
+        let Found::Grants {
             grants,
             waiting,
             forced,
-        })) = response.body
+        } = result
         else {
             return Err(ApiError::Internal("session grants"));
         };
@@ -133,6 +139,7 @@ impl Attachments {
             grants: grants.into_iter().map(convert::held).collect(),
             forced: forced.into_iter().map(convert::forced).collect(),
             places: waiting.into_iter().map(convert::place).collect(),
+            step_downs: step_downs.into_iter().map(convert::step_down).collect(),
         };
         Ok(Some(event(
             session,
@@ -177,19 +184,29 @@ impl Attachments {
     ) -> Option<v1::SessionEvent> {
         let since = self.sessions.get(&session)?.since?;
         #[deny(clippy::wildcard_enum_match_arm, reason = "a new event needs an arm")]
-        let lost = match happened {
-            coordinator::Event::Contention(event) => {
-                let contention::Event::GrantLost { grant, reason } = event;
-                session_event::Event::GrantLost(convert::grant_lost(grant, reason))
-            }
+        let converted = match happened {
+            coordinator::Event::Contention(notice) => convert_notice(notice)?,
             coordinator::Event::Counter(never) => match never {},
             coordinator::Event::Sequence(never) => match never {},
             coordinator::Event::Barrier(never) => match never {},
             coordinator::Event::Queue(_) => return None,
             _ => return None,
         };
-        (revision > since).then(|| event(session, revision, lost))
+        (revision > since).then(|| event(session, revision, converted))
     }
+}
+
+#[deny(clippy::wildcard_enum_match_arm, reason = "a new event needs an arm")]
+fn convert_notice(notice: Notice) -> Option<session_event::Event> {
+    Some(match notice {
+        Notice::Happened(event) => {
+            let contention::Event::GrantLost { grant, reason } = event;
+            session_event::Event::GrantLost(convert::grant_lost(grant, reason))
+        }
+        Notice::StepDown(request) => session_event::Event::StepDown(convert::step_down(request)),
+        Notice::SlotGranted(grant) => session_event::Event::SlotGranted(convert::grant(grant)),
+        _ => return None,
+    })
 }
 
 fn ended(session: SessionId, revision: Revision, end: EndReason) -> v1::SessionEvent {
@@ -324,10 +341,7 @@ impl Follower {
             reason = "a new event needs a permission"
         )]
         let lock = match event {
-            coordinator::Event::Contention(event) => {
-                let contention::Event::GrantLost { grant, .. } = event;
-                &grant.lock
-            }
+            coordinator::Event::Contention(notice) => notice.name(),
             coordinator::Event::Counter(never) => match *never {},
             coordinator::Event::Sequence(never) => match *never {},
             coordinator::Event::Barrier(never) => match *never {},
@@ -352,8 +366,8 @@ impl Follower {
         self.context.hub.register(session, &self.inbox);
         // Query liveness first, or an ended session would look like one without locks.
         self.ask(session, Query::Session(session), NoteBody::Liveness);
-        let grants = contention::Query::GrantsOf(session);
-        let grants = Query::Machine(coordinator::Query::Contention(grants));
+        let grants = contention::Detailed(contention::Query::GrantsOf(session));
+        let grants = Query::Machine(coordinator::Query::Detailed(grants));
         self.ask(session, grants, NoteBody::Grants);
         None
     }
@@ -410,7 +424,7 @@ mod tests {
         let reason = contention::LossReason::KeyDeleted;
         let grant = grant(2);
         let lost = contention::Event::GrantLost { grant, reason };
-        let body = SessionEventBody::Machine(coordinator::Event::Contention(lost));
+        let body = SessionEventBody::Machine(coordinator::Event::Contention(lost.into()));
         SessionEvent {
             session: SESSION,
             revision,
@@ -439,7 +453,9 @@ mod tests {
             revision,
             term: 1,
             has_waited: false,
-            body: AnswerBody::Query(coordinator::QueryResult::Contention(grants)),
+            body: AnswerBody::Query(coordinator::QueryResult::Detailed(
+                Details::new(grants).into(),
+            )),
         };
         Note {
             session: SESSION,
@@ -474,6 +490,7 @@ mod tests {
                 session_event::Event::Attached(_) => "attached",
                 session_event::Event::Ended(_) => "ended",
                 session_event::Event::GrantLost(_) => "lost",
+                other => panic!("{other:?}"),
             };
             reported.push((name, event.revision));
         }

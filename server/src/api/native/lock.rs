@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use conclave_core::{apply_version::PARTIES_SINCE, ids::SessionId, limits};
 use conclave_primitives::{
-    contention::{Query, QueryResult, Reply},
+    contention::{Detailed, Details, Query, QueryResult, Reply, Response},
     coordinator,
     name::contender_key,
 };
@@ -333,7 +333,7 @@ pub(crate) fn of_contention(
     (header, reply): (Header, coordinator::Reply),
 ) -> Result<(Header, Reply), ApiError> {
     match reply {
-        coordinator::Reply::Contention(reply) => Ok((header, reply)),
+        coordinator::Reply::Contention(Response::Replied(reply)) => Ok((header, reply)),
         _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
@@ -345,6 +345,17 @@ pub(crate) async fn query(
 ) -> Result<(Header, QueryResult), ApiError> {
     match replicated::query(context, coordinator::Query::Contention(query)).await? {
         (header, coordinator::QueryResult::Contention(found)) => Ok((header, found)),
+        _ => Err(UNEXPECTED_RESPONSE),
+    }
+}
+
+/// Like [`query`], with priorities and transfers.
+pub(crate) async fn detailed(
+    context: &ServiceContext,
+    query: Query,
+) -> Result<(Header, Details), ApiError> {
+    match replicated::query(context, coordinator::Query::Detailed(Detailed(query))).await? {
+        (header, coordinator::QueryResult::Detailed(found)) => Ok((header, *found)),
         _ => Err(UNEXPECTED_RESPONSE),
     }
 }

@@ -283,4 +283,11 @@ impl election_server::Election for Server {
     ) -> Result<Response<v1::ListElectionsResponse>, Status> {
         Err(Status::unimplemented("not needed"))
     }
+
+    async fn transfer(
+        &self,
+        _request: Request<v1::TransferRequest>,
+    ) -> Result<Response<v1::TransferResponse>, Status> {
+        Err(Status::unimplemented("not needed"))
+    }
 }

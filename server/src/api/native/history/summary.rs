@@ -35,6 +35,7 @@ fn grant(event: &Event) -> String {
     let end = match &*event.action {
         "held" => return format!("held now by {who}"),
         "cleared" => return format!("cleared the lock-delay or request of {who}"),
+        "transfer" => return format!("asked {who} to step down"),
         "released" => "released",
         "forced" => "released by force",
         "lost" => "another lock of its set was taken away",

@@ -1,0 +1,257 @@
+//! Slots: a fixed number of elections, spread evenly over the live members.
+//!
+//! **Keys and records.** A member is the record `slot-member/N/S`, bound to its session, where `S`
+//! is as in a contender's key. Slot 7 is the election `N/7`. Its owner is a candidate that never
+//! had to wait, because the key is created only while that election has no contender.
+//!
+//! **Rules.** No target assignment is stored. Each step follows from the current owners:
+//! - A free slot goes to the member that keeps the fewest.
+//! - A member's share is the count divided by the number of members, and the largest owners keep
+//!   the remainder. A member above its share is asked to step down from a slot, without a deadline.
+//!   That slot no longer counts as kept, and the request is never retracted.
+//! - A draining member has no share.
+//! - After a join, nobody is asked to step down for a short time, so that more joins are gathered.
+//!   The first members also wait that long for their slots.
+//!
+//! Each step is a timer with its own revision, so tokens are unique and an entry's work is bounded.
+//!
+//! **Invariants.** A slot is granted only after its last owner resigned, left, lost its session or
+//! was force-released. Once no step is due and all have resigned as asked, shares differ by at most
+//! one.
+
+pub(super) mod index;
+mod listing;
+
+use bytes::Bytes;
+use conclave_core::{ids::SessionId, keyspace::Record, limits, machine::Context, planted};
+use conclave_proto::internal::{Campaign, SlotMember, SlotsJoin, SlotsLeave};
+use prost::Message as _;
+
+use self::index::Step;
+pub use self::listing::{Member, Page, Query, Summary};
+use super::{
+    Contenders, Error, Rejection, Response,
+    rules::{live, put_companion, remove_key},
+    succession::ask_to_step_down,
+    value,
+};
+use crate::{
+    Invalid,
+    described::{Described, Kind},
+    name::{self, campaign_key, contender_key},
+};
+
+pub(super) const MEMBERS: &[u8] = b"slot-member/";
+/// Leaves room for a slash and the highest index.
+const NAME_BYTES_MAX: usize = limits::NAME_BYTES_MAX - "/4095".len();
+
+/// Why a member cannot join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidJoin {
+    /// The name leaves no room for the index of a slot.
+    #[error("name is longer than {NAME_BYTES_MAX} bytes")]
+    NameTooLong,
+    /// The count is 0, or too high.
+    #[error("count must be 1 to {}", limits::SLOTS_MAX)]
+    Count,
+    /// The value is too long.
+    #[error("value is longer than {} bytes", limits::SHORT_VALUE_BYTES_MAX)]
+    ValueTooLong,
+    /// The slots have too many members.
+    #[error("the slots already have {} members", limits::SLOT_MEMBERS_MAX)]
+    TooManyMembers,
+    /// The counts of the session's memberships would add up to too much.
+    #[error(
+        "a session's memberships may have {} slots in total",
+        limits::SESSION_LOCKS_MAX
+    )]
+    TooManySlots,
+}
+
+/// All variants of `InvalidJoin`. Append only: stored responses hold an index into this table.
+pub(super) const INVALID_JOINS: [InvalidJoin; 5] = [
+    InvalidJoin::NameTooLong,
+    InvalidJoin::Count,
+    InvalidJoin::ValueTooLong,
+    InvalidJoin::TooManyMembers,
+    InvalidJoin::TooManySlots,
+];
+
+impl InvalidJoin {
+    pub(super) fn describe(self) -> Described {
+        let (kind, reason) = match self {
+            Self::NameTooLong => (Kind::InvalidArgument, "INVALID_NAME"),
+            Self::Count => (Kind::InvalidArgument, "INVALID_COUNT"),
+            Self::ValueTooLong => (Kind::InvalidArgument, "INVALID_VALUE"),
+            Self::TooManyMembers => (Kind::ResourceExhausted, "TOO_MANY_CANDIDATES"),
+            Self::TooManySlots => (Kind::ResourceExhausted, "TOO_MANY_LOCKS"),
+        };
+        Described::new(kind, reason, self.to_string())
+    }
+}
+
+/// Validates the arguments that only a join has.
+pub fn validate_join(name: &str, count: u32, value: &Bytes) -> Result<(), Error> {
+    if name.len() > NAME_BYTES_MAX {
+        Err(InvalidJoin::NameTooLong.into())
+    } else if !(1..=limits::SLOTS_MAX).contains(&count) {
+        Err(InvalidJoin::Count.into())
+    } else if value.len() > limits::SHORT_VALUE_BYTES_MAX {
+        Err(InvalidJoin::ValueTooLong.into())
+    } else if value::is_lock_value(value) {
+        Err(Invalid::ValueOfLock.into())
+    } else {
+        Ok(())
+    }
+}
+
+pub(super) fn join(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    command: SlotsJoin,
+) -> Result<Response, Error> {
+    let session = SessionId(command.session_id);
+    let key = member_key(&command.name, session, &command.owner)?;
+    validate_join(&command.name, command.count, &command.value)?;
+    context.session(session).map_err(Rejection::SessionEnded)?;
+    if let Some(record) = context.records.get(&key) {
+        let token = record.create_revision;
+        return Err(Rejection::AlreadyContending { token }.into());
+    }
+    let group = contenders.slots.group(command.name.as_bytes());
+    if let Some(other) = group.filter(|it| it.count != command.count) {
+        return Err(Error::OtherCount(other.count));
+    } else if group.is_some_and(|it| it.members.len() >= limits::SLOT_MEMBERS_MAX) {
+        return Err(InvalidJoin::TooManyMembers.into());
+    } else if contenders.slots.count_of(session) + command.count as usize
+        > limits::SESSION_LOCKS_MAX
+    {
+        return Err(InvalidJoin::TooManySlots.into());
+    }
+    // A stream of joins must not extend the wait.
+    let now = context.now();
+    let gathering = group.map(|it| it.gathering().1).filter(|end| *end > now);
+    let member = SlotMember {
+        count: command.count,
+        value: command.value,
+        gather_until_ms: gathering.unwrap_or(now + limits::SLOT_JOINS_GATHERED_MS),
+        draining: false,
+    };
+    context.records.put_message(&key, &member, Some(session));
+    Ok(Response::Joined)
+}
+
+pub(super) fn leave(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    command: SlotsLeave,
+) -> Result<Response, Error> {
+    let key = member_key(&command.name, SessionId(command.session_id), &command.owner)?;
+    match context.view().records.get(&key) {
+        Some(record) if command.drain => {
+            let draining = SlotMember {
+                draining: true,
+                ..member(record)
+            };
+            context.gives_back();
+            context.records.put_message(&key, &draining, record.lease);
+        }
+        Some(record) => remove(contenders, context, record),
+        None => {}
+    }
+    Ok(Response::Left)
+}
+
+/// Removes a session's members, since a new client process would not serve their slots.
+pub(super) fn withdraw(contenders: &Contenders, context: &mut Context<'_>, session: SessionId) {
+    if contenders.slots.count_of(session) == 0 {
+        return;
+    }
+    for record in context.view().records.of_session(session) {
+        remove(contenders, context, record);
+    }
+}
+
+/// If this record is a member, deletes it and the keys of its slots.
+fn remove(contenders: &Contenders, context: &mut Context<'_>, record: &Record) {
+    let Some((name, id)) = member_of(&record.key) else {
+        return;
+    };
+    let group = contenders.slots.group(&name).expect("it has a member");
+    for index in group.members[&id].owned() {
+        remove_key(contenders, context, &slot_key(&name, index, &id));
+    }
+    context.records.delete(&record.key);
+}
+
+pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &Bytes, step: &Step) {
+    match step {
+        Step::Grant(index, id) => {
+            let record = live(context.view().records.get(&record_key(name, id)));
+            let key = slot_key(name, *index, id);
+            let campaign = Campaign {
+                asked_ms: context.now(),
+                slot: true,
+                ..Campaign::default()
+            };
+            (context.overlay).put_slices(&key, &member(record).value, record.lease);
+            put_companion(context, campaign_key(&key), &campaign, record.lease);
+        }
+        Step::StepDown(index) => {
+            let owner = contenders.front(&slot_name(name, *index));
+            let owner = owner.expect("the slot is owned");
+            planted!(
+                TakeASlotAway,
+                remove_key(contenders, context, &owner.waiter.key),
+                ask_to_step_down(contenders, context, owner, 0)
+            );
+        }
+    }
+}
+
+/// The key of a member's record.
+pub(super) fn member_key(name: &str, session: SessionId, owner: &str) -> Result<Bytes, Invalid> {
+    let key = contender_key(name, session, owner)?;
+    Ok([MEMBERS, &key].concat().into())
+}
+
+/// The same, from the member's ID: the `S` that its record and its keys end with.
+fn record_key(name: &[u8], id: &[u8]) -> Vec<u8> {
+    [MEMBERS, name, b"/", id].concat()
+}
+
+/// The name of the slots and the ID of the member, if this is the key of a member's record.
+pub(super) fn member_of(key: &Bytes) -> Option<(Bytes, Bytes)> {
+    let key = key
+        .starts_with(MEMBERS)
+        .then(|| key.slice(MEMBERS.len()..))?;
+    let name = name::lock_of(&key)?;
+    let id = key.slice(name.len() + 1..);
+    Some((name, id))
+}
+
+/// The name of a slot's election.
+fn slot_name(name: &[u8], index: u32) -> Bytes {
+    [name, b"/", index.to_string().as_bytes()].concat().into()
+}
+
+fn slot_key(name: &[u8], index: u32, id: &[u8]) -> Bytes {
+    [&slot_name(name, index)[..], b"/", id].concat().into()
+}
+
+fn member(record: &Record) -> SlotMember {
+    SlotMember::decode(record.value.clone()).expect("written by this module")
+}
+
+/// See [`crate::is_well_formed`].
+pub(super) fn is_well_formed(record: &Record) -> bool {
+    let (Some((name, _)), Ok(member)) =
+        (member_of(&record.key), SlotMember::decode(&*record.value))
+    else {
+        return false;
+    };
+    record.lease.is_some_and(|it| name::is_of(&record.key, it))
+        && member.gather_until_ms != 0
+        && validate_join(&String::from_utf8_lossy(&name), member.count, &member.value).is_ok()
+}

@@ -1,0 +1,181 @@
+//! Who leads next: the order of an election's waiters, preemption, and the deadlines of transfers.
+//!
+//! The key with the lowest create revision still leads, as etcd clients and observers expect, and a
+//! session's end elects it at once. So the waiters are kept sorted. A *move* sends one of them to
+//! the back, by creating its keys again. Each move takes its own revision, which keeps terms unique.
+//!
+//! **Rules.**
+//! - A waiter that a transfer has chosen ranks first. Then the higher priority does, and then the
+//!   earlier campaign.
+//! - Only [movable](is_movable) candidates move. Any other contender is *pinned*, and nobody
+//!   overtakes it. Sorting leaves the waiters before it alone, since they would fall behind it.
+//! - The first waiter starts a transfer if it has waited for its `preempt_after_ms`, and has a
+//!   higher priority than a movable leader that no transfer chose.
+//! - A leader that has not resigned at a transfer's deadline is forced out, with a lock-delay.
+//!
+//! **Invariants.** Between commands, a chosen waiter is first, and the waiters behind the last pinned
+//! one are sorted if any candidate has a priority.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+use conclave_core::{
+    ids::{LogTime, SessionId},
+    limits,
+    machine::Context,
+    planted,
+    system::ForcedRelease,
+};
+use conclave_proto::internal::Campaign;
+
+use super::{
+    Contenders, Note,
+    contenders::candidates::{Counts, is_movable, wait_of},
+    rules::{live, put_companion, remove_key},
+    ticket::Ticket,
+    timetable::Timetable,
+    value,
+};
+use crate::name::{campaign_key, owner_of};
+
+/// The reason that a leader learns if it is forced out.
+pub(super) const DEADLINE_PASSED: &str = "the deadline of a transfer has passed";
+
+pub(super) type Steps = Timetable<Step>;
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum Step {
+    /// Send this waiter to the back.
+    Move(Ticket),
+    /// Start a transfer from this leader.
+    Preempt(Ticket),
+    ForceOut(Ticket),
+}
+
+impl Contenders {
+    /// Determines the next step of an election whose queue has changed.
+    pub(super) fn plan_succession(&mut self, name: &Bytes) {
+        let counts = self.candidates.counts(name);
+        let counts = counts.filter(|it| it.with_priority + it.in_transfer > 0);
+        let next = counts.and_then(|counts| match self.next_move(name, counts) {
+            Some(waiter) => Some((0, Step::Move(waiter.clone()))),
+            None => self.next_timer(name),
+        });
+        self.steps.set(name, next);
+    }
+
+    /// The campaign of a contender that is not pinned.
+    pub(super) fn movable(&self, ticket: &Ticket) -> Option<&Campaign> {
+        self.candidates.get(ticket).filter(|it| is_movable(it))
+    }
+
+    fn next_move(&self, name: &Bytes, counts: Counts) -> Option<&Ticket> {
+        // An election this large has no priorities, and transfers only to its first waiter.
+        if counts.movable > limits::RANKED_CANDIDATES_MAX {
+            return None;
+        }
+        let movable = |ticket| Some((ticket, self.movable(ticket)?));
+        let mut front = self.queue(name).skip(1).map_while(movable);
+        if let Some((first, _)) = front.next()
+            && front.any(|(_, campaign)| campaign.chosen)
+        {
+            return Some(first);
+        }
+        let backwards = self.waiters_backwards(name);
+        let mut tail: Vec<_> = planted!(
+            OvertakeAnEtcdCandidate,
+            backwards.filter_map(movable).collect(),
+            backwards.map_while(movable).collect()
+        );
+        tail.sort_by_cached_key(|(ticket, campaign)| {
+            let priority = planted!(IgnorePriorities, 0, campaign.priority);
+            let began = wait_of((*ticket).clone(), campaign);
+            (!campaign.chosen, Reverse(priority), began)
+        });
+        // The waiters before this one are in order, and those after it will follow it to the back.
+        let misplaced = tail.windows(2).find(|pair| pair[1].0 < pair[0].0)?;
+        Some(misplaced[1].0)
+    }
+
+    fn next_timer(&self, name: &Bytes) -> Option<(LogTime, Step)> {
+        let leader = self.front(name)?;
+        let leading = self.candidates.get(leader)?;
+        if let Some(asked_ms) = leading.step_down_ms {
+            let due = planted!(ForceOutEarly, asked_ms + 1, leading.force_out_ms);
+            return (leading.force_out_ms != 0).then(|| (due, Step::ForceOut(leader.clone())));
+        }
+        let next = self.candidates.get(self.queue(name).nth(1)?)?;
+        let due = value::end_of(next.asked_ms, next.preempt_after_ms?);
+        let yields = is_movable(leading) && !leading.chosen && leading.priority < next.priority;
+        yields.then(|| (due, Step::Preempt(leader.clone())))
+    }
+}
+
+pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, step: &Step) -> Note {
+    match step {
+        Step::Move(waiter) => move_back(contenders, context, waiter),
+        Step::Preempt(leader) => {
+            let deadline = value::end_of(context.now(), limits::TRANSFER_WITHIN_MS_DEFAULT);
+            ask_to_step_down(contenders, context, leader, deadline);
+        }
+        Step::ForceOut(leader) => {
+            force_out(context, leader);
+            return Note::Forced(DEADLINE_PASSED.to_owned());
+        }
+    }
+    Note::Kept
+}
+
+fn move_back(contenders: &Contenders, context: &mut Context<'_>, waiter: &Ticket) {
+    let record = live(context.view().keyspace.get(&waiter.waiter.key));
+    remove_key(contenders, context, &record.key);
+    (context.overlay).put_slices(&record.key, &record.value, record.lease);
+    amend(contenders, context, waiter, |campaign| {
+        campaign.original_revision = wait_of(waiter.clone(), campaign).revision;
+    });
+}
+
+/// Asks a leader to resign before this deadline; 0 means none.
+pub(super) fn ask_to_step_down(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    leader: &Ticket,
+    deadline: LogTime,
+) {
+    let now = context.now();
+    amend(contenders, context, leader, |campaign| {
+        (campaign.step_down_ms, campaign.force_out_ms) = (Some(now), deadline);
+    });
+}
+
+/// Rewrites the companion key of an indexed candidate.
+pub(super) fn amend(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    candidate: &Ticket,
+    change: impl FnOnce(&mut Campaign),
+) {
+    let key = &candidate.waiter.key;
+    let mut campaign = *contenders.candidates.get(candidate).expect("a candidate");
+    change(&mut campaign);
+    let lease = live(context.view().keyspace.get(key)).lease;
+    put_companion(context, campaign_key(key), &campaign, lease);
+}
+
+/// The leader may still be stopping, so its key stays as a lock-delay of one TTL.
+fn force_out(context: &mut Context<'_>, leader: &Ticket) {
+    let key = &leader.waiter.key;
+    let session = live(context.view().keyspace.get(key)).lease;
+    let session = session.unwrap_or(SessionId::NONE);
+    let ttl_ms = context.session(session).map_or(0, |it| it.ttl_ms);
+    context.record_forced_release(ForcedRelease {
+        session,
+        token: leader.waiter.revision,
+        lock: leader.lock_name(),
+        owner: owner_of(key),
+        reason: DEADLINE_PASSED.to_owned(),
+    });
+    let delay = value::leader_delay(context.now(), ttl_ms);
+    context.overlay.put_message(key, &delay, None);
+    context.overlay.delete(&campaign_key(key));
+}

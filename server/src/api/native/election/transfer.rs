@@ -1,0 +1,114 @@
+//! `Election.Transfer`: starts a transfer, and waits for the next leader.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use conclave_core::{ids::Revision, limits, replica::Failure};
+use conclave_primitives::{
+    contention::{Command, Error, Rejection, Response},
+    coordinator::{self, Reply},
+};
+use conclave_proto::{internal::ElectTransfer, v1};
+use futures_util::StreamExt as _;
+use tokio::time::timeout;
+
+use super::{UNEXPECTED_RESPONSE, page};
+use crate::{
+    api::native::validate,
+    node::{
+        context::ServiceContext,
+        observe::observe,
+        replicated::{Header, run},
+        status::{ApiError, Invalid},
+    },
+};
+
+/// The interval at which a lock-delay is checked. If nobody waits behind it, its end changes no
+/// leader, and observers learn nothing.
+const DELAY_CHECK: Duration = Duration::from_millis(500);
+
+pub(super) async fn transfer(
+    context: &Arc<ServiceContext>,
+    request: v1::TransferRequest,
+) -> Result<v1::TransferResponse, ApiError> {
+    let v1::TransferRequest {
+        name,
+        term,
+        to,
+        within_ms,
+    } = request;
+    validate::lock_name(&name)?;
+    to.iter().try_for_each(|it| validate::election_value(it))?;
+    let within_ms = within_ms.unwrap_or(limits::TRANSFER_WITHIN_MS_DEFAULT);
+    if within_ms > limits::TRANSFER_WITHIN_MS_MAX {
+        return Err(Invalid::Argument("within_ms: must be at most 24 hours").into());
+    }
+    // A caller that may not read the outcome must not start anything.
+    let (_, before) = read(context, &name).await?;
+    let command = ElectTransfer {
+        name: name.clone(),
+        token: term,
+        to: to.clone(),
+        within_ms,
+    };
+    let (ends, successor) = match run(context, Command::ElectTransfer(command)).await {
+        Ok((_, Reply::Contention(Response::Transferring(it)))) => (it.ends, Some(it.successor)),
+        Ok(_) => return Err(UNEXPECTED_RESPONSE),
+        Err(error) if is_over(&error) && before.leader.is_none_or(|it| it.term >= term) => {
+            (Some(term), None)
+        }
+        Err(error) => return Err(error),
+    };
+    let (header, leader) = next_leader(context, &name, ends).await?;
+    if !is_wanted(&leader, to, successor) {
+        return Err(ApiError::TransferFailed("another candidate leads instead"));
+    }
+    let leader = Some(leader);
+    Ok(v1::TransferResponse { header, leader })
+}
+
+fn is_over(error: &ApiError) -> bool {
+    matches!(
+        error,
+        ApiError::Rejected(coordinator::Rejection::Contention(Error::Rejected(
+            Rejection::NotHolder { .. }
+        )))
+    )
+}
+
+/// The successor's key identifies it even after it has proclaimed another value.
+fn is_wanted(leader: &v1::Leader, to: Option<Bytes>, successor: Option<Bytes>) -> bool {
+    to.is_none_or(|value| leader.value == value || successor.is_some_and(|key| leader.key == key))
+}
+
+/// Waits for a leader of another term than `ends`. Fails if there will be none.
+async fn next_leader(
+    context: &Arc<ServiceContext>,
+    name: &str,
+    ends: Option<Revision>,
+) -> Result<(Header, v1::Leader), ApiError> {
+    let mut changes = pin!(observe(context, name, 0, true).await?);
+    loop {
+        let (header, election) = read(context, name).await?;
+        let head = election.candidates.first();
+        let is_delayed = head.is_some_and(|it| it.delay_left_ms.is_some());
+        match election.leader {
+            Some(leader) if Some(leader.term) != ends => return Ok((header, leader)),
+            Some(_) => drop(changes.next().await.ok_or(Failure::ShuttingDown)??),
+            None if is_delayed => {
+                if let Ok(change) = timeout(DELAY_CHECK, changes.next()).await {
+                    change.ok_or(Failure::ShuttingDown)??;
+                }
+            }
+            None => return Err(ApiError::TransferFailed("no candidate is left to lead")),
+        }
+    }
+}
+
+async fn read(
+    context: &ServiceContext,
+    name: &str,
+) -> Result<(Header, v1::ElectionInfo), ApiError> {
+    let (header, mut found, _) = page(context, Some(name.to_owned()), String::new(), 0).await?;
+    Ok((header, found.pop().unwrap_or_default()))
+}
