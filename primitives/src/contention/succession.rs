@@ -176,6 +176,7 @@ fn force_out(context: &mut Context<'_>, leader: &Ticket) {
         reason: DEADLINE_PASSED.to_owned(),
     });
     let delay = value::leader_delay(context.now(), ttl_ms);
-    context.overlay.put_message(key, &delay, None);
+    // In this order, or removing a wait deadline could remove the delay's timer at the same time.
     context.overlay.delete(&campaign_key(key));
+    context.overlay.put_message(key, &delay, None);
 }

@@ -238,6 +238,21 @@ fn a_leader_that_was_forced_out_ends_its_lock_delay_by_campaigning_again() {
 }
 
 #[test]
+fn a_lock_delay_ends_even_at_the_time_of_the_former_wait_deadline() {
+    let mut driver = Driver::at_version(7);
+    let session = driver.session();
+    driver.contend(Command::ElectCampaign(ElectCampaign {
+        wait_ms: Some(TTL_MS + 1),
+        ..campaign(session, "a", 0)
+    }));
+    driver.add_candidate("b", 0);
+    driver.transfer(0, None, 0);
+    driver.pass(1);
+    driver.pass(TTL_MS + 1);
+    assert_eq!(driver.order(), ["b"]);
+}
+
+#[test]
 fn deleting_all_keys_ends_a_transfer() {
     let (mut driver, _) = Driver::with_candidates([("a", 0), ("b", 0), ("c", 1)]);
     driver.transfer(0, Some("b"), 1_000);
