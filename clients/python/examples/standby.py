@@ -4,7 +4,7 @@ import conclave
 
 
 def serve(leader: conclave.Leadership) -> None:
-    while not leader.wait_lost(timeout=1):
+    while not leader.wait_stepping_down(timeout=1):
         print("active in term", leader.token, flush=True)
 
 

@@ -16,6 +16,8 @@ from ._blocking import (
     Sequence,
     Service,
     Session,
+    Slot,
+    Slots,
     Stream,
     connect,
 )
@@ -30,6 +32,7 @@ from ._queues import BatchProgress, QueueStats
 from ._searches import JobConditions, JobInfo, Matches
 from ._services import Instance
 from ._settings import Options
+from ._slots import SlotMember
 from ._wire import Guard
 from .errors import (
     ClaimLost,
@@ -96,6 +99,9 @@ __all__ = [
     "Service",
     "Session",
     "SessionLost",
+    "Slot",
+    "SlotMember",
+    "Slots",
     "Stream",
     "Submitted",
     "Unauthenticated",

@@ -2,13 +2,14 @@
 
 import functools
 import inspect
+import math
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
 from . import _spans, aio
 from ._blocks import begin, paired
-from ._deadlines import no_deadline
+from ._deadlines import current_deadline, no_deadline
 from ._decorators import Function, within, within_async
 from ._elections import Candidacy
 from ._engine import Remote
@@ -17,6 +18,7 @@ from ._handlers import ThreadHandlers, check_handler, check_ran
 from ._jobs import JobFields, JobOptions, NewJob, Submitted
 from ._losses import OnLost
 from ._settings import Endpoints, Options
+from ._slot_calls import ThreadCalls
 from ._tasks import Stop
 from ._wire import Data, Fence, Seconds, seconds
 from ._worker import Worker
@@ -147,7 +149,32 @@ class Grant(Held[aio.Grant]):
 class Leadership(Held[aio.Leadership]):
     """A won election. `token` is its term, and no term has two leaders."""
 
+    @property
+    def stepping_down(self) -> bool:
+        """Whether to stop working, since it was asked to step down or is `lost`. Makes no call.
+
+        After a request it is still held, and guards writes, until it is released or forced out.
+        """
+        return self._inner.stepping_down
+
+    def wait_stepping_down(self, timeout: Seconds | None = None) -> bool:
+        """Waits until `stepping_down` is set; returns False after `timeout` seconds."""
+        if self.stepping_down:
+            return True
+        if current_deadline.get() < math.inf:
+            return self._inner._engine.block(self._inner.wait_stepping_down(timeout))
+        self._inner._holding.stepping_down.wait_blocking(seconds(timeout))
+        return self.stepping_down
+
     proclaim = blocking(aio.Leadership.proclaim)
+
+
+class Slot(Leadership):
+    """An owned slot, which is the leadership of the election `NAME/index`."""
+
+    def __init__(self, inner: aio.Slot) -> None:
+        super().__init__(inner)
+        self.index = inner.index
 
 
 class Contention(Generic[T]):
@@ -202,33 +229,95 @@ def _check_blocking(handler: object) -> None:
 class Election(Blocking[aio.Election]):
     """An election. It must not have the name of a lock."""
 
-    def campaign(self, value: Data = b"", *, wait: Seconds | None = None) -> Contention[Leadership]:
-        """A candidacy that proclaims `value` once elected. Enter it, or call `acquire`."""
-        return Contention(self._inner.campaign(value, wait=wait), Leadership)
+    def campaign(
+        self,
+        value: Data = b"",
+        *,
+        wait: Seconds | None = None,
+        priority: int = 0,
+        preempt_after: Seconds | None = None,
+    ) -> Contention[Leadership]:
+        """A candidacy that proclaims `value` once elected. Enter it, or call `acquire`.
+
+        Waiters with a higher `priority` lead first, and ties are FIFO. One that is next and has
+        waited for `preempt_after` seconds starts a transfer from a leader with a lower priority.
+        """
+        inner = self._inner.campaign(
+            value, wait=wait, priority=priority, preempt_after=preempt_after
+        )
+        return Contention(inner, Leadership)
 
     def lead(
-        self, serve: Callable[[Leadership], object], value: Data = b"", *, stop: Stop | None = None
+        self,
+        serve: Callable[[Leadership], object],
+        value: Data = b"",
+        *,
+        priority: int = 0,
+        preempt_after: Seconds | None = None,
+        stop: Stop | None = None,
     ) -> None:
         """Campaigns, and calls `serve` in each term that it wins. Outlasts outages.
 
-        `serve` must return once its leadership is `lost`. If it returns or raises earlier, this
-        resigns and does the same, except that it campaigns again after an error of an outage, such
-        as `Unavailable`. Once `stop` is set, no further term begins.
+        `serve` must return once its leadership is `stepping_down`, or at the latest `lost`; this
+        then resigns and campaigns again. If it returns unasked or raises, this resigns and does the
+        same, except that it campaigns again after an error of an outage, such as `Unavailable`.
+        Once `stop` is set, no further term begins. See `campaign` for the rest.
         """
         _check_blocking(serve)
-        candidacy = Candidacy(self._inner._link, self._inner.name, value, stop)
+        request = self._inner._request(value, priority, preempt_after)
+        candidacy = Candidacy(self._inner._link, request, stop)
         while not candidacy.is_stopped:
             leadership = None
             try:
                 with no_deadline(), Contention(candidacy, Leadership) as leadership:
                     check_ran(serve(leadership))
-                return
+                    was_asked = leadership._inner._holding.was_asked
+                if not was_asked:
+                    return
             except Exception as error:
                 if not candidacy.should_retry(error, leadership.lost if leadership else None):
                     raise
 
+    transfer = blocking(aio.Election.transfer)
     leader = blocking(aio.Election.leader)
     observe = wrapping(aio.Election.observe, Stream[aio.Leader | None])
+
+
+class Slots(Blocking[aio.Slots]):
+    """`count` slots, spread evenly over the live members. Slot 7 is the election `NAME/7`."""
+
+    def __init__(self, inner: aio.Slots) -> None:
+        super().__init__(inner)
+        self.name, self.count = inner.name, inner.count
+
+    def serve(
+        self, work: Callable[[Slot], object], value: Data = b"", *, stop: Stop | None = None
+    ) -> None:
+        """Joins as a member, and calls `work` in a thread for each slot it owns. Outlasts outages.
+
+        `work` must return once its slot is `stepping_down`, since only then does the slot move. If
+        it ends earlier, that is logged, and the slot is given up after a second, to be granted
+        again. Each slot proclaims `value`.
+
+        On Ctrl-C, or once `stop` is set, this asks all slots to step down, waits for their work and
+        leaves. A second Ctrl-C ends the wait.
+        """
+        _check_blocking(work)
+        calls = ThreadCalls(lambda slot: work(Slot(slot)))
+        member, running = self._inner._member(calls, value, stop), None
+        try:
+            with no_deadline():
+                running = member.engine.start(member.run())
+            running.wait()
+            running.result()
+        finally:
+            member.is_stopping = True
+            if running:
+                running.wait()
+            calls.join()
+
+    owner = blocking(aio.Slots.owner)
+    members = blocking(aio.Slots.members)
 
 
 class Job(Blocking[aio.Job], JobFields):
@@ -402,6 +491,7 @@ class Client(Blocking[aio.Client]):
 
     lock = handle(aio.Client.lock, _lock)
     election = handle(aio.Client.election, Election)
+    slots = handle(aio.Client.slots, Slots)
     queue = handle(aio.Client.queue, Queue)
     counter = handle(aio.Client.counter, Counter)
     barrier = handle(aio.Client.barrier, Barrier)

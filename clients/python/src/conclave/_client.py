@@ -17,6 +17,7 @@ from ._queues import BatchProgress, Queue, batch_progress, put_jobs
 from ._services import Service
 from ._session import Session as SessionState
 from ._settings import Endpoints, Options, resolve
+from ._slots import Slots
 from ._tasks import wait_for
 from ._wire import Fence, Seconds, invalid, millis, seconds
 from .errors import Loss
@@ -105,6 +106,10 @@ class Client(Remote):
 
     def election(self, name: str) -> Election:
         return Election(self._link, name)
+
+    def slots(self, name: str, count: int) -> Slots:
+        """Up to 4,096 shards. All members must give the same `count`."""
+        return Slots(self._link, name, count)
 
     def queue(self, name: str) -> Queue:
         return Queue(self._link, name)

@@ -18,7 +18,7 @@ def deadline(seconds: Seconds) -> Iterator[None]:
 
     It holds without a server, and applies to this thread or task and the tasks that it starts. A
     call ends as if it were interrupted: waits are withdrawn, and releases continue in the
-    background. `Queue.work` and `Election.lead` ignore it.
+    background. `Queue.work`, `Election.lead` and `Slots.serve` ignore it.
     """
     millis(seconds)
     with _until(min(now() + _wire.seconds(seconds), current_deadline.get())):

@@ -1,7 +1,8 @@
 """Leader election."""
 
+import math
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 
 from ._clock import sleep
@@ -10,9 +11,24 @@ from ._engine import Link, Remote, remote
 from ._grants import Contention, Held
 from ._handlers import check_handler, check_ran
 from ._streams import Emit, Stream
-from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, log, until
-from ._wire import Data, Json, Seconds, decode, encode
+from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, log, until, wait_for
+from ._wire import (
+    Data,
+    Json,
+    Seconds,
+    decode,
+    encode,
+    invalid,
+    millis,
+    needing_upgrade,
+    present,
+    seconds,
+)
 from .errors import Error, Loss
+
+PRIORITY_MAX = 2**32 - 1
+# The cluster's default for a transfer's deadline, and its longest lock-delay after that.
+TRANSFER_WITHIN, TRANSFER_DELAY_MAX = 30.0, 60.0
 
 
 @dataclass(frozen=True)
@@ -29,6 +45,29 @@ class Leadership(Held):
 
     _SERVICE, _TOKEN_FIELD, _RELEASE = "election", "term", "resign"
 
+    @property
+    def stepping_down(self) -> bool:
+        """Whether to stop working, since it was asked to step down or is `lost`. Makes no call.
+
+        After a request it is still held, and guards writes, until it is released or forced out.
+        """
+        return self._holding.was_asked or self.lost is not None
+
+    async def wait_stepping_down(self, timeout: Seconds | None = None) -> bool:
+        """Waits until `stepping_down` is set; returns False after `timeout` seconds."""
+        try:
+            if not self.stepping_down:
+                await self._wait_stepping_down(timeout)
+        except Error as error:
+            if error.reason != "CLIENT_CLOSED":
+                raise
+            return True
+        return self.stepping_down
+
+    @remote
+    async def _wait_stepping_down(self, timeout: Seconds | None) -> None:
+        await wait_for(self._holding.stepping_down, seconds(timeout))
+
     @remote
     async def proclaim(self, value: Data) -> None:
         """Publishes a new value to observers. Raises `LockLost` if the term is over."""
@@ -36,12 +75,20 @@ class Leadership(Held):
         await self._session.execute("/v1/election/proclaim", body)
 
 
-class Candidacy(Contention[Leadership]):
+class Campaign(Contention[Leadership]):
+    def __init__(self, link: Link, body: Json, wait: Seconds | None) -> None:
+        super().__init__(link, Leadership, "campaign", body["name"], body, owner=None, wait=wait)
+
+    async def _acquire(self, owner: str, outer: list[Held]) -> Leadership:
+        with needing_upgrade("priorities") if "priority" in self._body else nullcontext():
+            return await super()._acquire(owner, outer)
+
+
+class Candidacy(Campaign):
     """The repeated campaign of a leader loop."""
 
-    def __init__(self, link: Link, name: str, value: Data, stop: Stop | None) -> None:
-        body = {"name": name, "value": encode(value)}
-        super().__init__(link, Leadership, "campaign", name, body, owner=None, wait=None)
+    def __init__(self, link: Link, body: Json, stop: Stop | None) -> None:
+        super().__init__(link, body, wait=None)
         self._stop, self._pause = stop, 0.0
 
     @property
@@ -60,6 +107,8 @@ class Candidacy(Contention[Leadership]):
         """Whether to go on after a campaign, or a term that ended with `loss`, raised `error`."""
         if isinstance(error, Error) and error.reason == "CLIENT_CLOSED":
             return False
+        if loss is None and self._lacks_priorities(error):
+            return False
         was_lost = loss not in (None, Loss("released"), Loss("forked"))
         if not was_lost and not self._engine.is_transient(error):
             return False
@@ -69,6 +118,10 @@ class Candidacy(Contention[Leadership]):
             log.warning(message, self._name, error, exc_info=details)
         self._pause = RETRY_PAUSE
         return True
+
+    def _lacks_priorities(self, error: Exception) -> bool:
+        is_too_old = isinstance(error, Error) and error.reason == "UPGRADE_UNFINISHED"
+        return is_too_old and "priority" in self._body
 
     async def _stopped(self) -> None:
         while not self.is_stopped:
@@ -82,28 +135,39 @@ class Election(Remote):
         super().__init__(link)
         self._link, self.name = link, name
 
-    def campaign(self, value: Data = b"", *, wait: Seconds | None = None) -> Contention[Leadership]:
-        """A candidacy that proclaims `value` once elected. Enter it, or call `acquire`."""
-        body = {"name": self.name, "value": encode(value)}
-        return Contention(
-            self._link, Leadership, "campaign", self.name, body, owner=None, wait=wait
-        )
+    def campaign(
+        self,
+        value: Data = b"",
+        *,
+        wait: Seconds | None = None,
+        priority: int = 0,
+        preempt_after: Seconds | None = None,
+    ) -> Contention[Leadership]:
+        """A candidacy that proclaims `value` once elected. Enter it, or call `acquire`.
+
+        Waiters with a higher `priority` lead first, and ties are FIFO. One that is next and has
+        waited for `preempt_after` seconds starts a transfer from a leader with a lower priority.
+        """
+        return Campaign(self._link, self._request(value, priority, preempt_after), wait)
 
     async def lead(
         self,
         serve: Callable[[Leadership], Awaitable[object]],
         value: Data = b"",
         *,
+        priority: int = 0,
+        preempt_after: Seconds | None = None,
         stop: Stop | None = None,
     ) -> None:
         """Campaigns, and runs `serve` in each term that it wins. Outlasts outages.
 
-        `serve` is cancelled when its term ends. If it returns or raises earlier, this resigns and
-        does the same, except that it campaigns again after an error of an outage, such as
-        `Unavailable`. Once `stop` is set, no further term begins.
+        `serve` should return once its leadership is `stepping_down`; this then resigns and
+        campaigns again. It is cancelled when its term ends. If it returns unasked or raises, this
+        resigns and does the same, except that it campaigns again after an error of an outage, such
+        as `Unavailable`. Once `stop` is set, no further term begins. See `campaign` for the rest.
         """
         check_handler(serve)
-        candidacy = Candidacy(self._link, self.name, value, stop)
+        candidacy = Candidacy(self._link, self._request(value, priority, preempt_after), stop)
         while not candidacy.is_stopped:
             leadership = None
             try:
@@ -112,10 +176,39 @@ class Election(Remote):
                         with suppress(Interrupted):
                             async with until(leadership.wait_lost):
                                 check_ran(await serve(leadership))
-                return
+                        was_asked = leadership._holding.was_asked
+                if not was_asked:
+                    return
             except Exception as error:
                 if not candidacy.should_retry(error, leadership.lost if leadership else None):
                     raise
+
+    @remote
+    async def transfer(self, to: Data | None = None, within: Seconds | None = None) -> Leader:
+        """Asks the leader to step down, and returns its successor once that leads.
+
+        The successor is the candidate whose value is `to`, or else the first waiter. A leader that
+        has not resigned `within` (30) seconds is forced out, and the successor then waits until it
+        resigns, for at most its TTL. Interrupting this call does not stop the transfer.
+        """
+        target = None if to is None else encode(to)
+        body = present(name=self.name, to=target, within_ms=millis(within))
+        leader = await self.leader()
+        # The term keeps a retry from ending the successor's term too.
+        body["term"] = leader.term if leader else 0
+        call = self._engine.transport.call(
+            "/v1/election/transfer",
+            body,
+            idempotent=leader is not None,
+            waits=True,
+            retry_timeout=math.inf if leader else None,
+        )
+        longest = (TRANSFER_WITHIN if within is None else seconds(within)) + TRANSFER_DELAY_MAX
+        with needing_upgrade("transfers"):
+            subject = f"the transfer of {self.name!r}"
+            successor = _leader(await self._engine.waits.supervise(call, longest, subject))
+        assert successor is not None
+        return successor
 
     @remote
     async def leader(self) -> Leader | None:
@@ -137,6 +230,13 @@ class Election(Remote):
             await self._engine.transport.stream("/v1/election/observe", request, deliver)
 
         return Stream(self._engine, produce)
+
+    def _request(self, value: Data, priority: int, preempt_after: Seconds | None) -> Json:
+        if not 0 <= priority <= PRIORITY_MAX:
+            raise invalid(f"the priority must be between 0 and {PRIORITY_MAX:,}, but is {priority}")
+        rank = present(priority=priority, preempt_after_ms=millis(preempt_after))
+        # Old members reject these fields, which mean nothing without a priority.
+        return {"name": self.name, "value": encode(value)} | (rank if priority else {})
 
 
 def _leader(response: Json) -> Leader | None:

@@ -128,7 +128,7 @@ class TaskHandlers:
                 raise
             except BaseException as error:
                 outcome = self._outcomes.raised(job, error)
-                if _is_from_signal(error):
+                if is_from_signal(error):
                     raise
 
         def finish(_: object) -> None:
@@ -197,7 +197,7 @@ class _Outcomes:
         return Outcome(error=explain(error), is_permanent=isinstance(error, Permanent))
 
 
-def _is_from_signal(error: BaseException) -> bool:
+def is_from_signal(error: BaseException) -> bool:
     """Whether it is meant to end the program, and only happened to be raised in a handler."""
     if not isinstance(error, SystemExit):
         return isinstance(error, KeyboardInterrupt)

@@ -1,4 +1,4 @@
-"""A session: renewal, request IDs, and the loss of grants."""
+"""A session: renewal, request IDs, and the events that concern its grants."""
 
 import asyncio
 import math
@@ -11,6 +11,7 @@ from typing import Self
 
 from ._batches import Batches
 from ._clock import now, sleep
+from ._flags import Flag
 from ._losses import LossCallbacks
 from ._pools import Pool
 from ._requests import Request, Requests
@@ -36,10 +37,18 @@ class Holding:
         self.loss: Loss | None = None
         self.ended = asyncio.Event()
         self.on_lost = LossCallbacks()
+        self.was_asked = False
+        # Set once it was asked to step down, or has ended.
+        self.stepping_down = Flag()
+
+    def step_down(self) -> None:
+        self.was_asked = True
+        self.stepping_down.set()
 
     def lose(self, loss: Loss) -> None:
         self.loss = self.loss or loss
         self.ended.set()
+        self.stepping_down.set()
         if self.loss != RELEASED:
             self.on_lost.notify(self.loss)
 
@@ -56,6 +65,8 @@ class Session:
         self.on_lost = LossCallbacks()
         self.was_closed_here = False
         self.holdings: set[Holding] = set()
+        # The members of slots, by owner. They get grants, perhaps repeatedly, with a revision.
+        self.members: dict[str, Callable[[Json, int], None]] = {}
         self.requests = Requests()
         self.puts = Batches(lambda jobs: self.execute("/v1/queue/submit", {"jobs": jobs}))
         self.results = Batches(lambda it: self.execute("/v1/queue/complete", {"results": it}))
@@ -67,6 +78,7 @@ class Session:
         self._loss: Loss | None = None
         self._closing: asyncio.Task[None] | None = None
         self._early_losses: dict[int, Loss] = {}
+        self._early_step_downs: set[int] = set()
         self._listed: tuple[int, set[int]] = (0, set())
         self._calls = Scopes()
         self._tasks = Tasks()
@@ -138,9 +150,11 @@ class Session:
             await asyncio.shield(self._closing)
 
     def hold(self, token: int, revision: int) -> Holding:
-        """Tracks a grant. The news of its loss may have arrived before its response."""
+        """Tracks a grant. Events about it may have arrived before its response."""
         holding = Holding(token, revision)
         self.holdings.add(holding)
+        if token in self._early_step_downs:
+            holding.step_down()
         if loss := self._early_losses.get(token) or self.loss:
             holding.lose(loss)
         self._check_listed(holding)
@@ -239,6 +253,7 @@ class Session:
         if not request.number:
             if not self.requests.unfinished:
                 self._early_losses.clear()
+                self._early_step_downs.clear()
             self.requests.begin(request)
         return request.number
 
@@ -319,14 +334,36 @@ class Session:
             self.end(_loss_of(ended))
         elif lost := event.get("grant_lost"):
             self._on_loss(lost)
+        elif step_down := event.get("step_down"):
+            self._on_step_downs([step_down])
+        elif grant := event.get("slot_granted"):
+            self._on_grant(grant, int(event["revision"]))
         elif attached := event.get("attached"):
-            # These come first because they have the reason, which the list of grants lacks.
-            for lost in attached["forced"]:
-                self._on_loss(lost)
-            if (revision := int(event["revision"])) >= self._listed[0]:
-                self._listed = revision, {int(grant["token"]) for grant in attached["grants"]}
-                for holding in self.holdings:
-                    self._check_listed(holding)
+            self._on_attached(attached, int(event["revision"]))
+
+    def _on_attached(self, attached: Json, revision: int) -> None:
+        # These come first because they have the reason, which the list of grants lacks.
+        for lost in attached["forced"]:
+            self._on_loss(lost)
+        if revision >= self._listed[0]:
+            self._listed = revision, {int(grant["token"]) for grant in attached["grants"]}
+            for holding in self.holdings:
+                self._check_listed(holding)
+        for grant in sorted(attached["grants"], key=lambda it: int(it["token"])):
+            self._on_grant(grant, revision)
+        self._on_step_downs(attached.get("step_downs", []))
+
+    def _on_grant(self, grant: Json, revision: int) -> None:
+        if member := self.members.get(grant["owner"]):
+            member(grant, revision)
+
+    def _on_step_downs(self, step_downs: list[Json]) -> None:
+        tokens = {int(it["token"]) for it in step_downs}
+        if self.requests.unfinished:
+            self._early_step_downs |= tokens
+        for holding in self.holdings:
+            if holding.token in tokens:
+                holding.step_down()
 
     def _on_loss(self, lost: Json) -> None:
         token, loss = int(lost["grant"]["token"]), _loss_of(lost)

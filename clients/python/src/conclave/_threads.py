@@ -96,6 +96,13 @@ class Threads:
             threading.Thread(target=self._serve, name=self._name, daemon=True).start()
         self._calls.put(call)
 
+    def start(self, call: Callback) -> None:
+        """Runs a long call in a thread that ends with it."""
+        if self._gevent:
+            self._hub.loop.run_callback_threadsafe(self._gevent.spawn, call)
+        else:
+            threading.Thread(target=call, name=self._name, daemon=True).start()
+
     def shutdown(self) -> None:
         """Ends the threads after the calls submitted so far. Never waits."""
         if not self._gevent:

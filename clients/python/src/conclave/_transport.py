@@ -46,6 +46,7 @@ URGENT = REPORTS | {
     "/v1/session/close",
     "/v1/session/renew",
     "/v1/session/withdraw",
+    "/v1/slots/leave",
 }
 
 T = TypeVar("T")

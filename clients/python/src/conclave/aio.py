@@ -8,11 +8,13 @@ from ._grants import Contention
 from ._jobs import BatchOutcome, Job, JobOptions, NewJob, Submitted
 from ._keys import Event, Keys, KeyValue
 from ._locks import Grant, LockSpec
+from ._membership import Slot
 from ._queue_settings import QueueSettings
 from ._queues import BatchProgress, Queue, QueueStats
 from ._searches import JobConditions, JobInfo, Matches
 from ._services import Instance, Registration, Service
 from ._settings import Options
+from ._slots import SlotMember, Slots
 from ._streams import Stream
 from ._wire import Guard
 
@@ -49,6 +51,9 @@ __all__ = [
     "SequenceKey",
     "Service",
     "Session",
+    "Slot",
+    "SlotMember",
+    "Slots",
     "Stream",
     "Submitted",
     "connect",
