@@ -100,8 +100,8 @@ impl Client {
     ///
     /// - Keys, watches and the keys of a lease are confined to the namespace, even by
     ///   [`KeyRange::all`](crate::KeyRange::all).
-    /// - So are the names of locks, elections, counters, barriers, sequences and guards, and their
-    ///   lists.
+    /// - So are the names of locks, elections, slots, counters, barriers, sequences and guards, and
+    ///   their lists.
     /// - Job queues have no namespace: their calls fail with [`Error::InvalidArgument`].
     /// - Revisions, compaction, lease and session IDs, timestamps, members, snapshots, users and
     ///   permissions remain cluster-wide.
@@ -266,7 +266,7 @@ impl Client {
     }
 
     /// Lists by name all elections with candidates that use this API (not etcd's), with leaders and
-    /// candidates. Each read is linearizable; long lists take several.
+    /// candidates. Slots are left out. Each read is linearizable; long lists take several.
     pub async fn elections(&self) -> Result<Vec<ElectionInfo>, Error> {
         let page = |after| async {
             let page = self.list_elections(String::new(), after).await?;

@@ -44,8 +44,8 @@
 //! - `client`: [`Client`], the calls that need no session; `builder`: [`ClientBuilder`];
 //! - `session`: [`Session`], with its renewals, events and idempotent requests, and [`Resumed`], a
 //!   session resumed after a process restart;
-//! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Counter`], [`Barrier`],
-//!   [`Sequence`] and timestamps;
+//! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Transfer`], [`Slots`],
+//!   [`Counter`], [`Barrier`], [`Sequence`] and timestamps;
 //! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`QueueAdmin`] for operators;
 //! - `tasks` (a cargo feature): typed jobs that are routed by name;
 //! - `outage`: deadlines, and the worker and leader loop that replace a lost session;
@@ -105,7 +105,7 @@ pub use conclave_proto::v1::{
     BarrierInfo, BatchOutcome, CallerLoad, Clock, Contender, CounterInfo, Deadlock, DeadlockWait,
     ElectionInfo, HistoryEvent, HistoryHolder, JobInfo, Leader, LockInfo, Member, QueueInfo,
     QueueOrdering, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, SessionInfo,
-    SetQueuePolicyRequest, StatusResponse, TakenJob,
+    SetQueuePolicyRequest, SlotMember, SlotsInfo, StatusResponse, StepDown, TakenJob,
 };
 #[cfg(feature = "discovery")]
 pub use discovery::{
@@ -128,6 +128,8 @@ pub use primitives::election::{Campaign, Leadership, stand_by};
 pub use primitives::lock::{Deadlocks, LockGuard, LockRequest, LockSpec};
 pub use primitives::observe::{Observed, Observer};
 pub use primitives::sequence::{Numbered, Sequence};
+pub use primitives::slots::{Slot, Slots};
+pub use primitives::transfer::Transfer;
 pub use queue::admin::{BatchProgress, JobSearch, QueueAdmin, Redriven, Rule};
 pub use queue::job::{Claim, Job};
 pub use queue::outcome::{ClaimEnd, JobOutcome};

@@ -256,6 +256,8 @@ strip_fields! {
     v1::Deadlock: waits;
     v1::DeadlockWait: lock, waiter, blocker;
     v1::BarrierInfo: name;
-    v1::ElectionInfo: name, leader, candidates;
+    v1::ElectionInfo: name, leader, candidates, step_down;
+    v1::StepDown: name;
+    v1::SlotsInfo: name;
     v1::CounterInfo: name;
 }

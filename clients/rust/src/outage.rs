@@ -90,7 +90,7 @@ impl Client {
     /// client
     ///     .lead(SessionOptions::default(), campaign, |leadership| async move {
     ///         println!("primary in term {}", leadership.term());
-    ///         std::future::pending::<()>().await
+    ///         leadership.stepping_down().await;
     ///     })
     ///     .await
     /// # }

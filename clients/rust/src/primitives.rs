@@ -1,4 +1,4 @@
-//! Locks, elections, counters, sequences and timestamps.
+//! Locks, elections, slots, counters, sequences and timestamps.
 
 pub(crate) mod barrier;
 pub(crate) mod contention;
@@ -7,4 +7,6 @@ pub(crate) mod election;
 pub(crate) mod lock;
 pub(crate) mod observe;
 pub(crate) mod sequence;
+pub(crate) mod slots;
 pub(crate) mod timestamps;
+pub(crate) mod transfer;

@@ -472,6 +472,11 @@ impl Core {
         self.losses.notify_waiters();
     }
 
+    /// Accesses the grants, for what needs no notification of a loss.
+    pub(crate) fn with_grants<T>(&self, access: impl FnOnce(&mut Grants) -> T) -> T {
+        access(&mut self.life().grants)
+    }
+
     pub(crate) fn attached(&self, revision: u64, tokens: BTreeSet<u64>) {
         self.life().grants.attached(revision, tokens);
         self.losses.notify_waiters();

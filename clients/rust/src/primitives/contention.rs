@@ -30,7 +30,8 @@ use crate::{
     },
     session_state::LossReason,
     transport::{
-        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, impl_with_header, multiplexer::named_calls,
+        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, impl_with_header,
+        multiplexer::{Call, decode_response, named, named_calls},
     },
 };
 
@@ -62,8 +63,30 @@ pub(crate) enum Claim {
     Lock(LockOptions),
     /// Locks that are shared or several.
     Set(Vec<LockSpec>, LockOptions),
-    /// Leadership, with the value to proclaim.
-    Lead(Bytes),
+    /// Leadership, with these options.
+    Lead(CampaignOptions),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CampaignOptions {
+    pub(crate) value: Bytes,
+    pub(crate) priority: u32,
+    pub(crate) preempt_after_ms: Option<u64>,
+}
+
+/// A campaign with a priority. Old members reject its method name instead of dropping the priority.
+struct Ranked(CampaignRequest);
+
+impl Call for Ranked {
+    type Response = CampaignResponse;
+
+    fn into_request(self) -> v1::call::Request {
+        named("Election/Campaign@7", &self.0)
+    }
+
+    fn decode_response(outcome: v1::reply::Outcome) -> Option<CampaignResponse> {
+        decode_response(outcome)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -199,7 +222,7 @@ impl Pending {
         request: u64,
     ) -> Pending {
         let claim = match is_candidate {
-            true => Claim::Lead(Bytes::new()),
+            true => Claim::Lead(CampaignOptions::default()),
             false => Claim::Lock(LockOptions::default()),
         };
         Pending::new(core, contended, claim, request)
@@ -287,17 +310,22 @@ impl Pending {
                 let AcquireResponse { header, key, token } = response;
                 Ok(granted(header, key, token))
             }
-            Claim::Lead(value) => {
+            Claim::Lead(terms) => {
                 let request = CampaignRequest {
                     name,
                     session_id,
                     owner,
                     number,
                     wait_ms,
-                    value: value.clone(),
-                    ..CampaignRequest::default()
+                    value: terms.value.clone(),
+                    priority: terms.priority,
+                    preempt_after_ms: terms.preempt_after_ms.filter(|_| terms.priority != 0),
                 };
-                let response = long_poll(self.core.transport(), wait, left, request).await?;
+                let transport = self.core.transport();
+                let response = match terms.priority {
+                    0 => long_poll(transport, wait, left, request).await?,
+                    _ => long_poll(transport, wait, left, Ranked(request)).await?,
+                };
                 let CampaignResponse { header, key, term } = response;
                 Ok(granted(header, key, term))
             }
@@ -404,6 +432,13 @@ impl Held {
         Held::new(session, contended, granted, kind)
     }
 
+    /// Creates the guard of a slot, which the session has already added to its grants.
+    pub(crate) fn slot(session: Session, grant: v1::Grant) -> Held {
+        let contended = Contended::new(grant.lock, grant.owner);
+        let granted = granted(None, grant.key, grant.token);
+        Held::new(session, contended, granted, Kind::Leader)
+    }
+
     pub(crate) fn contended(&self) -> &Contended {
         &self.contended
     }
@@ -465,6 +500,23 @@ impl Held {
         let result = release.run(&core).await;
         self.is_over = true;
         result
+    }
+
+    /// Resigns a leadership that others still refer to. They see it as lost.
+    pub(crate) async fn resign_shared(&self) -> Result<(), Error> {
+        let core = self.session.core();
+        core.grant_lost(self.granted.token, LossReason::KeyDeleted);
+        let attempt = |number| {
+            let request = ResignRequest {
+                name: self.contended.name.clone(),
+                session_id: core.id(),
+                owner: self.contended.owner.clone(),
+                term: self.granted.token,
+                number: Some(number),
+            };
+            core.transport().call(ATTEMPT_TIMEOUT, request)
+        };
+        execute_now(core, attempt).await.map(drop)
     }
 
     /// Returns the release request, always with the same ID so that the cluster applies it once.

@@ -3,22 +3,29 @@
 use std::{
     future::IntoFuture,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use bytes::Bytes;
 use conclave_proto::v1::ProclaimRequest;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use crate::{
+    clock,
     error::Error,
     primitives::{
-        contention::{Claim, Contended, Held, contend},
+        contention::{CampaignOptions, Claim, Contended, Held, contend},
         lock::LockRequest,
     },
-    session::{Core, Session, idempotent::retry_until_response, renewals::Renewable as _},
-    session_state::LossReason,
+    session::{
+        Core, Session, grants::NO_DEADLINE, idempotent::retry_until_response,
+        renewals::Renewable as _,
+    },
+    session_state::{LossReason, Micros},
     transport::{ATTEMPT_TIMEOUT, Failed},
 };
 
@@ -43,7 +50,7 @@ pub struct Campaign {
     session: Session,
     election: Contended,
     wait: Option<Duration>,
-    value: Bytes,
+    options: CampaignOptions,
 }
 
 /// Leadership of an election. Dropping it resigns in the background and ignores errors;
@@ -54,6 +61,10 @@ pub struct Leadership {
     held: Held,
     /// Serializes calls to [`Leadership::proclaim`].
     proclaim_lock: Arc<Mutex<()>>,
+    /// The deadline, once the leader is asked to step down.
+    step_down: watch::Receiver<Option<Micros>>,
+    /// Whether the leader's code has been told that it is stepping down, for whatever cause.
+    is_told: AtomicBool,
 }
 
 impl Campaign {
@@ -62,13 +73,29 @@ impl Campaign {
             session,
             election: Contended::new(name, String::new()),
             wait: None,
-            value: Bytes::new(),
+            options: CampaignOptions::default(),
         }
     }
 
     /// Sets the value the leader proclaims when elected, usually its address. At most 64 KiB.
     pub fn value(mut self, value: impl Into<Bytes>) -> Campaign {
-        self.value = value.into();
+        self.options.value = value.into();
+        self
+    }
+
+    /// Sets the priority; the default is 0. Waiting candidates with a higher one lead first, and
+    /// ties are FIFO. No candidate overtakes one that uses etcd's API. An election with priorities
+    /// allows 256 other candidates. All members must run 0.1.4 or later.
+    pub fn priority(mut self, priority: u32) -> Campaign {
+        self.options.priority = priority;
+        self
+    }
+
+    /// Once this candidate has waited this long and is next, a leader with a lower
+    /// [priority](Campaign::priority) is asked to step down within 30 s, unless a
+    /// [transfer](crate::Client::transfer) chose it. By default, the candidate only waits.
+    pub fn preempt_after(mut self, wait: Duration) -> Campaign {
+        self.options.preempt_after_ms = Some(wait.as_millis().try_into().unwrap_or(u64::MAX));
         self
     }
 
@@ -96,9 +123,9 @@ impl Campaign {
             session,
             election,
             wait,
-            value,
+            options,
         } = self;
-        let held = contend(session, election, Claim::Lead(value), wait).await?;
+        let held = contend(session, election, Claim::Lead(options), wait).await?;
         Ok(Leadership::new(held))
     }
 }
@@ -114,9 +141,12 @@ impl IntoFuture for Campaign {
 
 impl Leadership {
     pub(crate) fn new(held: Held) -> Leadership {
+        let core = held.session().core();
         Leadership {
+            step_down: core.with_grants(|grants| grants.step_downs_of(held.token())),
             held,
             proclaim_lock: Arc::default(),
+            is_told: AtomicBool::new(false),
         }
     }
 
@@ -142,7 +172,7 @@ impl Leadership {
     }
 
     /// How long this client is guaranteed to remain leader, as far as it knows, unless an operator
-    /// ends its leadership. Zero once leadership is lost.
+    /// or [a transfer's deadline](Leadership::step_down_within) ends its leadership. Zero once leadership is lost.
     pub fn remaining(&self) -> Duration {
         self.held.remaining()
     }
@@ -151,6 +181,36 @@ impl Leadership {
     /// leadership, or its key was deleted. Leader-only work must then stop. Cancel safe.
     pub async fn lost(&self) -> LossReason {
         self.held.lost().await
+    }
+
+    /// Whether the leader should finish its work and resign: it was asked to step down, or
+    /// leadership is lost. After a request, it still leads, and its term still passes guards.
+    pub fn is_stepping_down(&self) -> bool {
+        let is_stepping_down = self.is_asked() || self.remaining().is_zero();
+        self.is_told.fetch_or(is_stepping_down, Ordering::Relaxed);
+        is_stepping_down
+    }
+
+    /// Resolves once [`Leadership::is_stepping_down`] is true. Cancel safe.
+    pub async fn stepping_down(&self) {
+        let mut step_down = self.step_down.clone();
+        let asked = async { step_down.wait_for(Option::is_some).await.is_ok() };
+        tokio::select! {
+            true = asked => {}
+            _ = self.lost() => {}
+        }
+        self.is_told.store(true, Ordering::Relaxed);
+    }
+
+    /// The time left to resign before a transfer forces the leader out, which a later transfer may
+    /// shorten. `None` without such a request, and for a slot, which has no deadline.
+    pub fn step_down_within(&self) -> Option<Duration> {
+        let deadline = self.step_down.borrow().filter(|it| *it != NO_DEADLINE)?;
+        Some(Duration::from_micros(deadline.saturating_sub(clock::now())))
+    }
+
+    fn is_asked(&self) -> bool {
+        self.step_down.borrow().is_some()
     }
 
     /// Requests a lock as the leader; see [`LockGuard::lock`](crate::LockGuard::lock).
@@ -187,12 +247,22 @@ impl Leadership {
     }
 
     /// Resigns and waits for the cluster to confirm, for as long as the session lives. If the
-    /// future is dropped, the resignation continues in the background.
+    /// future is dropped, the resignation continues in the background. It also succeeds for a
+    /// leader that a transfer has forced out, and lets the successor lead at once, so stop the
+    /// leader's work first.
     ///
     /// # Errors
     /// [`Error::NotHolder`] or [`Error::SessionLost`] if leadership was already lost.
     pub async fn resign(self) -> Result<(), Error> {
         self.held.release().await
+    }
+
+    /// Resigns even if clones remain, which would block the successor.
+    pub(crate) async fn hand_over(self: Arc<Self>) -> Result<(), Error> {
+        match Arc::try_unwrap(self) {
+            Ok(leadership) => leadership.resign().await,
+            Err(shared) => shared.held.resign_shared().await,
+        }
     }
 }
 
@@ -223,6 +293,10 @@ impl Proclamation {
 /// `active` while leader, and campaigns again when leadership is lost. When `active` returns,
 /// `stand_by` resigns and returns the result, even if leadership has since been lost.
 ///
+/// A transfer or a candidate with a higher priority may ask the leader to step down. `active` should
+/// then finish its work and return; see [`Leadership::stepping_down`]. `stand_by` discards that
+/// result, resigns and campaigns again.
+///
 /// When leadership is lost, `stand_by` drops the future that `active` returned; tasks it spawned
 /// must stop on their own. The future may keep running briefly until the executor drops it, so a
 /// stale leader's writes are harmless only if the storage checks the term.
@@ -234,7 +308,7 @@ impl Proclamation {
 /// let campaign = session.campaign("primary").value("10.0.0.7:5432");
 /// stand_by(campaign, |leadership| async move {
 ///     println!("primary in term {}", leadership.term());
-///     std::future::pending::<()>().await
+///     leadership.stepping_down().await;
 /// })
 /// .await
 /// # }
@@ -259,6 +333,13 @@ where
                 tracing::info!(election = leadership.name(), %reason, "leadership lost");
             }
             done = &mut active => {
+                if leadership.is_asked() || leadership.is_told.load(Ordering::Relaxed) {
+                    tracing::info!(election = leadership.name(), "stepping down");
+                    if let Err(error) = leadership.hand_over().await {
+                        tracing::debug!(%error, "failed to resign the leadership");
+                    }
+                    continue;
+                }
                 // If `active` has kept a clone, leadership ends when the last clone is dropped.
                 if let Some(leadership) = Arc::into_inner(leadership)
                     && let Err(error) = leadership.resign().await

@@ -8,7 +8,7 @@ use super::job::ERROR_BYTES_MAX;
 const CAUSES_MAX: usize = 16;
 
 /// The text of a handler's error, with the causes that its type can reveal.
-pub(super) fn describe(error: &(impl Display + 'static)) -> String {
+pub(crate) fn describe(error: &(impl Display + 'static)) -> String {
     let any: &dyn Any = error;
     if let Some(boxed) = any.downcast_ref::<Box<dyn Error + Send + Sync>>() {
         return with_causes(&**boxed, "");

@@ -1,6 +1,6 @@
 //! The stream of session events, such as the loss of a lock, shared by all sessions of a client.
 //! When it breaks, the client reconnects and the server lists each session's grants, which reveals
-//! any missed losses.
+//! any missed losses, slots and requests to step down.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -19,8 +19,13 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
 use crate::{
+    clock,
     error::Failure,
-    session::{Core, renewals::Renewable as _},
+    session::{
+        Core,
+        grants::{Grants, NO_DEADLINE},
+        renewals::Renewable as _,
+    },
     session_state::LossReason,
     transport::{ATTEMPT_TIMEOUT, Backoff, Transport, connections::Api, login::Channel},
 };
@@ -148,19 +153,13 @@ impl Events {
             return;
         };
         match what {
-            Event::Attached(attached) => {
-                // Deliver these first: they carry the reason, which the list of grants lacks.
-                for lost in attached.forced {
-                    deliver_loss(&core, lost);
-                }
-                let tokens = attached.grants.iter().map(|grant| grant.token);
-                core.attached(event.revision, tokens.collect::<BTreeSet<u64>>());
-            }
+            Event::Attached(attached) => deliver_list(&core, attached, event.revision),
             // An older attachment ended: `ended.attachment`, no newer than ours, replaced it.
             Event::Ended(ended) if (1..=core.attachment()).contains(&ended.attachment) => {}
             Event::Ended(ended) => core.ended(loss_reason(ended.reason(), String::new())),
             Event::GrantLost(lost) => deliver_loss(&core, lost),
-            Event::StepDown(_) | Event::SlotGranted(_) => {}
+            Event::StepDown(asked) => core.with_grants(|grants| step_down(grants, &asked)),
+            Event::SlotGranted(slot) => core.with_grants(|it| it.offer_slot(slot, event.revision)),
         }
     }
 
@@ -169,6 +168,29 @@ impl Events {
             .lock()
             .expect("the sessions mutex is not poisoned")
     }
+}
+
+fn deliver_list(core: &Core, mut attached: v1::SessionAttached, revision: u64) {
+    // Deliver these first: they carry the reason, which the list of grants lacks.
+    for lost in attached.forced {
+        deliver_loss(core, lost);
+    }
+    let tokens = attached.grants.iter().map(|grant| grant.token);
+    core.attached(revision, tokens.collect::<BTreeSet<u64>>());
+    attached.grants.sort_by_key(|grant| grant.token);
+    core.with_grants(|grants| {
+        for grant in attached.grants {
+            grants.offer_slot(grant, revision);
+        }
+        for asked in &attached.step_downs {
+            step_down(grants, asked);
+        }
+    });
+}
+
+fn step_down(grants: &mut Grants, asked: &v1::StepDown) {
+    let deadline = |ms: u64| clock::now().saturating_add(ms.saturating_mul(1_000));
+    grants.step_down(asked.token, asked.within_ms.map_or(NO_DEADLINE, deadline));
 }
 
 fn deliver_loss(core: &Core, lost: v1::GrantLost) {

@@ -1,11 +1,18 @@
 //! A session's grants (locks and leaderships): which are held, and why others were lost. Responses
 //! and events arrive on different streams, so the loss of a grant can arrive before the response
 //! that grants it. After the event stream reconnects, the server lists the grants the session still
-//! holds; a missing one was lost in the meantime.
+//! holds; a missing one was lost in the meantime. A request to step down can arrive early too. A slot
+//! has no response at all: an event or that list grants it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::session_state::LossReason;
+use conclave_proto::v1::Grant;
+use tokio::sync::{mpsc, watch};
+
+use crate::session_state::{LossReason, Micros};
+
+/// The deadline of a request to step down that has none.
+pub(crate) const NO_DEADLINE: Micros = Micros::MAX;
 
 /// The grants of one session, by token.
 #[derive(Debug, Default)]
@@ -13,7 +20,18 @@ pub(crate) struct Grants {
     held: BTreeMap<u64, Held>,
     /// Losses that arrived before the corresponding grant responses.
     early: BTreeMap<u64, LossReason>,
+    /// The same for requests to step down, with their deadlines.
+    early_step_downs: BTreeMap<u64, Micros>,
     attached: Attached,
+    member: Option<Member>,
+}
+
+/// The member of slots that uses this session.
+#[derive(Debug)]
+struct Member {
+    owner: String,
+    highest_token: u64,
+    slots: mpsc::UnboundedSender<Grant>,
 }
 
 #[derive(Debug)]
@@ -24,6 +42,9 @@ struct Held {
     loss: Option<LossReason>,
     /// The number of guards that share the grant.
     guards: usize,
+    /// For a leader: the deadline, once it is asked to step down. Each has its own channel, or a
+    /// request for one slot would wake the tasks of all others.
+    step_down: Option<watch::Sender<Option<Micros>>>,
 }
 
 /// The grants that the cluster listed, and the revision of that list.
@@ -47,8 +68,61 @@ impl Grants {
             revision,
             loss,
             guards: 1,
+            step_down: None,
         };
         self.held.insert(token, held);
+        if let Some(deadline) = self.early_step_downs.remove(&token) {
+            self.step_down(token, deadline);
+        }
+    }
+
+    /// Returns the slots that are granted to this owner from now on.
+    pub(crate) fn slots_of(&mut self, owner: String) -> mpsc::UnboundedReceiver<Grant> {
+        let (slots, receiver) = mpsc::unbounded_channel();
+        self.member = Some(Member {
+            owner,
+            highest_token: 0,
+            slots,
+        });
+        receiver
+    }
+
+    /// Adds a grant that was held at this revision, if it is a new slot of the member. Grants must
+    /// be offered in the order of their tokens.
+    pub(crate) fn offer_slot(&mut self, grant: Grant, revision: u64) {
+        let token = grant.token;
+        if let Some(member) = &mut self.member
+            && member.owner == grant.owner
+            && member.highest_token < token
+            && member.slots.send(grant).is_ok()
+        {
+            member.highest_token = token;
+            self.granted(token, revision);
+        }
+    }
+
+    /// Records a request to step down. The earliest deadline wins.
+    pub(crate) fn step_down(&mut self, token: u64, deadline: Micros) {
+        match self.held.get_mut(&token) {
+            Some(held) => held.ask_to_step_down(deadline),
+            None => {
+                let early = self.early_step_downs.entry(token).or_insert(deadline);
+                *early = deadline.min(*early);
+            }
+        }
+    }
+
+    /// Asks all leaders to step down, without a deadline.
+    pub(crate) fn step_down_all(&mut self) {
+        for held in self.held.values_mut() {
+            held.ask_to_step_down(NO_DEADLINE);
+        }
+    }
+
+    /// Follows the requests to step down from a held grant.
+    pub(crate) fn step_downs_of(&mut self, token: u64) -> watch::Receiver<Option<Micros>> {
+        let held = self.held.get_mut(&token).expect("its guard exists");
+        held.step_down.get_or_insert_default().subscribe()
     }
 
     /// Releases one guard. After the last one, the end of the grant is not a loss.
@@ -86,13 +160,21 @@ impl Grants {
         }
     }
 
-    /// Forgets early losses: with no request in flight, no response for them can follow.
+    /// Forgets early events: with no request in flight, no response for them can follow.
     pub(crate) fn no_response_outstanding(&mut self) {
         self.early.clear();
+        self.early_step_downs.clear();
     }
 
     pub(crate) fn loss(&self, token: u64) -> Option<&LossReason> {
         self.held.get(&token)?.loss.as_ref()
+    }
+}
+
+impl Held {
+    fn ask_to_step_down(&mut self, deadline: Micros) {
+        let asked = self.step_down.get_or_insert_default();
+        asked.send_modify(|it| *it = Some(deadline.min(it.unwrap_or(NO_DEADLINE))));
     }
 }
 
@@ -162,6 +244,34 @@ mod tests {
         assert_eq!(grants.loss(5), Some(&forced()));
         grants.released(5);
         assert_eq!(grants.loss(5), None);
+    }
+
+    #[test]
+    fn a_request_to_step_down_may_precede_its_grant_and_keeps_the_earliest_deadline() {
+        let mut grants = Grants::default();
+        grants.step_down(5, 900);
+        grants.granted(5, 5);
+        let asked = grants.step_downs_of(5);
+        assert_eq!(*asked.borrow(), Some(900));
+        grants.step_down(5, 300);
+        grants.step_down_all();
+        assert_eq!(*asked.borrow(), Some(300));
+    }
+
+    #[test]
+    fn a_slot_is_new_only_if_it_is_the_members_and_has_the_highest_token() {
+        let mut grants = Grants::default();
+        let mut slots = grants.slots_of("me".to_owned());
+        for (owner, token) in [("me", 4), ("other", 9), ("me", 4), ("me", 3), ("me", 6)] {
+            let grant = Grant {
+                owner: owner.to_owned(),
+                token,
+                ..Grant::default()
+            };
+            grants.offer_slot(grant, 10);
+        }
+        let tokens = std::iter::from_fn(|| slots.try_recv().ok()).map(|grant| grant.token);
+        assert_eq!(Vec::from_iter(tokens), [4, 6]);
     }
 
     #[test]

@@ -1,0 +1,45 @@
+//! One call of the user's work, for one grant of a slot.
+
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
+
+use futures_util::{FutureExt as _, future::BoxFuture};
+use tokio::{
+    sync::Mutex,
+    time::{sleep, timeout},
+};
+
+use super::Slot;
+
+/// The pause after work has ended by itself. The slot is granted again, which must not spin.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+
+/// The user's function, with its error as text.
+pub(super) type Work = Arc<dyn Fn(Slot) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+
+/// Runs the work, and returns the slot once it may be resigned. The calls for an index share `turn`.
+pub(super) async fn run(work: Work, slot: Slot, turn: Arc<Mutex<()>>, grace: Duration) -> Slot {
+    let _turn = turn.lock().await;
+    if slot.is_stepping_down() {
+        return slot;
+    }
+    let interrupted = async {
+        let reason = slot.lost().await;
+        tracing::info!(slot = slot.name(), %reason, "slot lost");
+        if !grace.is_zero() {
+            sleep(grace).await;
+        }
+    };
+    // The function may panic before it returns its future.
+    let call = AssertUnwindSafe(async { work(slot.clone()).await }).catch_unwind();
+    tokio::select! {
+        biased;
+        () = interrupted => {}
+        ended = call => {
+            if let Err(error) = ended.unwrap_or_else(|_| Err("it panicked".to_owned())) {
+                tracing::warn!(slot = slot.name(), %error, "the work of a slot failed");
+            }
+        }
+    }
+    timeout(RESTART_PAUSE, slot.stepping_down()).await.ok();
+    slot
+}
