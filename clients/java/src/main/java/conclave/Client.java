@@ -90,6 +90,11 @@ public final class Client implements AutoCloseable {
     return new Election(this, Objects.requireNonNull(name));
   }
 
+  /** So many shards, from 1 to 4,096. All members must give the same count. */
+  public Slots slots(String name, int count) {
+    return new Slots(this, Objects.requireNonNull(name), count);
+  }
+
   public JobQueue queue(String name) {
     return new JobQueue(this, Objects.requireNonNull(name));
   }

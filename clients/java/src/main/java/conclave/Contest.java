@@ -8,11 +8,22 @@ import java.util.function.Function;
 
 /** A request for a lock or a leadership. */
 record Contest(Client client, String method, String name, Map<String, Object> body) {
-  /** What the cluster has granted, and to whom. */
+  /** What the cluster has granted, at or before the revision, and to whom. */
   record Won(
-      Client client, Session session, String name, String owner, String party, JsonNode response) {}
+      Client client,
+      Session session,
+      String name,
+      String owner,
+      String party,
+      long token,
+      long revision) {}
 
-  /** Waits in FIFO order. A call that fails or is interrupted leaves nothing behind. */
+  /** Distinct owners make the threads of one session exclude each other. */
+  static String newOwner() {
+    return Long.toHexString(ThreadLocalRandom.current().nextLong());
+  }
+
+  /** Waits for its turn. A call that fails or is interrupted leaves nothing behind. */
   <G extends Grant> Optional<G> enter(long wait, Function<Won, G> kind)
       throws InterruptedException {
     return client.waits.run(
@@ -20,7 +31,7 @@ record Contest(Client client, String method, String name, Map<String, Object> bo
         wait,
         left -> {
           Session session = client.session();
-          String party = method.startsWith("lock/") ? session.holdings.enclosingParty() : null;
+          String party = isLock() ? session.holdings.enclosingParty() : null;
           try {
             return attempt(session, party, left, kind);
           } catch (ConclaveException e) {
@@ -37,15 +48,17 @@ record Contest(Client client, String method, String name, Map<String, Object> bo
 
   private <G extends Grant> Optional<G> attempt(
       Session session, String party, long wait, Function<Won, G> kind) throws InterruptedException {
-    // Distinct owners make the threads of one session exclude each other.
-    String owner = Long.toHexString(ThreadLocalRandom.current().nextLong());
+    String owner = newOwner();
     try (var request = new Request(session)) {
       var fields = Wire.with(body, "owner", owner, "party", party);
       JsonNode response =
           request.await(method, fields, wait, () -> cancel(session, owner, request.id()));
+      long token = response.path(isLock() ? "token" : "term").asLong();
+      long revision = response.at("/header/revision").asLong();
       G grant =
           kind.apply(
-              new Won(client, session, name, owner, party == null ? owner : party, response));
+              new Won(
+                  client, session, name, owner, party == null ? owner : party, token, revision));
       session.holdings.add(grant);
       return Optional.of(grant);
     } catch (ConclaveException e) {
@@ -54,6 +67,10 @@ record Contest(Client client, String method, String name, Map<String, Object> bo
       }
       throw e;
     }
+  }
+
+  private boolean isLock() {
+    return method.startsWith("lock/");
   }
 
   private void cancel(Session session, String owner, long request) throws InterruptedException {

@@ -4,6 +4,8 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
+import java.util.Map;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.ExecutionException;
 
@@ -12,18 +14,50 @@ public final class Election {
   /** A leader, and the value that it has proclaimed. */
   public record Leader(long term, String value) {}
 
-  /** What a leader does. Its thread is interrupted when the term ends. */
+  /**
+   * What a leader does. It should return once {@link Leadership#isSteppingDown}. Its thread is
+   * interrupted when the term ends.
+   */
   @FunctionalInterface
   public interface Service {
     void serve(Leadership leadership) throws Exception;
   }
 
+  private static final Duration TRANSFER_WITHIN = Duration.ofSeconds(30);
+
+  /** The longest lock-delay after a leader is forced out. */
+  private static final long DELAY_MAX = 60_000;
+
   final Client client;
   final String name;
 
+  /** Empty for priority 0, since older members reject these fields. */
+  private final Map<String, Object> rank;
+
   Election(Client client, String name) {
+    this(client, name, Map.of());
+  }
+
+  private Election(Client client, String name, Map<String, Object> rank) {
     this.client = client;
     this.name = name;
+    this.rank = rank;
+  }
+
+  /**
+   * A copy whose campaigns and leader loops have this priority. Waiters with a higher one lead
+   * first, and ties are FIFO. The default is 0; any other needs servers of version 0.1.4.
+   */
+  public Election withPriority(int priority) {
+    return ranked(priority, null);
+  }
+
+  /**
+   * Like {@link #withPriority(int)}. A candidate that has waited so long and is next also starts a
+   * transfer from a leader with a lower priority, which has 30 seconds to resign.
+   */
+  public Election withPriority(int priority, Duration preemptAfter) {
+    return ranked(priority, Time.millis(preemptAfter));
   }
 
   /** Waits until elected, and then proclaims the value. An interrupt withdraws the candidacy. */
@@ -46,11 +80,42 @@ public final class Election {
     return Observation.start(client, name);
   }
 
+  /** Like {@link #transfer(String, Duration)}, to the first waiter and within 30 seconds. */
+  public Leader transfer() throws InterruptedException {
+    return transfer(TRANSFER_WITHIN);
+  }
+
+  /** Like {@link #transfer(String, Duration)}, to the first waiter. */
+  public Leader transfer(Duration within) throws InterruptedException {
+    return requestTransfer(null, Time.millis(within));
+  }
+
+  /** Like {@link #transfer(String, Duration)}, within 30 seconds. */
+  public Leader transfer(String to) throws InterruptedException {
+    return transfer(to, TRANSFER_WITHIN);
+  }
+
+  /**
+   * Asks the leader to step down, and waits until the candidate with the value {@code to} leads.
+   * Naming the leader changes nothing. An interrupt ends the wait, but not the transfer.
+   *
+   * @param within at most 24 hours. A leader that has not resigned by then is forced out. Its
+   *     successor then waits until it resigns, or for its TTL, up to a minute.
+   * @return the new leader
+   * @throws ConclaveException with {@code NOT_TRANSFERABLE}, {@code NO_SUCCESSOR} or {@code
+   *     TRANSFER_IN_PROGRESS} if it cannot start, and {@code TRANSFER_FAILED} if another candidate
+   *     leads instead, or none
+   */
+  public Leader transfer(String to, Duration within) throws InterruptedException {
+    return requestTransfer(Objects.requireNonNull(to, "to").getBytes(UTF_8), Time.millis(within));
+  }
+
   /**
    * Campaigns, and runs the service on another thread in each term that it wins. Outlasts outages.
    * It resigns or campaigns again only after the service has ended, also when it is interrupted.
    *
    * <p>Returns when the service returns during its term, and the cluster confirms the resignation.
+   * But if the leader was asked to step down, it resigns and campaigns again.
    *
    * @throws ExecutionException if the service throws during its term, except for an outage's error.
    *     If the term is lost before the resignation is confirmed, the exception is logged instead.
@@ -75,11 +140,32 @@ public final class Election {
                     it.path("term").asLong(), new String(Wire.bytes(it.path("value")), UTF_8)));
   }
 
+  private Election ranked(int priority, Long preemptAfter) {
+    if (priority < 0) {
+      throw new IllegalArgumentException("the priority is negative: " + priority);
+    }
+    var fields = Wire.object("priority", priority, "preempt_after_ms", preemptAfter);
+    return new Election(client, name, priority == 0 ? Map.of() : fields);
+  }
+
+  private Leader requestTransfer(byte[] to, long within) throws InterruptedException {
+    // The term keeps a retry from ending the successor's term too.
+    long term = leader().map(Leader::term).orElse(0L);
+    var body = Wire.object("name", name, "term", term, "to", to, "within_ms", within);
+    Transport transport = client.transport;
+    Client.Calls<JsonNode> call =
+        () ->
+            transport.call(
+                "election/transfer", () -> body, Transport.Kind.WAITING, transport.closed);
+    long limit = within + DELAY_MAX + transport.timeout;
+    return leaderOf(Time.within(limit, () -> Wire.callNew(call))).orElseThrow();
+  }
+
   private Contest contest(String value) {
     return new Contest(
         client,
         "election/campaign",
         name,
-        Wire.object("name", name, "value", value.getBytes(UTF_8)));
+        Wire.with(rank, "name", name, "value", value.getBytes(UTF_8)));
   }
 }

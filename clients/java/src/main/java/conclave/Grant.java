@@ -42,8 +42,8 @@ public sealed class Grant implements AutoCloseable permits Leadership {
     loader = won.client().loader;
     name = won.name();
     party = won.party();
-    token = won.response().path(tokenField).asLong();
-    revision = won.response().at("/header/revision").asLong();
+    token = won.token();
+    revision = won.revision();
     identity = Wire.object("name", name, "owner", won.owner(), tokenField, token);
   }
 

@@ -1,12 +1,14 @@
 package conclave;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.HashMap;
 import java.util.HashSet;
 import java.util.Map;
 import java.util.Set;
 
-/** The grants of a session, and the events that report their loss. */
+/** The grants of a session, and the events about them. */
 final class Holdings {
   private static final Set<Loss.Reason> SESSION_ENDS =
       Set.of(
@@ -20,6 +22,11 @@ final class Holdings {
 
   /** An event can overtake the response that grants the lock. */
   private final Map<Long, Loss> earlyLosses = new HashMap<>();
+
+  private final Set<Long> earlyStepDowns = new HashSet<>();
+
+  /** By owner. */
+  private final Map<String, Membership> members = new HashMap<>();
 
   private final Set<Long> listed = new HashSet<>();
   private long listedRevision;
@@ -35,11 +42,25 @@ final class Holdings {
     if (loss != null) {
       grant.lose(loss);
     }
+    if (earlyStepDowns.remove(grant.token()) && grant instanceof Leadership leadership) {
+      leadership.askToStepDown();
+    }
     checkListed(grant);
   }
 
   synchronized void remove(Grant grant) {
     grants.remove(grant.token());
+  }
+
+  /** Call it before the member joins. */
+  synchronized void add(Membership member) {
+    members.put(member.owner, member);
+  }
+
+  /** Also forgets the slots that it has not resigned, since leaving frees them. */
+  synchronized void remove(Membership member) {
+    members.remove(member.owner);
+    grants.values().removeIf(it -> member.owner.equals(it.identity.get("owner")));
   }
 
   synchronized void loseAll(Loss loss) {
@@ -69,15 +90,49 @@ final class Holdings {
       session.end(Loss.of(event.get("ended")));
     } else if (event.has("grant_lost")) {
       onLoss(event.get("grant_lost"));
+    } else if (event.has("step_down")) {
+      onStepDown(event.get("step_down"));
+    } else if (event.has("slot_granted")) {
+      onGrant(event.get("slot_granted"));
     } else if (event.has("attached")) {
-      // These come first because they have the reason, which the list of grants lacks.
-      event.at("/attached/forced").forEach(this::onLoss);
-      if (event.path("revision").asLong() >= listedRevision) {
-        listedRevision = event.path("revision").asLong();
-        listed.clear();
-        event.at("/attached/grants").forEach(it -> listed.add(it.path("token").asLong()));
-        grants.values().forEach(this::checkListed);
-      }
+      onAttached(event.get("attached"), event.path("revision").asLong());
+    }
+  }
+
+  private void onAttached(JsonNode attached, long revision) {
+    // These come first because they have the reason, which the list of grants lacks.
+    attached.path("forced").forEach(this::onLoss);
+    if (revision < listedRevision) {
+      return;
+    }
+    var held = new ArrayList<JsonNode>();
+    attached.path("grants").forEach(held::add);
+    listedRevision = revision;
+    listed.clear();
+    held.forEach(it -> listed.add(it.path("token").asLong()));
+    grants.values().forEach(this::checkListed);
+    held.sort(Comparator.comparingLong(it -> it.path("token").asLong()));
+    held.forEach(this::onGrant);
+    attached.path("step_downs").forEach(this::onStepDown);
+  }
+
+  private void onGrant(JsonNode grant) {
+    Membership member = members.get(grant.path("owner").asText());
+    if (member != null) {
+      member.onGrant(grant.path("lock").asText(), grant.path("token").asLong());
+    }
+  }
+
+  private void onStepDown(JsonNode request) {
+    long token = request.path("token").asLong();
+    if (session.numbers.isIdle()) {
+      earlyStepDowns.clear();
+    }
+    if (grants.get(token) instanceof Leadership leadership) {
+      leadership.askToStepDown();
+    } else if (request.hasNonNull("within_ms")) {
+      // A slot's request has no deadline, and cannot overtake its grant.
+      earlyStepDowns.add(token);
     }
   }
 

@@ -100,12 +100,16 @@ public final class LeaderLoop {
     while (true) {
       Throwable failure = null;
       try {
+        boolean wasAsked;
         // The service can fail on a loss before its event arrives. Resigning reveals that loss.
         try (Leadership leadership = election.campaign(value)) {
           failure = serve(leadership);
+          wasAsked = leadership.asked.isDone();
           leadership.check();
         }
-        if (failure == null) {
+        if (failure == null && wasAsked) {
+          continue;
+        } else if (failure == null) {
           return;
         }
         if (failure instanceof ConclaveException e && client.outlasts(e)) {
@@ -147,6 +151,10 @@ public final class LeaderLoop {
         throw client.transport.overdue(true);
       }
     } finally {
+      if (!served.isDone()) {
+        // A service that never blocks may check only this.
+        leadership.askToStepDown();
+      }
       interruption.request();
       Time.outwait(served);
     }

@@ -111,6 +111,20 @@ final class Wire {
         "a member is too old for this call; finish the upgrade (" + message + ")");
   }
 
+  /** Calls a method that older members lack. */
+  static JsonNode callNew(Client.Calls<JsonNode> call) throws InterruptedException {
+    try {
+      return call.run();
+    } catch (ConclaveException e) {
+      if (!e.is("UNKNOWN_METHOD")) {
+        throw e;
+      }
+      ConclaveException error = tooOld(e.getMessage());
+      error.mayHaveApplied = e.mayHaveApplied;
+      throw error;
+    }
+  }
+
   private static ConclaveException serverError(int code, String reason, String message) {
     if (reason.startsWith("SESSION_")) {
       return new SessionLostException(reason, message);

@@ -15,6 +15,7 @@ import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Collections;
+import java.util.HashSet;
 import java.util.List;
 import java.util.spi.ToolProvider;
 import java.util.stream.Stream;
@@ -64,6 +65,20 @@ class ReadmeTest {
   }
 
   @Test
+  void theShardedServiceHandsOverAtSigterm(TestCluster cluster, Client client) throws Exception {
+    var polled = new HashSet<String>();
+    for (String line = start(cluster, "Shards"); ; line = process.inputReader().readLine()) {
+      if (polled.add(line.split(" ")[2]) && polled.size() == 16) {
+        break;
+      }
+    }
+    process.toHandle().destroy();
+    assertEquals(16, process.inputReader().lines().filter(it -> it.startsWith("handing")).count());
+    process.waitFor();
+    assertEquals(List.of(), client.slots("shards", 16).members());
+  }
+
+  @Test
   void theSpringBootApplicationRunsFromAnExecutableJarAndStopsInOrder(
       TestCluster cluster, Client client) throws Exception {
     Path classes = directory.resolve("jar/BOOT-INF/classes");
@@ -74,10 +89,12 @@ class ReadmeTest {
     JobQueue orders = client.queue("orders");
     orders.result(orders.put(Checks.kept("7")));
     Checks.eventually(() -> client.election("shop").leader().isPresent());
+    Checks.eventually(() -> client.slots("carts", 16).owner(0).isPresent());
     orders.putAll(Collections.nCopies(500, NewJob.of("").attempts(1)));
     process.destroy();
     process.waitFor();
     assertTrue(client.election("shop").leader().isEmpty());
+    assertEquals(List.of(), client.slots("carts", 16).members());
     assertEquals(List.of(0L, 0L), List.of(orders.stats().claimed(), orders.stats().dead()));
   }
 

@@ -1,6 +1,7 @@
 package conclave.spring;
 
 import conclave.LeaderLoop;
+import conclave.SlotLoop;
 import conclave.Worker;
 import java.time.Duration;
 import java.util.Objects;
@@ -8,8 +9,9 @@ import java.util.function.Supplier;
 import org.springframework.context.SmartLifecycle;
 
 /**
- * A bean that runs a worker or a leader loop while its application context is running, on a thread
- * that keeps the JVM alive. Spring stops it before it destroys any bean, such as the client.
+ * A bean that runs a worker, a leader loop or a slot loop while its application context is running,
+ * on a thread that keeps the JVM alive. Spring stops it before it destroys any bean, such as the
+ * client.
  */
 public final class ConclaveLifecycle implements SmartLifecycle {
   private static final System.Logger LOG = System.getLogger("conclave");
@@ -43,6 +45,16 @@ public final class ConclaveLifecycle implements SmartLifecycle {
     return new ConclaveLifecycle(
         () -> {
           LeaderLoop loop = loops.get();
+          return new Loop(loop.toString(), loop::run, () -> loop.stop(stopTimeout));
+        });
+  }
+
+  /** Each start takes a new loop. The timeout is that of {@link SlotLoop#stop}. */
+  public static ConclaveLifecycle slots(Duration stopTimeout, Supplier<SlotLoop> loops) {
+    check(stopTimeout, loops);
+    return new ConclaveLifecycle(
+        () -> {
+          SlotLoop loop = loops.get();
           return new Loop(loop.toString(), loop::run, () -> loop.stop(stopTimeout));
         });
   }

@@ -1,0 +1,18 @@
+package conclave;
+
+/** An owned slot: the leadership of the election {@code NAME/index}. Its loop resigns it. */
+public final class Slot extends Leadership {
+  private final int index;
+
+  Slot(Contest.Won won) {
+    super(won);
+    index = Integer.parseInt(won.name().substring(won.name().lastIndexOf('/') + 1));
+    // A member's slots share an owner. As one party, their threads would seem to deadlock.
+    thread = null;
+  }
+
+  /** At least 0, and less than the count. */
+  public int index() {
+    return index;
+  }
+}

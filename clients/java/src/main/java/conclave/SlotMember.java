@@ -1,0 +1,52 @@
+package conclave;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import java.util.List;
+
+/** A member of {@link Slots}, at the time of the listing. */
+public final class SlotMember {
+  private final JsonNode fields;
+
+  SlotMember(JsonNode fields) {
+    this.fields = fields;
+  }
+
+  /** The value with which it joined. */
+  public String value() {
+    return new String(Wire.bytes(fields.path("value")), UTF_8);
+  }
+
+  public long sessionId() {
+    return fields.path("session_id").asLong();
+  }
+
+  public String sessionName() {
+    return fields.path("session_name").asText();
+  }
+
+  /** The indexes of its slots, ascending. */
+  public List<Integer> slots() {
+    return indexes("slots");
+  }
+
+  /** Those of its slots that it has been asked to give up. */
+  public List<Integer> steppingDown() {
+    return indexes("stepping_down");
+  }
+
+  /** Whether it is about to leave. */
+  public boolean isDraining() {
+    return fields.path("draining").asBoolean();
+  }
+
+  @Override
+  public String toString() {
+    return value() + " with the slots " + slots();
+  }
+
+  private List<Integer> indexes(String field) {
+    return Wire.longs(fields.path(field)).stream().map(Long::intValue).toList();
+  }
+}

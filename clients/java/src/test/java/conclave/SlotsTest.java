@@ -1,0 +1,238 @@
+package conclave;
+
+import static conclave.Checks.*;
+import static conclave.Relay.Fault.HANG;
+import static conclave.Relay.Fault.LOSE_RESPONSE;
+import static org.junit.jupiter.api.Assertions.*;
+
+import conclave.junit.ConclaveExtension;
+import conclave.junit.TestCluster;
+import java.io.IOException;
+import java.time.Duration;
+import java.util.List;
+import java.util.Optional;
+import java.util.Set;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.logging.Logger;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+@ExtendWith(ConclaveExtension.class)
+class SlotsTest {
+  private static final Duration LONG = Duration.ofHours(1);
+
+  private final BlockingQueue<Slot> started = new LinkedBlockingQueue<>();
+  private final Semaphore gate = new Semaphore(0);
+  private Relay relay;
+  private Client client;
+
+  @BeforeEach
+  void connect(TestCluster cluster) throws IOException {
+    relay = new Relay(cluster);
+    client = relay.settings().ttl(LONG).connect();
+  }
+
+  @AfterEach
+  void disconnect() throws IOException {
+    client.close();
+    relay.close();
+  }
+
+  @Test
+  @Timeout(300)
+  void manySlotsSpreadAndMoveWithoutOverlap(Client one, Client other) throws Exception {
+    Set<Integer> busy = ConcurrentHashMap.newKeySet();
+    var faults = new AtomicInteger();
+    Slots.Work work =
+        slot -> {
+          boolean isAlone = busy.add(slot.index());
+          try {
+            slot.awaitSteppingDown();
+          } finally {
+            faults.addAndGet(isAlone && slot.loss().isEmpty() ? 0 : 1);
+            busy.remove(slot.index());
+          }
+        };
+    Slots slots = one.slots("many", 1024);
+    SlotLoop first = slots.loop("a", work), second = other.slots("many", 1024).loop("b", work);
+    run(first::run);
+    eventually(() -> busy.size() == 1024);
+    run(second::run);
+    eventually(() -> shares(slots).equals(List.of(512, 512)));
+    SlotMember newcomer = slots.members().get(1);
+    assertEquals("b", newcomer.value());
+    assertEquals("b", slots.owner(newcomer.slots().get(0)).orElseThrow().value());
+    assertTrue(first.stop(LONG));
+    eventually(() -> busy.size() == 1024);
+    assertTrue(second.stop(LONG));
+    assertEquals(List.of(), slots.members());
+    assertEquals(0, faults.get());
+  }
+
+  @Test
+  void aStopDrainsAndResignsEachSlotAfterItsWork() throws Exception {
+    Slots slots = client.slots("stopped", 2);
+    SlotLoop loop = slots.loop("", this::finishAtTheGate);
+    var serving = run(loop::run);
+    var owned = List.of(started.take(), started.take());
+    var stop = call(() -> loop.stop(LONG));
+    eventually(() -> slots.members().get(0).steppingDown().size() == 2);
+    assertTrue(slots.members().get(0).isDraining());
+    for (Slot slot : owned) {
+      slot.awaitSteppingDown();
+      slot.proclaim("finishing");
+    }
+    gate.release();
+    eventually(() -> shares(slots).equals(List.of(1)));
+    gate.release();
+    assertTrue(stop.get());
+    assertEquals(List.of(), slots.members());
+    serving.get();
+    assertNull(started.poll());
+  }
+
+  @Test
+  void aStopInterruptsAtItsTimeoutAndNeedsNoDrain() throws Exception {
+    Slots slots = client.slots("overdue", 2);
+    SlotLoop loop = slots.loop("", this::ignoreRequests);
+    run(loop::run);
+    var owned = List.of(started.take(), started.take());
+    relay.inject(HANG, "slots/leave");
+    assertFalse(loop.stop(Duration.ZERO));
+    gate.release(2);
+    eventually(() -> owned.stream().allMatch(it -> it.loss().isPresent()));
+    relay.heal("slots/leave");
+    assertTrue(loop.stop(LONG));
+    assertEquals(List.of(), slots.members());
+    assertNull(started.poll());
+  }
+
+  @Test
+  void anInterruptDuringTheJoinLeavesNoMember(Client other) throws Exception {
+    Semaphore lost = relay.inject(LOSE_RESPONSE, "slots/join");
+    var serving = run(() -> client.slots("joining", 1).serve("", Slot::awaitSteppingDown));
+    lost.acquire();
+    serving.assertInterruptible();
+    eventually(() -> other.slots("joining", 1).members().isEmpty());
+  }
+
+  @Test
+  void aLostSlotIsServedAgainOnlyAfterItsCall(Client other) throws Exception {
+    Slots slots = client.slots("lost", 1);
+    run(() -> slots.serve("", this::ignoreRequests));
+    Slot first = started.take();
+    forceRelease(other, "lost/0");
+    eventually(() -> slots.owner(0).filter(it -> it.term() > first.token()).isPresent());
+    assertEquals(Loss.Reason.FORCED, first.onLoss().get().reason());
+    assertNull(started.poll());
+    gate.release();
+    Slot second = started.take();
+    revoke(other, second);
+    second.awaitSteppingDown();
+    assertEquals(List.of(), slots.members());
+    gate.release(2);
+    assertNotSame(second.session, started.take().session);
+  }
+
+  @Test
+  void aReconnectFindsGrantsAndRequestsOnce(Client other) throws Exception {
+    Slots slots = other.slots("reconnected", 12);
+    relay.inject(HANG, "session/watch");
+    Slots.Work work =
+        slot -> {
+          started.add(slot);
+          slot.awaitSteppingDown();
+        };
+    SlotLoop loop = client.slots("reconnected", 12).loop("", work);
+    run(loop::run);
+    eventually(() -> shares(slots).equals(List.of(12)));
+    relay.heal("session/watch");
+    relay.disconnect();
+    eventually(() -> started.size() == 12);
+    relay.inject(HANG, "session/watch");
+    relay.disconnect();
+    run(() -> slots.serve("", Slot::awaitSteppingDown));
+    eventually(() -> slots.members().get(0).steppingDown().size() == 6);
+    relay.heal("session/watch");
+    relay.disconnect();
+    eventually(() -> shares(slots).equals(List.of(6, 6)));
+    assertEquals(6, started.stream().filter(it -> !it.isSteppingDown()).count());
+    assertTrue(loop.stop(LONG));
+    assertEquals(12, started.size());
+  }
+
+  @Test
+  void workThatEndsByItselfRunsAgainAndCanStopItsLoop() throws Exception {
+    var self = new CompletableFuture<SlotLoop>();
+    Slots.Work work =
+        slot -> {
+          started.add(slot);
+          if (started.size() == 1) {
+            throw new IOException("broken");
+          } else if (started.size() == 3) {
+            self.get().stop(LONG);
+            slot.awaitSteppingDown();
+          }
+        };
+    self.complete(client.slots("failing", 1).loop("", work));
+    var logged = new CopyOnWriteArrayList<String>();
+    Logger logger = Logger.getLogger("conclave");
+    logger.setFilter(it -> logged.add(it.getMessage()));
+    try {
+      self.get().run();
+    } finally {
+      logger.setFilter(null);
+    }
+    assertEquals(3, started.stream().map(Slot::token).distinct().count());
+    assertEquals(1, logged.stream().filter("the work of failing/0 failed"::equals).count());
+  }
+
+  @Test
+  void aRejectionOrAClosedClientEndsTheLoop() throws Exception {
+    Slots slots = client.slots("rejected", 2);
+    assertThrows(IllegalArgumentException.class, () -> client.slots("rejected", 0));
+    assertThrows(IllegalArgumentException.class, () -> slots.owner(2));
+    assertThrows(IllegalArgumentException.class, () -> slots.owner(-1));
+    assertEquals(Optional.empty(), slots.owner(1));
+    var serving = run(() -> slots.serve("", Slot::awaitSteppingDown));
+    eventually(() -> slots.members().size() == 1);
+    long session = slots.members().get(0).sessionId();
+    var rejection =
+        assertThrows(
+            ConclaveException.class, () -> client.slots("rejected", 3).serve("", slot -> {}));
+    assertEquals("INVALID_COUNT", rejection.reason());
+    assertEquals("2", rejection.metadata().get("count"));
+    assertEquals("" + session, client.session().id);
+    client.close();
+    assertTrue(assertInstanceOf(ConclaveException.class, serving.failure()).is("CLIENT_CLOSED"));
+  }
+
+  private void finishAtTheGate(Slot slot) throws InterruptedException {
+    started.add(slot);
+    slot.awaitSteppingDown();
+    gate.acquire();
+  }
+
+  /** Ends only after an interrupt, and then only once it has passed the gate. */
+  private void ignoreRequests(Slot slot) throws InterruptedException {
+    started.add(slot);
+    try {
+      Thread.sleep(LONG.toMillis());
+    } finally {
+      gate.acquireUninterruptibly();
+    }
+  }
+
+  private static List<Integer> shares(Slots slots) throws InterruptedException {
+    return slots.members().stream().map(it -> it.slots().size()).toList();
+  }
+}
