@@ -1,5 +1,5 @@
-// Package conclave is the client of Conclave's locks, elections, job queues, counters, barriers,
-// sequences and timestamps. For keys, watches and the service registry, use etcd's client.
+// Package conclave is the client of Conclave's locks, elections, slots, job queues, counters,
+// barriers, sequences and timestamps. For keys, watches and the service registry, use etcd's client.
 //
 // A [Client] renews its session, retries requests so that they apply once, and fails over between
 // members. A grant, such as a [Lock], offers a context that ends when the grant is lost, and a

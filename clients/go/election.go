@@ -6,6 +6,7 @@ import (
 	"errors"
 	"iter"
 	"log/slog"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -14,8 +15,11 @@ import (
 
 // Election is a handle to a leader election.
 type Election struct {
-	scope scope
-	name  string
+	scope        scope
+	name         string
+	priority     uint32
+	preempts     bool
+	preemptAfter time.Duration
 }
 
 // Leadership is the grant of an election. Its token is the term.
@@ -28,15 +32,31 @@ type Leader struct {
 }
 
 // Election returns a handle to the election with this name.
-func (sc scope) Election(name string) Election { return Election{sc, name} }
+func (sc scope) Election(name string) Election { return Election{scope: sc, name: name} }
+
+// WithPriority returns a handle whose campaigns overtake waiters with a lower priority. The default
+// is 0, and ties are FIFO. Until all members run 0.1.4, a campaign with another priority fails with
+// [ErrUpgradeUnfinished], which Lead logs and outlasts.
+func (e Election) WithPriority(priority uint32) Election {
+	e.priority = priority
+	return e
+}
+
+// PreemptAfter returns a handle whose candidates, once they have waited this long and are next, ask
+// a leader with a lower priority to step down within 30 s. It has no effect with priority 0.
+func (e Election) PreemptAfter(wait time.Duration) Election {
+	e.preempts, e.preemptAfter = true, wait
+	return e
+}
 
 // Campaign waits until it is elected, and then proclaims value. If ctx ends first, the candidacy is
 // withdrawn; ctx has no effect on a leadership that was returned.
 func (e Election) Campaign(ctx context.Context, value []byte) (*Leadership, error) {
+	if e.preemptAfter < 0 {
+		return nil, newError(ErrInvalid, "the wait before a preemption is negative")
+	}
 	g, err := e.scope.contend(ctx, subject{kind: kindElection, name: e.name}, func(r request, g *grant) error {
-		response, err := pb.NewElectionClient(r).Campaign(ctx, &pb.CampaignRequest{
-			Name: e.name, SessionId: r.session.id, Owner: g.owner, Number: r.number, Value: value, WaitMs: r.waitMs,
-		})
+		response, err := e.send(ctx, r, g.owner, value)
 		g.token, g.revision = response.GetTerm(), response.GetHeader().GetRevision()
 		return err
 	})
@@ -46,10 +66,26 @@ func (e Election) Campaign(ctx context.Context, value []byte) (*Leadership, erro
 	return &Leadership{g}, nil
 }
 
+func (e Election) send(ctx context.Context, r request, owner string, value []byte) (*pb.CampaignResponse, error) {
+	campaign := &pb.CampaignRequest{
+		Name: e.name, SessionId: r.session.id, Owner: owner, Number: r.number, Value: value, WaitMs: r.waitMs,
+	}
+	if e.priority != 0 {
+		r.caller, campaign.Priority = r.onlyAs("Election/Campaign@7"), e.priority
+		if e.preempts {
+			campaign.PreemptAfterMs = new(millis(e.preemptAfter))
+		}
+	}
+	return pb.NewElectionClient(r).Campaign(ctx, campaign)
+}
+
 // Lead runs an active/standby service. It calls serve whenever it is elected, with a context that
 // ends with ctx or the leadership. After a loss it waits for serve to return and campaigns again,
 // also through outages. If serve returns while it leads, Lead resigns and returns its error. When
 // ctx ends, it waits for serve, resigns and returns nil.
+//
+// A request to step down does not end the context; see [Leadership.SteppingDown]. Lead waits for
+// serve, logs its error if it has one, resigns and campaigns again.
 func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Context, *Leadership) error) error {
 	if serve == nil {
 		return newError(ErrInvalid, "Lead needs a function")
@@ -57,13 +93,20 @@ func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Con
 	for ctx.Err() == nil {
 		l, err := e.Campaign(ctx, value)
 		if err == nil {
-			err, _ = l.during(ctx, func(ctx context.Context) error { return serve(ctx, l) }, l.Resign)
-			if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+			err, _ = l.during(ctx, func(held context.Context) error {
+				defer l.stepDownWith(ctx)()
+				return serve(held, l)
+			}, l.Resign)
+			switch {
+			case ctx.Err() != nil && errors.Is(err, ctx.Err()):
 				return nil
-			} else if !l.isLost() && !e.wasDeposed(ctx, l, err) {
+			case l.isLost() || e.wasDeposed(ctx, l, err):
+				err = context.Cause(l.life)
+			case ctx.Err() != nil || !l.wasAskedToStepDown():
 				return err
+			case err == nil:
+				continue
 			}
-			err = context.Cause(l.life)
 		} else if ctx.Err() != nil {
 			return nil
 		} else if !e.scope.shouldRetry(err) {

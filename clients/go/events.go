@@ -15,10 +15,12 @@ import (
 )
 
 // grants tracks which of a session's grants are held. Responses and events travel separately, so
-// the loss of a grant can arrive before the response that grants it.
+// a loss or a request to step down can arrive before the response that makes the grant.
 type grants struct {
 	held   map[*grant]struct{}
 	losses map[uint64]loss // by token
+	// stepDowns has, by token, the latest request whose response could carry the leadership.
+	stepDowns map[uint64]uint64
 	// listed are the tokens that the session held at revision listedAt.
 	listed   []uint64
 	listedAt uint64
@@ -39,7 +41,23 @@ func (gs *grants) add(g *grant) {
 	if early, ok := gs.losses[g.token]; ok {
 		g.end(early.cause)
 	}
+	if _, ok := gs.stepDowns[g.token]; ok && g.stepDown != nil {
+		g.stepDown(errAskedToStepDown)
+	}
 	gs.checkListed(g)
+}
+
+func (gs *grants) askToStepDown(token, lastRequest uint64) {
+	for g := range gs.held {
+		if g.token == token && g.stepDown != nil {
+			g.stepDown(errAskedToStepDown)
+			return
+		}
+	}
+	if gs.stepDowns == nil {
+		gs.stepDowns = map[uint64]uint64{}
+	}
+	gs.stepDowns[token] = lastRequest
 }
 
 func (gs *grants) lose(token uint64, l loss) {
@@ -75,9 +93,10 @@ func (gs *grants) checkListed(g *grant) {
 	}
 }
 
-// forget drops the losses that no outstanding response can refer to.
+// forget drops the events that no outstanding response can refer to.
 func (gs *grants) forget(finished uint64) {
 	maps.DeleteFunc(gs.losses, func(_ uint64, l loss) bool { return l.lastRequest <= finished })
+	maps.DeleteFunc(gs.stepDowns, func(_, lastRequest uint64) bool { return lastRequest <= finished })
 }
 
 // watch follows the session's events until it ends.
@@ -117,6 +136,15 @@ func (s *Session) deliver(event *pb.SessionEvent) bool {
 			lose(lost)
 		}
 		s.grants.list(event.Revision, e.Attached.Grants)
+		// This comes first, so that no work starts on a slot that is to be given up.
+		for _, asked := range e.Attached.StepDowns {
+			s.grants.askToStepDown(asked.Token, s.requests.last)
+		}
+		s.offerSlots(event.Revision, e.Attached.Grants...)
+	case *pb.SessionEvent_StepDown:
+		s.grants.askToStepDown(e.StepDown.Token, s.requests.last)
+	case *pb.SessionEvent_SlotGranted:
+		s.offerSlots(event.Revision, e.SlotGranted)
 	case *pb.SessionEvent_GrantLost:
 		lose(e.GrantLost)
 	case *pb.SessionEvent_Ended:

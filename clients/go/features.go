@@ -20,6 +20,21 @@ var applyVersions = map[feature]string{featureOrdering: "6", featureOutcomes: "7
 // needing returns a connection that sends a method of the queue service only on a channel, under a name
 // that members without the feature reject. The feature must be in applyVersions.
 func (c caller) needing(needs feature, method string) caller {
-	c.isMultiplexed, c.alias = true, "Queue/"+method+"@"+applyVersions[needs]
+	return c.onlyAs("Queue/" + method + "@" + applyVersions[needs])
+}
+
+// onlyAs returns a connection that sends its request only on a channel, under this name.
+func (c caller) onlyAs(alias string) caller {
+	c.isMultiplexed, c.alias = true, alias
 	return c
+}
+
+// orTooOld converts the error of a method that a member lacks.
+func orTooOld(err error) error {
+	if failure, ok := err.(*Error); ok && failure.Reason == errUnimplemented && !failure.isUnrouted {
+		tooOld := memberTooOld()
+		tooOld.MayHaveApplied = failure.MayHaveApplied
+		return tooOld
+	}
+	return err
 }

@@ -25,6 +25,9 @@ type grant struct {
 	token, revision uint64
 	life            context.Context
 	end             context.CancelCauseFunc
+	// steppingDown is a child of life. Only leaderships have it.
+	steppingDown context.Context
+	stepDown     context.CancelCauseFunc
 
 	releasing sync.Once
 	released  func(context.Context) error
@@ -120,13 +123,22 @@ func (r request) contend(ctx context.Context, wanted subject, call func(request,
 		r.finish(err)
 		return nil, err
 	}
-	life, end := context.WithCancelCause(s.life)
-	g.life, g.end = &checked{context.WithValue(life, holderKey{s}, g), s.checkDeadline}, end
+	g.begin(wanted.kind)
 	s.mu.Lock()
 	s.grants.add(g)
 	s.mu.Unlock()
 	r.finish(nil)
 	return g, nil
+}
+
+// begin creates the contexts of a grant that was made.
+func (g *grant) begin(kind string) {
+	s := g.session
+	life, end := context.WithCancelCause(s.life)
+	g.life, g.end = &checked{context.WithValue(life, holderKey{s}, g), s.checkDeadline}, end
+	if kind == kindElection {
+		g.steppingDown, g.stepDown = context.WithCancelCause(life)
+	}
 }
 
 func (g *grant) cancel(r request) error {

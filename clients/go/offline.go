@@ -11,7 +11,9 @@ import (
 
 // This file builds the jobs and grants of package conclavetest, which have no cluster.
 
-func init() { offline.Job, offline.Run, offline.Grant = offlineJob, offlineRun, offlineGrant }
+func init() {
+	offline.Job, offline.Run, offline.Grant, offline.Slot = offlineJob, offlineRun, offlineGrant, offlineSlot
+}
 
 func offlineJob(job NewJob, claim *offline.Claim) *Job {
 	taken := newJob(Queue{name: job.Queue}, &pb.TakenJob{Number: 1, Token: 1, Attempt: 1}, 0)
@@ -66,7 +68,14 @@ func (j *Job) heartbeatOffline() error {
 // offlineGrant returns two views of one grant.
 func offlineGrant(name string, token uint64, holder *offline.Holder) (*Lock, *Leadership) {
 	g := &grant{name: name, token: token, life: holder.Life, end: holder.End, offline: holder}
+	g.steppingDown, g.stepDown = context.WithCancelCause(g.life)
+	holder.StepDown = func() { g.stepDown(errAskedToStepDown) }
 	return &Lock{g}, &Leadership{g}
+}
+
+func offlineSlot(name string, index int, token uint64, holder *offline.Holder) *Slot {
+	_, leadership := offlineGrant(slotName(name, index), token, holder)
+	return &Slot{leadership, index}
 }
 
 func (g *grant) releaseOffline() error {

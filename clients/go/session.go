@@ -52,6 +52,8 @@ type Session struct {
 	mu       sync.Mutex
 	requests requests
 	grants   grants
+	// memberships are those in slots, by owner.
+	memberships map[string]*membership
 
 	closing sync.Once
 	closed  func(context.Context) error
@@ -180,6 +182,15 @@ func (s *Session) checkDeadline() {
 		expired.Message += "; last failure: " + last.Message
 	}
 	s.end(expired)
+}
+
+// abandon frees what the cluster refuses to take back. The session is left to expire, so that its
+// holders can stop.
+func (s *Session) abandon(refusal error) {
+	if s.life.Err() == nil {
+		s.client.config.Logger.Warn("conclave: cannot give up slots; letting the session expire", "error", refusal)
+		s.end(newError(ErrSessionExpired, "the session was left to expire: %v", refusal))
+	}
 }
 
 // noteError ends the session if the cluster's response err says that it has ended.

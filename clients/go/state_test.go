@@ -78,6 +78,22 @@ func TestLossesThatArriveBeforeTheGrant(t *testing.T) {
 	}
 }
 
+func TestStepDownThatArrivesBeforeTheGrant(t *testing.T) {
+	var gs grants
+	gs.askToStepDown(5, 2)
+	gs.forget(1)
+	for token, want := range map[uint64]bool{5: true, 6: false} {
+		l := Leadership{&grant{token: token, revision: token, life: t.Context()}}
+		l.steppingDown, l.stepDown = context.WithCancelCause(l.life)
+		if gs.add(l.grant); l.IsSteppingDown() != want {
+			t.Errorf("token %d: want %v", token, want)
+		}
+	}
+	if gs.forget(2); len(gs.stepDowns) != 0 {
+		t.Error("the request is kept after its last possible response")
+	}
+}
+
 func TestNestedContextChecksTheOuterDeadline(t *testing.T) {
 	s := &Session{}
 	s.deadline.Store(math.MaxInt64)

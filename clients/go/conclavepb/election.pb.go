@@ -34,9 +34,17 @@ type CampaignRequest struct {
 	// leader, never early. Absent: no limit. 0: do not wait.
 	WaitMs *uint64 `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	// The value proclaimed once elected; at most 64 KiB.
-	Value         []byte `protobuf:"bytes,6,opt,name=value,proto3" json:"value,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Value []byte `protobuf:"bytes,6,opt,name=value,proto3" json:"value,omitempty"`
+	// Waiters with a higher priority lead first, and ties are FIFO. A candidate never overtakes one
+	// that uses etcd's API, or that has neither a priority nor a request ID. An election with
+	// priorities allows 256 other candidates. Since apply version 7: older members ignore this field
+	// in a unary gRPC call, so use JSON, or `Election/Campaign@7` on a channel.
+	Priority uint32 `protobuf:"varint,7,opt,name=priority,proto3" json:"priority,omitempty"`
+	// Once this candidate has waited this long and is next, it starts a transfer from a leader with a
+	// lower priority, with a deadline of 30 s. Absent: never.
+	PreemptAfterMs *uint64 `protobuf:"varint,8,opt,name=preempt_after_ms,json=preemptAfterMs,proto3,oneof" json:"preempt_after_ms,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CampaignRequest) Reset() {
@@ -109,6 +117,20 @@ func (x *CampaignRequest) GetValue() []byte {
 		return x.Value
 	}
 	return nil
+}
+
+func (x *CampaignRequest) GetPriority() uint32 {
+	if x != nil {
+		return x.Priority
+	}
+	return 0
+}
+
+func (x *CampaignRequest) GetPreemptAfterMs() uint64 {
+	if x != nil && x.PreemptAfterMs != nil {
+		return *x.PreemptAfterMs
+	}
+	return 0
 }
 
 type CampaignResponse struct {
@@ -426,6 +448,132 @@ func (x *ResignResponse) GetHeader() *ResponseHeader {
 	return nil
 }
 
+type TransferRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The term to end, which makes the call safe to retry: once that term is over, the call only
+	// reports who leads. 0: the current term.
+	Term uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
+	// The value of the candidate that should lead. Absent: the first waiter. Naming the leader
+	// changes nothing. If another candidate ends up leading, the call fails with TRANSFER_FAILED.
+	To []byte `protobuf:"bytes,3,opt,name=to,proto3,oneof" json:"to,omitempty"`
+	// How long the leader may take to resign; at most 24 h. Absent: 30 s. A later call can only
+	// bring the deadline forward.
+	WithinMs      *uint64 `protobuf:"varint,4,opt,name=within_ms,json=withinMs,proto3,oneof" json:"within_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TransferRequest) Reset() {
+	*x = TransferRequest{}
+	mi := &file_conclave_v1_election_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TransferRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TransferRequest) ProtoMessage() {}
+
+func (x *TransferRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_election_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
+func (*TransferRequest) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TransferRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TransferRequest) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *TransferRequest) GetTo() []byte {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *TransferRequest) GetWithinMs() uint64 {
+	if x != nil && x.WithinMs != nil {
+		return *x.WithinMs
+	}
+	return 0
+}
+
+type TransferResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Leader        *Leader                `protobuf:"bytes,2,opt,name=leader,proto3" json:"leader,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TransferResponse) Reset() {
+	*x = TransferResponse{}
+	mi := &file_conclave_v1_election_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TransferResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TransferResponse) ProtoMessage() {}
+
+func (x *TransferResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_election_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
+func (*TransferResponse) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *TransferResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *TransferResponse) GetLeader() *Leader {
+	if x != nil {
+		return x.Leader
+	}
+	return nil
+}
+
 type LeaderRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -435,7 +583,7 @@ type LeaderRequest struct {
 
 func (x *LeaderRequest) Reset() {
 	*x = LeaderRequest{}
-	mi := &file_conclave_v1_election_proto_msgTypes[6]
+	mi := &file_conclave_v1_election_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -447,7 +595,7 @@ func (x *LeaderRequest) String() string {
 func (*LeaderRequest) ProtoMessage() {}
 
 func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_election_proto_msgTypes[6]
+	mi := &file_conclave_v1_election_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -460,7 +608,7 @@ func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderRequest.ProtoReflect.Descriptor instead.
 func (*LeaderRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_election_proto_rawDescGZIP(), []int{6}
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *LeaderRequest) GetName() string {
@@ -481,7 +629,7 @@ type LeaderResponse struct {
 
 func (x *LeaderResponse) Reset() {
 	*x = LeaderResponse{}
-	mi := &file_conclave_v1_election_proto_msgTypes[7]
+	mi := &file_conclave_v1_election_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -493,7 +641,7 @@ func (x *LeaderResponse) String() string {
 func (*LeaderResponse) ProtoMessage() {}
 
 func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_election_proto_msgTypes[7]
+	mi := &file_conclave_v1_election_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -506,7 +654,7 @@ func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderResponse.ProtoReflect.Descriptor instead.
 func (*LeaderResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_election_proto_rawDescGZIP(), []int{7}
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LeaderResponse) GetHeader() *ResponseHeader {
@@ -539,7 +687,7 @@ type Leader struct {
 
 func (x *Leader) Reset() {
 	*x = Leader{}
-	mi := &file_conclave_v1_election_proto_msgTypes[8]
+	mi := &file_conclave_v1_election_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -551,7 +699,7 @@ func (x *Leader) String() string {
 func (*Leader) ProtoMessage() {}
 
 func (x *Leader) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_election_proto_msgTypes[8]
+	mi := &file_conclave_v1_election_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -564,7 +712,7 @@ func (x *Leader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Leader.ProtoReflect.Descriptor instead.
 func (*Leader) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_election_proto_rawDescGZIP(), []int{8}
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Leader) GetKey() []byte {
@@ -621,7 +769,7 @@ type ObserveRequest struct {
 
 func (x *ObserveRequest) Reset() {
 	*x = ObserveRequest{}
-	mi := &file_conclave_v1_election_proto_msgTypes[9]
+	mi := &file_conclave_v1_election_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -633,7 +781,7 @@ func (x *ObserveRequest) String() string {
 func (*ObserveRequest) ProtoMessage() {}
 
 func (x *ObserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_election_proto_msgTypes[9]
+	mi := &file_conclave_v1_election_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -646,7 +794,7 @@ func (x *ObserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveRequest.ProtoReflect.Descriptor instead.
 func (*ObserveRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_election_proto_rawDescGZIP(), []int{9}
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ObserveRequest) GetName() string {
@@ -676,7 +824,7 @@ type ObserveResponse struct {
 
 func (x *ObserveResponse) Reset() {
 	*x = ObserveResponse{}
-	mi := &file_conclave_v1_election_proto_msgTypes[10]
+	mi := &file_conclave_v1_election_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -688,7 +836,7 @@ func (x *ObserveResponse) String() string {
 func (*ObserveResponse) ProtoMessage() {}
 
 func (x *ObserveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_election_proto_msgTypes[10]
+	mi := &file_conclave_v1_election_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -701,7 +849,7 @@ func (x *ObserveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveResponse.ProtoReflect.Descriptor instead.
 func (*ObserveResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_election_proto_rawDescGZIP(), []int{10}
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ObserveResponse) GetHeader() *ResponseHeader {
@@ -728,7 +876,7 @@ func (x *ObserveResponse) GetLeader() *Leader {
 type ListElectionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One election, whichever API its candidates use; empty: all elections with candidates from this
-	// API, sorted by name.
+	// API, sorted by name, except those of slots.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Maximum number of results; 0: a full page (1,000).
 	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
@@ -740,7 +888,7 @@ type ListElectionsRequest struct {
 
 func (x *ListElectionsRequest) Reset() {
 	*x = ListElectionsRequest{}
-	mi := &file_conclave_v1_election_proto_msgTypes[11]
+	mi := &file_conclave_v1_election_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -752,7 +900,7 @@ func (x *ListElectionsRequest) String() string {
 func (*ListElectionsRequest) ProtoMessage() {}
 
 func (x *ListElectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_election_proto_msgTypes[11]
+	mi := &file_conclave_v1_election_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -765,7 +913,7 @@ func (x *ListElectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListElectionsRequest.ProtoReflect.Descriptor instead.
 func (*ListElectionsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_election_proto_rawDescGZIP(), []int{11}
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListElectionsRequest) GetName() string {
@@ -801,7 +949,7 @@ type ListElectionsResponse struct {
 
 func (x *ListElectionsResponse) Reset() {
 	*x = ListElectionsResponse{}
-	mi := &file_conclave_v1_election_proto_msgTypes[12]
+	mi := &file_conclave_v1_election_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -813,7 +961,7 @@ func (x *ListElectionsResponse) String() string {
 func (*ListElectionsResponse) ProtoMessage() {}
 
 func (x *ListElectionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_election_proto_msgTypes[12]
+	mi := &file_conclave_v1_election_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -826,7 +974,7 @@ func (x *ListElectionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListElectionsResponse.ProtoReflect.Descriptor instead.
 func (*ListElectionsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_election_proto_rawDescGZIP(), []int{12}
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListElectionsResponse) GetHeader() *ResponseHeader {
@@ -859,13 +1007,15 @@ type ElectionInfo struct {
 	// all elections; the rest are only counted, up to 131,072 in total.
 	Candidates      []*Contender `protobuf:"bytes,3,rep,name=candidates,proto3" json:"candidates,omitempty"`
 	CandidatesTotal uint64       `protobuf:"varint,4,opt,name=candidates_total,json=candidatesTotal,proto3" json:"candidates_total,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Present if the leader has been asked to step down.
+	StepDown      *StepDown `protobuf:"bytes,5,opt,name=step_down,json=stepDown,proto3" json:"step_down,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ElectionInfo) Reset() {
 	*x = ElectionInfo{}
-	mi := &file_conclave_v1_election_proto_msgTypes[13]
+	mi := &file_conclave_v1_election_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -877,7 +1027,7 @@ func (x *ElectionInfo) String() string {
 func (*ElectionInfo) ProtoMessage() {}
 
 func (x *ElectionInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_election_proto_msgTypes[13]
+	mi := &file_conclave_v1_election_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -890,7 +1040,7 @@ func (x *ElectionInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectionInfo.ProtoReflect.Descriptor instead.
 func (*ElectionInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_election_proto_rawDescGZIP(), []int{13}
+	return file_conclave_v1_election_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ElectionInfo) GetName() string {
@@ -921,11 +1071,18 @@ func (x *ElectionInfo) GetCandidatesTotal() uint64 {
 	return 0
 }
 
+func (x *ElectionInfo) GetStepDown() *StepDown {
+	if x != nil {
+		return x.StepDown
+	}
+	return nil
+}
+
 var File_conclave_v1_election_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_election_proto_rawDesc = "" +
 	"\n" +
-	"\x1aconclave/v1/election.proto\x12\vconclave.v1\x1a\x16conclave/v1/lock.proto\x1a\x19conclave/v1/session.proto\"\xce\x01\n" +
+	"\x1aconclave/v1/election.proto\x12\vconclave.v1\x1a\x16conclave/v1/lock.proto\x1a\x19conclave/v1/session.proto\"\xae\x02\n" +
 	"\x0fCampaignRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -933,9 +1090,12 @@ const file_conclave_v1_election_proto_rawDesc = "" +
 	"\x05owner\x18\x03 \x01(\tR\x05owner\x122\n" +
 	"\x06number\x18\x04 \x01(\v2\x1a.conclave.v1.RequestNumberR\x06number\x12\x1c\n" +
 	"\await_ms\x18\x05 \x01(\x04H\x00R\x06waitMs\x88\x01\x01\x12\x14\n" +
-	"\x05value\x18\x06 \x01(\fR\x05valueB\n" +
+	"\x05value\x18\x06 \x01(\fR\x05value\x12\x1a\n" +
+	"\bpriority\x18\a \x01(\rR\bpriority\x12-\n" +
+	"\x10preempt_after_ms\x18\b \x01(\x04H\x01R\x0epreemptAfterMs\x88\x01\x01B\n" +
 	"\n" +
-	"\b_wait_ms\"m\n" +
+	"\b_wait_msB\x13\n" +
+	"\x11_preempt_after_ms\"m\n" +
 	"\x10CampaignResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
@@ -958,7 +1118,18 @@ const file_conclave_v1_election_proto_rawDesc = "" +
 	"\x04term\x18\x04 \x01(\x04R\x04term\x122\n" +
 	"\x06number\x18\x05 \x01(\v2\x1a.conclave.v1.RequestNumberR\x06number\"E\n" +
 	"\x0eResignResponse\x123\n" +
-	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"#\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"\x85\x01\n" +
+	"\x0fTransferRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x13\n" +
+	"\x02to\x18\x03 \x01(\fH\x00R\x02to\x88\x01\x01\x12 \n" +
+	"\twithin_ms\x18\x04 \x01(\x04H\x01R\bwithinMs\x88\x01\x01B\x05\n" +
+	"\x03_toB\f\n" +
+	"\n" +
+	"_within_ms\"t\n" +
+	"\x10TransferResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12+\n" +
+	"\x06leader\x18\x02 \x01(\v2\x13.conclave.v1.LeaderR\x06leader\"#\n" +
 	"\rLeaderRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"r\n" +
 	"\x0eLeaderResponse\x123\n" +
@@ -986,14 +1157,15 @@ const file_conclave_v1_election_proto_rawDesc = "" +
 	"\x15ListElectionsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x127\n" +
 	"\telections\x18\x02 \x03(\v2\x19.conclave.v1.ElectionInfoR\telections\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\xb2\x01\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xe6\x01\n" +
 	"\fElectionInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x06leader\x18\x02 \x01(\v2\x13.conclave.v1.LeaderR\x06leader\x126\n" +
 	"\n" +
 	"candidates\x18\x03 \x03(\v2\x16.conclave.v1.ContenderR\n" +
 	"candidates\x12)\n" +
-	"\x10candidates_total\x18\x04 \x01(\x04R\x0fcandidatesTotal2\xfc\x03\n" +
+	"\x10candidates_total\x18\x04 \x01(\x04R\x0fcandidatesTotal\x122\n" +
+	"\tstep_down\x18\x05 \x01(\v2\x15.conclave.v1.StepDownR\bstepDown2\xc5\x04\n" +
 	"\bElection\x12G\n" +
 	"\bCampaign\x12\x1c.conclave.v1.CampaignRequest\x1a\x1d.conclave.v1.CampaignResponse\x12G\n" +
 	"\bProclaim\x12\x1c.conclave.v1.ProclaimRequest\x1a\x1d.conclave.v1.ProclaimResponse\x12A\n" +
@@ -1001,7 +1173,8 @@ const file_conclave_v1_election_proto_rawDesc = "" +
 	"\x06Cancel\x12\x1a.conclave.v1.CancelRequest\x1a\x1b.conclave.v1.CancelResponse\x12A\n" +
 	"\x06Leader\x12\x1a.conclave.v1.LeaderRequest\x1a\x1b.conclave.v1.LeaderResponse\x12F\n" +
 	"\aObserve\x12\x1b.conclave.v1.ObserveRequest\x1a\x1c.conclave.v1.ObserveResponse0\x01\x12M\n" +
-	"\x04List\x12!.conclave.v1.ListElectionsRequest\x1a\".conclave.v1.ListElectionsResponseb\x06proto3"
+	"\x04List\x12!.conclave.v1.ListElectionsRequest\x1a\".conclave.v1.ListElectionsResponse\x12G\n" +
+	"\bTransfer\x12\x1c.conclave.v1.TransferRequest\x1a\x1d.conclave.v1.TransferResponseb\x06proto3"
 
 var (
 	file_conclave_v1_election_proto_rawDescOnce sync.Once
@@ -1015,7 +1188,7 @@ func file_conclave_v1_election_proto_rawDescGZIP() []byte {
 	return file_conclave_v1_election_proto_rawDescData
 }
 
-var file_conclave_v1_election_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_conclave_v1_election_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_conclave_v1_election_proto_goTypes = []any{
 	(*CampaignRequest)(nil),       // 0: conclave.v1.CampaignRequest
 	(*CampaignResponse)(nil),      // 1: conclave.v1.CampaignResponse
@@ -1023,54 +1196,62 @@ var file_conclave_v1_election_proto_goTypes = []any{
 	(*ProclaimResponse)(nil),      // 3: conclave.v1.ProclaimResponse
 	(*ResignRequest)(nil),         // 4: conclave.v1.ResignRequest
 	(*ResignResponse)(nil),        // 5: conclave.v1.ResignResponse
-	(*LeaderRequest)(nil),         // 6: conclave.v1.LeaderRequest
-	(*LeaderResponse)(nil),        // 7: conclave.v1.LeaderResponse
-	(*Leader)(nil),                // 8: conclave.v1.Leader
-	(*ObserveRequest)(nil),        // 9: conclave.v1.ObserveRequest
-	(*ObserveResponse)(nil),       // 10: conclave.v1.ObserveResponse
-	(*ListElectionsRequest)(nil),  // 11: conclave.v1.ListElectionsRequest
-	(*ListElectionsResponse)(nil), // 12: conclave.v1.ListElectionsResponse
-	(*ElectionInfo)(nil),          // 13: conclave.v1.ElectionInfo
-	(*RequestNumber)(nil),         // 14: conclave.v1.RequestNumber
-	(*ResponseHeader)(nil),        // 15: conclave.v1.ResponseHeader
-	(*Contender)(nil),             // 16: conclave.v1.Contender
-	(*CancelRequest)(nil),         // 17: conclave.v1.CancelRequest
-	(*CancelResponse)(nil),        // 18: conclave.v1.CancelResponse
+	(*TransferRequest)(nil),       // 6: conclave.v1.TransferRequest
+	(*TransferResponse)(nil),      // 7: conclave.v1.TransferResponse
+	(*LeaderRequest)(nil),         // 8: conclave.v1.LeaderRequest
+	(*LeaderResponse)(nil),        // 9: conclave.v1.LeaderResponse
+	(*Leader)(nil),                // 10: conclave.v1.Leader
+	(*ObserveRequest)(nil),        // 11: conclave.v1.ObserveRequest
+	(*ObserveResponse)(nil),       // 12: conclave.v1.ObserveResponse
+	(*ListElectionsRequest)(nil),  // 13: conclave.v1.ListElectionsRequest
+	(*ListElectionsResponse)(nil), // 14: conclave.v1.ListElectionsResponse
+	(*ElectionInfo)(nil),          // 15: conclave.v1.ElectionInfo
+	(*RequestNumber)(nil),         // 16: conclave.v1.RequestNumber
+	(*ResponseHeader)(nil),        // 17: conclave.v1.ResponseHeader
+	(*Contender)(nil),             // 18: conclave.v1.Contender
+	(*StepDown)(nil),              // 19: conclave.v1.StepDown
+	(*CancelRequest)(nil),         // 20: conclave.v1.CancelRequest
+	(*CancelResponse)(nil),        // 21: conclave.v1.CancelResponse
 }
 var file_conclave_v1_election_proto_depIdxs = []int32{
-	14, // 0: conclave.v1.CampaignRequest.number:type_name -> conclave.v1.RequestNumber
-	15, // 1: conclave.v1.CampaignResponse.header:type_name -> conclave.v1.ResponseHeader
-	14, // 2: conclave.v1.ProclaimRequest.number:type_name -> conclave.v1.RequestNumber
-	15, // 3: conclave.v1.ProclaimResponse.header:type_name -> conclave.v1.ResponseHeader
-	14, // 4: conclave.v1.ResignRequest.number:type_name -> conclave.v1.RequestNumber
-	15, // 5: conclave.v1.ResignResponse.header:type_name -> conclave.v1.ResponseHeader
-	15, // 6: conclave.v1.LeaderResponse.header:type_name -> conclave.v1.ResponseHeader
-	8,  // 7: conclave.v1.LeaderResponse.leader:type_name -> conclave.v1.Leader
-	15, // 8: conclave.v1.ObserveResponse.header:type_name -> conclave.v1.ResponseHeader
-	8,  // 9: conclave.v1.ObserveResponse.leader:type_name -> conclave.v1.Leader
-	15, // 10: conclave.v1.ListElectionsResponse.header:type_name -> conclave.v1.ResponseHeader
-	13, // 11: conclave.v1.ListElectionsResponse.elections:type_name -> conclave.v1.ElectionInfo
-	8,  // 12: conclave.v1.ElectionInfo.leader:type_name -> conclave.v1.Leader
-	16, // 13: conclave.v1.ElectionInfo.candidates:type_name -> conclave.v1.Contender
-	0,  // 14: conclave.v1.Election.Campaign:input_type -> conclave.v1.CampaignRequest
-	2,  // 15: conclave.v1.Election.Proclaim:input_type -> conclave.v1.ProclaimRequest
-	4,  // 16: conclave.v1.Election.Resign:input_type -> conclave.v1.ResignRequest
-	17, // 17: conclave.v1.Election.Cancel:input_type -> conclave.v1.CancelRequest
-	6,  // 18: conclave.v1.Election.Leader:input_type -> conclave.v1.LeaderRequest
-	9,  // 19: conclave.v1.Election.Observe:input_type -> conclave.v1.ObserveRequest
-	11, // 20: conclave.v1.Election.List:input_type -> conclave.v1.ListElectionsRequest
-	1,  // 21: conclave.v1.Election.Campaign:output_type -> conclave.v1.CampaignResponse
-	3,  // 22: conclave.v1.Election.Proclaim:output_type -> conclave.v1.ProclaimResponse
-	5,  // 23: conclave.v1.Election.Resign:output_type -> conclave.v1.ResignResponse
-	18, // 24: conclave.v1.Election.Cancel:output_type -> conclave.v1.CancelResponse
-	7,  // 25: conclave.v1.Election.Leader:output_type -> conclave.v1.LeaderResponse
-	10, // 26: conclave.v1.Election.Observe:output_type -> conclave.v1.ObserveResponse
-	12, // 27: conclave.v1.Election.List:output_type -> conclave.v1.ListElectionsResponse
-	21, // [21:28] is the sub-list for method output_type
-	14, // [14:21] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	16, // 0: conclave.v1.CampaignRequest.number:type_name -> conclave.v1.RequestNumber
+	17, // 1: conclave.v1.CampaignResponse.header:type_name -> conclave.v1.ResponseHeader
+	16, // 2: conclave.v1.ProclaimRequest.number:type_name -> conclave.v1.RequestNumber
+	17, // 3: conclave.v1.ProclaimResponse.header:type_name -> conclave.v1.ResponseHeader
+	16, // 4: conclave.v1.ResignRequest.number:type_name -> conclave.v1.RequestNumber
+	17, // 5: conclave.v1.ResignResponse.header:type_name -> conclave.v1.ResponseHeader
+	17, // 6: conclave.v1.TransferResponse.header:type_name -> conclave.v1.ResponseHeader
+	10, // 7: conclave.v1.TransferResponse.leader:type_name -> conclave.v1.Leader
+	17, // 8: conclave.v1.LeaderResponse.header:type_name -> conclave.v1.ResponseHeader
+	10, // 9: conclave.v1.LeaderResponse.leader:type_name -> conclave.v1.Leader
+	17, // 10: conclave.v1.ObserveResponse.header:type_name -> conclave.v1.ResponseHeader
+	10, // 11: conclave.v1.ObserveResponse.leader:type_name -> conclave.v1.Leader
+	17, // 12: conclave.v1.ListElectionsResponse.header:type_name -> conclave.v1.ResponseHeader
+	15, // 13: conclave.v1.ListElectionsResponse.elections:type_name -> conclave.v1.ElectionInfo
+	10, // 14: conclave.v1.ElectionInfo.leader:type_name -> conclave.v1.Leader
+	18, // 15: conclave.v1.ElectionInfo.candidates:type_name -> conclave.v1.Contender
+	19, // 16: conclave.v1.ElectionInfo.step_down:type_name -> conclave.v1.StepDown
+	0,  // 17: conclave.v1.Election.Campaign:input_type -> conclave.v1.CampaignRequest
+	2,  // 18: conclave.v1.Election.Proclaim:input_type -> conclave.v1.ProclaimRequest
+	4,  // 19: conclave.v1.Election.Resign:input_type -> conclave.v1.ResignRequest
+	20, // 20: conclave.v1.Election.Cancel:input_type -> conclave.v1.CancelRequest
+	8,  // 21: conclave.v1.Election.Leader:input_type -> conclave.v1.LeaderRequest
+	11, // 22: conclave.v1.Election.Observe:input_type -> conclave.v1.ObserveRequest
+	13, // 23: conclave.v1.Election.List:input_type -> conclave.v1.ListElectionsRequest
+	6,  // 24: conclave.v1.Election.Transfer:input_type -> conclave.v1.TransferRequest
+	1,  // 25: conclave.v1.Election.Campaign:output_type -> conclave.v1.CampaignResponse
+	3,  // 26: conclave.v1.Election.Proclaim:output_type -> conclave.v1.ProclaimResponse
+	5,  // 27: conclave.v1.Election.Resign:output_type -> conclave.v1.ResignResponse
+	21, // 28: conclave.v1.Election.Cancel:output_type -> conclave.v1.CancelResponse
+	9,  // 29: conclave.v1.Election.Leader:output_type -> conclave.v1.LeaderResponse
+	12, // 30: conclave.v1.Election.Observe:output_type -> conclave.v1.ObserveResponse
+	14, // 31: conclave.v1.Election.List:output_type -> conclave.v1.ListElectionsResponse
+	7,  // 32: conclave.v1.Election.Transfer:output_type -> conclave.v1.TransferResponse
+	25, // [25:33] is the sub-list for method output_type
+	17, // [17:25] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_election_proto_init() }
@@ -1081,13 +1262,14 @@ func file_conclave_v1_election_proto_init() {
 	file_conclave_v1_lock_proto_init()
 	file_conclave_v1_session_proto_init()
 	file_conclave_v1_election_proto_msgTypes[0].OneofWrappers = []any{}
+	file_conclave_v1_election_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_election_proto_rawDesc), len(file_conclave_v1_election_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -26,6 +26,7 @@ const (
 	Election_Leader_FullMethodName   = "/conclave.v1.Election/Leader"
 	Election_Observe_FullMethodName  = "/conclave.v1.Election/Observe"
 	Election_List_FullMethodName     = "/conclave.v1.Election/List"
+	Election_Transfer_FullMethodName = "/conclave.v1.Election/Transfer"
 )
 
 // ElectionClient is the client API for Election service.
@@ -60,6 +61,11 @@ type ElectionClient interface {
 	Observe(ctx context.Context, in *ObserveRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ObserveResponse], error)
 	// Lists elections with their candidates. Linearizable.
 	List(ctx context.Context, in *ListElectionsRequest, opts ...grpc.CallOption) (*ListElectionsResponse, error)
+	// Asks the leader to step down, and waits until its successor leads. The leader gets a
+	// `step_down` event. If it has not resigned by the deadline, it is forced out, and the successor
+	// waits for a lock-delay of the leader's TTL, up to a minute, or until the leader resigns.
+	// Dropping the call does not stop the transfer. Since apply version 7.
+	Transfer(ctx context.Context, in *TransferRequest, opts ...grpc.CallOption) (*TransferResponse, error)
 }
 
 type electionClient struct {
@@ -149,6 +155,16 @@ func (c *electionClient) List(ctx context.Context, in *ListElectionsRequest, opt
 	return out, nil
 }
 
+func (c *electionClient) Transfer(ctx context.Context, in *TransferRequest, opts ...grpc.CallOption) (*TransferResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TransferResponse)
+	err := c.cc.Invoke(ctx, Election_Transfer_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ElectionServer is the server API for Election service.
 // All implementations must embed UnimplementedElectionServer
 // for forward compatibility.
@@ -181,6 +197,11 @@ type ElectionServer interface {
 	Observe(*ObserveRequest, grpc.ServerStreamingServer[ObserveResponse]) error
 	// Lists elections with their candidates. Linearizable.
 	List(context.Context, *ListElectionsRequest) (*ListElectionsResponse, error)
+	// Asks the leader to step down, and waits until its successor leads. The leader gets a
+	// `step_down` event. If it has not resigned by the deadline, it is forced out, and the successor
+	// waits for a lock-delay of the leader's TTL, up to a minute, or until the leader resigns.
+	// Dropping the call does not stop the transfer. Since apply version 7.
+	Transfer(context.Context, *TransferRequest) (*TransferResponse, error)
 	mustEmbedUnimplementedElectionServer()
 }
 
@@ -211,6 +232,9 @@ func (UnimplementedElectionServer) Observe(*ObserveRequest, grpc.ServerStreaming
 }
 func (UnimplementedElectionServer) List(context.Context, *ListElectionsRequest) (*ListElectionsResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method List not implemented")
+}
+func (UnimplementedElectionServer) Transfer(context.Context, *TransferRequest) (*TransferResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Transfer not implemented")
 }
 func (UnimplementedElectionServer) mustEmbedUnimplementedElectionServer() {}
 func (UnimplementedElectionServer) testEmbeddedByValue()                  {}
@@ -352,6 +376,24 @@ func _Election_List_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Election_Transfer_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TransferRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ElectionServer).Transfer(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Election_Transfer_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ElectionServer).Transfer(ctx, req.(*TransferRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Election_ServiceDesc is the grpc.ServiceDesc for Election service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -382,6 +424,10 @@ var Election_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "List",
 			Handler:    _Election_List_Handler,
+		},
+		{
+			MethodName: "Transfer",
+			Handler:    _Election_Transfer_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

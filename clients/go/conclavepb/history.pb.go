@@ -30,7 +30,8 @@ const (
 	// `expired`, was `revoked` or was `closed`. `cleared`: an operator removed a lock-delay, or a
 	// request that still waited for another lock. `lost`: another lock of its set was removed.
 	HistoryEvent_LOCK HistoryEvent_Subject = 1
-	// A term, with the same actions.
+	// A term, with the same actions. `transfer`: its leader was asked to step down. The grants of
+	// slots are those of locks.
 	HistoryEvent_ELECTION HistoryEvent_Subject = 2
 	// `expired`, `revoked`, or `closed` by another user.
 	HistoryEvent_SESSION HistoryEvent_Subject = 3

@@ -1126,7 +1126,14 @@ type Contender struct {
 	// At place 0: it blocks the lock without holding it, since it waits for another lock of its set.
 	Reserved bool `protobuf:"varint,14,opt,name=reserved,proto3" json:"reserved,omitempty"`
 	// At place 0: it blocks the lock without holding it, since its grant was lost.
-	Lost          bool `protobuf:"varint,15,opt,name=lost,proto3" json:"lost,omitempty"`
+	Lost bool `protobuf:"varint,15,opt,name=lost,proto3" json:"lost,omitempty"`
+	// The remaining fields are set only in lists of elections.
+	// The candidate's value. Absent if it is longer than 1 KiB, and for a lock's contender.
+	Value          []byte  `protobuf:"bytes,16,opt,name=value,proto3,oneof" json:"value,omitempty"`
+	Priority       uint32  `protobuf:"varint,17,opt,name=priority,proto3" json:"priority,omitempty"`
+	PreemptAfterMs *uint64 `protobuf:"varint,18,opt,name=preempt_after_ms,json=preemptAfterMs,proto3,oneof" json:"preempt_after_ms,omitempty"`
+	// A transfer chose this candidate, so it leads next, and is not preempted during that term.
+	Chosen        bool `protobuf:"varint,19,opt,name=chosen,proto3" json:"chosen,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1262,6 +1269,34 @@ func (x *Contender) GetReserved() bool {
 func (x *Contender) GetLost() bool {
 	if x != nil {
 		return x.Lost
+	}
+	return false
+}
+
+func (x *Contender) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *Contender) GetPriority() uint32 {
+	if x != nil {
+		return x.Priority
+	}
+	return 0
+}
+
+func (x *Contender) GetPreemptAfterMs() uint64 {
+	if x != nil && x.PreemptAfterMs != nil {
+		return *x.PreemptAfterMs
+	}
+	return 0
+}
+
+func (x *Contender) GetChosen() bool {
+	if x != nil {
+		return x.Chosen
 	}
 	return false
 }
@@ -1669,7 +1704,7 @@ const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\awaiters\x18\x03 \x03(\v2\x16.conclave.v1.ContenderR\awaiters\x12#\n" +
 	"\rwaiters_total\x18\x04 \x01(\x04R\fwaitersTotal\x12;\n" +
 	"\rother_holders\x18\x05 \x03(\v2\x16.conclave.v1.ContenderR\fotherHolders\x12.\n" +
-	"\x13other_holders_total\x18\x06 \x01(\x04R\x11otherHoldersTotal\"\xa7\x03\n" +
+	"\x13other_holders_total\x18\x06 \x01(\x04R\x11otherHoldersTotal\"\xc4\x04\n" +
 	"\tContender\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1d\n" +
 	"\n" +
@@ -1687,8 +1722,14 @@ const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\f \x01(\rR\apermits\x12\x14\n" +
 	"\x05limit\x18\r \x01(\rR\x05limit\x12\x1a\n" +
 	"\breserved\x18\x0e \x01(\bR\breserved\x12\x12\n" +
-	"\x04lost\x18\x0f \x01(\bR\x04lostB\x10\n" +
-	"\x0e_delay_left_ms\"8\n" +
+	"\x04lost\x18\x0f \x01(\bR\x04lost\x12\x19\n" +
+	"\x05value\x18\x10 \x01(\fH\x01R\x05value\x88\x01\x01\x12\x1a\n" +
+	"\bpriority\x18\x11 \x01(\rR\bpriority\x12-\n" +
+	"\x10preempt_after_ms\x18\x12 \x01(\x04H\x02R\x0epreemptAfterMs\x88\x01\x01\x12\x16\n" +
+	"\x06chosen\x18\x13 \x01(\bR\x06chosenB\x10\n" +
+	"\x0e_delay_left_msB\b\n" +
+	"\x06_valueB\x13\n" +
+	"\x11_preempt_after_ms\"8\n" +
 	"\fCheckRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"X\n" +

@@ -1200,6 +1200,8 @@ type SessionEvent struct {
 	//	*SessionEvent_Attached
 	//	*SessionEvent_Ended
 	//	*SessionEvent_GrantLost
+	//	*SessionEvent_StepDown
+	//	*SessionEvent_SlotGranted
 	Event         isSessionEvent_Event `protobuf_oneof:"event"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1283,6 +1285,24 @@ func (x *SessionEvent) GetGrantLost() *GrantLost {
 	return nil
 }
 
+func (x *SessionEvent) GetStepDown() *StepDown {
+	if x != nil {
+		if x, ok := x.Event.(*SessionEvent_StepDown); ok {
+			return x.StepDown
+		}
+	}
+	return nil
+}
+
+func (x *SessionEvent) GetSlotGranted() *Grant {
+	if x != nil {
+		if x, ok := x.Event.(*SessionEvent_SlotGranted); ok {
+			return x.SlotGranted
+		}
+	}
+	return nil
+}
+
 type isSessionEvent_Event interface {
 	isSessionEvent_Event()
 }
@@ -1301,11 +1321,88 @@ type SessionEvent_GrantLost struct {
 	GrantLost *GrantLost `protobuf:"bytes,5,opt,name=grant_lost,json=grantLost,proto3,oneof"`
 }
 
+type SessionEvent_StepDown struct {
+	// A leader or the owner of a slot should finish its work and resign.
+	StepDown *StepDown `protobuf:"bytes,6,opt,name=step_down,json=stepDown,proto3,oneof"`
+}
+
+type SessionEvent_SlotGranted struct {
+	// A member of slots owns another one: `lock` is the slot's election, and `owner` the member's.
+	SlotGranted *Grant `protobuf:"bytes,7,opt,name=slot_granted,json=slotGranted,proto3,oneof"`
+}
+
 func (*SessionEvent_Attached) isSessionEvent_Event() {}
 
 func (*SessionEvent_Ended) isSessionEvent_Event() {}
 
 func (*SessionEvent_GrantLost) isSessionEvent_Event() {}
+
+func (*SessionEvent_StepDown) isSessionEvent_Event() {}
+
+func (*SessionEvent_SlotGranted) isSessionEvent_Event() {}
+
+// It is never retracted, but may be repeated with an earlier deadline.
+type StepDown struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The election, or the slot's election.
+	Name  string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Token uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
+	// The time left until the leader is forced out. Absent for a slot, which has no deadline.
+	WithinMs      *uint64 `protobuf:"varint,3,opt,name=within_ms,json=withinMs,proto3,oneof" json:"within_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepDown) Reset() {
+	*x = StepDown{}
+	mi := &file_conclave_v1_session_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepDown) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepDown) ProtoMessage() {}
+
+func (x *StepDown) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_session_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepDown.ProtoReflect.Descriptor instead.
+func (*StepDown) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_session_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *StepDown) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *StepDown) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *StepDown) GetWithinMs() uint64 {
+	if x != nil && x.WithinMs != nil {
+		return *x.WithinMs
+	}
+	return 0
+}
 
 type SessionAttached struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1314,14 +1411,16 @@ type SessionAttached struct {
 	// watching at the time. May include some it already knows about.
 	Forced []*GrantLost `protobuf:"bytes,2,rep,name=forced,proto3" json:"forced,omitempty"`
 	// The session's queue positions.
-	Places        []*Place `protobuf:"bytes,3,rep,name=places,proto3" json:"places,omitempty"`
+	Places []*Place `protobuf:"bytes,3,rep,name=places,proto3" json:"places,omitempty"`
+	// Those of `grants` whose holders have been asked to step down.
+	StepDowns     []*StepDown `protobuf:"bytes,4,rep,name=step_downs,json=stepDowns,proto3" json:"step_downs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SessionAttached) Reset() {
 	*x = SessionAttached{}
-	mi := &file_conclave_v1_session_proto_msgTypes[18]
+	mi := &file_conclave_v1_session_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1333,7 +1432,7 @@ func (x *SessionAttached) String() string {
 func (*SessionAttached) ProtoMessage() {}
 
 func (x *SessionAttached) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_session_proto_msgTypes[18]
+	mi := &file_conclave_v1_session_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1346,7 +1445,7 @@ func (x *SessionAttached) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionAttached.ProtoReflect.Descriptor instead.
 func (*SessionAttached) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_session_proto_rawDescGZIP(), []int{18}
+	return file_conclave_v1_session_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SessionAttached) GetGrants() []*Grant {
@@ -1370,9 +1469,16 @@ func (x *SessionAttached) GetPlaces() []*Place {
 	return nil
 }
 
+func (x *SessionAttached) GetStepDowns() []*StepDown {
+	if x != nil {
+		return x.StepDowns
+	}
+	return nil
+}
+
 type Place struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The grant it will hold, with its future token.
+	// The grant it will hold, with its future token. That grows if a candidate is overtaken.
 	Contends *Grant `protobuf:"bytes,1,opt,name=contends,proto3" json:"contends,omitempty"`
 	// The request ID of the Acquire; 0 if it had none.
 	Request       uint64 `protobuf:"varint,2,opt,name=request,proto3" json:"request,omitempty"`
@@ -1382,7 +1488,7 @@ type Place struct {
 
 func (x *Place) Reset() {
 	*x = Place{}
-	mi := &file_conclave_v1_session_proto_msgTypes[19]
+	mi := &file_conclave_v1_session_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1500,7 @@ func (x *Place) String() string {
 func (*Place) ProtoMessage() {}
 
 func (x *Place) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_session_proto_msgTypes[19]
+	mi := &file_conclave_v1_session_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1513,7 @@ func (x *Place) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Place.ProtoReflect.Descriptor instead.
 func (*Place) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_session_proto_rawDescGZIP(), []int{19}
+	return file_conclave_v1_session_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Place) GetContends() *Grant {
@@ -1445,7 +1551,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_conclave_v1_session_proto_msgTypes[20]
+	mi := &file_conclave_v1_session_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1457,7 +1563,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_session_proto_msgTypes[20]
+	mi := &file_conclave_v1_session_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1470,7 +1576,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_session_proto_rawDescGZIP(), []int{20}
+	return file_conclave_v1_session_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Grant) GetLock() string {
@@ -1540,7 +1646,7 @@ type SessionEnded struct {
 
 func (x *SessionEnded) Reset() {
 	*x = SessionEnded{}
-	mi := &file_conclave_v1_session_proto_msgTypes[21]
+	mi := &file_conclave_v1_session_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1552,7 +1658,7 @@ func (x *SessionEnded) String() string {
 func (*SessionEnded) ProtoMessage() {}
 
 func (x *SessionEnded) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_session_proto_msgTypes[21]
+	mi := &file_conclave_v1_session_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1565,7 +1671,7 @@ func (x *SessionEnded) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionEnded.ProtoReflect.Descriptor instead.
 func (*SessionEnded) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_session_proto_rawDescGZIP(), []int{21}
+	return file_conclave_v1_session_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SessionEnded) GetReason() LossReason {
@@ -1594,7 +1700,7 @@ type GrantLost struct {
 
 func (x *GrantLost) Reset() {
 	*x = GrantLost{}
-	mi := &file_conclave_v1_session_proto_msgTypes[22]
+	mi := &file_conclave_v1_session_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1712,7 @@ func (x *GrantLost) String() string {
 func (*GrantLost) ProtoMessage() {}
 
 func (x *GrantLost) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_session_proto_msgTypes[22]
+	mi := &file_conclave_v1_session_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1725,7 @@ func (x *GrantLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantLost.ProtoReflect.Descriptor instead.
 func (*GrantLost) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_session_proto_rawDescGZIP(), []int{22}
+	return file_conclave_v1_session_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GrantLost) GetGrant() *Grant {
@@ -1746,7 +1852,7 @@ const file_conclave_v1_session_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\x03R\tsessionId\x12\x1e\n" +
 	"\n" +
 	"attachment\x18\x02 \x01(\x04R\n" +
-	"attachment\"\xfa\x01\n" +
+	"attachment\"\xe9\x02\n" +
 	"\fSessionEvent\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x03R\tsessionId\x12\x1a\n" +
@@ -1754,12 +1860,22 @@ const file_conclave_v1_session_proto_rawDesc = "" +
 	"\battached\x18\x03 \x01(\v2\x1c.conclave.v1.SessionAttachedH\x00R\battached\x121\n" +
 	"\x05ended\x18\x04 \x01(\v2\x19.conclave.v1.SessionEndedH\x00R\x05ended\x127\n" +
 	"\n" +
-	"grant_lost\x18\x05 \x01(\v2\x16.conclave.v1.GrantLostH\x00R\tgrantLostB\a\n" +
-	"\x05event\"\x99\x01\n" +
+	"grant_lost\x18\x05 \x01(\v2\x16.conclave.v1.GrantLostH\x00R\tgrantLost\x124\n" +
+	"\tstep_down\x18\x06 \x01(\v2\x15.conclave.v1.StepDownH\x00R\bstepDown\x127\n" +
+	"\fslot_granted\x18\a \x01(\v2\x12.conclave.v1.GrantH\x00R\vslotGrantedB\a\n" +
+	"\x05event\"d\n" +
+	"\bStepDown\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\x12 \n" +
+	"\twithin_ms\x18\x03 \x01(\x04H\x00R\bwithinMs\x88\x01\x01B\f\n" +
+	"\n" +
+	"_within_ms\"\xcf\x01\n" +
 	"\x0fSessionAttached\x12*\n" +
 	"\x06grants\x18\x01 \x03(\v2\x12.conclave.v1.GrantR\x06grants\x12.\n" +
 	"\x06forced\x18\x02 \x03(\v2\x16.conclave.v1.GrantLostR\x06forced\x12*\n" +
-	"\x06places\x18\x03 \x03(\v2\x12.conclave.v1.PlaceR\x06places\"Q\n" +
+	"\x06places\x18\x03 \x03(\v2\x12.conclave.v1.PlaceR\x06places\x124\n" +
+	"\n" +
+	"step_downs\x18\x04 \x03(\v2\x15.conclave.v1.StepDownR\tstepDowns\"Q\n" +
 	"\x05Place\x12.\n" +
 	"\bcontends\x18\x01 \x01(\v2\x12.conclave.v1.GrantR\bcontends\x12\x18\n" +
 	"\arequest\x18\x02 \x01(\x04R\arequest\"\xca\x01\n" +
@@ -1813,7 +1929,7 @@ func file_conclave_v1_session_proto_rawDescGZIP() []byte {
 }
 
 var file_conclave_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_conclave_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_conclave_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_conclave_v1_session_proto_goTypes = []any{
 	(LossReason)(0),               // 0: conclave.v1.LossReason
 	(*ResponseHeader)(nil),        // 1: conclave.v1.ResponseHeader
@@ -1834,56 +1950,60 @@ var file_conclave_v1_session_proto_goTypes = []any{
 	(*SessionInfo)(nil),           // 16: conclave.v1.SessionInfo
 	(*WatchSessionsRequest)(nil),  // 17: conclave.v1.WatchSessionsRequest
 	(*SessionEvent)(nil),          // 18: conclave.v1.SessionEvent
-	(*SessionAttached)(nil),       // 19: conclave.v1.SessionAttached
-	(*Place)(nil),                 // 20: conclave.v1.Place
-	(*Grant)(nil),                 // 21: conclave.v1.Grant
-	(*SessionEnded)(nil),          // 22: conclave.v1.SessionEnded
-	(*GrantLost)(nil),             // 23: conclave.v1.GrantLost
-	nil,                           // 24: conclave.v1.OpenSessionRequest.MetadataEntry
-	nil,                           // 25: conclave.v1.SessionInfo.MetadataEntry
+	(*StepDown)(nil),              // 19: conclave.v1.StepDown
+	(*SessionAttached)(nil),       // 20: conclave.v1.SessionAttached
+	(*Place)(nil),                 // 21: conclave.v1.Place
+	(*Grant)(nil),                 // 22: conclave.v1.Grant
+	(*SessionEnded)(nil),          // 23: conclave.v1.SessionEnded
+	(*GrantLost)(nil),             // 24: conclave.v1.GrantLost
+	nil,                           // 25: conclave.v1.OpenSessionRequest.MetadataEntry
+	nil,                           // 26: conclave.v1.SessionInfo.MetadataEntry
 }
 var file_conclave_v1_session_proto_depIdxs = []int32{
 	5,  // 0: conclave.v1.WithdrawRequest.number:type_name -> conclave.v1.RequestNumber
 	1,  // 1: conclave.v1.WithdrawResponse.header:type_name -> conclave.v1.ResponseHeader
-	24, // 2: conclave.v1.OpenSessionRequest.metadata:type_name -> conclave.v1.OpenSessionRequest.MetadataEntry
+	25, // 2: conclave.v1.OpenSessionRequest.metadata:type_name -> conclave.v1.OpenSessionRequest.MetadataEntry
 	1,  // 3: conclave.v1.OpenSessionResponse.header:type_name -> conclave.v1.ResponseHeader
 	1,  // 4: conclave.v1.AttachSessionResponse.header:type_name -> conclave.v1.ResponseHeader
-	21, // 5: conclave.v1.AttachSessionResponse.grants:type_name -> conclave.v1.Grant
-	20, // 6: conclave.v1.AttachSessionResponse.places:type_name -> conclave.v1.Place
+	22, // 5: conclave.v1.AttachSessionResponse.grants:type_name -> conclave.v1.Grant
+	21, // 6: conclave.v1.AttachSessionResponse.places:type_name -> conclave.v1.Place
 	1,  // 7: conclave.v1.RenewSessionResponse.header:type_name -> conclave.v1.ResponseHeader
 	1,  // 8: conclave.v1.CloseSessionResponse.header:type_name -> conclave.v1.ResponseHeader
 	1,  // 9: conclave.v1.ListSessionsResponse.header:type_name -> conclave.v1.ResponseHeader
 	16, // 10: conclave.v1.ListSessionsResponse.sessions:type_name -> conclave.v1.SessionInfo
-	25, // 11: conclave.v1.SessionInfo.metadata:type_name -> conclave.v1.SessionInfo.MetadataEntry
-	19, // 12: conclave.v1.SessionEvent.attached:type_name -> conclave.v1.SessionAttached
-	22, // 13: conclave.v1.SessionEvent.ended:type_name -> conclave.v1.SessionEnded
-	23, // 14: conclave.v1.SessionEvent.grant_lost:type_name -> conclave.v1.GrantLost
-	21, // 15: conclave.v1.SessionAttached.grants:type_name -> conclave.v1.Grant
-	23, // 16: conclave.v1.SessionAttached.forced:type_name -> conclave.v1.GrantLost
-	20, // 17: conclave.v1.SessionAttached.places:type_name -> conclave.v1.Place
-	21, // 18: conclave.v1.Place.contends:type_name -> conclave.v1.Grant
-	0,  // 19: conclave.v1.SessionEnded.reason:type_name -> conclave.v1.LossReason
-	21, // 20: conclave.v1.GrantLost.grant:type_name -> conclave.v1.Grant
-	0,  // 21: conclave.v1.GrantLost.reason:type_name -> conclave.v1.LossReason
-	6,  // 22: conclave.v1.Session.Open:input_type -> conclave.v1.OpenSessionRequest
-	10, // 23: conclave.v1.Session.Renew:input_type -> conclave.v1.RenewSessionRequest
-	8,  // 24: conclave.v1.Session.Attach:input_type -> conclave.v1.AttachSessionRequest
-	12, // 25: conclave.v1.Session.Close:input_type -> conclave.v1.CloseSessionRequest
-	2,  // 26: conclave.v1.Session.Withdraw:input_type -> conclave.v1.WithdrawRequest
-	14, // 27: conclave.v1.Session.List:input_type -> conclave.v1.ListSessionsRequest
-	17, // 28: conclave.v1.Session.Watch:input_type -> conclave.v1.WatchSessionsRequest
-	7,  // 29: conclave.v1.Session.Open:output_type -> conclave.v1.OpenSessionResponse
-	11, // 30: conclave.v1.Session.Renew:output_type -> conclave.v1.RenewSessionResponse
-	9,  // 31: conclave.v1.Session.Attach:output_type -> conclave.v1.AttachSessionResponse
-	13, // 32: conclave.v1.Session.Close:output_type -> conclave.v1.CloseSessionResponse
-	3,  // 33: conclave.v1.Session.Withdraw:output_type -> conclave.v1.WithdrawResponse
-	15, // 34: conclave.v1.Session.List:output_type -> conclave.v1.ListSessionsResponse
-	18, // 35: conclave.v1.Session.Watch:output_type -> conclave.v1.SessionEvent
-	29, // [29:36] is the sub-list for method output_type
-	22, // [22:29] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	26, // 11: conclave.v1.SessionInfo.metadata:type_name -> conclave.v1.SessionInfo.MetadataEntry
+	20, // 12: conclave.v1.SessionEvent.attached:type_name -> conclave.v1.SessionAttached
+	23, // 13: conclave.v1.SessionEvent.ended:type_name -> conclave.v1.SessionEnded
+	24, // 14: conclave.v1.SessionEvent.grant_lost:type_name -> conclave.v1.GrantLost
+	19, // 15: conclave.v1.SessionEvent.step_down:type_name -> conclave.v1.StepDown
+	22, // 16: conclave.v1.SessionEvent.slot_granted:type_name -> conclave.v1.Grant
+	22, // 17: conclave.v1.SessionAttached.grants:type_name -> conclave.v1.Grant
+	24, // 18: conclave.v1.SessionAttached.forced:type_name -> conclave.v1.GrantLost
+	21, // 19: conclave.v1.SessionAttached.places:type_name -> conclave.v1.Place
+	19, // 20: conclave.v1.SessionAttached.step_downs:type_name -> conclave.v1.StepDown
+	22, // 21: conclave.v1.Place.contends:type_name -> conclave.v1.Grant
+	0,  // 22: conclave.v1.SessionEnded.reason:type_name -> conclave.v1.LossReason
+	22, // 23: conclave.v1.GrantLost.grant:type_name -> conclave.v1.Grant
+	0,  // 24: conclave.v1.GrantLost.reason:type_name -> conclave.v1.LossReason
+	6,  // 25: conclave.v1.Session.Open:input_type -> conclave.v1.OpenSessionRequest
+	10, // 26: conclave.v1.Session.Renew:input_type -> conclave.v1.RenewSessionRequest
+	8,  // 27: conclave.v1.Session.Attach:input_type -> conclave.v1.AttachSessionRequest
+	12, // 28: conclave.v1.Session.Close:input_type -> conclave.v1.CloseSessionRequest
+	2,  // 29: conclave.v1.Session.Withdraw:input_type -> conclave.v1.WithdrawRequest
+	14, // 30: conclave.v1.Session.List:input_type -> conclave.v1.ListSessionsRequest
+	17, // 31: conclave.v1.Session.Watch:input_type -> conclave.v1.WatchSessionsRequest
+	7,  // 32: conclave.v1.Session.Open:output_type -> conclave.v1.OpenSessionResponse
+	11, // 33: conclave.v1.Session.Renew:output_type -> conclave.v1.RenewSessionResponse
+	9,  // 34: conclave.v1.Session.Attach:output_type -> conclave.v1.AttachSessionResponse
+	13, // 35: conclave.v1.Session.Close:output_type -> conclave.v1.CloseSessionResponse
+	3,  // 36: conclave.v1.Session.Withdraw:output_type -> conclave.v1.WithdrawResponse
+	15, // 37: conclave.v1.Session.List:output_type -> conclave.v1.ListSessionsResponse
+	18, // 38: conclave.v1.Session.Watch:output_type -> conclave.v1.SessionEvent
+	32, // [32:39] is the sub-list for method output_type
+	25, // [25:32] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_session_proto_init() }
@@ -1895,14 +2015,17 @@ func file_conclave_v1_session_proto_init() {
 		(*SessionEvent_Attached)(nil),
 		(*SessionEvent_Ended)(nil),
 		(*SessionEvent_GrantLost)(nil),
+		(*SessionEvent_StepDown)(nil),
+		(*SessionEvent_SlotGranted)(nil),
 	}
+	file_conclave_v1_session_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_session_proto_rawDesc), len(file_conclave_v1_session_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   25,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,5 +1,5 @@
 // Package conclavetest starts real Conclave clusters for tests. For unit tests without one, it builds
-// jobs ([NewAttempt]), locks ([NewLock]) and leaderships ([NewLeadership]).
+// jobs ([NewAttempt]), locks ([NewLock]), leaderships ([NewLeadership]) and slots ([NewSlot]).
 package conclavetest
 
 import (

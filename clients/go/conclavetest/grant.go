@@ -8,6 +8,7 @@ import (
 )
 
 var newGrant = offline.Grant.(func(string, uint64, *offline.Holder) (*conclave.Lock, *conclave.Leadership))
+var newSlot = offline.Slot.(func(string, int, uint64, *offline.Holder) *conclave.Slot)
 
 // Grant controls and observes a lock or leadership that needs no cluster. It excludes nobody, and no
 // cluster knows its guard. It is safe for concurrent use.
@@ -27,6 +28,12 @@ func NewLeadership(name string, term uint64) (*conclave.Leadership, *Grant) {
 	return leadership, g
 }
 
+// NewSlot is like [NewLock] for one of the slots with this name.
+func NewSlot(name string, index int, token uint64) (*conclave.Slot, *Grant) {
+	g := held()
+	return newSlot(name, index, token, &g.holder), g
+}
+
 func held() *Grant {
 	g := &Grant{}
 	g.holder.Life, g.holder.End = context.WithCancelCause(context.Background())
@@ -38,6 +45,9 @@ func held() *Grant {
 func (g *Grant) Lose(reason conclave.Reason) {
 	g.holder.End(&conclave.Error{Reason: reason, Message: "the test ended the grant"})
 }
+
+// AskToStepDown makes a leadership or slot report that it is stepping down. It stays held.
+func (g *Grant) AskToStepDown() { g.holder.StepDown() }
 
 // IsReleased reports whether Unlock or Resign was called, even after a loss.
 func (g *Grant) IsReleased() bool { return g.holder.IsReleased.Load() }

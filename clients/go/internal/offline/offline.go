@@ -10,7 +10,7 @@ import (
 
 // Package conclave sets these to its functions of the same names with the prefix "offline". Their
 // types mention that package, which this one cannot import.
-var Job, Run, Grant any
+var Job, Run, Grant, Slot any
 
 // Claim stands in for the cluster's record of a claimed job.
 type Claim struct {
@@ -23,6 +23,7 @@ type Claim struct {
 type Holder struct {
 	Life                     context.Context
 	End                      context.CancelCauseFunc
+	StepDown                 func()
 	IsReleased, IsDowngraded atomic.Bool
 	Value                    atomic.Pointer[[]byte]
 }

@@ -1,0 +1,81 @@
+package conclave
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+var errAskedToStepDown = errors.New("asked to step down")
+
+// SteppingDown returns a channel that is closed when the leader should finish its work: it was asked
+// to step down, its term has ended, or the context of Lead or Serve has. Unless the term has ended,
+// the leadership stays held, and its guard valid, until it resigns or a transfer's deadline passes.
+func (l *Leadership) SteppingDown() <-chan struct{} {
+	_ = l.life.Err() // Checks the session's deadline.
+	return l.steppingDown.Done()
+}
+
+// IsSteppingDown is like [Leadership.SteppingDown], for the condition of a loop.
+func (l *Leadership) IsSteppingDown() bool { return l.life.Err() != nil || l.steppingDown.Err() != nil }
+
+// wasAskedToStepDown reports whether the cluster's request was the first reason to step down.
+func (l *Leadership) wasAskedToStepDown() bool {
+	return context.Cause(l.steppingDown) == errAskedToStepDown
+}
+
+// stepDownWith lets a work loop notice the end of ctx without a further check.
+func (l *Leadership) stepDownWith(ctx context.Context) (stop func() bool) {
+	return context.AfterFunc(ctx, func() { l.stepDown(nil) })
+}
+
+// TransferOption configures [Election.Transfer].
+type TransferOption func(*transfer)
+
+type transfer struct {
+	to     []byte
+	within *time.Duration
+}
+
+// TransferTo names the successor by its value. The default is the first waiter. Naming the leader
+// changes nothing.
+func TransferTo(value []byte) TransferOption {
+	return func(t *transfer) { t.to = append([]byte{}, value...) } // nil would mean any successor.
+}
+
+// TransferWithin sets how long the leader may take to resign: at most 24 h, by default 30 s.
+func TransferWithin(d time.Duration) TransferOption { return func(t *transfer) { t.within = &d } }
+
+// Transfer asks the leader to step down, and returns its successor once that leads. A leader that
+// misses the deadline is forced out, and the successor then waits until it resigns, for up to its TTL.
+// The wait outlasts outages; if ctx ends, the transfer continues.
+//
+// [ErrNotTransferable], [ErrNoSuccessor] and [ErrTransferInProgress] mean that it cannot start, and
+// [ErrTransferFailed] that the successor has left meanwhile.
+func (e Election) Transfer(ctx context.Context, options ...TransferOption) (*Leader, error) {
+	var wanted transfer
+	for _, option := range options {
+		if option != nil {
+			option(&wanted)
+		}
+	}
+	request := &pb.TransferRequest{Name: e.name, To: wanted.to}
+	if wanted.within != nil {
+		if *wanted.within < 0 {
+			return nil, newError(ErrInvalid, "the time for a transfer is negative")
+		}
+		request.WithinMs = new(millis(*wanted.within))
+	}
+	leader, err := e.Leader(ctx)
+	if err != nil {
+		return nil, err
+	} else if leader != nil {
+		request.Term = leader.Term
+	}
+	// Without a term, a retry could depose the successor.
+	conn := caller{client: e.scope.client, life: e.scope.client.life, waits: true, isOnce: leader == nil}
+	response, err := pb.NewElectionClient(conn).Transfer(ctx, request)
+	return leaderOf(response.GetLeader()), orTooOld(err)
+}
