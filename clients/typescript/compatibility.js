@@ -16,6 +16,7 @@ const RECEIVED = new Set([
   "QueueSettings",
   "QueueStats",
   "Redriven",
+  "SlotMember",
 ]);
 
 const [released, current] = process.argv.slice(2).map((it) => resolve(it));

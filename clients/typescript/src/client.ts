@@ -6,6 +6,7 @@ import { acquire, type Lock, type LockNames, type LockOptions } from "./lock.js"
 import { encodeJob, encodeJobs, type NewJob } from "./new-job.js";
 import { type PutOptions, Queue, submit } from "./queue.js";
 import type { ConnectOptions } from "./settings.js";
+import { Slots } from "./slots.js";
 import { enqueueTraced, type Spans } from "./tracing.js";
 import { millis } from "./wire.js";
 
@@ -75,6 +76,11 @@ export class Client implements AsyncDisposable {
 
   election(name: string): Election {
     return new Election(this.#engine, name);
+  }
+
+  /** All members of these slots must give the same count, from 1 to 4,096. */
+  slots(name: string, count: number): Slots {
+    return new Slots(this.#engine, name, count);
   }
 
   queue(name: string): Queue {

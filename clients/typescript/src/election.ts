@@ -1,10 +1,11 @@
 import { EventEmitter, on } from "node:events";
 import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
 import { type CallOptions, type Engine, STOP_TIMEOUT } from "./engine.js";
-import { describe, hasReason, safely } from "./errors.js";
-import { contend, Grant, type WaitOptions } from "./grant.js";
+import { describe, hasReason, invalid } from "./errors.js";
+import { contend, type WaitOptions } from "./grant.js";
+import { isAbort, Leadership } from "./leadership.js";
 import { onAbort, pause, scoped } from "./signals.js";
-import { type Data, encode } from "./wire.js";
+import { type Data, encode, millis, rejectTooOld } from "./wire.js";
 
 /** A leader, and the value that it has proclaimed. */
 export interface Leader {
@@ -17,12 +18,20 @@ interface LeaderResponse {
   leader?: { term: string; value: string };
 }
 
-/** A won election. `token` is its term, and no term has two leaders. */
-export class Leadership extends Grant {
-  /** Publishes a new value to observers. Rejects with `LockLost` if the term is over. */
-  async proclaim(value: Data, options: CallOptions = {}): Promise<void> {
-    await this.ask("proclaim", { value: encode(value) }, onlySignal(options));
-  }
+export interface CampaignOptions extends CallOptions {
+  /** Proclaimed once elected. */
+  value?: Data;
+  /** Waiters with a higher priority lead first, and ties are FIFO. The default is 0; others need servers of 0.1.4. */
+  priority?: number;
+  /** Once it has waited this long and is next, it asks a leader with a lower priority to step down within 30 s. */
+  preemptAfterMs?: number;
+}
+
+export interface TransferOptions extends CallOptions {
+  /** The value of the successor; by default, the first waiter. Naming the leader changes nothing. */
+  to?: Data;
+  /** How long the leader may take to resign: at most 24 hours, and 30 s by default. */
+  withinMs?: number;
 }
 
 /** An election. It must not have the name of a lock. */
@@ -38,11 +47,11 @@ export class Election {
   }
 
   /** Waits until elected, and then proclaims `value`. A call that is aborted leaves no candidate behind. */
-  async campaign(options: WaitOptions & { value?: Data } = {}): Promise<Leadership> {
-    const { value = "", signal, waitMs, ...unknown } = checkOptions(options);
+  async campaign(options: WaitOptions & CampaignOptions = {}): Promise<Leadership> {
+    const { value = "", priority, preemptAfterMs, signal, waitMs, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     const [{ name }, service] = [this, "election" as const];
-    const body = { name, value: encode(value) };
+    const body = { name, value: encode(value), ...encodeRank(priority, preemptAfterMs) };
     return contend(this.#engine, Leadership, { service, method: "campaign", name, body }, { signal, waitMs });
   }
 
@@ -52,18 +61,41 @@ export class Election {
    * `serve` must return once `leadership.signal` is aborted: the term has ended, or `signal` has stopped
    * the loop. No term begins before that. If `serve` returns or throws earlier, this resigns and does
    * the same, except that it campaigns again after an error of an outage, such as `Unavailable`.
+   *
+   * A request to step down does not abort that signal; see `Leadership.steppingDown`. This then awaits
+   * `serve`, logs its error if it has one, resigns and campaigns again.
    */
-  async lead(serve: (leadership: Leadership) => unknown, options: CallOptions & { value?: Data } = {}): Promise<void> {
+  async lead(serve: (leadership: Leadership) => unknown, options: CampaignOptions = {}): Promise<void> {
     requireFunction("serve", serve);
-    const { value, signal, ...unknown } = checkOptions(options);
+    const { value, priority, preemptAfterMs, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     const engine = this.#engine;
     const loop = async (stop: AbortSignal): Promise<void> => {
-      while (!stop.aborted && (await this.#term(serve, value, stop))) await pause(500, stop);
+      let isAgain = true;
+      while (isAgain && !stop.aborted) isAgain = await this.#term(serve, { value, priority, preemptAfterMs }, stop);
       await engine.settle(STOP_TIMEOUT);
     };
     if (signal?.aborted) return;
     return engine.busy(() => scoped([signal, engine.closed], Infinity, loop));
+  }
+
+  /**
+   * Asks the leader to step down, and returns its successor once that leads. A leader that misses the deadline
+   * is forced out, and the successor then waits until it resigns, for up to its TTL. The wait outlasts outages;
+   * if the signal is aborted, the transfer continues.
+   *
+   * The reasons `NOT_TRANSFERABLE`, `NO_SUCCESSOR` and `TRANSFER_IN_PROGRESS` mean that it cannot start, and
+   * `TRANSFER_FAILED` that the successor has left meanwhile.
+   */
+  async transfer(options: TransferOptions = {}): Promise<Leader> {
+    const { to, withinMs, signal, ...unknown } = checkOptions(options);
+    rejectUnknown(unknown);
+    const wanted = { name: this.name, to: to === undefined ? undefined : encode(to), within_ms: millis(withinMs) };
+    // The term keeps a retry from deposing the successor.
+    const body = { ...wanted, term: String((await this.leader({ signal }))?.term ?? 0) };
+    const send = (it: AbortSignal): Promise<LeaderResponse> =>
+      this.#engine.transport.wait("/v1/election/transfer", body, it);
+    return decodeLeader(await this.#engine.run(signal, Infinity, send).catch(rejectTooOld)) as Leader;
   }
 
   /** The current leader, if any. Linearizable. */
@@ -102,31 +134,35 @@ export class Election {
   }
 
   /** Returns whether to campaign again. */
-  async #term(
-    serve: (leadership: Leadership) => unknown,
-    value: Data | undefined,
-    stop: AbortSignal,
-  ): Promise<boolean> {
+  async #term(serve: (leadership: Leadership) => unknown, as: CampaignOptions, stop: AbortSignal): Promise<boolean> {
     let leadership: Leadership | undefined;
     const unsubscribe = onAbort(stop, () => leadership?.interrupt(stop.reason));
     try {
-      leadership = await this.campaign({ value, signal: stop });
+      leadership = await this.campaign({ ...as, signal: stop });
       await leadership.hold((it) => stop.aborted || serve(it));
-      return false;
+      return leadership.wasAskedToStepDown;
     } catch (error) {
       const wasLost = (leadership?.lost?.reason ?? "released") !== "released";
-      const isAbort =
-        error === stop.reason ||
-        hasReason(error, "CLIENT_CLOSED") ||
-        safely(() => (error as Error).name) === "AbortError";
-      if (!wasLost && !this.#engine.isTransient(error) && !(stop.aborted && isAbort)) throw error;
+      const wasAsked = leadership?.wasAskedToStepDown && !stop.aborted;
+      if ((stop.aborted || (wasAsked && !wasLost)) && isAbort(error, stop)) return true;
+      if (!wasLost && !wasAsked && !this.#engine.isTransient(error)) throw error;
       if (!stop.aborted)
         this.#engine.logger.warn(`campaigning again for ${JSON.stringify(this.name)}: ${describe(error)}`);
+      await pause(500, stop);
       return true;
     } finally {
       unsubscribe();
     }
   }
+}
+
+/** Older members reject these fields, so a campaign without a priority omits them. */
+function encodeRank(priority = 0, preemptAfterMs?: number): object {
+  if (!Number.isInteger(priority) || priority < 0 || priority >= 2 ** 32) {
+    throw invalid("the priority must be an integer from 0 to 2^32 - 1");
+  }
+  const rank = { priority, preempt_after_ms: millis(preemptAfterMs) };
+  return priority === 0 ? {} : rank;
 }
 
 function decodeLeader({ leader }: LeaderResponse): Leader | undefined {

@@ -120,6 +120,11 @@ export abstract class Grant implements AsyncDisposable {
     this.#context.runInAsyncScope(() => this.#ended.abort(reason));
   }
 
+  /** @internal Releases it in the background, whether or not it was lost. */
+  giveUp(): void {
+    this.#startRelease().catch(() => {});
+  }
+
   /** @internal Makes a call as the holder. */
   protected async ask(method: string, fields: object, signal?: AbortSignal): Promise<void> {
     this.check();

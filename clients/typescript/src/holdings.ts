@@ -6,11 +6,19 @@ interface WireLoss {
 }
 type GrantLost = WireLoss & { grant: { token: string } };
 
+export interface WireGrant {
+  lock: string;
+  owner: string;
+  token: string;
+}
+
 export interface SessionEvent {
   revision: string;
-  attached?: { grants: { token: string }[]; forced: GrantLost[] };
+  attached?: { grants: WireGrant[]; forced: GrantLost[]; step_downs?: { token: string }[] };
   ended?: WireLoss;
   grant_lost?: GrantLost;
+  step_down?: { token: string };
+  slot_granted?: WireGrant;
 }
 
 /** A grant as its session tracks it. It was made at or before `revision`. */
@@ -24,10 +32,14 @@ export function decodeLoss({ reason, detail = "" }: WireLoss): Loss {
   return { reason: reason.replace("LOSS_REASON_", "").toLowerCase() as Loss["reason"], detail };
 }
 
-/** Passes a session's events to its grants. The news of a loss may arrive before the grant itself. */
+/** Passes a session's events to its grants. They may arrive before the grant itself. */
 export class Holdings {
+  /** The session's members of slots, by owner. Each gets its grants in the order of tokens, possibly again. */
+  readonly members = new Map<string, (grant: WireGrant, revision: bigint) => void>();
   readonly #held = new Set<Holding>();
   readonly #early = new Map<string, Loss>();
+  readonly #leaders = new Map<string, () => void>();
+  readonly #earlyStepDowns = new Set<string>();
   #listed = { revision: 0n, tokens: new Set<string>() };
 
   add(holding: Holding): void {
@@ -41,16 +53,38 @@ export class Holdings {
     this.#held.delete(holding);
   }
 
+  /** Calls `callback` when a leader is asked to step down, which may be now. Returns a function that unsubscribes. */
+  onStepDown(token: string, callback: () => void): () => void {
+    if (this.#earlyStepDowns.has(token)) callback();
+    this.#leaders.set(token, callback);
+    return () => this.#leaders.delete(token);
+  }
+
   /** Call it while no request is in flight. */
-  forgetLosses(): void {
+  forgetEarly(): void {
     this.#early.clear();
+    this.#earlyStepDowns.clear();
   }
 
   loseAll(loss: Loss): void {
     for (const holding of this.#held) holding.lose(loss);
   }
 
-  apply({ revision, attached, grant_lost }: SessionEvent): void {
+  apply(event: SessionEvent): void {
+    const { revision, attached, step_down, slot_granted } = event;
+    this.#applyLosses(event);
+    for (const { token } of step_down ? [step_down] : (attached?.step_downs ?? [])) {
+      const leader = this.#leaders.get(token);
+      if (leader) leader();
+      else this.#earlyStepDowns.add(token);
+    }
+    const granted = slot_granted ? [slot_granted] : (attached?.grants ?? []);
+    for (const grant of granted.sort((a, b) => Number(BigInt(a.token) - BigInt(b.token)))) {
+      this.members.get(grant.owner)?.(grant, BigInt(revision));
+    }
+  }
+
+  #applyLosses({ revision, attached, grant_lost }: SessionEvent): void {
     // These come first because they have the reason, which the list of grants lacks.
     for (const lost of grant_lost ? [grant_lost] : (attached?.forced ?? [])) {
       this.#early.set(lost.grant.token, decodeLoss(lost));

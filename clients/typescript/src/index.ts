@@ -1,7 +1,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 export { type Client, connect, type ScheduleOptions } from "./client.js";
-export type { Election, Leader, Leadership } from "./election.js";
+export type { CampaignOptions, Election, Leader, TransferOptions } from "./election.js";
 export type { CallOptions } from "./engine.js";
 export {
   ClaimLost,
@@ -17,12 +17,14 @@ export {
 } from "./errors.js";
 export type { Grant, WaitOptions } from "./grant.js";
 export type { BatchOutcome, Job } from "./job.js";
+export type { Leadership, Slot } from "./leadership.js";
 export type { Lock, LockMode, LockNames, LockOptions } from "./lock.js";
 export type { JobOptions, NewJob } from "./new-job.js";
 export type { PutOptions, Queue } from "./queue.js";
 export type { Ordering, QueueSettings, QueueStats } from "./queue-info.js";
 export type { FoundJob, JobFilter, Redriven } from "./search.js";
 export type { ConnectOptions, Logger } from "./settings.js";
+export type { SlotMember, Slots } from "./slots.js";
 export { type Route, router, Task, type TaskOptions } from "./tasks.js";
 export { withTraceContext } from "./tracing.js";
 export type { Data, Guard } from "./wire.js";

@@ -164,7 +164,7 @@ export class Session {
   }
 
   #begin(): number {
-    if (this.#unfinished.size === 0) this.holdings.forgetLosses();
+    if (this.#unfinished.size === 0) this.holdings.forgetEarly();
     this.#unfinished.add(++this.#lastRequest);
     return this.#lastRequest;
   }

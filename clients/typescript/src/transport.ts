@@ -18,7 +18,7 @@ const WAIT_SILENCE_MAX = 50_000;
 // A server sends a space on a stream after 20 s of silence.
 const STREAM_SILENCE_MAX = 25_000;
 const PROBE_AFTER = 2000;
-const RELEASE = /\/(lock\/cancel|election\/cancel|resign|release|close|withdraw)$/;
+const RELEASE = /\/(lock\/cancel|election\/cancel|resign|leave|release|close|withdraw)$/;
 const REPORT = "/v1/queue/complete";
 const REFUSED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"];
 

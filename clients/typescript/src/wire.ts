@@ -61,6 +61,11 @@ export function tooOld(message: string): ConclaveError {
   return new ConclaveError(`a member is too old for this call; finish the upgrade (${message})`, "UPGRADE_UNFINISHED");
 }
 
+/** Rethrows the error of a call whose method older members lack. */
+export function rejectTooOld(error: unknown): never {
+  throw hasReason(error, "UNKNOWN_METHOD") ? tooOld(error.message) : error;
+}
+
 /** Sends a request with `fields`, and repeats it without them if a member is too old to know them. */
 export function withOptional<T>(fields: object, send: (fields: object) => Promise<T>): Promise<T> {
   return send(fields).catch((error) => (hasReason(error, "UPGRADE_UNFINISHED") ? send({}) : Promise.reject(error)));

@@ -7,7 +7,7 @@ import { BINARY, Cluster, LONG } from "./harness.js";
 const cluster = await Cluster.start();
 const readme = readFileSync(new URL("../README.md", import.meta.resolve("conclave-client")), "utf8");
 const examples = [...readme.matchAll(/```js\n(.*?)```/gs)].map((it) => it[1]);
-const [lock, worker, standby, tasks, tracing, testing] = examples;
+const [lock, worker, standby, sharded, tasks, tracing, testing] = examples;
 const connecting = (ttlMs: number, endpoints = cluster.endpoint): string =>
   `import { connect } from "conclave-client"; const client = connect(${JSON.stringify({ ttlMs, endpoints })});
   const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);`;
@@ -15,7 +15,7 @@ const connecting = (ttlMs: number, endpoints = cluster.endpoint): string =>
 test("the README's examples are short", () => {
   assert.deepEqual(
     examples.map((it) => it.trim().split("\n").length <= 15),
-    Array(6).fill(true),
+    Array(7).fill(true),
   );
 });
 
@@ -44,6 +44,13 @@ test("the example's standby takes over", async (t) => {
   first.child.kill("SIGTERM");
   await first.succeeded();
   await second.printed("active");
+});
+
+test("the example of slots runs until SIGTERM", async (t) => {
+  const program = cluster.node(t, sharded);
+  await program.printed("working on shard 15");
+  program.child.kill("SIGTERM");
+  await program.succeeded();
 });
 
 test("the examples of tracing and of a test run", async (t) => {

@@ -1,0 +1,122 @@
+import { randomUUID } from "node:crypto";
+import { Context } from "./context.js";
+import type { Engine } from "./engine.js";
+import { ConclaveError, hasReason } from "./errors.js";
+import type { WireGrant } from "./holdings.js";
+import { isAbort, Slot } from "./leadership.js";
+import type { Session } from "./session.js";
+import { onAbort, pause, scoped } from "./signals.js";
+import { rejectTooOld } from "./wire.js";
+
+export const RETRY_PAUSE = 1000;
+
+/** Serves slots from one join to its leave. */
+export class Membership {
+  readonly #owner = randomUUID();
+  /** Calls start with the values of the caller of `serve`, and not with those of the stream of events. */
+  readonly #context = new Context();
+  /** The latest call for each index, which ends after the earlier ones. */
+  readonly #calls = new Map<number, Promise<void>>();
+  readonly #draining = new AbortController();
+  readonly #declined: Slot[] = [];
+  #highestToken = 0n;
+
+  constructor(
+    private readonly engine: Engine,
+    private readonly session: Session,
+    private readonly name: string,
+    private readonly work: (slot: Slot) => unknown,
+    private readonly stop: AbortSignal,
+  ) {}
+
+  /** Serves until the stop, a rejected join or the end of the session. The leave continues in the background. */
+  async run(join: { count: number; value: string }): Promise<void> {
+    const { session, name, stop } = this;
+    let mayHaveJoined = true;
+    session.holdings.members.set(this.#owner, (grant, revision) =>
+      this.#context.runInAsyncScope(() => this.#accept(grant, revision)),
+    );
+    try {
+      await session.ask("/v1/slots/join", { name, owner: this.#owner, ...join }, stop);
+      await scoped([stop, session.signal], Infinity, (it) => pause(Infinity, it));
+      session.signal.throwIfAborted();
+    } catch (error) {
+      mayHaveJoined = stop.aborted || !(error instanceof ConclaveError) || error.mayHaveApplied;
+      rejectTooOld(error);
+    } finally {
+      if (mayHaveJoined) await this.#end();
+      session.holdings.members.delete(this.#owner);
+    }
+  }
+
+  async #end(): Promise<void> {
+    // This goes ahead of the resignations, so that their slots do not return. If it fails, slots only move later.
+    this.#leave(true).catch(() => {});
+    this.#draining.abort(this.stop.reason);
+    await Promise.all(this.#calls.values());
+    for (const slot of this.#declined) slot.giveUp();
+    void this.session.giveBack(this.#leave(false));
+  }
+
+  /** It acknowledges an interrupted join, which then cannot apply any more. */
+  async #leave(drain: boolean): Promise<void> {
+    await this.session.ask("/v1/slots/leave", { name: this.name, owner: this.#owner, drain }).catch((error) => {
+      // Nobody can have joined a cluster that is too old.
+      if (!hasReason(error, "UNKNOWN_METHOD", "UPGRADE_UNFINISHED")) throw error;
+    });
+  }
+
+  #accept({ lock: name, owner, token }: WireGrant, revision: bigint): void {
+    // A new stream repeats the grants, and tokens increase.
+    if (BigInt(token) <= this.#highestToken) return;
+    this.#highestToken = BigInt(token);
+    const { engine, session } = this;
+    const slot = new Slot({
+      engine,
+      session,
+      service: "election",
+      name,
+      owner,
+      party: owner,
+      request: 0,
+      token,
+      revision,
+    });
+    if (this.#draining.signal.aborted) this.#decline(slot);
+    else this.#calls.set(slot.index, this.#serve(slot, this.#calls.get(slot.index)));
+  }
+
+  /** Gives up a slot that was granted just before the drain. Until that has applied, it would be granted again. */
+  #decline(slot: Slot): void {
+    this.#declined.push(slot);
+    onAbort(slot.stepDownSignal, () => slot.giveUp());
+  }
+
+  async #serve(slot: Slot, previous?: Promise<void>): Promise<void> {
+    const draining = this.#draining.signal;
+    const unsubscribe = onAbort(draining, () => slot.interrupt(draining.reason));
+    await previous;
+    if (!slot.steppingDown) await this.#call(slot);
+    unsubscribe();
+    slot.giveUp();
+  }
+
+  /** If the work ends early, this pauses, since the slot will be granted again. */
+  async #call(slot: Slot): Promise<void> {
+    const { engine, work } = this;
+    const failure: unknown[] = [];
+    try {
+      await work(slot);
+    } catch (error) {
+      failure.push(error);
+    }
+    const subject = `the work on slot ${JSON.stringify(slot.name)}`;
+    const wasLost = (slot.lost?.reason ?? "released") !== "released";
+    if (!wasLost && !slot.wasAskedToStepDown && !this.stop.aborted && !this.#draining.signal.aborted) {
+      engine.logger.warn(`${subject} ended early; giving it up`, ...failure);
+      await pause(RETRY_PAUSE, this.#draining.signal);
+    } else if (failure.some((it) => !isAbort(it, slot.signal))) {
+      engine.logger.warn(`${subject} failed while it was stopping`, ...failure);
+    }
+  }
+}
