@@ -60,6 +60,8 @@ pub const TRANSFER_WITHIN_MS_DEFAULT: u64 = 30_000;
 pub const TRANSFER_WITHIN_MS_MAX: u64 = 24 * 3_600_000;
 /// Slots under one name.
 pub const SLOTS_MAX: u32 = 4_096;
+/// The sum of the counts that a session has joined. Its slots leave it room for locks.
+pub const SESSION_SLOTS_MAX: usize = SESSION_LOCKS_MAX / 2;
 /// Members under one name. Each move of a slot examines them all.
 pub const SLOT_MEMBERS_MAX: usize = 1_024;
 /// The size of a member's value, which each of its slots copies. Lists of candidates omit longer

@@ -139,6 +139,13 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         0
     }
 
+    /// Whether this encoded command may have a [`Machine::reach`] even if it is short. Only such
+    /// short commands are decoded to find out.
+    #[doc(hidden)]
+    fn may_reach_far(_command: &[u8]) -> bool {
+        false
+    }
+
     /// Whether the leader may delay this command until the next one arrives, judging by its applied
     /// state. A wrong result delays the command by at most `limits::BATCHED_WITHIN_US`.
     fn can_wait(&self, _state: View<'_>, _command: &Self::Command) -> bool {

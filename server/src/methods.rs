@@ -107,7 +107,7 @@ impl Method {
     pub(crate) fn page_bytes(self) -> Option<usize> {
         match self.row().budget {
             Budget::Page => Some(limits::LIST_VALUES_BYTES_MAX),
-            Budget::JobPage => Some(limits::LIST_BYTES_MAX),
+            Budget::BigPage => Some(limits::LIST_BYTES_MAX),
             Budget::BySize | Budget::Exempt => None,
         }
     }
@@ -180,7 +180,7 @@ enum Budget {
     /// It reserves a page of a list before it runs.
     Page,
     /// It reserves a page of jobs or the like, which is larger.
-    JobPage,
+    BigPage,
 }
 
 /// Whether a unary call can block for a long time.

@@ -92,7 +92,9 @@ impl<M: Machine> Replica<M> {
                 Some(command::Body::CloseSession(close)) => close.session_id,
                 Some(command::Body::RevokeLease(revoke)) => revoke.session_id,
                 Some(command::Body::AttachSession(attach)) => attach.session_id,
-                Some(command::Body::Machine(bytes)) if bytes.len() > SHORT_BYTES => {
+                Some(command::Body::Machine(bytes))
+                    if bytes.len() > SHORT_BYTES || M::may_reach_far(bytes) =>
+                {
                     return M::decode(bytes.clone()).map_or(0, |command| M::reach(&command));
                 }
                 Some(body) => return reach::of_command(keyspace, body),

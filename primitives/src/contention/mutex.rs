@@ -28,7 +28,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::ETCD_JOIN_MARKS_SINCE,
+    apply_version::{ETCD_JOIN_MARKS_SINCE, SUCCESSION_SINCE},
     ids::{LogTime, Revision, SessionId},
     keyspace::Record,
     limits,
@@ -56,7 +56,7 @@ use super::{
 };
 use crate::{
     Invalid,
-    name::{contender_key, lock_of, plain_wait_key, validate_name, validate_reason},
+    name::{campaign_key, contender_key, lock_of, plain_wait_key, validate_name, validate_reason},
 };
 
 /// The path of [`super::LockInfo`] in 0.1.1.
@@ -264,6 +264,10 @@ pub(crate) fn force_release(
             context.gives_back();
             if is_joined(context, &record) {
                 context.overlay.delete(&plain_wait_key(&record.key));
+            }
+            // A transaction can give a candidate's key the value of a lock.
+            if context.view().system.apply_version() >= SUCCESSION_SINCE {
+                context.overlay.delete(&campaign_key(&record.key));
             }
             context.overlay.put(record.key, left, None);
         }

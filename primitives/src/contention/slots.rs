@@ -15,9 +15,9 @@
 //!
 //! Each step is a timer with its own revision, so tokens are unique and an entry's work is bounded.
 //!
-//! **Invariants.** A slot is granted only after its last owner resigned, left, lost its session or
-//! was force-released. Once no step is due and all have resigned as asked, shares differ by at most
-//! one.
+//! **Invariants.** A slot is granted only after its last owner resigned, left, lost its session, or
+//! lost the key to a forced release or a delete. Once no step is due and all have resigned as asked,
+//! shares differ by at most one.
 
 pub(super) mod index;
 mod listing;
@@ -27,7 +27,7 @@ use conclave_core::{ids::SessionId, keyspace::Record, limits, machine::Context, 
 use conclave_proto::internal::{Campaign, SlotMember, SlotsJoin, SlotsLeave};
 use prost::Message as _;
 
-use self::index::Step;
+use self::index::{Group, Step};
 pub use self::listing::{Member, Page, Query, Summary};
 use super::{
     Contenders, Error, Rejection, Response,
@@ -64,18 +64,22 @@ pub enum InvalidJoin {
     /// The counts of the session's memberships would add up to too much.
     #[error(
         "a session's memberships may have {} slots in total",
-        limits::SESSION_LOCKS_MAX
+        limits::SESSION_SLOTS_MAX
     )]
     TooManySlots,
+    /// The keys of the slots would exceed the quota.
+    #[error("the slots do not fit into the storage quota: shorten the value, or raise the quota")]
+    NoSpace,
 }
 
 /// All variants of `InvalidJoin`. Append only: stored responses hold an index into this table.
-pub(super) const INVALID_JOINS: [InvalidJoin; 5] = [
+pub(super) const INVALID_JOINS: [InvalidJoin; 6] = [
     InvalidJoin::NameTooLong,
     InvalidJoin::Count,
     InvalidJoin::ValueTooLong,
     InvalidJoin::TooManyMembers,
     InvalidJoin::TooManySlots,
+    InvalidJoin::NoSpace,
 ];
 
 impl InvalidJoin {
@@ -86,6 +90,7 @@ impl InvalidJoin {
             Self::ValueTooLong => (Kind::InvalidArgument, "INVALID_VALUE"),
             Self::TooManyMembers => (Kind::ResourceExhausted, "TOO_MANY_CANDIDATES"),
             Self::TooManySlots => (Kind::ResourceExhausted, "TOO_MANY_LOCKS"),
+            Self::NoSpace => (Kind::ResourceExhausted, "NO_SPACE"),
         };
         Described::new(kind, reason, self.to_string())
     }
@@ -125,9 +130,15 @@ pub(super) fn join(
     } else if group.is_some_and(|it| it.members.len() >= limits::SLOT_MEMBERS_MAX) {
         return Err(InvalidJoin::TooManyMembers.into());
     } else if contenders.slots.count_of(session) + command.count as usize
-        > limits::SESSION_LOCKS_MAX
+        > limits::SESSION_SLOTS_MAX
     {
         return Err(InvalidJoin::TooManySlots.into());
+    }
+    // Timers write the slots' keys, and cannot be rejected.
+    let known = group.map_or(0, Group::slot_bytes);
+    let added = slot_bytes(&key, &command.value).saturating_sub(known) * u64::from(command.count);
+    if added != 0 && !fits(context, contenders.slots.ungranted_bytes + added) {
+        return Err(InvalidJoin::NoSpace.into());
     }
     // A stream of joins must not extend the wait.
     let now = context.now();
@@ -140,6 +151,17 @@ pub(super) fn join(
     };
     context.records.put_message(&key, &member, Some(session));
     Ok(Response::Joined)
+}
+
+/// About what the two keys of one slot take, for the member with this record key and value.
+fn slot_bytes(key: &[u8], value: &[u8]) -> u64 {
+    (2 * key.len() + value.len()) as u64 + 2 * limits::RECORD_OVERHEAD_BYTES
+}
+
+fn fits(context: &Context<'_>, bytes: u64) -> bool {
+    let view = context.view();
+    let used = view.keyspace.bytes() + view.records.bytes() + view.sessions.bytes();
+    used + bytes <= context.quota_bytes()
 }
 
 pub(super) fn leave(
@@ -199,7 +221,7 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &By
             put_companion(context, campaign_key(&key), &campaign, record.lease);
         }
         Step::StepDown(index) => {
-            let owner = contenders.front(&slot_name(name, *index));
+            let owner = contenders.first(&slot_name(name, *index));
             let owner = owner.expect("the slot is owned");
             planted!(
                 TakeASlotAway,

@@ -46,14 +46,14 @@ pub enum Obstacle {
     /// The election has no leader.
     NoLeader,
     /// The leader would not hear the request, or owns a slot.
-    LeaderIsPinned,
+    LeaderCannotStepDown,
     /// No other candidate waits.
     NoWaiter,
     /// No candidate has the value.
     UnknownValue,
     /// Several candidates have the value.
     AmbiguousValue,
-    /// The successor would have to overtake a contender, and one of the two is pinned.
+    /// The successor would have to overtake a contender, and one of the two cannot move.
     SuccessorIsBlocked,
     /// A transfer to another candidate is in progress.
     InProgress,
@@ -63,7 +63,7 @@ impl Obstacle {
     pub(super) fn describe(self) -> Described {
         let (reason, text) = match self {
             Self::NoLeader => ("NOT_TRANSFERABLE", "the election has no leader"),
-            Self::LeaderIsPinned => (
+            Self::LeaderCannotStepDown => (
                 "NOT_TRANSFERABLE",
                 "the leader cannot be asked to step down: it uses etcd's API, campaigned without a \
                  request ID, or owns a slot",
@@ -103,13 +103,17 @@ pub(super) fn transfer(
         None => contenders.queue(&name).nth(1).ok_or(Obstacle::NoWaiter)?,
     };
     if successor != leader {
-        let leading = contenders.movable(leader).ok_or(Obstacle::LeaderIsPinned)?;
+        let leading = contenders
+            .movable(leader)
+            .ok_or(Obstacle::LeaderCannotStepDown)?;
         choose(contenders, context, &name, successor)?;
         let deadline = value::end_of(context.now(), command.within_ms);
         if leading.force_out_ms == 0 || deadline < leading.force_out_ms {
             ask_to_step_down(contenders, context, leader, deadline);
         }
         context.gives_back();
+    } else if (contenders.candidates.get(leader)).is_some_and(|it| it.step_down_ms.is_some()) {
+        return Err(Obstacle::InProgress.into());
     }
     Ok(Response::Transferring(Transfer {
         ends: (successor != leader).then_some(leader.waiter.revision),

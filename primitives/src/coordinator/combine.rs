@@ -248,6 +248,10 @@ macro_rules! combine {
                 command.command.reach()
             }
 
+            fn may_reach_far(command: &[u8]) -> bool {
+                wire::may_reach_far(command)
+            }
+
             fn request(command: &Guarded) -> Option<(SessionId, &Request)> {
                 command.command.request()
             }

@@ -31,6 +31,14 @@ pub(super) fn decode(bytes: Bytes) -> Option<Guarded> {
     Some(Guarded { guard, command })
 }
 
+/// Whether it is a campaign, a transfer, or a join or leave of slots, judging by its first field.
+pub(super) fn may_reach_far(mut command: &[u8]) -> bool {
+    matches!(
+        prost::encoding::decode_key(&mut command),
+        Ok((5 | 15..=17, _))
+    )
+}
+
 /// Encodes a response for deduplication, compactly: every node stores those of all sessions.
 pub(super) fn keep(response: &Result<Reply, Rejection>) -> Bytes {
     super::keep(response).encode_to_vec().into()
@@ -136,6 +144,19 @@ mod tests {
             let shown = format!("{command:?}");
             assert_eq!(format!("{:?}", decode(wrapped(command)).unwrap()), shown);
         }
+    }
+
+    #[test]
+    fn short_commands_that_change_many_keys_are_recognized() {
+        for command in [
+            Contention::ElectCampaign(Default::default()),
+            Contention::ElectTransfer(Default::default()),
+            Contention::SlotsJoin(Default::default()),
+            Contention::SlotsLeave(Default::default()),
+        ] {
+            assert!(may_reach_far(&wrapped(command.into())));
+        }
+        assert!(!may_reach_far(&wrapped(release())));
     }
 
     #[test]

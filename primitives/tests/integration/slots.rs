@@ -326,15 +326,61 @@ fn members_and_the_slots_of_a_session_are_limited() {
             ..join(session, count)
         })
     };
-    let joins = (0..limits::SLOT_MEMBERS_MAX).map(|it| numbered(it, "a", 15));
+    let joins = (0..limits::SLOT_MEMBERS_MAX).map(|it| numbered(it, "a", 7));
     driver.run_all(joins.map(coordinator::command));
     let mut reason = |join| driver.contend(join).response().err();
-    assert_eq!(
-        reason(numbered(9_999, "a", 15)),
-        Some("TOO_MANY_CANDIDATES")
-    );
+    assert_eq!(reason(numbered(9_999, "a", 7)), Some("TOO_MANY_CANDIDATES"));
     assert_eq!(reason(numbered(0, "b", 1_025)), Some("TOO_MANY_LOCKS"));
     assert_eq!(reason(numbered(0, "b", 1_024)), None);
+}
+
+#[test]
+fn a_join_counts_the_slots_that_are_not_yet_granted_towards_the_quota() {
+    let mut driver = Driver::at_version(7);
+    driver.quota_bytes = 5 << 20;
+    let reasons = ["a", "a", "b"].map(|name| {
+        let join = SlotsJoin {
+            name: name.to_owned(),
+            ..join(driver.session(), limits::SLOTS_MAX)
+        };
+        driver.contend(Command::SlotsJoin(join)).response().err()
+    });
+    assert_eq!(reasons, [None, None, Some("NO_SPACE")]);
+}
+
+#[test]
+fn a_slot_that_a_forced_release_turns_into_a_lock_delay_has_no_owner() {
+    let mut model = Model::new(1);
+    let session = model.join();
+    model.settle();
+    model.driver.run(Body::Put(Put {
+        key: format!("{NAME}/0/{session}").into(),
+        // A lock's value, with a delay of 30 s.
+        value: vec![0x20, 0xb0, 0xea, 0x01, 0x45, 0x7e, 0x1a, 0x9c, 0xc0].into(),
+        lease: session.0,
+        ..Put::default()
+    }));
+    model.act((8, 0));
+    model.leave(session, true);
+    model.join();
+    model.pass(30_001);
+    assert_eq!(model.settle(), 1);
+}
+
+#[test]
+fn blocked_slots_count_towards_no_share() {
+    let mut model = Model::new(4);
+    for index in [2, 3] {
+        model.driver.run(Body::Put(Put {
+            key: format!("{NAME}/{index}/config").into(),
+            ..Put::default()
+        }));
+    }
+    model.join();
+    model.pass(SLOT_JOINS_GATHERED_MS);
+    model.join();
+    model.pass(SLOT_JOINS_GATHERED_MS);
+    assert!(model.owners[&1].is_stepping_down && !model.owners[&0].is_stepping_down);
 }
 
 #[test]

@@ -186,7 +186,9 @@ fn an_impossible_transfer_changes_nothing() {
     }
     rejects(&mut driver, 1, None, "NOT_HOLDER");
     assert!(driver.transfer(0, Some("c"), 1_000).response().is_ok());
-    rejects(&mut driver, 0, Some("b"), "TRANSFER_IN_PROGRESS");
+    for to in ["a", "b"] {
+        rejects(&mut driver, 0, Some(to), "TRANSFER_IN_PROGRESS");
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests of the native API over HTTP and JSON, against a real server.
 
+mod succession;
+
 use std::{
     io::{self, Write as _},
     net::{SocketAddr, TcpStream},

@@ -176,6 +176,22 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
     ),
     ("conclave.v1.Election/List", r#"{"name":"NAME/x"}"#, BY_NAME),
     (
+        "conclave.v1.Election/Transfer",
+        r#"{"name":"NAME/x"}"#,
+        BY_NAME,
+    ),
+    (
+        "conclave.v1.Slots/Join",
+        r#"{"name":"NAME/s","session_id":"OWN","count":1}"#,
+        BY_NAME,
+    ),
+    ("conclave.v1.Slots/List", r#"{"name":"NAME/s"}"#, BY_NAME),
+    (
+        "conclave.v1.Slots/Leave",
+        r#"{"name":"NAME/s","session_id":"OWN"}"#,
+        BY_NAME,
+    ),
+    (
         "conclave.v1.Counter/Add",
         r#"{"name":"NAME","session_id":"OWN","amount":"1"}"#,
         BY_NAME,

@@ -16,7 +16,7 @@ use conclave_core::{
 };
 use memchr::memrchr;
 
-use super::{MEMBERS, member, member_of, slot_name};
+use super::{MEMBERS, member, member_of, slot_bytes, slot_name};
 use crate::{
     contention::{Contenders, timetable::Timetable},
     primitive::writes_under,
@@ -31,6 +31,8 @@ pub(crate) struct Slots {
     pub(crate) steps: Timetable<Step>,
     /// The sum of the counts of each session's members.
     of_sessions: BTreeMap<SessionId, usize>,
+    /// What granting all free slots may add to the state.
+    pub(super) ungranted_bytes: u64,
 }
 
 /// The slots of one name. A slot that is neither free nor owned has some other contender.
@@ -43,6 +45,8 @@ pub(super) struct Group {
     /// How many of the owned slots are stepping down.
     pub(super) stepping_down: u32,
     free: BTreeSet<u32>,
+    /// Its part of [`Slots::ungranted_bytes`].
+    ungranted_bytes: u64,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -52,6 +56,7 @@ pub(super) struct Member {
     pub(super) stepping_down: BTreeSet<u32>,
     kept: BTreeSet<u32>,
     gather_until_ms: LogTime,
+    slot_bytes: u64,
 }
 
 #[derive(Debug, PartialEq)]
@@ -83,7 +88,9 @@ impl Slots {
         }
         for (name, group) in &mut slots.groups {
             group.refresh_all(name, contenders);
-            slots.steps.set(name, group.next_step());
+        }
+        for name in Vec::from_iter(slots.groups.keys().cloned()) {
+            slots.plan(&name);
         }
         slots
     }
@@ -137,9 +144,18 @@ impl Slots {
             }
         }
         for name in changed {
-            let next = self.groups.get(&name).and_then(Group::next_step);
-            self.steps.set(&name, next);
+            self.plan(&name);
         }
+    }
+
+    fn plan(&mut self, name: &Bytes) {
+        let next = self.groups.get_mut(name).and_then(|group| {
+            let bytes = group.free.len() as u64 * group.slot_bytes();
+            self.ungranted_bytes -= mem::replace(&mut group.ungranted_bytes, bytes);
+            self.ungranted_bytes += bytes;
+            group.next_step()
+        });
+        self.steps.set(name, next);
     }
 
     fn put_member(&mut self, record: &Record, is_new: bool) {
@@ -151,6 +167,7 @@ impl Slots {
         member.joined = record.create_revision;
         member.is_draining = stored.draining;
         member.gather_until_ms = stored.gather_until_ms;
+        member.slot_bytes = slot_bytes(&record.key, &stored.value);
         if let Some(session) = record.lease.filter(|_| is_new) {
             *self.of_sessions.entry(session).or_default() += stored.count as usize;
         }
@@ -164,6 +181,7 @@ impl Slots {
         }
         group.members.remove(&id);
         if group.members.is_empty() {
+            self.ungranted_bytes -= group.ungranted_bytes;
             self.groups.remove(&name);
         }
         if let Some(session) = record.lease {
@@ -189,6 +207,12 @@ impl Group {
         ends.fold((LogTime::MAX, 0), |(first, last), end| {
             (first.min(end), last.max(end))
         })
+    }
+
+    /// The most that one of its slots can take.
+    pub(super) fn slot_bytes(&self) -> u64 {
+        let sizes = self.members.values().map(|it| it.slot_bytes);
+        sizes.max().unwrap_or(0)
     }
 
     fn refresh_all(&mut self, name: &[u8], contenders: &Contenders) {
@@ -237,7 +261,8 @@ impl Group {
             return Some((first_gathered, Step::Grant(*index, id.clone())));
         }
         let (_, largest) = active().max_by_key(|(_, it)| (it.kept.len(), Reverse(it.joined)))?;
-        let (count, members) = (self.count as usize, active().count());
+        // No slot is free, but other contenders may block some.
+        let (count, members) = (self.owners.len(), active().count());
         let (share, remainder) = (count / members, count % members);
         let above = || active().filter(|(_, it)| it.kept.len() > share).count();
         let has_excess =

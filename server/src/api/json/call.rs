@@ -1,6 +1,6 @@
 //! Serves one JSON call through its gRPC service.
 
-use std::{future::poll_fn, sync::Arc};
+use std::{future::poll_fn, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
@@ -11,7 +11,7 @@ use axum::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body::Body as _;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::timeout};
 use tonic::{Status, codegen::StdError};
 
 use super::{
@@ -31,9 +31,9 @@ use crate::{
 const METADATA_PREFIX: &str = "grpc-metadata-";
 /// Without this header, nginx holds back a response until its buffer is full.
 const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
-/// How much of an oversized body is read before it is rejected. A client that is still sending
-/// when the connection closes may miss the rejection, as the JDK's does, and retry forever.
+/// The limits for [`discard`].
 const DISCARDED_BYTES_MAX: usize = 1 << 30;
+const DISCARD_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub(super) struct Call<S> {
@@ -108,7 +108,9 @@ impl<S: Services> Call<S> {
         let too_many = self.json_max + 1;
         let bytes = match len.map(|len| usize::try_from(len).unwrap_or(usize::MAX)) {
             Some(len) if len >= too_many => {
-                reader.skip(DISCARDED_BYTES_MAX).await?;
+                if len <= DISCARDED_BYTES_MAX {
+                    discard(reader).await?;
+                }
                 return Err(too_large(self.json_max));
             }
             Some(len) => len,
@@ -118,10 +120,15 @@ impl<S: Services> Call<S> {
             },
         };
         (reader.begin_or_skip(&self.budget, self.method.rpc, bytes)).await?;
-        let json = Some(reader.take(bytes).await?).filter(|json| json.len() < too_many);
+        let json = reader.take(bytes).await?;
+        if json.len() >= too_many {
+            drop((json, reader.end_upload()));
+            discard(reader).await?;
+            return Err(too_large(self.json_max));
+        }
         // Reach the end of the body, or HTTP/2 would reset the stream.
-        reader.skip(DISCARDED_BYTES_MAX).await?;
-        json.ok_or_else(|| too_large(self.json_max))
+        reader.peek(1).await?;
+        Ok(json)
     }
 
     /// Waits for the first message before responding, so an early error can set the HTTP status.
@@ -170,6 +177,13 @@ impl<S: Services> Call<S> {
         let response = response.await.map_err(|error| unavailable(error.into()))?;
         Responses::new(self.method, response.map(tonic::body::Body::new))
     }
+}
+
+/// Reads the rest of an oversized body. A client that is still sending when the connection closes
+/// may miss the rejection, as the JDK's does, and retry forever.
+async fn discard(reader: &mut Reader) -> Result<(), Status> {
+    let skipped = timeout(DISCARD_WITHIN, reader.skip(DISCARDED_BYTES_MAX));
+    skipped.await.unwrap_or(Ok(()))
 }
 
 fn metadata(headers: &HeaderMap) -> HeaderMap {

@@ -59,6 +59,11 @@ const SESSIONS: &[(&str, &str)] = &[
         "Election/Cancel",
         r#"{"session_id":"@","name":"NAME","request":1}"#,
     ),
+    (
+        "Slots/Join",
+        r#"{"session_id":"@","name":"NAME","count":1}"#,
+    ),
+    ("Slots/Leave", r#"{"session_id":"@","name":"NAME"}"#),
     ("Counter/Add", r#"{"session_id":"@","name":"NAME"}"#),
     ("Counter/Set", r#"{"session_id":"@","name":"NAME"}"#),
     (

@@ -74,6 +74,21 @@ async fn a_session_releases_cancels_and_resigns_only_its_own_places() {
 }
 
 #[tokio::test]
+async fn a_session_drains_and_removes_only_its_own_member_of_slots() {
+    let teams = Teams::start().await;
+    let [root, a, b] = teams.enable().await;
+    let own = contender(&a, "a").await;
+    a.ok("Slots/Join", with(&own, &json!({"count": 2}))).await;
+    revoke(&root).await;
+
+    assert_denied(&b, "Slots/Leave", own.clone()).await;
+    a.ok("Slots/Leave", with(&own, &json!({"drain": true})))
+        .await;
+    a.ok("Slots/Leave", own).await;
+    assert_eq!(root.ok("Slots/List", json!({})).await["slots"], json!([]));
+}
+
+#[tokio::test]
 async fn a_session_releases_the_rest_of_a_lost_set() {
     let teams = Teams::start().await;
     let [root, a, _] = teams.enable().await;

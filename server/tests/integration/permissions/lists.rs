@@ -140,6 +140,20 @@ async fn the_list_of_barriers_omits_those_of_other_teams() {
 }
 
 #[tokio::test]
+async fn the_list_of_slots_omits_those_of_other_teams() {
+    let teams = Teams::start().await;
+    let [root, a, b] = teams.enable().await;
+    let names = ["a1", "a2", "a3", "b1", "b2", "b3", "c"];
+    for name in names {
+        let join = json!({"name": name, "session_id": root.session, "count": 1});
+        root.ok("Slots/Join", join).await;
+    }
+    for (caller, own) in [(&a, &names[..3]), (&b, &names[3..6])] {
+        assert_eq!(listed(caller, "Slots/List", "slots", "/name").await, own);
+    }
+}
+
+#[tokio::test]
 async fn a_deadlock_is_reported_only_to_those_who_may_read_all_its_locks() {
     let teams = Teams::start().await;
     let [root, a, b] = teams.enable().await;

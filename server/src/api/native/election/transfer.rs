@@ -59,11 +59,11 @@ pub(super) async fn transfer(
         }
         Err(error) => return Err(error),
     };
-    let (header, leader) = next_leader(context, &name, ends).await?;
-    if !is_wanted(&leader, to, successor) {
+    let (header, election) = await_next_term(context, &name, ends).await?;
+    if !is_wanted(&election, to, successor) {
         return Err(ApiError::TransferFailed("another candidate leads instead"));
     }
-    let leader = Some(leader);
+    let leader = election.leader;
     Ok(v1::TransferResponse { header, leader })
 }
 
@@ -76,31 +76,42 @@ fn is_over(error: &ApiError) -> bool {
     )
 }
 
-/// The successor's key identifies it even after it has proclaimed another value.
-fn is_wanted(leader: &v1::Leader, to: Option<Bytes>, successor: Option<Bytes>) -> bool {
-    to.is_none_or(|value| leader.value == value || successor.is_some_and(|key| leader.key == key))
+/// The successor's key is not known to a retry that arrives after the term.
+fn is_wanted(election: &v1::ElectionInfo, to: Option<Bytes>, successor: Option<Bytes>) -> bool {
+    let (Some(leader), Some(listed)) = (&election.leader, election.candidates.first()) else {
+        return false;
+    };
+    match (successor, to) {
+        (Some(key), _) => leader.key == key,
+        (None, Some(value)) => leader.value == value,
+        // Not the former leader, which may have campaigned again. An etcd client's key has no mark.
+        (None, None) => listed.chosen || !listed.candidate,
+    }
 }
 
 /// Waits for a leader of another term than `ends`. Fails if there will be none.
-async fn next_leader(
+async fn await_next_term(
     context: &Arc<ServiceContext>,
     name: &str,
     ends: Option<Revision>,
-) -> Result<(Header, v1::Leader), ApiError> {
+) -> Result<(Header, v1::ElectionInfo), ApiError> {
     let mut changes = pin!(observe(context, name, 0, true).await?);
     loop {
         let (header, election) = read(context, name).await?;
         let head = election.candidates.first();
         let is_delayed = head.is_some_and(|it| it.delay_left_ms.is_some());
-        match election.leader {
-            Some(leader) if Some(leader.term) != ends => return Ok((header, leader)),
+        match &election.leader {
+            Some(leader) if Some(leader.term) != ends => return Ok((header, election)),
+            Some(_) if election.step_down.is_none() => {
+                return Err(ApiError::TransferFailed("the leader's key was overwritten"));
+            }
             Some(_) => drop(changes.next().await.ok_or(Failure::ShuttingDown)??),
             None if is_delayed => {
                 if let Ok(change) = timeout(DELAY_CHECK, changes.next()).await {
                     change.ok_or(Failure::ShuttingDown)??;
                 }
             }
-            None => return Err(ApiError::TransferFailed("no candidate is left to lead")),
+            None => return Err(ApiError::TransferFailed("no candidate has taken over")),
         }
     }
 }

@@ -1,0 +1,117 @@
+//! Tests of transfers and slots, as far as the server adds to the state machine.
+
+use std::thread::{self, Scope};
+
+use serde_json::{Value, json};
+
+use super::Api;
+use crate::harness::{eventually, exchange, get};
+
+const TRANSFER: &str = "/v1/election/transfer";
+
+impl Api {
+    fn election(&self) -> Value {
+        self.ok("/v1/election/list", &json!({"name": "e"}))["elections"][0].take()
+    }
+
+    /// Adds a candidate with this base64 value, and returns its session once it is listed.
+    fn stand<'a>(&'a self, scope: &'a Scope<'a, '_>, value: &str) -> Value {
+        let session = self.session();
+        let number = json!({"request": 1});
+        let body = json!({"name": "e", "session_id": session, "value": value, "number": number});
+        // The wait outlives its call, which the harness may give up.
+        let request = body.to_string();
+        scope.spawn(move || self.send("/v1/election/campaign", &request));
+        eventually("the candidate", || {
+            self.election().to_string().contains(value)
+        });
+        session
+    }
+
+    fn send(&self, path: &str, body: &str) {
+        let head = format!("POST {path} HTTP/1.1\r\nHost: a\r\nConnection: close");
+        let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        exchange(self.address, request.as_bytes());
+    }
+
+    /// Starts a transfer, and ignores its response.
+    fn begin_transfer<'a>(&'a self, scope: &'a Scope<'a, '_>, body: &Value) {
+        let request = body.to_string();
+        scope.spawn(move || self.send(TRANSFER, &request));
+        eventually("the transfer", || self.election()["step_down"].is_object());
+    }
+
+    fn close(&self, session: &Value) {
+        self.ok("/v1/session/close", &json!({"session_id": session}));
+    }
+}
+
+#[test]
+fn a_transfer_can_be_retried_after_its_term_and_reports_who_leads() {
+    let api = Api::start();
+    thread::scope(|scope| {
+        let [a, _, _] = ["YQ==", "Yg==", "Yw=="].map(|it| api.stand(scope, it));
+        let term = api.election()["leader"]["term"].take();
+        let to = |value| json!({"name": "e", "term": term, "to": value});
+        assert_eq!(api.ok(TRANSFER, &to("YQ=="))["leader"]["term"], term);
+        api.begin_transfer(scope, &to("Yw=="));
+        assert_eq!(api.election()["candidates"][1]["chosen"], true);
+        api.close(&a);
+        assert_eq!(api.ok(TRANSFER, &to("Yw=="))["leader"]["value"], "Yw==");
+        for (request, expected) in [
+            (to("Yg=="), "409 TRANSFER_FAILED false"),
+            (json!({"name": "e", "term": 999}), "409 NOT_HOLDER false"),
+            (json!({"name": "e", "to": "eA=="}), "409 NO_SUCCESSOR false"),
+            (json!({"name": "none"}), "409 NOT_TRANSFERABLE false"),
+            (
+                json!({"name": "e", "within_ms": u64::MAX}),
+                "400 INVALID_ARGUMENT false",
+            ),
+        ] {
+            assert_eq!(api.fails(TRANSFER, &request.to_string()), expected);
+        }
+        assert!(api.election()["step_down"].is_null());
+    });
+}
+
+#[test]
+fn a_transfer_fails_if_nobody_is_left_to_lead() {
+    let api = Api::start();
+    thread::scope(|scope| {
+        let [a, b] = ["YQ==", "Yg=="].map(|it| api.stand(scope, it));
+        let transfer = json!({"name": "e", "term": api.election()["leader"]["term"]});
+        api.begin_transfer(scope, &transfer);
+        api.close(&b);
+        api.close(&a);
+        let failure = api.fails(TRANSFER, &transfer.to_string());
+        assert_eq!(failure, "409 TRANSFER_FAILED false");
+    });
+}
+
+#[test]
+fn a_transfer_fails_if_a_candidate_leads_that_it_did_not_choose() {
+    let api = Api::start();
+    thread::scope(|scope| {
+        let [a, b, _] = ["YQ==", "Yg==", "Yw=="].map(|it| api.stand(scope, it));
+        let transfer = json!({"name": "e", "term": api.election()["leader"]["term"]});
+        api.begin_transfer(scope, &transfer);
+        api.close(&b);
+        api.close(&a);
+        let failure = api.fails(TRANSFER, &transfer.to_string());
+        assert_eq!(failure, "409 TRANSFER_FAILED false");
+    });
+}
+
+#[test]
+fn the_metrics_count_slots_by_status() {
+    let api = Api::start();
+    let join = || json!({"name": "s", "session_id": api.session(), "count": 4});
+    let has = |line: &str| get(api.address, "/metrics").1.contains(line);
+    api.ok("/v1/slots/join", &join());
+    eventually("grants", || has("conclave_slots{status=\"kept\"} 4\n"));
+    api.ok("/v1/slots/join", &join());
+    eventually("requests to step down", || {
+        has("conclave_slots{status=\"stepping_down\"} 2\n")
+    });
+    assert!(has("conclave_slots{status=\"unowned\"} 0\n") && has("conclave_slot_members 2\n"));
+}
