@@ -80,6 +80,11 @@ groups:
         expr: max by (job, queue) (conclave_queue_halted_groups) > 0
         annotations:
           summary: "queue {{ $labels.queue }}: {{ $value }} groups are halted until their dead jobs are redriven or cancelled"
+      - alert: ConclaveSlotsStuck
+        expr: max by (job, status) (conclave_slots{status=~"stepping_down|unowned"}) > 0
+        for: 15m
+        annotations:
+          summary: "{{ $value }} slots are {{ $labels.status }}, and some have been for 15 minutes"
       - alert: ConclaveAssertionFailed
         expr: conclave_assertion_failures_total > 0
         annotations:

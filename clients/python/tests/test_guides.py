@@ -5,7 +5,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from harness import WAIT, python
+from harness import WAIT, line, python
 
 from conclave.testing import Cluster
 
@@ -48,6 +48,9 @@ def test_example(cluster: Cluster, code: str) -> None:
     with ExitStack() as stack:
         started = [stack.enter_context(python(cluster, "-c", PROGRAM, code)) for _ in range(copies)]
         for process in started:
+            if "SIGTERM" in code:
+                assert line(process)
+                process.terminate()
             _, errors = process.communicate(timeout=WAIT)
             # A handler's exception is only logged.
             assert (process.returncode, errors) == (0, "")
