@@ -91,10 +91,11 @@ export class Election {
     const { to, withinMs, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     const wanted = { name: this.name, to: to === undefined ? undefined : encode(to), within_ms: millis(withinMs) };
-    // The term keeps a retry from deposing the successor.
-    const body = { ...wanted, term: String((await this.leader({ signal }))?.term ?? 0) };
+    const leader = await this.leader({ signal });
+    // Only a term keeps a retry from deposing the successor.
+    const body = { ...wanted, term: String(leader?.term ?? 0) };
     const send = (it: AbortSignal): Promise<LeaderResponse> =>
-      this.#engine.transport.wait("/v1/election/transfer", body, it);
+      this.#engine.transport.wait("/v1/election/transfer", body, it, { isIdempotent: leader !== undefined });
     return decodeLeader(await this.#engine.run(signal, Infinity, send).catch(rejectTooOld)) as Leader;
   }
 

@@ -90,16 +90,17 @@ export class Transport {
   }
 
   /** Like `call`, for a request that waits in the server. The caller limits their number. */
-  wait<T>(path: string, body: Body, signal: AbortSignal): Promise<T> {
+  wait<T>(path: string, body: Body, signal: AbortSignal, { isIdempotent = true } = {}): Promise<T> {
     const isOneAddress = this.settings.urls.length === 1;
-    return retry(async (timeouts) => {
+    const attempt = async (timeouts: number): Promise<T> => {
       // Behind a balancer, probes may miss the member that has the wait, so it is repeated early,
       // on the connection that a probe has just found alive.
       if (isOneAddress && timeouts > 0) await this.#probe(signal);
       const limit = Math.min(isOneAddress ? 5000 * (timeouts + 1) : Infinity, WAIT_SILENCE_MAX);
       const server = this.current;
       return this.#silently(signal, limit, (it) => this.attempt<T>(server, this.#waits, path, body, Infinity, it));
-    }, signal);
+    };
+    return isIdempotent ? retry(attempt, signal) : attempt(0);
   }
 
   /** Delivers a stream's messages, and reconnects, until the server rejects it or the signal is aborted. */

@@ -83,6 +83,15 @@ test("a transfer forces out a leader, whose resignation ends the delay", async (
   assert.equal((await transferred).term, (await next).token);
 });
 
+test("a transfer without a term is not repeated", async (t) => {
+  let transfers = 0;
+  const endpoints = await proxy(t, cluster.endpoint, (path) =>
+    path.endsWith("/transfer") && ++transfers === 1 ? "cut" : undefined,
+  );
+  const election = cluster.connect(t, { endpoints }).election("leaderless");
+  await assert.rejects(election.transfer(), { name: "Unavailable", mayHaveApplied: true });
+});
+
 test("a bad transfer or priority changes nothing", async (t) => {
   const election = cluster.connect(t).election("unmoved");
   await assert.rejects(election.transfer(), { reason: "NOT_TRANSFERABLE" });

@@ -149,14 +149,15 @@ public final class Election {
   }
 
   private Leader requestTransfer(byte[] to, long within) throws InterruptedException {
-    // The term keeps a retry from ending the successor's term too.
     long term = leader().map(Leader::term).orElse(0L);
     var body = Wire.object("name", name, "term", term, "to", to, "within_ms", within);
+    String method = "election/transfer";
     Transport transport = client.transport;
+    // Only a term keeps a retry from ending the successor's term too.
     Client.Calls<JsonNode> call =
-        () ->
-            transport.call(
-                "election/transfer", () -> body, Transport.Kind.WAITING, transport.closed);
+        term == 0
+            ? () -> transport.await(method, () -> body, 0, transport.closed, null)
+            : () -> transport.call(method, () -> body, Transport.Kind.WAITING, transport.closed);
     long limit = within + DELAY_MAX + transport.timeout;
     return leaderOf(Time.within(limit, () -> Wire.callNew(call))).orElseThrow();
   }

@@ -149,6 +149,16 @@ class SuccessionTest {
   }
 
   @Test
+  void aTransferWithoutATermIsNotRepeated(TestCluster cluster) throws Exception {
+    try (var relay = new Relay(cluster);
+        Client client = relay.settings().connect()) {
+      relay.inject(LOSE_RESPONSE, "election/transfer", 1);
+      Election election = client.election("leaderless");
+      assertTrue(assertThrows(UnavailableException.class, election::transfer).mayHaveApplied);
+    }
+  }
+
+  @Test
   void badInputChangesNothing(Client client) throws Exception {
     Election election = client.election("bad");
     assertThrows(IllegalArgumentException.class, () -> election.withPriority(-1));
