@@ -88,13 +88,15 @@ final class Membership {
       last.forEach(it -> it.slot.askToStepDown());
       Background.Action leaving =
           () -> {
-            Time.outwait(all(last, it -> it.resigned));
             draining.cancel(true);
             session.holdings.remove(this);
             sendLeave();
           };
-      departure =
-          new Departure(all(last, it -> it.returned), session.cleanUp(Background.THREADS, leaving));
+      // Other loops wait for cleanups when they stop, so a cleanup must not wait for the work.
+      CompletableFuture<Void> left =
+          all(last, it -> it.resigned)
+              .thenCompose(it -> session.cleanUp(Background.THREADS, leaving));
+      departure = new Departure(all(last, it -> it.returned), left);
     }
     return departure;
   }

@@ -117,6 +117,27 @@ class SlotsTest {
   }
 
   @Test
+  void workCanStopAnotherLoopWhileItsOwnStops() throws Exception {
+    Election election = client.election("nested-leader");
+    LeaderLoop inner = election.leaderLoop("", Leadership::awaitSteppingDown);
+    run(inner::run);
+    eventually(() -> election.leader().isPresent());
+    Slots.Work work =
+        slot -> {
+          finishAtTheGate(slot);
+          inner.stop(LONG);
+        };
+    Slots slots = client.slots("nested", 1);
+    SlotLoop loop = slots.loop("", work);
+    run(loop::run);
+    started.take();
+    var stop = call(() -> loop.stop(LONG));
+    eventually(() -> slots.members().get(0).isDraining());
+    gate.release();
+    assertTrue(stop.get());
+  }
+
+  @Test
   void anInterruptDuringTheJoinLeavesNoMember(Client other) throws Exception {
     Semaphore lost = relay.inject(LOSE_RESPONSE, "slots/join");
     var serving = run(() -> client.slots("joining", 1).serve("", Slot::awaitSteppingDown));
