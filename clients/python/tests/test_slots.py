@@ -10,7 +10,7 @@ from pathlib import Path
 from queue import SimpleQueue
 
 import pytest
-from harness import WAIT, Proxy, line, python, rejection, run, until
+from harness import WAIT, Proxy, contenders, line, python, rejection, run, until
 
 import conclave
 from conclave import Client, Slot, Slots, aio
@@ -197,6 +197,21 @@ def test_work_that_ends_by_itself_runs_again(
         until(lambda: len(tokens) == 3)
     assert tokens[0] < tokens[1] < tokens[2]
     assert "ValueError: broken" in caplog.text and "returned before" in caplog.text
+
+
+def test_moves_leave_nothing_behind_while_another_call_waits(
+    cluster: Cluster, other: Client, name: str
+) -> None:
+    with other.lock(name + "l"), ThreadPoolExecutor() as threads, cluster.connect() as client:
+        threads.submit(client.lock(name + "l").acquire)
+        until(lambda: contenders(cluster, name + "l") == 2)
+        shards = client.slots(name, 2)
+        with serving(shards, Work()):
+            until(lambda: shares(shards) == [2])
+            with serving(other.slots(name, 2), Work()):
+                until(lambda: shares(shards) == [1, 1])
+        session = client._inner._engine.opened_session()
+        assert session and not session.holdings and not session._early_step_downs
 
 
 def test_bad_slots_are_rejected(client: Client, name: str) -> None:

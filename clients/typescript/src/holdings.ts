@@ -5,6 +5,7 @@ interface WireLoss {
   detail?: string;
 }
 type GrantLost = WireLoss & { grant: { token: string } };
+type StepDown = { token: string; within_ms?: string };
 
 export interface WireGrant {
   lock: string;
@@ -14,10 +15,10 @@ export interface WireGrant {
 
 export interface SessionEvent {
   revision: string;
-  attached?: { grants: WireGrant[]; forced: GrantLost[]; step_downs?: { token: string }[] };
+  attached?: { grants: WireGrant[]; forced: GrantLost[]; step_downs?: StepDown[] };
   ended?: WireLoss;
   grant_lost?: GrantLost;
-  step_down?: { token: string };
+  step_down?: StepDown;
   slot_granted?: WireGrant;
 }
 
@@ -73,14 +74,15 @@ export class Holdings {
   apply(event: SessionEvent): void {
     const { revision, attached, step_down, slot_granted } = event;
     this.#applyLosses(event);
-    for (const { token } of step_down ? [step_down] : (attached?.step_downs ?? [])) {
-      const leader = this.#leaders.get(token);
-      if (leader) leader();
-      else this.#earlyStepDowns.add(token);
-    }
     const granted = slot_granted ? [slot_granted] : (attached?.grants ?? []);
     for (const grant of granted.sort((a, b) => Number(BigInt(a.token) - BigInt(b.token)))) {
       this.members.get(grant.owner)?.(grant, BigInt(revision));
+    }
+    for (const { token, within_ms } of step_down ? [step_down] : (attached?.step_downs ?? [])) {
+      const leader = this.#leaders.get(token);
+      if (leader) leader();
+      // A slot's request has no deadline, and cannot overtake its grant.
+      else if (within_ms !== undefined) this.#earlyStepDowns.add(token);
     }
   }
 

@@ -109,6 +109,27 @@ test("slots catch up after a reconnect", async (t) => {
   await stopRemote();
 });
 
+test("slots that a stopping member hears of late do not wait for its other work", async (t) => {
+  const [shards, finish, slots] = [new Shards(), new AbortController(), cluster.connect(t).slots("late", 3)];
+  let isDeaf = false;
+  const target = await proxy(t, cluster.endpoint, (path) => (isDeaf && path.endsWith("/watch") ? "cut" : undefined));
+  const relay = await Relay.start(t, target);
+  const remote = cluster.connect(t, { endpoints: relay.endpoint }).slots("late", 3);
+  const stop = shards.serve(remote, "", (slot) => slot.index > 0 || aborted(finish.signal));
+  await shards.reach(3, 3);
+  isDeaf = true;
+  relay.down();
+  for (const index of [1, 2]) await cluster.force(`late/${index}`);
+  await shares(slots, 3);
+  relay.up();
+  const stopped = stop();
+  await eventually("the drain", async () => (await remote.members())[0].steppingDown.length === 3);
+  isDeaf = false;
+  await shares(slots, 1);
+  finish.abort();
+  await stopped;
+});
+
 test("slots restart work that ends early", async (t) => {
   const [client, stop, tokens] = [cluster.connect(t), new AbortController(), new Set<bigint>()];
   const work = (slot: Slot): void => {

@@ -359,11 +359,14 @@ class Session:
 
     def _on_step_downs(self, step_downs: list[Json]) -> None:
         tokens = {int(it["token"]) for it in step_downs}
-        if self.requests.unfinished:
-            self._early_step_downs |= tokens
+        # A slot's request has no deadline, and cannot overtake its grant.
+        early = {int(it["token"]) for it in step_downs if "within_ms" in it}
         for holding in self.holdings:
             if holding.token in tokens:
                 holding.step_down()
+                early.discard(holding.token)
+        if self.requests.unfinished:
+            self._early_step_downs |= early
 
     def _on_loss(self, lost: Json) -> None:
         token, loss = int(lost["grant"]["token"]), _loss_of(lost)
