@@ -50,6 +50,16 @@ export const callIfKnown = (method, request) =>
   });
 
 /**
+ * Like `call`, for a method that waits in the member. It has no timeout, and ends with `signal`.
+ * @template {Method} M
+ * @param {M} method
+ * @param {RequestOf<M>} request
+ * @param {AbortSignal} signal
+ * @returns {Promise<ResponseOf<M>>}
+ */
+export const callWaiting = (method, request, signal) => post(`../v1/${method}`, request, signal);
+
+/**
  * Calls the etcd API.
  * @template {keyof EtcdResponses} M
  * @param {M} method
@@ -58,14 +68,15 @@ export const callIfKnown = (method, request) =>
  */
 export const etcd = (method, request = {}) => post(`../v3/${method}`, request);
 
-/** @type {<Response>(url: string, request: unknown) => Promise<Response>} */
-const post = async (url, request) => {
+/** @type {<Response>(url: string, request: unknown, signal?: AbortSignal) => Promise<Response>} */
+const post = async (url, request, signal) => {
   const token = sessionStorage.getItem(TOKEN);
   const { status, text } = await exchange(url, {
     method: "POST",
     // `Authorization` is left to a proxy's own login.
     headers: { "Content-Type": "application/json", ...(token && { "Grpc-Metadata-Token": token }) },
     body: JSON.stringify(request),
+    signal,
   });
   const body = parsed(text);
   if (status === 200 && body) return body;
@@ -92,9 +103,10 @@ const proxyError = (status) => {
 
 /** @type {(url: string, init?: RequestInit) => Promise<{status: number, text: string}>} */
 const exchange = async (url, init) => {
+  const signal = init?.signal ?? AbortSignal.timeout(TIMEOUT_MS);
   try {
     // Following a redirect to a sign-on page would fail just like a dead member.
-    const response = await fetch(url, { ...init, redirect: "manual", signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const response = await fetch(url, { ...init, redirect: "manual", signal });
     return { status: response.status, text: await response.text() };
   } catch {
     throw new ApiError("the member does not respond", 0);

@@ -37,6 +37,9 @@ export const now = () => Date.now() + clockOffset;
 /** Whether the last poll succeeded. */
 export const isFresh = () => !hasFailed;
 
+/** Whether the cluster has reached this apply version. @type {(version: number) => boolean} */
+export const isSince = (version) => member().status.apply_version >= version;
+
 export const isLeaderless = () => member().status.header.leader_id === "0";
 
 /** The current view in another member's console, if it has an address. @type {(other: Api<"Member">) => string | undefined} */

@@ -14,6 +14,7 @@ import { queues } from "./pages/queues.js";
 import { schedule, schedules } from "./pages/schedules.js";
 import { services } from "./pages/services.js";
 import { session, sessions } from "./pages/sessions.js";
+import { slotMap, slots } from "./pages/slots.js";
 import { users } from "./pages/users.js";
 
 /** @type {Map<string, Page<unknown>>} */
@@ -25,6 +26,8 @@ const PAGES = new Map(
     lock,
     elections,
     election,
+    slots,
+    "slot-map": slotMap,
     sessions,
     session,
     queues,

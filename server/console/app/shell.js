@@ -14,6 +14,7 @@ const SECTIONS = [
   ["history", "History", "M3.5 12a8.5 8.5 0 1 0 2.7-6.2L3.5 8.5M3.5 4v4.5H8M12 8v4.5h3.5"],
   ["locks", "Locks", "M5 11h14v10H5zM8 11V7a4 4 0 0 1 8 0v4"],
   ["elections", "Elections", "M5 21V4h14l-3 4.5 3 4.5H5"],
+  ["slots", "Slots", "M4 4h6v6H4zM14 4h6v6h-6zM4 14h6v6H4zM14 14h6v6h-6z"],
   ["sessions", "Sessions", "M12 7v5l3 2M21 12a9 9 0 1 1-18 0 9 9 0 0 1 18 0"],
   ["queues", "Queues", "M4 6h16M4 12h16M4 18h10"],
   ["schedules", "Schedules", "M4 6h16v14H4zM4 11h16M8 3v4M16 3v4"],

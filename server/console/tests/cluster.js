@@ -30,6 +30,7 @@ export class Cluster {
   members = [];
   /** For this object's own calls. */
   token = "";
+  #requests = 0;
 
   static async start(size = 1, flags = []) {
     const cluster = new Cluster();
@@ -118,6 +119,31 @@ export class Cluster {
     const before = await waiters();
     this.call(`v1/${method}`, { name, session_id }).catch(() => {});
     while ((await waiters()) === before) await sleep(10);
+  }
+
+  /** Campaigns from a new session, with the request ID that a transfer needs. Returns it once it leads or waits. */
+  async campaign(name, label, value, more) {
+    const session_id = await this.session(label);
+    const number = { request: ++this.#requests };
+    this.call("v1/election/campaign", { name, session_id, value: base64(value), number, ...more }).catch(() => {});
+    while (!(await this.election(name))?.candidates.some((it) => it.session_id === session_id)) await sleep(10);
+    return session_id;
+  }
+
+  async election(name) {
+    return (await this.call("v1/election/list", { name })).elections[0];
+  }
+
+  async resign(name) {
+    const { session_id, term } = (await this.election(name)).leader;
+    await this.call("v1/election/resign", { name, session_id, term });
+  }
+
+  /** Joins slots from a new session, and returns it. */
+  async join(name, count, label, value) {
+    const session_id = await this.session(label);
+    await this.call("v1/slots/join", { name, count, session_id, value: base64(value) });
+    return session_id;
   }
 
   put(key, value, more) {

@@ -9,6 +9,7 @@ const SECTIONS = [
   "History",
   "Locks",
   "Elections",
+  "Slots",
   "Sessions",
   "Queues",
   "Schedules",
@@ -133,6 +134,7 @@ test("empty pages teach a command, and wrong URLs say what is wrong", async ({ u
     session: "hex digits",
     job: "positive integer",
     lock: "names no lock",
+    "slot-map": "names no slots",
   })) {
     await ui.open(page);
     await expect(ui.main).toContainText(message);

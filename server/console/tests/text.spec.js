@@ -54,6 +54,28 @@ test("names of locks, elections and sessions stay text", async ({ ui, cluster })
   }
 });
 
+test("names and values of candidates and of the members of slots stay text", async ({ ui, cluster }) => {
+  await cluster.join(NAME, 2, NAME, LONGEST);
+  await cluster.campaign(LONGEST, NAME, NAME);
+  await cluster.campaign(LONGEST, NAME, LONGEST);
+  await ui.open("slots");
+  await assertText(ui);
+  await ui.follow("<img");
+  const cell = ui.main.getByTitle(/^Slot 1: A, <img src=x.*\\x1b/);
+  await expect(cell).toBeVisible();
+  await assertText(ui);
+  await cell.click();
+  await expect(ui.card("Leader")).toBeVisible();
+  await assertText(ui);
+  await ui.open("election", { name: LONGEST });
+  await ui.main.getByRole("button", { name: "Transfer" }).click();
+  await assertText(ui, ui.dialog);
+  await ui.submit({ Deadline: "3600" });
+  await expect(ui.main).toContainText("was asked to step down");
+  await ui.page.keyboard.press("Escape");
+  await assertText(ui);
+});
+
 test("names, bodies and errors of jobs stay text", async ({ ui, cluster }) => {
   const body = Buffer.concat([Buffer.from(MARKUP), Buffer.alloc(MIB - 100, "W")]);
   const number = await cluster.putJob(LONGEST, body, { headers: { [NAME]: LONGEST }, group: NAME, key: NAME });

@@ -9,19 +9,23 @@ import { ask, field } from "../widgets/dialog.js";
 import { table } from "../widgets/layout.js";
 
 /** @typedef {Api<"Contender">} Contender */
+/** @typedef {Pick<Contender, "session_id" | "session_name" | "owner">} Party */
 
 /** Rows per table of contenders. */
-const SHOWN = 100;
+export const SHOWN = 100;
 const DEADLOCKS_SHOWN = 3;
 
-/** @type {(it: Contender) => string} */
-const labelOf = (it) => it.session_name || (it.session_id === "0" ? "no session" : hexId(it.session_id));
+/** @type {(it: Party) => string} */
+export const labelOf = (it) => it.session_name || (it.session_id === "0" ? "no session" : hexId(it.session_id));
 
-/** @type {(it: Contender) => View} */
+/** @type {(it: Party) => View} */
 export const party = (it) => [
   sessionLink(it.session_id, it.session_name),
   it.owner && [" ", muted(name(it.owner, 24))],
 ];
+
+/** @type {(it: Contender) => View} */
+export const placed = (it) => [html`<span class="place">${String(it.place)}</span>`, party(it)];
 
 /** @type {(it: Contender) => View} */
 export const mode = (it) => {
@@ -46,7 +50,7 @@ export const holdersTable = (lock, holders, total) => [
     ["Actions", (it) => releaseButton(lock, it), "buttons"],
   ]),
   omitted(Math.min(holders.length, SHOWN), total),
-  holders.some((it) => it.lost) &&
+  holders.some((it) => it.lost && it.delay_left_ms === undefined) &&
     html`<p class="caption">Lost: it has lost another lock of its set, and blocks this one until it is released.</p>`,
   holders.some((it) => it.reserved) &&
     html`<p class="caption">Reserved: it blocks this lock while it waits for another of its set.</p>`,
@@ -55,7 +59,7 @@ export const holdersTable = (lock, holders, total) => [
 /** @type {(waiters: Contender[], total: number) => View} */
 export const waitersTable = (waiters, total) => [
   table(waiters.slice(0, SHOWN), (it) => it.key, [
-    ["Waiter", (it) => [html`<span class="place">${String(it.place)}</span>`, party(it)]],
+    ["Waiter", placed],
     ["Mode", mode, "medium"],
     ["Future token", (it) => mono(it.token), "medium"],
     ["Waiting for", age, "medium"],
@@ -64,7 +68,8 @@ export const waitersTable = (waiters, total) => [
 ];
 
 /** @type {(shown: number, total: number) => View} */
-const omitted = (shown, total) => total > shown && html`<p class="caption">And ${count(total - shown)} more.</p>`;
+export const omitted = (shown, total) =>
+  total > shown && html`<p class="caption">And ${count(total - shown)} more.</p>`;
 
 /** @type {(lock: string, holder: Contender) => View} */
 export const releaseButton = (lock, holder) =>

@@ -1,10 +1,13 @@
 import { call } from "../api.js";
+import { html } from "../html.js";
 import { loadNames } from "../paging.js";
 import { count, quoted } from "../text/format.js";
 import { badge, link, mono, name, named } from "../widgets/basics.js";
-import { card, empty, emptyList, header, pager, panel, search, table } from "../widgets/layout.js";
+import { card, empty, emptyList, findings, header, pager, panel, search, table } from "../widgets/layout.js";
 import { preview, valueView } from "../widgets/value.js";
-import { age, holdersTable, party, waitersTable } from "./contenders.js";
+import { age, holdersTable, party, releaseButton } from "./contenders.js";
+import { findSlots } from "./slot-names.js";
+import { handoverFindings, priority, successors } from "./succession.js";
 import { loadTimeline, timelineLink, timelineView } from "./timeline.js";
 
 /** @type {Page<{rows: Api<"ElectionInfo">[], next?: string}>} */
@@ -39,8 +42,10 @@ const electionTable = (rows) =>
     ["Name", (it) => named("election", it.name)],
     [
       "Leader",
-      ({ leader, candidates: [first] }) =>
-        leader ? first && party(first) : badge("warning", "none: blocked by a lock"),
+      ({ leader, step_down, candidates: [first] }) =>
+        leader
+          ? [step_down && [badge("warning", "stepping down"), " "], first && party(first)]
+          : badge("warning", `none: blocked by ${obstacle(first)}`),
     ],
     ["Value", (it) => it.leader && preview(it.leader.value)],
     ["Term", (it) => it.leader && mono(it.leader.term), "medium"],
@@ -48,41 +53,62 @@ const electionTable = (rows) =>
     ["Candidates", (it) => count(it.candidates_total), "number"],
   ]);
 
-/** @type {Page<{info?: Api<"ElectionInfo">, timeline?: import("./timeline.js").Timeline}>} */
+/** `slots` names those that the election belongs to. @type {Page<{info?: Api<"ElectionInfo">, slots?: string, timeline?: import("./timeline.js").Timeline}>} */
 export const election = {
   section: "elections",
   title: (params) => params.name ?? "Election",
   async load(params, previous) {
     if (!params.name) throw new Error("the URL names no election");
-    const [{ elections }, timeline] = await Promise.all([
+    const [{ elections }, slots, timeline] = await Promise.all([
       call("election/list", { name: params.name }),
+      findSlots(params.name),
       loadTimeline(params, previous?.timeline),
     ]);
-    return { info: elections[0], timeline };
+    return { info: elections[0], slots, timeline };
   },
-  view: ({ info, timeline }, { name: id = "", ...params }) => [
-    header({ title: name(id), trail: [link("elections", {}, "Elections")] }),
-    info
-      ? contested(info)
-      : panel(
-          empty(
-            "This election has no candidates",
-            "To run for a minute:",
-            `conclave elect ${quoted(id)} host-1 -- sleep 60`,
-          ),
-        ),
+  view: ({ info, slots, timeline }, { name: id = "", ...params }) => [
+    header({
+      title: name(id),
+      trail: slots ? [link("slots", {}, "Slots"), named("slot-map", slots)] : [link("elections", {}, "Elections")],
+    }),
+    info ? contested(info, Boolean(slots)) : panel(vacant(id, Boolean(slots))),
     timelineView(timeline, params),
   ],
 };
 
+/** @type {(id: string, isSlot: boolean) => View} */
+const vacant = (id, isSlot) =>
+  isSlot
+    ? empty("This slot has no owner", "It goes to the member that has the fewest, unless all are leaving.")
+    : empty(
+        "This election has no candidates",
+        "To run for a minute:",
+        `conclave elect ${quoted(id)} host-1 -- sleep 60`,
+      );
+
+/** A slot needs no standby. @type {(info: Api<"ElectionInfo">, isSlot: boolean) => View} */
+const contested = (info, isSlot) => {
+  const [first, next] = info.candidates;
+  return [
+    findings(handoverFindings(info)),
+    info.leader
+      ? [card("Leader", leaderTable(info)), card("Proclaimed value", valueView(info.leader.value, "Proclaimed value"))]
+      : card(`No leader: blocked by ${obstacle(first)}`, holdersTable(info.name, [first], 1)),
+    (next || !isSlot) && card("Successors, in order", successors(info)),
+  ];
+};
+
+/** @type {(first?: Api<"Contender">) => string} */
+const obstacle = (first) => (first?.delay_left_ms === undefined ? "a lock" : "a lock-delay");
+
 /** @type {(info: Api<"ElectionInfo">) => View} */
-const contested = ({ name: id, leader, candidates: [first, ...rest], candidates_total }) => [
-  card(leader ? "Leader" : "No leader: a lock of this name is held", holdersTable(id, [first], 1)),
-  leader && card("Proclaimed value", valueView(leader.value, "Proclaimed value")),
-  card(
-    "Successors, in order",
-    rest.length > 0
-      ? waitersTable(rest, Number(candidates_total) - 1)
-      : empty("No standby", "If the leader fails, nobody takes over."),
-  ),
+const leaderTable = ({ name: id, candidates: [leader] }) => [
+  table([leader], (it) => it.key, [
+    ["Leader", party],
+    ["Priority", priority, "number"],
+    ["Term", (it) => mono(it.token), "medium"],
+    ["Held for", age, "medium"],
+    ["Actions", (it) => releaseButton(id, it), "buttons"],
+  ]),
+  leader.chosen && html`<p class="caption">A transfer chose this leader, so nobody preempts it during this term.</p>`,
 ];

@@ -2,7 +2,7 @@
 
 import { callIfKnown } from "../api.js";
 import { html } from "../html.js";
-import { member } from "../member.js";
+import { isSince } from "../member.js";
 import { keyBase64, toBase64, utf8 } from "../text/bytes.js";
 import { count, dateTime, duration, parseId } from "../text/format.js";
 import { badge, link, muted, name, named, prose, sessionLink } from "../widgets/basics.js";
@@ -17,7 +17,7 @@ const JOBS_LINKED = 3;
 
 /** `undefined` while the cluster keeps no history. @type {(filter: Filter) => Promise<Events | undefined>} */
 export const loadEvents = async ({ name: text = "", ...filter }) => {
-  if (!(member().status.apply_version >= RECORDED_SINCE_VERSION)) return undefined;
+  if (!isSince(RECORDED_SINCE_VERSION)) return undefined;
   return callIfKnown("history/list", {
     ...filter,
     name: filter.subject === "KEYS" ? keyBase64(text) : toBase64(utf8(text)),
@@ -39,6 +39,7 @@ export const past = (unixMillis, nowMs) =>
 const TONES = new Map([
   ["held", "good"],
   ["done", "good"],
+  ["transfer", "info"],
   ["failed", "warning"],
   ["skipped", "warning"],
   ["expired", "warning"],

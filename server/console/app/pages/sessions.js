@@ -8,8 +8,10 @@ import { badge, button, link, mono, muted, name, named, sessionLink } from "../w
 import { ask } from "../widgets/dialog.js";
 import { card, empty, emptyList, facts, header, pager, panel, table } from "../widgets/layout.js";
 import { byCaller, completeness, eventTable, loadEvents } from "./events.js";
+import { loadSlotsOf } from "./slot-names.js";
 
 /** @import { Events } from "./events.js" */
+/** @import { SlotsOf } from "./slot-names.js" */
 
 const EVENTS_SHOWN = 20;
 
@@ -51,25 +53,26 @@ const sessionTable = (rows) =>
     ],
   );
 
-/** @type {Page<{found?: Api<"InspectSessionResponse">, list?: Events}>} */
+/** @type {Page<{found?: Api<"InspectSessionResponse">, list?: Events, slotsOf: SlotsOf}>} */
 export const session = {
   section: "sessions",
   title: ({ id }) => `Session ${id ?? ""}`,
   async load({ id }) {
     const session_id = parseId(id);
-    const [found, list] = await Promise.all([
+    const [found, list, slotsOf] = await Promise.all([
       call("inspect/session", { session_id }),
       loadEvents({ subject: "SESSION", name: hexId(session_id), limit: EVENTS_SHOWN }),
+      loadSlotsOf(),
     ]);
-    return found.session ? { found, list } : { list };
+    return { found: found.session && found, list, slotsOf };
   },
-  view: ({ found, list }, { id = "" }) => [
+  view: ({ found, list, slotsOf }, { id = "" }) => [
     header({
       title: name(found?.session.name || list?.events.find((it) => it.holder)?.holder.name || `Session ${id}`),
       trail: [link("sessions", {}, "Sessions")],
       actions: found && button("End session", () => end(found.session), { kind: "risky" }),
     }),
-    found ? details(found) : panel(ending(list)),
+    found ? details(found, slotsOf) : panel(ending(list)),
     list &&
       list.events.length > 0 &&
       card(
@@ -92,10 +95,12 @@ const ending = (list) => {
   return empty(`This session ended at ${dateTime(last.time_ms)}`, how);
 };
 
-/** @type {(found: Api<"InspectSessionResponse">) => View} */
-const details = ({ session: info, grants, places, jobs, keys, truncated }) => {
+/** @type {(found: Api<"InspectSessionResponse">, slotsOf: SlotsOf) => View} */
+const details = ({ session: info, grants, places, jobs, keys, truncated }, slotsOf) => {
+  const bySlots = Map.groupBy(grants, (it) => (it.candidate ? slotsOf(it.lock) : undefined));
+  const slots = [...bySlots].flatMap(([id, owned]) => (id ? [{ id, owned: owned.length }] : []));
   const contended = [
-    ...grants.map((grant) => ({ grant, holds: true })),
+    ...(bySlots.get(undefined) ?? []).map((grant) => ({ grant, holds: true })),
     ...places.map((it) => ({ grant: it.contends, holds: false })),
   ];
   const locks = contended.flatMap(({ grant, holds }) =>
@@ -114,6 +119,7 @@ const details = ({ session: info, grants, places, jobs, keys, truncated }) => {
       ]),
     ),
     locks.length > 0 && card("Locks and elections", lockTable(locks)),
+    slots.length > 0 && card("Slots", slotsTable(slots, truncated)),
     jobs.length > 0 && card("Claimed jobs", jobTable(jobs)),
     keys.length > 0 &&
       card(
@@ -122,7 +128,7 @@ const details = ({ session: info, grants, places, jobs, keys, truncated }) => {
       ),
     truncated
       ? html`<p class="muted">Not everything is listed: ${count(info.keys)} items are bound to this session.</p>`
-      : locks.length + jobs.length + keys.length === 0 && panel(empty("It holds no lock, job or key")),
+      : locks.length + slots.length + jobs.length + keys.length === 0 && panel(empty("It holds no lock, job or key")),
   ];
 };
 
@@ -137,6 +143,13 @@ const lockTable = (rows) =>
     ],
     ["Token", (it) => mono(it.token), "medium"],
     ["Owner", (it) => it.owner && name(it.owner)],
+  ]);
+
+/** @type {(rows: {id: string, owned: number}[], isPartial: boolean) => View} */
+const slotsTable = (rows, isPartial) =>
+  table(rows, (it) => it.id, [
+    ["Name", (it) => named("slot-map", it.id)],
+    ["Owned", (it) => `${isPartial ? "at least " : ""}${count(it.owned)}`, "medium"],
   ]);
 
 /** @type {(rows: Api<"JobInfo">[]) => View} */

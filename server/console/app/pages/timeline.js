@@ -47,9 +47,10 @@ export const timelineView = (timeline, { at, after }) => {
 
 /** @type {(timeline: Timeline, atMs: number) => View} */
 const answer = ({ events, next, complete_since_ms, now_ms }, atMs) => {
-  const holders = events.filter((it) => it.action !== "cleared" && endOf(it, now_ms) >= atMs);
+  const grants = events.filter((it) => !isTransfer(it));
+  const holders = grants.filter((it) => it.action !== "cleared" && endOf(it, now_ms) >= atMs);
   const names = holders.map(({ holder }, at) => [at > 0 && ", ", sessionLink(holder?.session_id ?? "0", holder?.name)]);
-  const hasMore = next !== "0" && holders.includes(events[events.length - 1]);
+  const hasMore = next !== "0" && holders.includes(grants[grants.length - 1]);
   const maybe = holders.some((it) => it.since_ms === "0") && "perhaps ";
   let text;
   if (holders.length > 0)
@@ -60,6 +61,9 @@ const answer = ({ events, next, complete_since_ms, now_ms }, atMs) => {
   else text = "it was free, or held for less than a second.";
   return html`<p class="answer" role="status">At ${dateTime(String(atMs))} ${text}</p>`;
 };
+
+/** It marks a moment within a term, which has an event of its own. @type {(event: Event) => boolean} */
+const isTransfer = (event) => event.action === "transfer";
 
 /** @type {(grant: Event, nowMs: string) => number} */
 const endOf = ({ time_ms }, nowMs) => Number(time_ms === "0" ? nowMs : time_ms);
@@ -72,7 +76,7 @@ const grantTable = ({ events, now_ms }) => {
   const all = /** @type {[number, number]} */ ([Math.min(...times), Math.max(...times)]);
   return table(events, idOf, [
     ["Holder", holderOf],
-    ["From, until", period, "time"],
+    ["From, until", (it) => (isTransfer(it) ? dateTime(it.time_ms) : period(it)), "time"],
     [
       "Held for",
       (it) => it.since_ms !== "0" && [duration(Math.max(0, spanOf(it)[1] - spanOf(it)[0])), bar(it, spanOf(it), all)],
@@ -95,7 +99,12 @@ const bar = ({ action }, [from, until], [first, last]) => {
 };
 
 /** @type {(grant: Event) => View} */
-const ending = (it) => [actionBadge(it.action), byCaller(it), it.detail && html`<div>${prose(it.detail)}</div>`];
+const ending = (it) => [
+  actionBadge(it.action),
+  isTransfer(it) && " requested",
+  byCaller(it),
+  it.detail && html`<div>${prose(it.detail)}</div>`,
+];
 
 /** A list shows only what is held, so this leads to the others. @type {(page: "lock" | "election", listed: {name: string}[], params: Params) => View} */
 export const timelineLink = (page, listed, { prefix }) =>

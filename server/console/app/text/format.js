@@ -58,6 +58,13 @@ export const parseId = (hex = "") => {
   return BigInt.asIntN(64, BigInt(`0x${hex}`)).toString();
 };
 
+/** Ascending numbers as runs, such as "0–3" and "7". @type {(numbers: number[]) => string[]} */
+export const ranges = (numbers) =>
+  // Within a run, a number and its position grow alike.
+  [...Map.groupBy(numbers, (number, at) => number - at).values()].map((run) =>
+    run.length > 1 ? `${run[0]}–${run.at(-1)}` : String(run[0]),
+  );
+
 /** @type {(text: string, length: number) => string} */
 export const clipped = (text, length) => (text.length > length ? `${text.slice(0, length).toWellFormed()}…` : text);
 

@@ -19,6 +19,9 @@ export class Objection extends Error {
   }
 }
 
+/** Thrown by an action's `progress` once its dialog is closed. */
+export class Stopped extends Error {}
+
 /**
  * @typedef {object} Question
  * @property {View} title Names the target.
@@ -52,7 +55,7 @@ export const ask = ({ title, body, confirm, isRisky, run, next }) => {
   };
   /** @param {string} text */
   const progress = (text) => {
-    if (!isOpen()) throw new Error(`stopped: ${text}`);
+    if (!isOpen()) throw new Stopped(`stopped: ${text}`);
     draw(undefined, text);
   };
   /** @param {SubmitEvent & {target: HTMLFormElement}} event */

@@ -66,7 +66,7 @@ export const emptyList = (what, hint, ...lines) => {
 /**
  * `kind` sets a column's width and alignment. On a phone, each row is a block with labels.
  * @template Row
- * @typedef {[label: string, cell: (row: Row) => View, kind?: "number" | "short" | "medium" | "time" | "wide" | "text" | "buttons"]} Column
+ * @typedef {[label: string, cell: (row: Row) => View, kind?: "number" | "short" | "medium" | "time" | "wide" | "text" | "action" | "buttons"]} Column
  */
 
 /**

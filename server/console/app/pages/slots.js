@@ -1,0 +1,132 @@
+import { html } from "../html.js";
+import { loadNames } from "../paging.js";
+import { changed, href } from "../route.js";
+import { count, counted, quoted, ranges } from "../text/format.js";
+import { badge, link, muted, name, named } from "../widgets/basics.js";
+import { card, empty, emptyList, header, pager, panel, search, table, tiles } from "../widgets/layout.js";
+import { preview } from "../widgets/value.js";
+import { party } from "./contenders.js";
+import { marked, slotGrid, swatch } from "./slot-grid.js";
+import { listSlots } from "./slot-names.js";
+
+/** @import { Member } from "./slot-grid.js" */
+
+/** Per member of the legend. */
+const RANGES_SHOWN = 8;
+
+/** @type {(id: string) => string} */
+const example = (id) => `conclave slots ${quoted(id)} host-1 --count 16 -- sleep 60`;
+
+const noSlotsYet = () => empty("No slots yet", "They are available once all members run 0.1.4 or later.");
+
+/** @type {Page<{rows: Api<"SlotsInfo">[], next?: string, isKnown: boolean}>} */
+export const slots = {
+  section: "slots",
+  title: () => "Slots",
+  async load(params) {
+    let isKnown = true;
+    const page = await loadNames(
+      params,
+      (/** @type {Api<"SlotsInfo">} */ it) => it.name,
+      async (request) => {
+        const list = await listSlots(request);
+        isKnown = list !== undefined;
+        return list ? [list.slots, list.more] : [[], false];
+      },
+    );
+    return { ...page, isKnown };
+  },
+  view: ({ rows, next, isKnown }) => [
+    header({
+      title: "Slots",
+      note: "Fenced shards, spread evenly over the live instances of a service.",
+      actions: search("Name prefix", "prefix"),
+    }),
+    panel(isKnown ? slotsTable(rows) : noSlotsYet()),
+    pager(next),
+  ],
+};
+
+/** @type {(rows: Api<"SlotsInfo">[]) => View} */
+const slotsTable = (rows) => {
+  if (rows.length === 0) return emptyList("slots", "Slots exist while they have a member:", example("shards"));
+  return table(rows, (it) => it.name, [
+    ["Name", (it) => named("slot-map", it.name)],
+    ["Slots", (it) => count(it.count), "number"],
+    ["Members", (it) => count(it.members_total), "number"],
+    ["No owner", (it) => unsettled(it.count - it.owned), "short"],
+    ["Stepping down", (it) => unsettled(it.stepping_down), "short"],
+  ]);
+};
+
+/** @type {(number: number) => View} */
+const unsettled = (number) => (number > 0 ? badge("warning", count(number)) : muted("0"));
+
+/** @type {Page<{info?: Api<"SlotsInfo">, members: Member[], isKnown: boolean}>} */
+export const slotMap = {
+  section: "slots",
+  title: (params) => params.name ?? "Slots",
+  async load(params, previous) {
+    if (!params.name) throw new Error("the URL names no slots");
+    const list = await listSlots({ name: params.name });
+    const info = list?.slots.at(0);
+    return { info, members: marked(info?.members ?? [], previous?.members), isKnown: list !== undefined };
+  },
+  view: ({ info, members, isKnown }, { name: id = "", member }) => [
+    header({
+      title: name(id),
+      trail: [link("slots", {}, "Slots")],
+      actions: info && search("Slot number", "slot", (index) => href("election", { name: `${id}/${index.trim()}` })),
+    }),
+    info
+      ? ownership(info, members, member)
+      : panel(isKnown ? empty("These slots have no members", "To join for a minute:", example(id)) : noSlotsYet()),
+  ],
+};
+
+/** @type {(info: Api<"SlotsInfo">, members: Member[], selectedId?: string) => View} */
+const ownership = (info, members, selectedId) => {
+  const selected = members.find((it) => it.id === selectedId);
+  return [
+    tiles([
+      ["Slots", count(info.count)],
+      ["Members", count(info.members_total)],
+      ["No owner", count(info.count - info.owned)],
+      ["Stepping down", count(info.stepping_down)],
+    ]),
+    card(
+      "Owners",
+      slotGrid(info, members, selected),
+      selected && html`<a class="button" href=${changed({ member: undefined })}>Show all members</a>`,
+    ),
+    card("Members", [
+      legend(info, selected ? [selected] : members, selected !== undefined),
+      selected && html`<p class="caption">All its slots: ${ranges(selected.slots).join(", ") || "none"}</p>`,
+    ]),
+  ];
+};
+
+/** @type {(info: Api<"SlotsInfo">, members: Member[], isSelected: boolean) => View} */
+const legend = (info, members, isSelected) =>
+  table(members, (it) => it.id, [
+    ["Value", (it) => [swatch(it), preview(it.value)]],
+    ["Session", party],
+    ["Share", (it) => share(it, info.count), "medium"],
+    ["Slots", (it) => firstRanges(it.slots), "text"],
+    ["Actions", (it) => !isSelected && html`<a href=${changed({ member: it.id })}>Highlight</a>`, "action"],
+  ]);
+
+/** @type {(member: Member, total: number) => View} */
+const share = ({ slots: owned, stepping_down, draining }, total) => [
+  counted(owned.length, "slot"),
+  muted(` · ${Number(((100 * owned.length) / total).toPrecision(3))}%`),
+  stepping_down.length > 0 && html`<div>${badge("warning", `${count(stepping_down.length)} stepping down`)}</div>`,
+  draining && html`<div>${badge("neutral", "leaving")}</div>`,
+];
+
+/** @type {(indexes: number[]) => View} */
+const firstRanges = (indexes) => {
+  const all = ranges(indexes);
+  if (all.length === 0) return muted("none");
+  return all.slice(0, RANGES_SHOWN).join(", ") + (all.length > RANGES_SHOWN ? ", …" : "");
+};
