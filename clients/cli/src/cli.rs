@@ -31,6 +31,7 @@ use crate::{
         queue::args::{QUEUE_HELP, QueueArgs},
         serve::ServeArgs,
         service::ServiceArgs,
+        slots::{self, SlotsArgs},
         snapshot::{self, SnapshotArgs},
         status::STATUS_HELP,
         tso::{self, TsoArgs},
@@ -71,12 +72,15 @@ pub(crate) enum Command {
     /// List locks with their holders and waiters, and report deadlocks.
     #[command(after_help = LOCKS_HELP)]
     Locks(LocksArgs),
-    /// Run a command as leader, or observe an election.
+    /// Run a command as leader, observe an election, or transfer its leadership.
     #[command(after_help = ELECT_HELP)]
     Elect(ElectArgs),
     /// List elections with their leaders and candidates.
     #[command(after_help = ELECTIONS_HELP)]
     Elections(ElectionsArgs),
+    /// Run a command for each shard that this instance owns, or show the owners.
+    #[command(after_help = slots::HELP)]
+    Slots(SlotsArgs),
     /// Manage distributed counters.
     Counter(CounterArgs),
     /// Wait at a barrier until all parties have arrived.
@@ -170,6 +174,7 @@ impl Command {
             Self::Kv(args) => !matches!(args.what, KvCommand::Watch(_)),
             Self::Lease(args) => !matches!(args.what, LeaseCommand::KeepAlive(_)),
             Self::Service(args) => args.is_short(),
+            Self::Slots(args) => args.is_short(),
             Self::Unlock(_)
             | Self::Locks(_)
             | Self::Elections(_)
@@ -223,6 +228,12 @@ mod tests {
         "elect primary 10.0.0.7:5432 --ttl 3s --try -- ./serve",
         "elect primary here",
         "elect --observe primary -o json",
+        "elect primary here --priority 10 --preempt-after 60s -- ./serve",
+        "elect primary --transfer",
+        "elect primary --transfer --to here --within 1m -o json",
+        "slots",
+        "slots shards --observe -o json",
+        "slots shards here --count 16 --ttl 5s -- ./serve",
         "elections",
         "elections primary -o json",
         "bench election --clients 64 --seconds 10 --hot --connections 4 -o json",
@@ -299,6 +310,21 @@ mod tests {
             "elect primary",
             "elect primary a b",
             "elect --observe primary here",
+            "elect primary here --priority -1",
+            "elect primary here --preempt-after 1s",
+            "elect primary here --transfer",
+            "elect primary here --to there",
+            "elect primary here --within 1s",
+            "elect primary --to there",
+            "elect primary --transfer --preempt-after 1s",
+            "slots --observe",
+            "slots shards --count 4",
+            "slots shards --ttl 5s",
+            "slots shards --observe --count 4",
+            "slots shards here -- true",
+            "slots shards here --count 4",
+            "slots shards here --count 0 -- true",
+            "slots shards here --count 4097 -- true",
             "bench election --held 5",
             "bench kv --reads 100",
             "lock deploy --wait 5s --try",

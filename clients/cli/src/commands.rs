@@ -21,6 +21,7 @@ pub(crate) mod queue;
 pub(crate) mod readiness;
 pub(crate) mod serve;
 pub(crate) mod service;
+pub(crate) mod slots;
 pub(crate) mod snapshot;
 pub(crate) mod status;
 pub(crate) mod tso;

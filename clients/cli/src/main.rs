@@ -23,7 +23,7 @@ use crate::{
         barrier, bench, callers, certs, check_data, compact, counter, dev, elect, gateway, history,
         kv, lease, list, lock, locks, member, queue, readiness,
         serve::{self, settings},
-        service, snapshot, status, tso, unlock, users, watch,
+        service, slots, snapshot, status, tso, unlock, users, watch,
     },
     common::{
         failure::{Failure, UNREACHABLE, USAGE},
@@ -71,6 +71,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Locks(args) => call.run(locks::run(args, global)),
         Command::Elect(args) => call.run(elect::run(args, global)),
         Command::Elections(args) => call.run(list::elections(args, global)),
+        Command::Slots(args) => call.run(slots::run(args, global)),
         Command::Counter(args) => call.run(counter::run(args, global)),
         Command::Barrier(args) => call.run(barrier::wait(args, global)),
         Command::Barriers => call.run(barrier::list(global)),

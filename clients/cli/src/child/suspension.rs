@@ -8,17 +8,24 @@ use crate::child::{group::Group, stat::Stat};
 
 /// Suspends the command and this process. On resume, continues the command if `may_resume` returns
 /// true, and kills it otherwise.
-pub(crate) fn suspend(command: Group, may_resume: impl FnOnce() -> bool) {
+pub(crate) fn suspend(command: Group, may_resume: impl Fn() -> bool) {
+    suspend_all(&[(command, may_resume)]);
+}
+
+/// Like [`suspend`], for several commands.
+pub(crate) fn suspend_all(commands: &[(Group, impl Fn() -> bool)]) {
     if !is_job() {
         return;
     }
-    command.stop();
+    commands.iter().for_each(|(command, _)| command.stop());
     if let Err(error) = kill_process(getpid(), Signal::STOP) {
         tracing::debug!(%error, "failed to suspend this process");
     }
-    match may_resume() {
-        true => command.signal(Signal::CONT),
-        false => command.kill(),
+    for (command, may_resume) in commands {
+        match may_resume() {
+            true => command.signal(Signal::CONT),
+            false => command.kill(),
+        }
     }
 }
 

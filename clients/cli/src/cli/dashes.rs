@@ -1,8 +1,8 @@
 //! Parses names, keys and values that begin with a dash.
 //!
-//! Such arguments go after `--`. `lock`, `elect` and `watch` also take their command after `--`, so
-//! they need a second one, which clap does not support: `conclave lock -- -name -- COMMAND`. This
-//! module prefixes the arguments between the two with a marker so that clap treats them as
+//! Such arguments go after `--`. `lock`, `elect`, `slots` and `watch` also take their command after
+//! `--`, so they need a second one, which clap does not support: `conclave lock -- -name -- COMMAND`.
+//! This module prefixes the arguments between the two with a marker so that clap treats them as
 //! positional; the value parsers strip it.
 
 use std::{

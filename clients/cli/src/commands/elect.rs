@@ -1,19 +1,24 @@
 //! `conclave elect`: runs a command as leader, or observes an election.
 
+mod transfer;
+
 use clap::Args;
 use std::pin::pin;
 use std::{ffi::OsString, time::Duration};
 
-use conclave_client::Observed;
+use conclave_client::{Leader, Observed};
 use serde_json::json;
 
 use crate::{
-    child::hold::{self, Held, Hold},
+    child::{
+        held::Held,
+        hold::{self, Hold},
+    },
     commands::list,
     common::{
         connect::connect,
         duration,
-        failure::Failure,
+        failure::{Failure, USAGE},
         flags,
         global::Global,
         output::{self, Format, session_hex},
@@ -22,8 +27,8 @@ use crate::{
 };
 
 pub(crate) const ELECT_HELP: &str = "\
-One candidate per NAME leads at a time; the others wait in arrival order. VALUE is
-what the leader publishes, typically its address.
+One candidate per NAME leads at a time; the others wait by priority, and then in
+arrival order. VALUE is what the leader publishes, typically its address.
 
 Environment variables set for the command:
   CONCLAVE_ELECTION_NAME  the election name
@@ -38,9 +43,17 @@ then campaigns again, and restarts the command when it is elected.
 Without a command, the key and the term are printed, and this leads until SIGINT or
 SIGTERM. `conclave unlock NAME --force --reason ...` deposes a leader.
 
+--transfer and --preempt-after ask the leader to step down. Its command receives
+SIGTERM, and SIGKILL at the deadline. Once the command has exited, or at once without
+one, this resigns and campaigns again; with --try or --wait it exits with 75 instead.
+--transfer exits with 1 if there is no successor, or if another candidate than that
+of --to ends up leading. Interrupting it does not stop the transfer.
+
 Examples:
   conclave elect primary 10.0.0.7:5432 -- ./serve
   conclave elect nightly $HOSTNAME --try -- ./report.sh     exit if there is a leader
+  conclave elect primary 10.0.0.8:5432 --priority 10 --preempt-after 60s -- ./serve
+  conclave elect primary --transfer --to 10.0.0.7:5432 --within 2m
   conclave elect --observe primary
   conclave elect --observe primary -o json | jq -r '.leader.value // \"nobody\"'
   conclave elect -- -name -value -- ./serve       arguments that begin with a dash
@@ -56,7 +69,7 @@ pub(crate) struct ElectArgs {
     #[arg(value_parser = flags::text)]
     pub(crate) name: String,
     /// Value to publish as leader; at most 64 KiB.
-    #[arg(required_unless_present = "observe", value_parser = flags::text)]
+    #[arg(required_unless_present_any = ["observe", "transfer"], value_parser = flags::text)]
     pub(crate) value: Option<String>,
     /// Print the leader and each change, without campaigning.
     #[arg(long, conflicts_with_all = ["value", "ttl", "wait", "try_now", "command"])]
@@ -74,6 +87,26 @@ pub(crate) struct ElectArgs {
     /// Outlast outages: wait for the cluster, and campaign again when leadership is lost.
     #[arg(long, conflicts_with_all = ["observe", "wait", "try_now"])]
     pub(crate) rejoin: bool,
+    /// Lead before waiting candidates with a lower priority. The default is 0.
+    #[arg(
+        long,
+        value_name = "N",
+        allow_negative_numbers = true,
+        conflicts_with = "observe"
+    )]
+    priority: Option<u32>,
+    /// After waiting this long, ask a leader with a lower priority to step down within 30s.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, requires = "priority", conflicts_with_all = ["observe", "try_now"])]
+    preempt_after: Option<Duration>,
+    /// Ask the leader to step down, and wait until its successor leads.
+    #[arg(long, conflicts_with_all = ["value", "observe", "ttl", "wait", "try_now", "rejoin", "priority", "preempt_after", "command"])]
+    transfer: bool,
+    /// With --transfer: the successor's value. The default is the first waiting candidate.
+    #[arg(long, value_name = "VALUE", requires = "transfer", conflicts_with_all = ["value", "observe"])]
+    to: Option<String>,
+    /// With --transfer: how long the leader may take before it is forced out; at most 24h.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration::parse, requires = "transfer", conflicts_with_all = ["value", "observe"])]
+    within: Duration,
     /// Command to run.
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
@@ -84,16 +117,31 @@ pub(crate) async fn run(args: ElectArgs, global: Global) -> Result<u8, Failure> 
     if args.observe {
         return observe(&args.name, &global).await;
     }
+    if args.transfer {
+        return transfer::run(&args, &global).await;
+    }
+    let priority = args.priority.unwrap_or(0);
+    if priority == 0 && args.preempt_after.is_some() {
+        return Err(Failure::new(
+            USAGE,
+            "--preempt-after needs a --priority above 0",
+        ));
+    }
     let value = args.value.clone().unwrap_or_default();
     let what = Hold {
         names: &[&args.name],
         ttl: args.ttl,
         wait: args.wait,
         rejoins: args.rejoin,
+        stands_by: !args.try_now && args.wait.is_none(),
         command: &args.command,
     };
     hold::run(&global, &what, |session| {
         let campaign = session.campaign(&args.name).value(value.clone());
+        let campaign = match args.preempt_after {
+            Some(wait) => campaign.priority(priority).preempt_after(wait),
+            None => campaign.priority(priority),
+        };
         let campaign = match (args.try_now, args.wait) {
             (true, _) => campaign.try_now(),
             (false, Some(limit)) => campaign.wait(limit),
@@ -145,15 +193,16 @@ fn show(observed: &Observed, format: Format) -> Result<(), Failure> {
             "missed": missed,
         }))?,
         (Format::Table, Some(leader)) => {
-            let value = output::shown(&leader.value);
-            let session = session_hex(leader.session_id);
-            let term = leader.term;
-            let gap = gap(*missed);
-            output::text(&format!("term {term}  session {session}  {value}{gap}\n"))?;
+            output::text(&format!("{}{}\n", line(leader), gap(*missed)))?;
         }
         (Format::Table, None) => output::text(&format!("no leader{}\n", gap(*missed)))?,
     }
     Ok(())
+}
+
+fn line(leader: &Leader) -> String {
+    let (value, session) = (output::shown(&leader.value), session_hex(leader.session_id));
+    format!("term {}  session {session}  {value}", leader.term)
 }
 
 /// The suffix for a line if earlier changes may have been missed.

@@ -17,6 +17,9 @@ use crate::common::{
 pub(crate) const ELECTIONS_HELP: &str = "\
 Place 0 leads, the others follow in this order. An election whose candidates are all
 etcd clients is shown when it is named. `no leader`: a lock of the same name is held.
+PRIORITY and TRANSFER appear where they apply. `chosen`: a transfer picked this
+candidate, which leads next and is not preempted in that term. A waiting candidate's
+value is left out above 1 KiB. Slots are listed by `conclave slots`.
 
 Examples:
   conclave elections
@@ -50,15 +53,26 @@ pub(crate) async fn elections(args: ElectionsArgs, global: Global) -> Result<u8,
             let elections: Vec<Value> = elections.iter().map(election).collect();
             output::json(&json!({ "elections": elections }))?;
         }
-        Format::Table => {
-            let header = [
-                "ELECTION", "PLACE", "TERM", "SESSION", "NAME", "OWNER", "FOR", "VALUE",
-            ];
-            let rows: Vec<Vec<String>> = elections.iter().flat_map(election_rows).collect();
-            output::table(&header, &rows)?;
-        }
+        Format::Table => election_table(&elections)?,
     }
     Ok(0)
+}
+
+/// The last two columns are optional, so that scripts for other elections see the same table.
+fn election_table(elections: &[ElectionInfo]) -> Result<(), Failure> {
+    let mut header = vec![
+        "ELECTION", "PLACE", "TERM", "SESSION", "NAME", "OWNER", "FOR", "VALUE", "PRIORITY",
+        "TRANSFER",
+    ];
+    let rows: Vec<Vec<String>> = elections.iter().flat_map(election_rows).collect();
+    let mut candidates = elections.iter().flat_map(|it| &it.candidates);
+    if rows.iter().all(|row| row[header.len() - 1].is_empty()) {
+        header.pop();
+        if candidates.all(|it| it.priority == 0) {
+            header.pop();
+        }
+    }
+    Ok(output::table(&header, &rows)?)
 }
 
 /// `conclave sessions`.
@@ -118,12 +132,25 @@ pub(super) fn contender(contender: &Contender) -> Value {
     shown
 }
 
+fn candidate(candidate: &Contender) -> Value {
+    let mut shown = contender(candidate);
+    shown["priority"] = candidate.priority.into();
+    shown["preempt_after_ms"] = candidate.preempt_after_ms.into();
+    shown["chosen"] = candidate.chosen.into();
+    if let Some(value) = &candidate.value {
+        output::put_bytes(&mut shown, "value", value);
+    }
+    shown
+}
+
 fn election(election: &ElectionInfo) -> Value {
+    let step_down = election.step_down.as_ref();
     json!({
         "name": election.name,
         "leader": election.leader.as_ref().map(leader),
-        "candidates": election.candidates.iter().map(contender).collect::<Vec<_>>(),
+        "candidates": election.candidates.iter().map(candidate).collect::<Vec<_>>(),
         "candidates_total": election.candidates_total,
+        "step_down": step_down.map(|it| json!({ "term": it.token, "within_ms": it.within_ms })),
     })
 }
 
@@ -148,7 +175,13 @@ fn election_rows(election: &ElectionInfo) -> Vec<Vec<String>> {
             (0, None) => "no leader".to_owned(),
             (place, _) => place.to_string(),
         };
-        let value = leader.map(|leader| output::shown(&leader.value));
+        let value = leader
+            .map(|leader| &leader.value)
+            .or(candidate.value.as_ref());
+        let priority = match candidate.preempt_after_ms.map(duration::exact) {
+            Some(wait) => format!("{}, preempts after {wait}", candidate.priority),
+            None => candidate.priority.to_string(),
+        };
         vec![
             election.name.clone(),
             place,
@@ -157,10 +190,25 @@ fn election_rows(election: &ElectionInfo) -> Vec<Vec<String>> {
             candidate.session_name.clone(),
             candidate.owner.clone(),
             duration::show(candidate.since_ms),
-            value.unwrap_or_default(),
+            value.map(|value| output::shown(value)).unwrap_or_default(),
+            priority,
+            role_in_transfer(election, candidate),
         ]
     };
     election.candidates.iter().map(row).collect()
+}
+
+fn role_in_transfer(election: &ElectionInfo, candidate: &Contender) -> String {
+    let asked = election.step_down.as_ref();
+    match asked
+        .filter(|it| it.token == candidate.token)
+        .map(|it| it.within_ms)
+    {
+        Some(Some(ms)) => format!("steps down within {}", duration::show(ms)),
+        Some(None) => "steps down".to_owned(),
+        None if candidate.chosen => "chosen".to_owned(),
+        None => String::new(),
+    }
 }
 
 fn session(session: &SessionInfo) -> Value {

@@ -1,7 +1,10 @@
 //! `conclave lock`: holds a lock while a command runs.
 
 use crate::{
-    child::hold::{self, Held, Hold},
+    child::{
+        held::Held,
+        hold::{self, Hold},
+    },
     common::{duration, failure::Failure, flags, global::Global},
 };
 use clap::Args;
@@ -124,6 +127,7 @@ pub(crate) async fn run(args: LockArgs, global: Global) -> Result<u8, Failure> {
         ttl: args.ttl,
         wait: args.wait,
         rejoins: false,
+        stands_by: false,
         command: &args.command,
     };
     hold::run(&global, &what, |session| {

@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, fs, future::poll_fn, io, process::ExitStatus, task::Poll};
 
-use rustix::process::{Pid, Signal};
+use rustix::process::{Pid, Resource, Signal, getrlimit, setrlimit};
 use tokio::{
     process::{Child, Command},
     signal::unix::{self, SignalKind},
@@ -98,6 +98,17 @@ pub(crate) fn exit_code(status: ExitStatus) -> u8 {
 /// The PID of a child that has not been reaped yet.
 pub(crate) fn pid(child: &Child) -> Option<Pid> {
     Pid::from_raw(child.id()?.try_into().ok()?)
+}
+
+/// Raises the soft limit on open files so that commands can use this many, up to the hard limit.
+pub(crate) fn allow_descriptors(for_commands: u64) {
+    const OTHER: u64 = 64;
+    let mut limit = getrlimit(Resource::Nofile);
+    let needed = for_commands + OTHER;
+    if limit.current.is_some_and(|current| current < needed) {
+        limit.current = Some(needed.min(limit.maximum.unwrap_or(needed)));
+        setrlimit(Resource::Nofile, limit).ok();
+    }
 }
 
 /// Builds a command from a non-empty argument list.

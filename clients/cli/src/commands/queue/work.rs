@@ -11,7 +11,7 @@ mod run;
 use std::{cell::Cell, future::IntoFuture as _, pin::Pin, rc::Rc, time::Duration};
 
 use conclave_client::{Claim, Error, Queue, QueueAdmin, Session, SessionOptions};
-use rustix::process::{Resource, Signal, getrlimit, setrlimit};
+use rustix::process::Signal;
 use tokio::{
     sync::watch,
     task::{JoinSet, LocalSet},
@@ -30,7 +30,7 @@ use crate::{
         failure::{Failure, GENERAL, LOST, UNREACHABLE},
         global::Global,
         output,
-        process::{Signals, is_termination},
+        process::{Signals, allow_descriptors, is_termination},
         session::CLEANUP_TIMEOUT,
     },
 };
@@ -41,9 +41,8 @@ const REAP_EVERY: Duration = Duration::from_millis(200);
 const LIMITED_WAIT: Duration = Duration::from_secs(1);
 /// How long concurrency stays reduced after resource exhaustion.
 const RECOVER_AFTER: Duration = Duration::from_secs(10);
-/// File descriptors needed per job (including its watchdog), and for everything else.
+/// File descriptors needed per job, including its watchdog.
 const DESCRIPTORS_PER_JOB: u64 = 7;
-const DESCRIPTORS_OTHER: u64 = 64;
 
 /// State set by incoming signals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,7 +62,7 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
         ttl: args.ttl,
         ..SessionOptions::default()
     };
-    allow_descriptors(args.jobs);
+    allow_descriptors(u64::from(args.jobs) * DESCRIPTORS_PER_JOB);
     loop {
         let session = match args.rejoin {
             true => tokio::select! {
@@ -132,16 +131,6 @@ async fn serve(
         watchdog.end().await;
     }
     worker
-}
-
-/// Raises the soft limit on open files as needed, up to the hard limit.
-fn allow_descriptors(jobs: u16) {
-    let mut limit = getrlimit(Resource::Nofile);
-    let needed = u64::from(jobs) * DESCRIPTORS_PER_JOB + DESCRIPTORS_OTHER;
-    if limit.current.is_some_and(|current| current < needed) {
-        limit.current = Some(needed.min(limit.maximum.unwrap_or(needed)));
-        setrlimit(Resource::Nofile, limit).ok();
-    }
 }
 
 /// A pending claim request. It returns no jobs only if the queue is drained.
