@@ -38,6 +38,8 @@ pub(crate) mod retention;
 pub(crate) mod scheduled;
 pub(crate) mod serializable;
 pub(crate) mod shared_locks;
+pub(crate) mod slots;
+pub(crate) mod succession;
 pub(crate) mod timestamps;
 pub(crate) mod tokens_grow;
 pub(crate) mod wakeups;
@@ -59,6 +61,9 @@ pub(crate) const LEAVES_SLOW_DISK: &str = "leaves_slow_disk";
 
 /// Checked inline: correct members never reject each other's messages.
 pub(crate) const WELL_FORMED: &str = "well_formed";
+
+/// Checked inline: a transfer and a forced release need no space.
+pub(crate) const TRANSFERS_AT_THE_QUOTA: &str = "transfers_at_the_quota";
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -112,6 +112,15 @@ const NEEDED: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "succession",
+        &[
+            "ignore-priorities",
+            "overtake-an-etcd-candidate",
+            "force-out-early",
+        ],
+    ),
+    ("slots", &["take-a-slot-away", "ignore-the-remainder"]),
+    (
         "isolation",
         &[
             "fix-the-window",

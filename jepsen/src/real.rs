@@ -7,6 +7,7 @@
 //! resource that the locks protect. [`crew`] enqueues jobs and spawns [`worker`] processes.
 //! [`bank`] audits their transfers. [`history`] records events, and [`world`] feeds the checkers.
 //! [`holders`] checks shared locks, [`generations`] barriers, and [`ordered`] the order of jobs.
+//! [`succession`] checks priorities and transfers, and [`slots`] serves and checks slots.
 //! [`disasters`] is a separate run with lost disks and restores, which [`ledger`] checks.
 //!
 //! A run has the same phases as in the simulator: faults, recovery within a deadline, and a drain
@@ -31,8 +32,10 @@ mod nemesis;
 mod ordered;
 mod proxy;
 mod shim;
+mod slots;
 mod sockets;
 mod store;
+mod succession;
 pub(crate) mod worker;
 mod world;
 
@@ -51,7 +54,7 @@ use tokio::{
 };
 
 use self::{
-    client::{Caller, SHARING, sharing::REQUIRED},
+    client::{Caller, EXTRA, leading, sharing::REQUIRED},
     cluster::{Cluster, name},
     history::History,
     nemesis::{Fault, Plan, Tally},
@@ -80,7 +83,9 @@ follow-up job. Two more queues check halted and concurrent groups, batches and
 replacements. Workers also run bank transactions, whose total must stay constant.
 Further clients take shared locks, semaphores and sets of locks, against etcd clients,
 and wait at barriers: a writer holds alone, permits stay within their limit, no request
-overtakes an earlier one, and no barrier opens early.
+overtakes an earlier one, and no barrier opens early. Candidates with priorities contend
+with an etcd client while an operator transfers the leadership, and members share slots:
+each has one leader, nobody is forced out early, and the shares become even.
 
 The run's directory contains history.edn (in Jepsen's format), the server logs and,
 after a violation, the server data. The seed determines faults and client operations,
@@ -128,7 +133,7 @@ pub(crate) struct Options {
     /// that, the checkers must find violations.
     #[arg(long, default_value_t = 5, value_name = "PERCENT", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     drift: u16,
-    /// Number of clients, besides the 14 for shared locks and barriers.
+    /// Number of clients, besides the 24 for shared locks, barriers, the election and slots.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(8..=1_000))]
     clients: u16,
     /// Number of locks that the clients contend for at a time.
@@ -249,7 +254,7 @@ async fn run_phases(
     first_start(cluster).await?;
     let secured = world.endpoints.add_users().await;
     secured.map_err(io::Error::other)?;
-    let clients = usize::from(options.clients) + SHARING;
+    let clients = usize::from(options.clients) + EXTRA;
     let mut callers = JoinSet::new();
     for index in 0..clients {
         let rng = Rng::new(rng.next());
@@ -257,6 +262,7 @@ async fn run_phases(
         callers.spawn(caller.work());
     }
     let mut crew = crew::spawn_all(world, options.workers, &mut rng)?;
+    let mut members = slots::spawn_all(world, &mut rng);
     let progress = tokio::spawn(report_progress(Arc::clone(world)));
     let plan = Plan {
         members: options.members,
@@ -269,9 +275,10 @@ async fn run_phases(
     world.history.fault("heal", "nil");
     world.healed();
     if !world.is_broken() {
-        recover(cluster, world, &mut callers, &mut crew).await?;
+        recover(cluster, world, [&mut callers, &mut members], &mut crew).await?;
     }
     callers.shutdown().await;
+    members.shutdown().await;
     crew.shutdown().await;
     progress.abort();
     world.history.close()?;
@@ -287,20 +294,29 @@ async fn run_phases(
 async fn recover(
     cluster: &mut Cluster,
     world: &World,
-    callers: &mut JoinSet<()>,
+    [callers, members]: [&mut JoinSet<()>; 2],
     crew: &mut JoinSet<()>,
 ) -> io::Result<()> {
     let (clients, within_us) = (callers.len(), RECOVERY.as_micros());
     let within_us = u64::try_from(within_us).expect("fits in u64");
     let recovered = until(RECOVERY, async || world.recovered(clients, within_us)).await;
     world.note(recovered);
+    let client = world.endpoints.client().map_err(io::Error::other)?;
+    world.note(until(WAIT_TIMEOUT, async || slots::are_even(&client).await).await);
+    // Faults leave little time for some operations.
+    let began = Instant::now();
+    while began.elapsed() < WAIT_TIMEOUT && !world.missing(&leading::REQUIRED).is_empty() {
+        sleep(POLL_INTERVAL).await;
+    }
     world.stop();
-    let ended = async { while callers.join_next().await.is_some() {} };
+    let ended = async {
+        while callers.join_next().await.is_some() {}
+        while members.join_next().await.is_some() {}
+    };
     if timeout(WAIT_TIMEOUT, ended).await.is_err() {
         world.note(broken("liveness", "a client did not finish".to_owned()));
     }
-    let client = world.endpoints.client().map_err(io::Error::other)?;
-    world.note(until(WAIT_TIMEOUT, async || crew::are_done(&client).await).await);
+    world.note(crew::are_done(&client, WAIT_TIMEOUT).await);
     // Without workers, there are no accounts.
     if !crew.is_empty() {
         world.note(until(WAIT_TIMEOUT, async || bank::is_whole(&client).await).await);
@@ -393,7 +409,7 @@ fn conclude(
         faults.join(" ")
     ));
     let mut missing = report.tally.missing();
-    let mut required = REQUIRED.to_vec();
+    let mut required = [&REQUIRED[..], &leading::REQUIRED, &[slots::HANDED_OVER]].concat();
     if options.workers > 0 {
         required.extend(ordered::REQUIRED);
     }

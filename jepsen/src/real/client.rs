@@ -1,6 +1,7 @@
 //! The client workload. Each client is a task with its own connections and session, and runs one
 //! operation at a time until the run ends.
 
+pub(super) mod leading;
 pub(super) mod sharing;
 
 use std::{sync::Arc, time::Duration};
@@ -22,8 +23,8 @@ use crate::rng::Rng;
 const LOCK_US: u64 = 20_000_000;
 /// How often a visitor lists sessions, at most.
 const LISTS: u64 = 3;
-/// The number of clients for shared locks and barriers, which come after the others.
-pub(crate) const SHARING: usize = 14;
+/// The number of clients for shared locks, barriers and the election, which come after the others.
+pub(crate) const EXTRA: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
@@ -41,6 +42,12 @@ enum Role {
     Etcd,
     /// Waits at barriers.
     Party,
+    /// Campaigns with priorities.
+    Candidate,
+    /// Contends with those through the etcd API.
+    EtcdCandidate,
+    /// Lists the candidates, and transfers the leadership.
+    Dispatcher,
 }
 
 #[derive(Debug)]
@@ -93,10 +100,13 @@ impl Caller {
 
     /// Runs operations until the run ends, then closes the session.
     pub(crate) async fn work(mut self) {
-        let role = match (self.index.checked_sub(self.count - SHARING), self.index % 8) {
+        let role = match (self.index.checked_sub(self.count - EXTRA), self.index % 8) {
             (Some(0..4), _) => Role::Party,
             (Some(4..6), _) => Role::Etcd,
-            (Some(_), _) => Role::Sharer,
+            (Some(6..14), _) => Role::Sharer,
+            (Some(14), _) => Role::Dispatcher,
+            (Some(15), _) => Role::EtcdCandidate,
+            (Some(_), _) => Role::Candidate,
             (None, 0) => Role::Visitor,
             (None, 1) => Role::Reader,
             (None, 2) => Role::Timekeeper,
@@ -112,6 +122,9 @@ impl Caller {
                 Role::Sharer => self.share_locks().await,
                 Role::Etcd => self.lock_as_etcd().await,
                 Role::Party => self.meet().await,
+                Role::Candidate => self.campaign().await,
+                Role::EtcdCandidate => self.campaign_as_etcd().await,
+                Role::Dispatcher => self.dispatch().await,
             };
             self.world.ends(self.index, is_done);
             sleep(Duration::from_micros(self.rng.skewed(10_000))).await;

@@ -14,7 +14,7 @@ use tokio::{
     net::unix::pipe::Receiver,
     process::{Child, Command},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
@@ -77,12 +77,25 @@ fn note_failure(world: &World, result: io::Result<()>) {
     }
 }
 
-/// Checks that all jobs are done.
-pub(crate) async fn are_done(client: &Client) -> Verdict {
-    match client.queues().list().await {
-        Ok(queues) if left(&queues) == 0 => Ok(()),
-        Ok(queues) => broken("liveness", format!("{} jobs are left", left(&queues))),
-        Err(error) => broken("liveness", format!("cannot list queues: {error}")),
+/// Waits until all jobs are done, for as long as their number reaches a new low within `patience`.
+/// On a busy machine, a full backlog takes longer than any fixed limit.
+pub(crate) async fn are_done(client: &Client, patience: Duration) -> Verdict {
+    let (mut fewest, mut since) = (u64::MAX, Instant::now());
+    loop {
+        let what = match client.queues().list().await.map(|queues| left(&queues)) {
+            Ok(0) => return Ok(()),
+            Ok(left) => {
+                if left < fewest {
+                    (fewest, since) = (left, Instant::now());
+                }
+                format!("{left} jobs are left")
+            }
+            Err(error) => format!("cannot list queues: {error}"),
+        };
+        if since.elapsed() > patience {
+            return broken("liveness", what);
+        }
+        sleep(super::POLL_INTERVAL).await;
     }
 }
 

@@ -16,6 +16,7 @@ use super::{
     history::{Completion, History},
     holders::{Hold, Holders},
     store::{Fenced as StaleToken, Store},
+    succession::Transfers,
 };
 use crate::checkers::{
     Verdict, Violation,
@@ -42,6 +43,7 @@ pub(crate) struct World {
     pub(crate) locks: u64,
     evidence: Mutex<Evidence>,
     stops: AtomicBool,
+    is_healed: AtomicBool,
 }
 
 /// An interval in which a client knew that it held a lock.
@@ -88,6 +90,7 @@ struct Evidence {
     liveness: Liveness,
     holders: Holders,
     generations: Generations,
+    transfers: Transfers,
     granted: BTreeSet<u64>,
     maybes: Vec<AbandonedAcquire>,
     sightings: Vec<Sighting>,
@@ -109,6 +112,7 @@ impl World {
                 ..Evidence::default()
             }),
             stops: AtomicBool::new(false),
+            is_healed: AtomicBool::new(false),
         }
     }
 
@@ -150,6 +154,11 @@ impl World {
     pub(crate) fn healed(&self) {
         let now_us = self.history.now_us();
         self.evidence().liveness.healed(now_us);
+        self.is_healed.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_healed(&self) -> bool {
+        self.is_healed.load(Ordering::Relaxed)
     }
 
     /// Checks that all clients were served after the faults ended.
@@ -171,6 +180,11 @@ impl World {
         let mut evidence = self.evidence();
         let verdict = report(&mut evidence.jobs);
         evidence.note(verdict);
+    }
+
+    /// Reports to the checker of transfers.
+    pub(crate) fn transfers<T>(&self, report: impl FnOnce(&mut Transfers) -> T) -> T {
+        report(&mut self.evidence().transfers)
     }
 
     /// The highest timestamp that any client has received.

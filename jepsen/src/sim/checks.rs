@@ -55,6 +55,8 @@ use crate::checkers::{
     scheduled::Scheduled,
     serializable::Serializable,
     shared_locks::SharedLocks,
+    slots::Slots,
+    succession::Succession,
     timestamps::Timestamps,
     tokens_grow::TokensGrow,
     wakeups::Wakeups,
@@ -85,6 +87,8 @@ pub(crate) struct Checks {
     pub(crate) leases: Leases,
     pub(crate) sharing: SharedLocks,
     pub(crate) barriers: Barriers,
+    pub(crate) succession: Succession,
+    pub(crate) slots: Slots,
     pub(super) replay: Replay,
     read_back: ReadBack,
     observed: Observed,
@@ -444,6 +448,8 @@ impl Checks {
             .flat_map(|replica| contenders(replica.state().keyspace(), locks))
             .chain(self.sharing.keys().values().map(|key| format!("{key:?}")))
             .chain(self.barriers.waiting().map(|party| format!("{party:?}")))
+            .chain(self.succession.queue().iter().map(|it| format!("{it:?}")))
+            .chain(self.slots.owners().values().map(|it| format!("{it:?}")))
             .collect();
         let verdict = self.liveness.drained(&contenders, &applied, upto);
         self.note(verdict);

@@ -222,6 +222,8 @@ pub(crate) enum CallInfo {
     PlainLock(Plain),
     /// An unlock through etcd's lock service.
     PlainUnlock,
+    /// A call of an etcd client that keeps its own key in an election.
+    PlainCandidate,
     /// A server withdraws an etcd lock call whose client is gone.
     Withdrawal(Plain),
     /// An operator's call that concerns shared locks or their keys, or a member's own call.

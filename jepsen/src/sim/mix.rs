@@ -47,7 +47,16 @@ pub(crate) enum Workload {
     Alarms,
     /// A backlog fills the quota, and a producer saturates slow links. It runs with few others.
     Isolation,
+    /// An election with priorities and transfers, in which etcd clients and released ones contend.
+    Succession,
+    /// Slots whose members join, drain, leave and crash.
+    Slots,
 }
+
+/// These are drawn from a stream of their own, and not for the seeds that tests and planted bugs
+/// name. So they do not change what those seeds do.
+const ADDED: [Workload; 2] = [Workload::Succession, Workload::Slots];
+const NAMED_SEEDS: u64 = 100;
 
 /// The workloads that take so little space that they cannot be why a small queue is rejected.
 const BESIDE_ISOLATION: [Workload; 6] = [
@@ -71,7 +80,7 @@ pub(crate) struct Mix(u32);
 
 impl Mix {
     /// Draws workloads in addition to the `required` ones.
-    pub(crate) fn draw(rng: &mut Rng, required: Self) -> Self {
+    pub(crate) fn draw(rng: &mut Rng, seed: u64, required: Self) -> Self {
         let is_full = rng.chance(FULL_MIX);
         let mut mix = Self::default();
         while mix == Self::default() {
@@ -79,7 +88,13 @@ impl Mix {
             let is_drawn = |it: &Workload| rng.chance(EACH) || is_full && *it != Workload::Members;
             let others =
                 Self::all().filter(|it| ![Workload::Alarms, Workload::Isolation].contains(it));
+            let others = others.filter(|it| !ADDED.contains(it));
             mix = others.filter(is_drawn).collect();
+        }
+        if seed >= NAMED_SEEDS {
+            let mut own = Rng::new(!seed);
+            let added = ADDED.into_iter().filter(|_| own.chance(EACH) || is_full);
+            mix.0 |= added.collect::<Self>().0;
         }
         if rng.chance(ALARMS) {
             mix.0 |= Self::from_iter([Workload::Alarms]).0;
@@ -129,8 +144,8 @@ mod tests {
 
     #[test]
     fn any_two_workloads_meet_and_each_is_sometimes_absent() {
-        let draw = |seed| Mix::draw(&mut Rng::new(seed), Mix::default());
-        let mixes = Vec::from_iter((0..200).map(draw));
+        let draw = |seed| Mix::draw(&mut Rng::new(seed), seed, Mix::default());
+        let mixes = Vec::from_iter((0..300).map(draw));
         for one in Mix::all() {
             assert!(mixes.iter().any(|mix| !mix.has(one)), "{one:?}");
             let meets = |other: &Workload| ![one, *other].contains(&Workload::Isolation);

@@ -6,6 +6,7 @@
 //! [`PLAIN`].
 
 mod guards;
+mod leading;
 mod queues;
 mod sharing;
 
@@ -13,6 +14,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::APPLY_VERSION_FIRST,
     ids::{Index, Revision, SessionId},
     keyspace::{Event, Keyspace},
     limits,
@@ -43,6 +45,8 @@ use crate::checkers::{
     permissions::Permissions,
     serializable::{Origin, Serializable},
     shared_locks::SharedLocks,
+    slots::Slots,
+    succession::Succession,
 };
 
 /// The prefixes of plain keys.
@@ -55,6 +59,8 @@ pub(crate) struct Histories<'a> {
     pub(crate) leases: &'a mut Leases,
     pub(crate) sharing: &'a mut SharedLocks,
     pub(crate) barriers: &'a mut Barriers,
+    pub(crate) succession: &'a mut Succession,
+    pub(crate) slots: &'a mut Slots,
     pub(crate) at: Moment,
     pub(crate) led: &'a leases::Led,
 }
@@ -159,6 +165,10 @@ impl Replay {
         guards::contenders(self.state.keyspace(), lock, None)
     }
 
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.state.system().apply_version() > APPLY_VERSION_FIRST
+    }
+
     pub(crate) fn leases_expired(&self) -> u64 {
         self.leases_expired
     }
@@ -220,6 +230,8 @@ impl Replay {
         sharing::check(checkers, &self.state, before, &decoded.commands, &applied)?;
         // A new leader's empty entry fires no timers.
         if !data.is_empty() {
+            let checkers = (&mut *histories.succession, &mut *histories.slots);
+            leading::check(checkers, &self.state, before, &decoded.commands, &applied)?;
             self.check_guards_and_queues(&decoded.commands, &applied)?;
         }
         let mut outcomes = applied.outcomes.into_iter();

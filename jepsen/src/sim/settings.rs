@@ -78,6 +78,8 @@ pub(crate) struct Settings {
     pub(crate) watch_queue_bytes: u64,
     /// Members stay at the apply version of the first release.
     pub(crate) hold_upgrade: bool,
+    /// Members that start from this time on no longer do, so the last restart upgrades the cluster.
+    upgrade_us: Option<u64>,
     /// Authentication is enabled at times.
     pub(crate) users: bool,
     /// Members are added and removed.
@@ -99,9 +101,14 @@ impl Settings {
         self.quota_bytes < flood::QUOTA_BYTES
     }
 
+    /// Whether a member that starts at this time stays at the apply version of the first release.
+    pub(crate) fn holds_upgrade_at(&self, now_us: u64) -> bool {
+        self.hold_upgrade && self.upgrade_us.is_none_or(|it| now_us < it)
+    }
+
     /// Generates the settings for a seed.
-    pub(crate) fn draw(rng: &mut Rng, sim_seconds: u64, required: Mix) -> Self {
-        let mix = Mix::draw(rng, required);
+    pub(crate) fn draw(rng: &mut Rng, seed: u64, sim_seconds: u64, required: Mix) -> Self {
+        let mix = Mix::draw(rng, seed, required);
         let settings = Self::draw_for(rng, sim_seconds, mix);
         if !mix.has(Workload::Isolation) {
             return settings;
@@ -144,6 +151,8 @@ impl Settings {
             },
             watch_queue_bytes: *pick(rng, &[1 << 10, 4 << 10, limits::WATCH_QUEUE_BYTES_MAX]),
             hold_upgrade: rng.chance(150_000),
+            upgrade_us: (mix.has(Workload::Succession) || mix.has(Workload::Slots))
+                .then_some(heal_us / 8),
             users: mix.has(Workload::Users),
             members: mix.has(Workload::Members),
             fault_gap_us: *pick(rng, &[500_000, 1_000_000, 2_000_000]),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::checkers::shared_locks::Coverage;
+use crate::checkers::{shared_locks::Coverage, slots, succession};
 
 macro_rules! counted {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal,)* }) => {
@@ -182,6 +182,22 @@ counted! {
         BarrierTimedOut = "barrier_timed_out",
         BarrierWithdrawn = "barrier_withdrawn",
         BarrierRejected = "barrier_refused",
+        Elected = "ranked_elected",
+        EtcdElected = "etcd_elected",
+        ChosenElected = "chosen_elected",
+        CandidateMoved = "candidate_moved",
+        MovedBehindPinned = "candidate_moved_behind_pinned",
+        Preempted = "leader_preempted",
+        ForcedOut = "leader_forced_out",
+        DelayCutShort = "leader_delay_cut_short",
+        Transferred = "transferred",
+        TransferredAtQuota = "transferred_at_quota",
+        TransferRejected = "transfer_refused",
+        SlotGranted = "slot_granted",
+        SlotMoved = "slot_moved",
+        SlotsEven = "slots_even",
+        SlotsDrained = "slots_drained",
+        SlotCountRejected = "slot_count_refused",
         JobPut = "job_put",
         JobTaken = "job_taken",
         NoJob = "no_job",
@@ -200,6 +216,7 @@ counted! {
         OutsiderAllowed = "users_outsider_allowed",
         OutsiderDenied = "users_outsider_denied",
         NotUpgraded = "not_upgraded",
+        UpgradedMidway = "upgraded_midway",
         Unknown = "outcome_unknown",
         YieldedToPriority = "yielded_to_priority",
         Restored = "restored_from_checkpoint",
@@ -243,6 +260,23 @@ impl Tally {
         self.operations[Operation::RwTogether as usize] += coverage.together;
         self.operations[Operation::RwLastPermit as usize] += coverage.last_permits;
         self.operations[Operation::RwDelayed as usize] += coverage.delays;
+    }
+
+    /// The same for the checkers of priorities, transfers and slots.
+    pub(crate) fn cover_leading(&mut self, election: succession::Coverage, slots: slots::Coverage) {
+        let counts = [
+            (Operation::ChosenElected, election.chosen_elected),
+            (Operation::CandidateMoved, election.moves),
+            (Operation::MovedBehindPinned, election.moves_behind_pinned),
+            (Operation::Preempted, election.preemptions),
+            (Operation::ForcedOut, election.forced_out),
+            (Operation::DelayCutShort, election.delays_cut_short),
+            (Operation::SlotMoved, slots.moves),
+            (Operation::SlotsEven, slots.even),
+        ];
+        for (operation, count) in counts {
+            self.operations[operation as usize] += count;
+        }
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
@@ -297,6 +331,16 @@ impl Tally {
             Operation::RwTogether,
             Operation::RwLastPermit,
             Operation::RwDelayed,
+            Operation::ChosenElected,
+            Operation::CandidateMoved,
+            Operation::MovedBehindPinned,
+            Operation::Preempted,
+            Operation::ForcedOut,
+            Operation::DelayCutShort,
+            Operation::TransferredAtQuota,
+            Operation::SlotMoved,
+            Operation::SlotsEven,
+            Operation::UpgradedMidway,
         ];
         let completed = Operation::ALL
             .iter()

@@ -8,6 +8,7 @@ pub(super) mod flood;
 pub(super) mod guarded;
 pub(super) mod jobs;
 pub(super) mod kv;
+pub(super) mod leading;
 pub(super) mod lease;
 pub(super) mod limited;
 pub(super) mod meddler;

@@ -17,7 +17,7 @@ use super::{
     node::{self, Node, id},
     settings::Settings,
     slow_leader,
-    tally::Tally,
+    tally::{Operation, Tally},
     workloads::{
         barrier::BarrierClient,
         client::LockClient,
@@ -27,6 +27,12 @@ use super::{
         guarded::GuardedClient,
         jobs::JobClient,
         kv::KvClient,
+        leading::{
+            candidate::{Candidate, Kind},
+            dispatcher::Dispatcher,
+            etcd::EtcdCandidate,
+            member::Member,
+        },
         lease::LeaseClient,
         limited::LimitedClient,
         meddler::Meddler,
@@ -167,6 +173,11 @@ fn groups_of(workload: Workload) -> &'static [Group] {
         Workload::Members => groups![2..=2 Resizer],
         Workload::Alarms => &[],
         Workload::Isolation => groups![1..=1 FloodClient, 1..=1 SmallQueueClient, 1..=1 Saturation],
+        Workload::Succession => groups![
+            3..=4 Candidate(Kind::Current), 1..=2 Candidate(Kind::Released), 0..=1 Candidate(Kind::Service),
+            0..=2 EtcdCandidate, 1..=1 Dispatcher(false)
+        ],
+        Workload::Slots => groups![3..=5 Member, 1..=1 Dispatcher(true)],
     }
 }
 
@@ -197,7 +208,7 @@ impl World {
     /// A seed's world, with the `required` workloads in addition to those that it draws.
     pub(crate) fn new(seed: u64, sim_seconds: u64, required: Mix, trace: bool) -> Self {
         let mut rng = Rng::new(seed);
-        let settings = Settings::draw(&mut rng, sim_seconds, required);
+        let settings = Settings::draw(&mut rng, seed, sim_seconds, required);
         let members = settings.members;
         let mut context = SimContext::new(rng, settings, trace);
         let settings = context.settings.clone();
@@ -257,6 +268,12 @@ impl World {
         }
         let coverage = self.context.checks.sharing.coverage;
         self.context.tally.cover(coverage);
+        let checks = &self.context.checks;
+        let (election, slots) = (checks.succession.coverage, checks.slots.coverage);
+        self.context.tally.cover_leading(election, slots);
+        if self.context.settings.hold_upgrade && checks.is_upgraded() {
+            self.context.did(Operation::UpgradedMidway);
+        }
         Outcome {
             violation,
             violation_us: self.context.now_us,
@@ -433,6 +450,28 @@ mod tests {
         ];
         let are_all_seen = (1..=10).any(|seed| {
             let missing = World::new(seed, 40, mix, false).run().tally.missing();
+            unseen.retain(|it| missing.contains(it));
+            unseen.is_empty()
+        });
+        assert!(are_all_seen, "{unseen:?}");
+    }
+
+    #[test]
+    fn candidates_move_preempt_and_are_forced_out_and_slots_move() {
+        let mix = Mix::from_iter([Workload::Succession, Workload::Slots]);
+        let mut unseen = vec![
+            "candidate_moved",
+            "leader_preempted",
+            "leader_forced_out",
+            "chosen_elected",
+            "etcd_elected",
+            "slot_moved",
+            "slots_even",
+        ];
+        let are_all_seen = (1..=10).any(|seed| {
+            let outcome = World::new(seed, 40, mix, false).run();
+            assert_eq!(outcome.violation, None, "seed {seed}");
+            let missing = outcome.tally.missing();
             unseen.retain(|it| missing.contains(it));
             unseen.is_empty()
         });

@@ -209,7 +209,11 @@ impl Caller {
     }
 
     /// Joins the queue and waits to be its oldest key. Returns the token, and when it was queued.
-    async fn acquire_as_etcd(&self, name: &str, lease: &Lease) -> Result<(u64, u64), Error> {
+    pub(super) async fn acquire_as_etcd(
+        &self,
+        name: &str,
+        lease: &Lease,
+    ) -> Result<(u64, u64), Error> {
         let (kv, key) = (self.client.kv(), key_of(name, lease));
         let absent = Compare::create_revision(&key).equals(0);
         let put = Put::new(key, "").lease(lease.id());
@@ -308,6 +312,6 @@ fn described(locks: &Locks) -> String {
     Vec::from_iter(each).join(" ")
 }
 
-fn key_of(name: &str, lease: &Lease) -> String {
+pub(super) fn key_of(name: &str, lease: &Lease) -> String {
     format!("{name}/{:x}", lease.id())
 }

@@ -67,6 +67,16 @@ impl Checks {
         self.replay.last_applied()
     }
 
+    /// Whether the no-space alarm is raised in the committed log.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.serializable.model.is_out_of_space
+    }
+
+    /// Whether the committed log has raised the apply version.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.replay.is_upgraded()
+    }
+
     /// A node has read entries from its disk.
     pub(crate) fn read_back(&mut self, node: usize, read: &LogRead, entries: &[LogEntry]) {
         let verdict = self.read_back.read(node, read.indexes.start, entries);
@@ -106,6 +116,8 @@ impl Checks {
             leases: &mut self.leases,
             sharing: &mut self.sharing,
             barriers: &mut self.barriers,
+            succession: &mut self.succession,
+            slots: &mut self.slots,
             at,
             led,
         };

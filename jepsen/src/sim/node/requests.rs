@@ -115,6 +115,7 @@ impl Node {
                 && !matches!(
                     call.about,
                     CallInfo::PlainUnlock
+                        | CallInfo::PlainCandidate
                         | CallInfo::Meddling
                         | CallInfo::Guarded
                         | CallInfo::Outsider(_)

@@ -189,7 +189,7 @@ impl Node {
             retention: Some(RETENTION),
             quota_bytes: context.settings.quota_bytes,
             watch_queue_bytes: context.settings.watch_queue_bytes,
-            hold_upgrade: context.settings.hold_upgrade,
+            hold_upgrade: context.settings.holds_upgrade_at(context.now_us),
             roster: Arc::clone(&self.membership),
             login_key: bytes::Bytes::new(),
         }

@@ -1,5 +1,7 @@
 //! Drives clients that make one call at a time and idle between calls.
 
+use conclave_core::replica::SessionEventBody;
+use conclave_primitives::coordinator::Event;
 use conclave_proto::internal::{OpenSession, command};
 
 use crate::sim::{
@@ -27,6 +29,9 @@ pub(crate) trait Paced {
     /// Handles the result of a call. After a timeout, the reply is [`Reply::Broken`].
     fn ended(&mut self, call: Self::Call, pending: Pending, reply: Reply, context: &mut SimContext);
 
+    /// Handles an event of a session that the client has attached to.
+    fn handle_event(&mut self, _event: &SessionEventBody<Event>) {}
+
     /// Called for each alarm event, including obsolete ones.
     fn wake(&mut self, context: &mut SimContext) {
         match self.pace().due(context) {
@@ -38,6 +43,9 @@ pub(crate) trait Paced {
 
     /// Handles a reply from a server.
     fn handle_reply(&mut self, id: u64, reply: Reply, context: &mut SimContext) {
+        if let Reply::Event { body, .. } = &reply {
+            return self.handle_event(body);
+        }
         let in_flight = &mut self.pace().in_flight;
         if let Some((call, pending)) = in_flight.take_if(|(_, pending)| pending.id == id) {
             self.ended(call, pending, reply, context);
