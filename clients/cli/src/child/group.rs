@@ -108,6 +108,16 @@ impl Group {
 
     /// Kills all processes, and the leader last.
     pub(crate) fn kill(self) {
+        // A full scan is slow if hundreds of watchdogs run it at once. The command's PID usually
+        // follows the leader's closely, so this pass kills it early.
+        let leader = self.leader.as_raw_nonzero();
+        for process in self.others() {
+            if process.as_raw_nonzero() > leader
+                && Stat::of(process).is_some_and(|stat| self.leads(&stat))
+            {
+                signal_each(&[process], Signal::KILL);
+            }
+        }
         let mut killed = Vec::new();
         // Processes may fork during the scan, so repeat until it finds no new ones.
         loop {
@@ -200,6 +210,13 @@ impl Group {
     }
 
     fn running(self, is_selected: impl Fn(&Stat) -> bool) -> Vec<Pid> {
+        let mut running = self.others();
+        running.retain(|process| self.member(*process).is_some_and(|stat| is_selected(&stat)));
+        running
+    }
+
+    /// Every process of the system except the leader.
+    fn others(self) -> Vec<Pid> {
         let own = fs::read_link("/proc/self").unwrap_or_default();
         if own.as_os_str() != getpid().to_string().as_str() {
             return Vec::new();
@@ -209,7 +226,6 @@ impl Group {
             .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
             .filter_map(Pid::from_raw)
             .filter(|process| *process != self.leader)
-            .filter(|process| self.member(*process).is_some_and(|stat| is_selected(&stat)))
             .collect()
     }
 

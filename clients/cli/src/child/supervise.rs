@@ -189,7 +189,9 @@ async fn loss_or_deadline(held: &Held, lead: Duration) -> Option<LossReason> {
 /// for processes that left the group, so it is on time however many commands must stop at once.
 pub(crate) async fn kill_when_due(held: Held, group: Group) {
     let ttl = held.session().ttl();
-    if loss_or_deadline(&held, margin(ttl)).await.is_some() {
+    let loss = loss_or_deadline(&held, margin(ttl)).await;
+    // A task that runs late finds the session expired, and must not add the grace to that.
+    if loss.is_some_and(|reason| reason != LossReason::SessionExpired) {
         sleep(grace(ttl)).await;
     }
     group.end();
