@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -142,6 +143,8 @@ def test_a_lost_slot_is_served_again_after_its_call_has_ended(
             client.force_release(first.name, "test")
             until(lambda: shards.owner(0))
         assert first.wait_stepping_down(WAIT) and first.lost
+        # Time for a second call to begin too early.
+        time.sleep(0.5)
         work.may_end.set()
         until(lambda: len(work.tokens) == 2)
         assert client.is_held(first.name, work.tokens[1])

@@ -155,5 +155,5 @@ def test_an_old_member_gets_a_priority_only_if_there_is_one(cluster: Cluster, na
         proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
         client.election(name).lead(id, preempt_after=1)
         with pytest.raises(conclave.Error) as raised:
-            client.election(name).lead(id, priority=1)
+            client.election(name).campaign(priority=1).acquire()
         assert raised.value.reason == "UPGRADE_UNFINISHED"

@@ -107,8 +107,6 @@ class Candidacy(Campaign):
         """Whether to go on after a campaign, or a term that ended with `loss`, raised `error`."""
         if isinstance(error, Error) and error.reason == "CLIENT_CLOSED":
             return False
-        if loss is None and self._lacks_priorities(error):
-            return False
         was_lost = loss not in (None, Loss("released"), Loss("forked"))
         if not was_lost and not self._engine.is_transient(error):
             return False
@@ -118,10 +116,6 @@ class Candidacy(Campaign):
             log.warning(message, self._name, error, exc_info=details)
         self._pause = RETRY_PAUSE
         return True
-
-    def _lacks_priorities(self, error: Exception) -> bool:
-        is_too_old = isinstance(error, Error) and error.reason == "UPGRADE_UNFINISHED"
-        return is_too_old and "priority" in self._body
 
     async def _stopped(self) -> None:
         while not self.is_stopped:
