@@ -157,3 +157,14 @@ def test_an_old_member_gets_a_priority_only_if_there_is_one(cluster: Cluster, na
         with pytest.raises(conclave.Error) as raised:
             client.election(name).campaign(priority=1).acquire()
         assert raised.value.reason == "UPGRADE_UNFINISHED"
+
+
+def test_stopping_a_leader_loop_makes_it_step_down(client: Client, name: str) -> None:
+    stop = threading.Event()
+
+    def serve(leadership: conclave.Leadership) -> None:
+        stop.set()
+        assert leadership.wait_stepping_down(WAIT) and not leadership.lost
+
+    client.election(name).lead(serve, stop=stop)
+    assert client.election(name).leader() is None

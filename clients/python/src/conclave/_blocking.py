@@ -261,7 +261,8 @@ class Election(Blocking[aio.Election]):
         `serve` must return once its leadership is `stepping_down`, or at the latest `lost`; this
         then resigns and campaigns again. If it returns unasked or raises, this resigns and does the
         same, except that it campaigns again after an error of an outage, such as `Unavailable`.
-        Once `stop` is set, no further term begins. See `campaign` for the rest.
+        Once `stop` is set, the leadership is `stepping_down`, and no further term begins. See
+        `campaign` for the rest.
         """
         _check_blocking(serve)
         request = self._inner._request(value, priority, preempt_after)

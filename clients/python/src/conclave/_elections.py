@@ -100,8 +100,17 @@ class Candidacy(Campaign):
         with suppress(Interrupted):
             async with until(self._stopped):
                 await sleep(self._pause)
-                return await super()._acquire(owner, outer)
+                leadership = await super()._acquire(owner, outer)
+                if self._stop is not None:
+                    leadership._session._tasks.spawn(self._step_down_once_stopped(leadership))
+                return leadership
         raise Error("the leader loop was stopped", "CANCELLED")
+
+    async def _step_down_once_stopped(self, leadership: Leadership) -> None:
+        while not self.is_stopped:
+            if await leadership.wait_stepping_down(STOP_POLL):
+                return
+        leadership._holding.step_down()
 
     def should_retry(self, error: Exception, loss: Loss | None) -> bool:
         """Whether to go on after a campaign, or a term that ended with `loss`, raised `error`."""
@@ -158,7 +167,8 @@ class Election(Remote):
         `serve` should return once its leadership is `stepping_down`; this then resigns and
         campaigns again. It is cancelled when its term ends. If it returns unasked or raises, this
         resigns and does the same, except that it campaigns again after an error of an outage, such
-        as `Unavailable`. Once `stop` is set, no further term begins. See `campaign` for the rest.
+        as `Unavailable`. Once `stop` is set, the leadership is `stepping_down`, and no further term
+        begins. See `campaign` for the rest.
         """
         check_handler(serve)
         candidacy = Candidacy(self._link, self._request(value, priority, preempt_after), stop)
