@@ -15,6 +15,8 @@ use crate::{
 
 /// The pause between attempts to open a session, each of which retries for five seconds.
 const PAUSE: Duration = Duration::from_millis(250);
+/// The pause between campaigns that a member is too old for.
+const UPGRADE_PAUSE: Duration = Duration::from_secs(5);
 /// How long a loop that has ended waits for its session to close. It expires otherwise.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -80,7 +82,8 @@ impl Client {
     }
 
     /// Like [`stand_by`], but outlasts outages. It opens a session with these options, and a new
-    /// one whenever that is lost; `campaign` creates the campaign for each.
+    /// one whenever that is lost; `campaign` creates the campaign for each. A campaign with a
+    /// priority is retried until all members run 0.1.4 or later.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -114,6 +117,11 @@ impl Client {
                     error @ (Error::SessionLost(_) | Error::PlaceLost { .. } | Error::Cancelled),
                 ) => {
                     tracing::warn!(%error, "campaigning again in a new session");
+                }
+                Err(error) if error.is_upgrade_unfinished() => {
+                    tracing::warn!(%error, "campaigning again after a pause");
+                    timeout(CLOSE_TIMEOUT, session.close()).await.ok();
+                    sleep(UPGRADE_PAUSE).await;
                 }
                 done => {
                     timeout(CLOSE_TIMEOUT, session.close()).await.ok();

@@ -4,7 +4,7 @@ use std::{ffi::OsString, pin::pin, time::Duration};
 
 use conclave_client::{Client, Error, LossReason, Session, SessionOptions};
 use rustix::process::Signal;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     child::{
@@ -26,6 +26,8 @@ use crate::{
 
 /// Timeout for releasing the lock and closing the session; after it, they expire with the TTL.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between requests that a member is too old for.
+const UPGRADE_PAUSE: Duration = Duration::from_secs(5);
 
 /// What to hold, and the command to run meanwhile.
 pub(crate) struct Hold<'a> {
@@ -46,6 +48,8 @@ enum Ended {
     Lost(Result<u8, Failure>),
     /// The leader was asked to step down, and did.
     SteppedDown,
+    /// A member is too old for the request, until it is upgraded.
+    Unsupported(Failure),
 }
 
 /// Opens a session, acquires the lock or leadership, and holds it while the command (if any) runs.
@@ -88,6 +92,14 @@ where
                 output::report_line("stepped down; campaigning again");
             }
             Ended::SteppedDown => return Err(Failure::new(LOST, "stepped down on request")),
+            Ended::Unsupported(failure) if what.rejoins => {
+                output::report_line(&failure.message);
+                tokio::select! {
+                    () = sleep(UPGRADE_PAUSE) => {}
+                    signal = signals.end() => return Ok(signal_code(signal.as_raw())),
+                }
+            }
+            Ended::Unsupported(failure) => return Err(failure),
             Ended::Lost(outcome) | Ended::Finally(outcome) => return outcome,
         }
     }
@@ -117,6 +129,9 @@ async fn acquire(
     }
     Err(match error {
         Error::SessionLost(_) | Error::PlaceLost { .. } => Ended::Lost(Err(failure)),
+        Error::Server { reason, .. } if reason == "UPGRADE_UNFINISHED" => {
+            Ended::Unsupported(failure)
+        }
         _ => Ended::Finally(Err(failure)),
     })
 }

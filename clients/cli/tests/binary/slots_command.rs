@@ -43,7 +43,7 @@ async fn commands(instance: &Process, count: usize, after: u64) -> BTreeMap<u64,
 
 #[tokio::test]
 async fn instances_share_the_slots_and_leave_no_process_behind() {
-    let cluster = Cluster::ready("slots-command", 1).await;
+    let mut cluster = Cluster::ready("slots-command", 1).await;
     let observer = cluster.begin("slots shards --observe -o json".split(' '));
     observer.printed("{\"slots\":[]}").await;
     let a = instance(&cluster, "a", 4, "exit");
@@ -68,6 +68,8 @@ async fn instances_share_the_slots_and_leave_no_process_behind() {
     assert_eq!(b.ended().await.code, 0);
     assert!(moved.values().all(|(_, pid)| !runs(*pid)));
     assert_eq!(commands(&a, 4, 0).await[&0], kept[&0]);
+    cluster.kill(0);
+    reported(&a, "waiting for the cluster").await;
     a.signal(Signal::KILL);
     commands(&a, 0, 0).await;
 }

@@ -1,13 +1,14 @@
 //! Tests priorities and transfers through `conclave elect`, also with older clients and servers.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, future::pending, path::Path, process::Command};
 
-use conclave_client::{Get, KeyRange};
+use conclave_client::{Get, KeyRange, Session};
 use conclave_testkit::skip;
 use rustix::process::Signal;
 
 use crate::{
     lock_modes::{fails, run},
+    slots::options,
     succession::line_is,
     support::{Cluster, Directory, Process, conclave_at, eventually, released, runs},
     upgrade::{make_leader, replace},
@@ -216,6 +217,13 @@ async fn priorities_transfers_and_slots_wait_for_the_last_member() {
         client.kv().get(all).await.unwrap().kvs
     };
     let before = keys().await;
+    let patient = candidate(&cluster, "patient", "--priority 2 --rejoin");
+    reported(&patient, "UPGRADE_UNFINISHED").await;
+    let library = cluster.client();
+    tokio::spawn(async move {
+        let campaign = |session: &Session| session.campaign("db").value("library").priority(1);
+        library.lead(options(), campaign, |_| pending::<()>()).await
+    });
     for node in [0, 1] {
         make_leader(&cluster, node).await;
         let endpoint = &cluster.endpoints()[node];
@@ -236,5 +244,6 @@ async fn priorities_transfers_and_slots_wait_for_the_last_member() {
     })
     .await;
     have_led(&cluster, &["a", "b"]).await;
+    line_is(&client, &["b", "patient", "library", "a"]).await;
     assert_eq!(client.all_slots().await.unwrap(), []);
 }

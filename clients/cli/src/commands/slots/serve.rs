@@ -37,8 +37,6 @@ use crate::{
 
 /// Two pipes to the watchdog, and a handle for each of the two processes.
 const DESCRIPTORS_PER_SLOT: u64 = 4;
-/// An outage is reported if calls are failing at this many checks in a row, one per second.
-const OUTAGE_CHECKS: u32 = 3;
 
 /// The commands of this instance.
 struct Commands {
@@ -80,7 +78,7 @@ pub(super) async fn run(
     tokio::select! {
         served = slots.serve_until(value, stop, move |slot| Arc::clone(&shared).serve(slot)) => served?,
         never = commands.handle(signals) => match never {},
-        never = report_outages(&client) => match never {},
+        never = report_outages(&client, name) => match never {},
     }
     commands.exit.send_replace(None).unwrap_or(Ok(0))
 }
@@ -97,17 +95,18 @@ fn connect_in_background(global: &Global) -> Result<(Client, Handle), Failure> {
     Ok((client, handle))
 }
 
-async fn report_outages(client: &Client) -> Infallible {
-    let mut failing = 0;
+async fn report_outages(client: &Client, name: &str) -> Infallible {
+    let mut is_reported = false;
     loop {
         sleep(Duration::from_secs(1)).await;
-        let Some(cause) = client.last_failure() else {
-            failing = 0;
-            continue;
-        };
-        failing += 1;
-        if failing == OUTAGE_CHECKS {
+        // A failure is remembered until the next call, even if another server is available.
+        let is_down = client.last_failure().is_some()
+            && client.leader(name).await.is_err_and(|it| it.is_retryable());
+        if !is_down {
+            is_reported = false;
+        } else if !is_reported && let Some(cause) = client.last_failure() {
             output::report_line(&format!("waiting for the cluster: {cause}"));
+            is_reported = true;
         }
     }
 }
