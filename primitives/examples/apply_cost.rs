@@ -20,9 +20,9 @@ use conclave_primitives::{
     queue,
 };
 use conclave_proto::internal::{
-    Command, Entry, JobClaim, LockAcquire, LockRelease, NewJob, OpenSession, Origin, Put,
-    QueueCommand, QueueFinish, QueuePut, QueueTake, RaiseApplyVersion, Request, Stamp,
-    command::Body, primitive_command::Contention, queue_command,
+    Command, ElectCampaign, ElectResign, Entry, JobClaim, LockAcquire, LockRelease, NewJob,
+    OpenSession, Origin, Put, QueueCommand, QueueFinish, QueuePut, QueueTake, RaiseApplyVersion,
+    Request, Stamp, command::Body, primitive_command::Contention, queue_command,
 };
 use prost::Message as _;
 
@@ -166,12 +166,16 @@ impl Recorder {
         CLIENTS
     }
 
-    /// All clients ask for one lock, and pass it on.
-    fn handoffs(&mut self) -> usize {
-        let mut granted = self.each(|client| client.acquire("hot".to_owned()));
+    /// All clients ask for one lock or leadership, and pass it on.
+    fn handoffs(
+        &mut self,
+        acquire: fn(&Client, String) -> Body,
+        release: fn(&Client, String, u64) -> Body,
+    ) -> usize {
+        let mut granted = self.each(|client| acquire(&client, "hot".to_owned()));
         for index in 0..CLIENTS {
             let token = token(granted.last().expect("the last reply is a grant"));
-            let release = self.client(index).release("hot".to_owned(), token);
+            let release = release(&self.client(index), "hot".to_owned(), token);
             granted = replies(self.entry(vec![release]));
         }
         CLIENTS
@@ -216,6 +220,26 @@ impl Client {
             session_id: self.session_id,
             request: self.request.clone(),
             ..LockRelease::default()
+        }))
+    }
+
+    fn campaign(&self, name: String) -> Body {
+        coordinator::command(Contention::ElectCampaign(ElectCampaign {
+            name,
+            session_id: self.session_id,
+            request: self.request.clone(),
+            value: "10.0.0.7:5432".into(),
+            ..ElectCampaign::default()
+        }))
+    }
+
+    fn resign(&self, name: String, token: u64) -> Body {
+        coordinator::command(Contention::ElectResign(ElectResign {
+            name,
+            token,
+            session_id: self.session_id,
+            request: self.request.clone(),
+            ..ElectResign::default()
         }))
     }
 }
@@ -266,7 +290,8 @@ fn run(workload: &str, rounds: usize) -> Option<usize> {
         "batched_jobs" => |it| it.jobs(BATCH, false),
         "grouped_jobs" => |it| it.jobs(1, true),
         "lock_pairs" => Recorder::lock_pairs,
-        "hot_lock" => Recorder::handoffs,
+        "hot_lock" => |it| it.handoffs(Client::acquire, Client::release),
+        "terms" => |it| it.handoffs(Client::campaign, Client::resign),
         "puts" => Recorder::puts,
         _ => return None,
     };

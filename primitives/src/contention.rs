@@ -396,7 +396,12 @@ impl Primitive for Contenders {
         rules::settle(self, shift, cause)
     }
 
+    #[inline]
     fn next_due(&self) -> Option<LogTime> {
+        // This runs after every command.
+        if self.steps.is_empty() && self.slots.steps.is_empty() {
+            return rules::next_due(self);
+        }
         let planned = earlier(self.steps.next_due(), self.slots.steps.next_due());
         earlier(rules::next_due(self), planned)
     }

@@ -888,7 +888,7 @@ func (x *ForceReleaseResponse) GetReleased() *Contender {
 
 type ListLocksRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// One lock; empty: all locks, sorted by name.
+	// One lock; empty: all locks, sorted by name, except owned slots.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Maximum number of locks; 0: a full page (1,000).
 	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`

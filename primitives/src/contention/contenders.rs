@@ -68,12 +68,32 @@ pub(crate) struct QueueChanges {
     pub(crate) gone: SmallVec<[RemovedContender; 1]>,
     /// New holders, sorted by name. A set is represented by its first ticket.
     pub(crate) granted: Granted,
-    /// The removed candidates, by key.
-    pub(crate) campaigns_over: BTreeMap<Bytes, RemovedCampaign>,
+    /// The keys of removed candidates.
+    pub(crate) campaigns_over: BTreeSet<Bytes>,
+    /// `None` for most commands, which then pay nothing for it.
+    pub(crate) succession: Option<Box<SuccessionChanges>>,
+}
+
+/// What a command changed of priorities, transfers and slots.
+#[derive(Debug, Default)]
+pub(crate) struct SuccessionChanges {
+    /// The removed candidates that had moved, were in a transfer or owned a slot, by key.
+    pub(crate) removed: BTreeMap<Bytes, RemovedCampaign>,
     /// The grants of slots and the requests to step down, in order.
     pub(crate) announcements: Vec<Announcement>,
     /// Whether the command moved a candidate, and so did nothing else.
     is_move: bool,
+}
+
+impl QueueChanges {
+    /// The campaign of a removed candidate, if it is in [`SuccessionChanges::removed`].
+    pub(crate) fn removed_campaign(&self, key: &Bytes) -> Option<&Campaign> {
+        Some(&self.succession.as_ref()?.removed.get(key)?.campaign)
+    }
+
+    fn succession(&mut self) -> &mut SuccessionChanges {
+        self.succession.get_or_insert_default()
+    }
 }
 
 #[derive(Debug)]
@@ -108,14 +128,15 @@ pub(crate) struct RemovedContender {
 impl Contenders {
     pub(crate) fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
         let keys = KeyRange::prefix(b"");
-        let mut tickets = Vec::new();
+        let (mut tickets, mut deadlines) = (Vec::new(), Vec::new());
         let mut contenders = Self {
             sets: Sets::rebuild(records),
             ..Self::default()
         };
         for record in keyspace.range(&keys, None) {
             if let Some((ticket, campaign)) = candidates::of_companion(record) {
-                contenders.candidates.insert(ticket, campaign);
+                contenders.candidates.insert(&ticket, campaign);
+                deadlines.extend(candidates::deadline(&campaign).map(|end| (end, ticket)));
             }
             contenders.insert_plain_wait(&record.key);
             if let Some(lock) = name::lock_of(&record.key) {
@@ -129,7 +150,7 @@ impl Contenders {
         let ends = contenders.lines.all();
         let ends = ends.filter_map(|(ticket, kind)| Some((kind.end()?, ticket)));
         let mut timers = Vec::new();
-        for (end, ticket) in ends.chain(contenders.candidates.deadlines()) {
+        for (end, ticket) in ends.chain(deadlines.iter().map(|(end, ticket)| (*end, ticket))) {
             if contenders.is_delay(ticket) || contenders.standing(ticket) == Standing::Waits {
                 timers.push((end, ticket.clone()));
             }
@@ -163,8 +184,11 @@ impl Contenders {
                 continue;
             };
             let front = fronts.note(&lock, self);
-            if candidate.is_some() {
-                self.update_companion(change, front, &mut shift);
+            if let Some(candidate) = candidate {
+                self.update_companion(change, (&candidate, &lock), front, &mut shift);
+                if change.after.is_none() {
+                    shift.campaigns_over.insert(candidate);
+                }
                 continue;
             }
             let (before, after) = (change.before.as_ref(), change.after.as_ref());
@@ -199,11 +223,14 @@ impl Contenders {
                 });
             }
         }
-        self.conclude(fronts, changes, &mut shift);
+        if !(fronts.is_empty() && changes.records.is_empty()) {
+            self.conclude(fronts, changes, &mut shift);
+        }
         shift
     }
 
     /// Determines the new holders, and what is due next in the changed elections and slots.
+    #[inline]
     fn conclude(&mut self, fronts: Fronts, changes: &Changes, shift: &mut QueueChanges) {
         let mut slots = Vec::new();
         fronts.in_order(|lock, before| {
@@ -214,9 +241,8 @@ impl Contenders {
             }
         });
         self.update_slots(changes, &slots);
-        if shift.is_move {
-            shift.gone.clear();
-            shift.campaigns_over.clear();
+        if shift.succession.as_ref().is_some_and(|it| it.is_move) {
+            *shift = QueueChanges::default();
         }
     }
 
@@ -316,46 +342,54 @@ impl Contenders {
     fn update_companion(
         &mut self,
         change: &Change,
+        (key, lock): (&Bytes, &Bytes),
         front: Option<&Ticket>,
         shift: &mut QueueChanges,
     ) {
-        let before = change.before.as_ref().and_then(candidates::of_companion);
-        let was_asked = before
-            .as_ref()
-            .map(|(_, it)| (it.step_down_ms, it.force_out_ms));
-        if let Some((ticket, campaign)) = before {
-            self.stop_wait(&ticket, None);
-            self.candidates.remove(&ticket);
-            if change.after.is_none() {
-                let (key, held) = (ticket.waiter.key.clone(), front == Some(&ticket));
+        let ticket = |record: &Record| Ticket::new(key.clone(), lock, record.create_revision);
+        let mut was_asked = None;
+        if let Some(before) = &change.before
+            && let Some(campaign) = value::campaign(before)
+        {
+            let ticket = ticket(before);
+            was_asked = Some((campaign.step_down_ms, campaign.force_out_ms));
+            if let Some(end) = candidates::deadline(&campaign) {
+                self.timers.remove(&(end, ticket.clone()));
+            }
+            self.candidates.remove(&ticket, &campaign);
+            let is_of_note =
+                campaign.slot || campaign.original_revision != 0 || campaign.force_out_ms != 0;
+            if is_of_note && change.after.is_none() {
+                let held = front == Some(&ticket);
                 let removed = RemovedCampaign {
                     ticket,
                     campaign,
                     held,
                 };
-                shift.campaigns_over.insert(key, removed);
+                shift.succession().removed.insert(key.clone(), removed);
             }
         }
-        let Some(after) = &change.after else { return };
-        let Some((ticket, campaign)) = candidates::of_companion(after) else {
-            return;
-        };
-        let is_news = match was_asked {
-            Some(asked) => asked != (campaign.step_down_ms, campaign.force_out_ms),
-            None => campaign.slot,
-        };
-        if let Some(session) = after.lease.filter(|_| is_news) {
-            shift.announcements.push(Announcement {
-                session,
-                ticket: ticket.clone(),
-                campaign,
-            });
+        if let Some(after) = &change.after
+            && let Some(campaign) = value::campaign(after)
+        {
+            let ticket = ticket(after);
+            if let Some(end) = candidates::deadline(&campaign) {
+                self.timers.insert((end, ticket.clone()));
+            }
+            self.candidates.insert(&ticket, campaign);
+            if was_asked.is_none() && campaign.original_revision != 0 {
+                shift.succession().is_move = true;
+            }
+            let is_asked = (campaign.step_down_ms, campaign.force_out_ms);
+            let is_news = was_asked.map_or(campaign.slot, |it| it != is_asked);
+            if let Some(session) = after.lease.filter(|_| is_news) {
+                shift.succession().announcements.push(Announcement {
+                    session,
+                    ticket,
+                    campaign,
+                });
+            }
         }
-        shift.is_move |= was_asked.is_none() && campaign.original_revision != 0;
-        if let Some(end) = candidates::deadline(&campaign) {
-            self.timers.insert((end, ticket.clone()));
-        }
-        self.candidates.insert(ticket, campaign);
     }
 
     fn update_plain_waits(&mut self, change: &Change) {

@@ -118,10 +118,11 @@ pub(crate) fn campaign(
     } = command;
     let lock = Bytes::from(name);
     remove_if_restored(contenders, context, &key);
-    if forced_out(context, &key).is_some() {
+    let mut existing = context.overlay.get(&key).cloned();
+    if existing.take_if(|it| is_forced_out(context, it)).is_some() {
         remove_key(contenders, context, &key);
     }
-    if let Some(record) = context.overlay.get(&key).cloned() {
+    if let Some(record) = existing {
         if plain && leads(&record) {
             return Ok(campaign_again(
                 contenders, context, &lock, &record, value, request,
@@ -157,16 +158,17 @@ pub(crate) fn campaign(
 
 /// Whether the election stays small enough to be sorted, if it has to be.
 fn has_room(contenders: &Contenders, name: &[u8], campaign: &Campaign) -> bool {
+    if campaign.priority == 0 && !contenders.candidates.has_ranked() {
+        return true;
+    }
     let counts = contenders.candidates.counts(name).unwrap_or_default();
     let is_ranked = campaign.priority != 0 || counts.with_priority != 0;
     !is_ranked || !is_movable(campaign) || counts.movable < limits::RANKED_CANDIDATES_MAX
 }
 
-/// The term of the leader with this key, during the lock-delay after it was forced out.
-fn forced_out(context: &Context<'_>, key: &Bytes) -> Option<Revision> {
-    let applies = context.view().system.apply_version() >= SUCCESSION_SINCE;
-    let record = context.overlay.get(key)?;
-    (applies && value::is_leader_delay(record)).then_some(record.create_revision)
+/// Whether this key is the lock-delay of a leader that was forced out.
+fn is_forced_out(context: &Context<'_>, record: &Record) -> bool {
+    context.view().system.apply_version() >= SUCCESSION_SINCE && value::is_leader_delay(record)
 }
 
 /// Handles a campaign whose candidate (or etcd lock contender) already exists. As in etcd's
@@ -223,8 +225,13 @@ pub(crate) fn resign(
     let lock = Bytes::from(name);
     match leading(contenders, context, &lock, &key, token) {
         Ok(leader) => remove(contenders, context, &leader),
-        Err(_) if forced_out(context, &key) == Some(token) => remove_key(contenders, context, &key),
-        Err(rejection) => return Err(rejection),
+        Err(rejection) => {
+            let record = context.overlay.get(&key);
+            if !record.is_some_and(|it| it.create_revision == token && is_forced_out(context, it)) {
+                return Err(rejection);
+            }
+            remove_key(contenders, context, &key);
+        }
     }
     Ok(done(Reply::Resigned, Note::Released))
 }
@@ -270,7 +277,7 @@ fn leader_of(contenders: &Contenders, view: View<'_>, lock: &Bytes) -> Option<Le
 }
 
 /// Returns the named election, whatever its contenders, or a page of those with native candidates
-/// that are not slots.
+/// that are not owned slots.
 pub(crate) fn elections(
     contenders: &Contenders,
     view: View<'_>,
@@ -296,7 +303,9 @@ pub(crate) fn elections(
     };
     let names = contenders.candidates.elections_after(Bytes::from(after));
     let page = Page::read(names, limit, |name| {
-        !contenders.slots.contains(name)
+        !contenders
+            .first(name)
+            .is_some_and(|it| contenders.is_owned_slot(it))
             && read_keys(&view.reader, &String::from_utf8_lossy(name)).is_ok()
     });
     let mut next = page

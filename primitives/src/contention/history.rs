@@ -49,11 +49,14 @@ impl Contenders {
         for gone in shift.gone.iter().filter(|gone| gone.held) {
             let key = &gone.ticket.waiter.key;
             if gone.is_of_session || name::session_of(key).is_some() {
-                let campaign = shift.campaigns_over.get(key).map(|it| &it.campaign);
-                let is_term = campaign.is_some_and(|it| !it.slot);
+                let (is_candidate, campaign) = (
+                    shift.campaigns_over.contains(key),
+                    shift.removed_campaign(key),
+                );
+                let is_term = is_candidate && campaign.is_none_or(|it| !it.slot);
                 let session = gone.session.and_then(|id| recorder.sessions.get(id));
                 let has_native_session = session.is_some_and(Session::is_native);
-                let is_native = gone.is_native || campaign.is_some() && has_native_session;
+                let is_native = gone.is_native || is_candidate && has_native_session;
                 let has_deadline = campaign.is_some_and(|it| it.force_out_ms != 0);
                 let end = match end_of(cause, is_native) {
                     End::Forced(DEADLINE_PASSED) if has_deadline => End::Overdue,
@@ -67,8 +70,8 @@ impl Contenders {
                 recorder.begin_grant(waiter.revision);
             }
         }
-        for announced in shift.announcements.iter().filter(|it| !it.campaign.slot) {
-            record_transfer(announced, recorder);
+        if let Some(changes) = &shift.succession {
+            record_transfers(&changes.announcements, recorder);
         }
     }
 
@@ -125,6 +128,7 @@ impl Contenders {
             let since_ms = view.system.history().grant_start_ms(waiter.revision);
             let is_term = self.candidates.get(ticket).is_some_and(|it| !it.slot);
             Some(Event {
+                action: "held".to_owned(),
                 since_ms: since_ms.unwrap_or(0),
                 ..grant(view.sessions, ticket, session, is_term)
             })
@@ -132,18 +136,16 @@ impl Contenders {
     }
 }
 
-/// Records that a leader was asked to step down. A preemption has no caller.
-fn record_transfer(announced: &Announcement, recorder: &mut Recorder<'_>) {
-    let asked = Event {
-        action: "transfer".to_owned(),
-        ..grant(
-            recorder.sessions,
-            &announced.ticket,
-            announced.session,
-            true,
-        )
-    };
-    recorder.record(Category::Terms, recorder.by_caller(asked));
+/// Records the leaders that were asked to step down. A preemption has no caller.
+#[cold]
+fn record_transfers(announcements: &[Announcement], recorder: &mut Recorder<'_>) {
+    for it in announcements.iter().filter(|it| !it.campaign.slot) {
+        let asked = Event {
+            action: "transfer".to_owned(),
+            ..grant(recorder.sessions, &it.ticket, it.session, true)
+        };
+        recorder.record(Category::Terms, recorder.by_caller(asked));
+    }
 }
 
 /// Records the forced removal of a contender that has no grant.
@@ -187,6 +189,7 @@ fn category_of(end: End<'_>, is_term: bool, held_ms: u64) -> Option<Category> {
     }
 }
 
+/// An event about a grant, without its action.
 fn grant(sessions: &Sessions, ticket: &Ticket, session: SessionId, is_term: bool) -> Event {
     let subject = if is_term {
         Subject::Election
@@ -196,7 +199,7 @@ fn grant(sessions: &Sessions, ticket: &Ticket, session: SessionId, is_term: bool
     Event {
         holder: Some(contender(sessions, session, &ticket.waiter.key)),
         token: ticket.waiter.revision,
-        ..event(subject, ticket.name(), "held")
+        ..event(subject, ticket.name(), "")
     }
 }
 

@@ -140,7 +140,7 @@ pub(crate) fn listed(
     }
 }
 
-/// Returns the named lock, or a page of locks sorted by name.
+/// Returns the named lock, or a page of locks sorted by name, without owned slots.
 pub(crate) fn locks(
     contenders: &Contenders,
     view: View<'_>,
@@ -164,7 +164,7 @@ pub(crate) fn locks(
         limit => limit.min(limits::LIST_LOCKS_MAX),
     };
     let page = Page::read(contenders.firsts_after(after.into()), limit, |first| {
-        read_keys(&view.reader, &first.lock_name()).is_ok()
+        !contenders.is_owned_slot(first) && read_keys(&view.reader, &first.lock_name()).is_ok()
     });
     QueryResult::Locks {
         locks: page.shown.into_iter().map(info).collect(),

@@ -22,7 +22,7 @@ use conclave_proto::internal::{Campaign, LockCancel, LockContender};
 
 use super::{
     Event, Executed, Notice, QueryResult, Rejection, Reply, Response, Settled, StepDown,
-    contenders::{Announcement, Contenders, QueueChanges, candidates::wait_of},
+    contenders::{Announcement, Contenders, QueueChanges, SuccessionChanges, candidates::wait_of},
     mode::Mode,
     sets::{self, Set, Standing},
     ticket::Ticket,
@@ -251,27 +251,17 @@ pub(crate) fn settle(
     cause: Cause<'_, Note>,
 ) -> Settled {
     let mut settled = Settled::default();
-    let has_moved = |campaign: &Campaign| campaign.original_revision != 0;
-    for gone in shift.gone {
-        let removed = shift.campaigns_over.get(&gone.ticket.waiter.key);
+    for gone in &shift.gone {
+        let key = &gone.ticket.waiter.key;
         if gone.held {
             if let (Some(session), Some(reason)) = (gone.session, loss(&cause)) {
-                let grant = grant(&gone.ticket, removed.is_some());
+                let grant = grant(&gone.ticket, shift.campaigns_over.contains(key));
                 let lost = Event::GrantLost { grant, reason };
                 settled.events.push((session, lost.into()));
             }
-        } else if !removed.is_some_and(|it| has_moved(&it.campaign)) {
+        } else if !shift.removed_campaign(key).is_some_and(has_moved) {
             let ended = Err(wait_ended(&cause).into());
-            settled.resolved.push((gone.ticket.waiter, ended));
-        }
-    }
-    // Only its companion knew the ID of such a wait, so the wait ends even if the key remains.
-    for removed in shift.campaigns_over.into_values() {
-        if has_moved(&removed.campaign) && !removed.held {
-            let place = wait_of(removed.ticket, &removed.campaign);
-            settled
-                .resolved
-                .push((place, Err(wait_ended(&cause).into())));
+            settled.resolved.push((gone.ticket.waiter.clone(), ended));
         }
     }
     for ticket in shift.granted {
@@ -280,10 +270,30 @@ pub(crate) fn settle(
         let granted = Response::Replied(Reply::Granted { key, token });
         settled.resolved.push((place, Ok(granted)));
     }
-    for announced in shift.announcements {
-        settled.events.push((announced.session, notice(&announced)));
+    if let Some(changes) = shift.succession {
+        settle_succession(*changes, &cause, &mut settled);
     }
     settled
+}
+
+#[cold]
+fn settle_succession(changes: SuccessionChanges, cause: &Cause<'_, Note>, settled: &mut Settled) {
+    // Only its companion knew the ID of such a wait, so the wait ends even if the key remains.
+    for removed in changes.removed.into_values() {
+        if has_moved(&removed.campaign) && !removed.held {
+            let place = wait_of(removed.ticket, &removed.campaign);
+            settled
+                .resolved
+                .push((place, Err(wait_ended(cause).into())));
+        }
+    }
+    for announced in changes.announcements {
+        settled.events.push((announced.session, notice(&announced)));
+    }
+}
+
+fn has_moved(campaign: &Campaign) -> bool {
+    campaign.original_revision != 0
 }
 
 fn notice(

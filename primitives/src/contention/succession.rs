@@ -54,9 +54,15 @@ pub(crate) enum Step {
 
 impl Contenders {
     /// Determines the next step of an election whose queue has changed.
+    #[inline]
     pub(super) fn plan_succession(&mut self, name: &Bytes) {
-        let counts = self.candidates.counts(name);
-        let counts = counts.filter(|it| it.with_priority + it.in_transfer > 0);
+        if self.candidates.has_ranked() || !self.steps.is_empty() {
+            self.plan_step(name);
+        }
+    }
+
+    fn plan_step(&mut self, name: &Bytes) {
+        let counts = self.candidates.counts(name).filter(|it| it.ranked != 0);
         let next = counts.and_then(|counts| match self.next_move(name, counts) {
             Some(waiter) => Some((0, Step::Move(waiter.clone()))),
             None => self.next_timer(name),

@@ -32,6 +32,10 @@ impl<Step> Timetable<Step> {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.due.is_empty()
+    }
+
     pub(super) fn next_due(&self) -> Option<LogTime> {
         self.due.first().map(|(due, _)| *due)
     }

@@ -138,12 +138,17 @@ macro_rules! combine {
                         Cause::Unwanted => Cause::Unwanted,
                     };
                     let Settled { resolved, events } = self.$field.settle(changes, cause, recorder.as_deref_mut());
-                    let resolved = resolved.into_iter().map(|(place, result)| {
-                        (place, result.map(Reply::$Name).map_err(Rejection::$Name))
-                    });
-                    append(&mut all.resolved, resolved);
-                    let events = events.into_iter();
-                    append(&mut all.events, events.map(|(to, event)| (to, Event::$Name(event))));
+                    // Converting an empty list is not free.
+                    if !resolved.is_empty() {
+                        let resolved = resolved.into_iter().map(|(place, result)| {
+                            (place, result.map(Reply::$Name).map_err(Rejection::$Name))
+                        });
+                        append(&mut all.resolved, resolved);
+                    }
+                    if !events.is_empty() {
+                        let events = events.into_iter();
+                        append(&mut all.events, events.map(|(to, event)| (to, Event::$Name(event))));
+                    }
                 })*
                 all
             }
@@ -306,6 +311,7 @@ macro_rules! combine {
                 false $(|| <$Family as Primitive>::may_be_awaited(place))*
             }
 
+            #[inline]
             fn next_due(&self) -> Option<LogTime> {
                 let due = None;
                 $(let due = earlier(due, self.$field.next_due());)*

@@ -419,6 +419,13 @@ fn a_slot_with_another_key_stays_unowned_until_that_is_gone() {
     };
     let listed = ask(&model.driver.state, all);
     assert!(matches!(listed, QueryResult::Elections { elections, .. } if elections.is_empty()));
+    let all = Query::Locks {
+        name: None,
+        after: String::new(),
+        limit: 0,
+    };
+    let listed = ask(&model.driver.state, all);
+    assert!(matches!(listed, QueryResult::Locks { locks, .. } if locks.is_empty()));
 }
 
 #[test]

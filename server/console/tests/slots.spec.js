@@ -48,7 +48,6 @@ test("many slots flood no other page, and hide no lock", async ({ ui, cluster })
   await ui.open("locks");
   const names = ui.main.locator("tbody td:first-child");
   await expect(names).toHaveText(others.slice(0, 50));
-  await expect(ui.main).toContainText("Not listed here: the slots of shards.");
   await ui.follow("Next page");
   await expect(names).toHaveText(others.slice(50));
   await ui.go("Elections");

@@ -1,6 +1,6 @@
 //! `conclave locks`: holders, waiters and deadlocks.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::fmt::Write as _;
 
 use clap::Args;
 use conclave_client::{Client, Contender, Deadlock, Deadlocks, Error, LockInfo};
@@ -47,7 +47,7 @@ pub(crate) async fn run(args: LocksArgs, global: Global) -> Result<u8, Failure> 
     let client = connect(&global)?;
     let locks = match &args.name {
         Some(name) => client.lock_info(name).await?.into_iter().collect(),
-        None => without_slots(&client, client.locks().await?).await?,
+        None => client.locks().await?,
     };
     let mut deadlocks = deadlocks(&client, &locks).await?;
     if let Some(name) = &args.name {
@@ -72,27 +72,6 @@ pub(crate) async fn run(args: LocksArgs, global: Global) -> Result<u8, Failure> 
         output::report_line("there are too many contenders to report all deadlocks");
     }
     Ok(0)
-}
-
-/// The server lists each slot as a lock, and a thousand of them would bury the others.
-async fn without_slots(client: &Client, mut locks: Vec<LockInfo>) -> Result<Vec<LockInfo>, Error> {
-    if !locks.iter().any(|lock| as_slot(lock).is_some()) {
-        return Ok(locks);
-    }
-    let counts: BTreeMap<String, u32> = match client.all_slots().await {
-        Err(Error::Server { reason, .. }) if reason == "UPGRADE_UNFINISHED" => return Ok(locks),
-        all => all?.into_iter().map(|it| (it.name, it.count)).collect(),
-    };
-    let exists = |(name, index): (&str, u32)| counts.get(name).is_some_and(|count| index < *count);
-    locks.retain(|lock| !as_slot(lock).is_some_and(exists));
-    Ok(locks)
-}
-
-/// The name and the index, if this could be a slot that nobody waits for.
-fn as_slot(lock: &LockInfo) -> Option<(&str, u32)> {
-    let (name, index) = lock.name.rsplit_once('/')?;
-    let is_led = lock.holder.as_ref()?.candidate && lock.waiters_total == 0;
-    is_led.then_some((name, index.parse().ok()?))
 }
 
 async fn deadlocks(client: &Client, locks: &[LockInfo]) -> Result<Deadlocks, Error> {

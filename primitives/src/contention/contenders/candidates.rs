@@ -6,7 +6,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use conclave_core::{ids::LogTime, keyspace::Record, limits, machine::WaiterId};
+use conclave_core::{
+    ids::{LogTime, Revision},
+    keyspace::Record,
+    limits,
+    machine::WaiterId,
+};
 use conclave_proto::internal::Campaign;
 
 use crate::{
@@ -16,8 +21,11 @@ use crate::{
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Candidates {
-    campaigns: BTreeMap<Ticket, Campaign>,
+    /// By token, which is much faster to compare than a ticket. No revision creates two candidates.
+    campaigns: BTreeMap<Revision, Campaign>,
     elections: BTreeMap<Bytes, Counts>,
+    /// The sum of [`Counts::ranked`].
+    ranked: usize,
 }
 
 /// The candidates of one election.
@@ -27,31 +35,43 @@ pub(crate) struct Counts {
     /// See [`is_movable`].
     pub(crate) movable: usize,
     pub(crate) with_priority: usize,
-    /// Those that a transfer has chosen, or will force out.
-    pub(crate) in_transfer: usize,
+    /// Those that have a priority, or that a transfer has chosen or will force out.
+    pub(crate) ranked: usize,
 }
 
 impl Counts {
-    fn of<'a>(&'a mut self, campaign: &Campaign) -> impl Iterator<Item = &'a mut usize> {
-        let in_transfer = campaign.chosen || campaign.force_out_ms != 0;
-        let counts = [
-            (&mut self.all, true),
-            (&mut self.movable, is_movable(campaign)),
-            (&mut self.with_priority, campaign.priority != 0),
-            (&mut self.in_transfer, in_transfer),
-        ];
-        counts.into_iter().filter(|it| it.1).map(|it| it.0)
+    fn of(campaign: &Campaign) -> Self {
+        let has_priority = campaign.priority != 0;
+        Self {
+            all: 1,
+            movable: is_movable(campaign).into(),
+            with_priority: has_priority.into(),
+            ranked: (has_priority || campaign.chosen || campaign.force_out_ms != 0).into(),
+        }
+    }
+
+    fn combine(&mut self, other: Self, with: impl Fn(usize, usize) -> usize) {
+        self.all = with(self.all, other.all);
+        self.movable = with(self.movable, other.movable);
+        self.with_priority = with(self.with_priority, other.with_priority);
+        self.ranked = with(self.ranked, other.ranked);
     }
 }
 
 impl Candidates {
+    #[inline]
     pub(crate) fn get(&self, ticket: &Ticket) -> Option<&Campaign> {
-        self.campaigns.get(ticket)
+        self.campaigns.get(&ticket.waiter.revision)
     }
 
     /// `None` if the name has no such candidate.
     pub(crate) fn counts(&self, name: &[u8]) -> Option<Counts> {
         self.elections.get(name).copied()
+    }
+
+    /// Whether any election has a priority or a transfer.
+    pub(crate) fn has_ranked(&self) -> bool {
+        self.ranked != 0
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -64,13 +84,8 @@ impl Candidates {
         later.map(|(name, _)| name)
     }
 
-    /// The wait deadlines.
-    pub(super) fn deadlines(&self) -> impl Iterator<Item = (LogTime, &Ticket)> {
-        let campaigns = self.campaigns.iter();
-        campaigns.filter_map(|(ticket, campaign)| Some((deadline(campaign)?, ticket)))
-    }
-
     /// Identifies a contender's wait, which keeps its ID when the contender moves.
+    #[inline]
     pub(crate) fn wait_of(&self, ticket: Ticket) -> WaiterId {
         match self.get(&ticket) {
             Some(campaign) => wait_of(ticket, campaign),
@@ -78,21 +93,24 @@ impl Candidates {
         }
     }
 
-    pub(super) fn insert(&mut self, ticket: Ticket, campaign: Campaign) {
+    pub(super) fn insert(&mut self, ticket: &Ticket, campaign: Campaign) {
+        let added = Counts::of(&campaign);
         let counts = self.elections.entry(ticket.lock()).or_default();
-        counts.of(&campaign).for_each(|count| *count += 1);
-        self.campaigns.insert(ticket, campaign);
+        counts.combine(added, |sum, added| sum + added);
+        self.ranked += added.ranked;
+        self.campaigns.insert(ticket.waiter.revision, campaign);
     }
 
-    pub(super) fn remove(&mut self, ticket: &Ticket) {
-        if let Some(campaign) = self.campaigns.remove(ticket)
-            && let Entry::Occupied(mut counts) = self.elections.entry(ticket.lock())
-        {
-            counts.get_mut().of(&campaign).for_each(|count| *count -= 1);
-            if counts.get().all == 0 {
-                counts.remove();
-            }
+    /// The campaign must be the inserted one.
+    pub(super) fn remove(&mut self, ticket: &Ticket, campaign: &Campaign) {
+        let removed = Counts::of(campaign);
+        match self.elections.entry(ticket.lock()) {
+            Entry::Occupied(counts) if counts.get().all == 1 => drop(counts.remove()),
+            Entry::Occupied(counts) => counts.into_mut().combine(removed, |sum, it| sum - it),
+            Entry::Vacant(_) => unreachable!("counted on insertion"),
         }
+        self.ranked -= removed.ranked;
+        self.campaigns.remove(&ticket.waiter.revision);
     }
 }
 

@@ -28,6 +28,10 @@ impl Fronts {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.first.is_none()
+    }
+
     /// Visits the locks, sorted by name.
     pub(super) fn in_order(mut self, mut visit: impl FnMut(&Bytes, Option<&Ticket>)) {
         if let Some((lock, before)) = self.first.as_ref().filter(|_| self.others.is_empty()) {

@@ -18,7 +18,7 @@ use memchr::memrchr;
 
 use super::{MEMBERS, member, member_of, slot_bytes, slot_name};
 use crate::{
-    contention::{Contenders, timetable::Timetable},
+    contention::{Contenders, ticket::Ticket, timetable::Timetable},
     primitive::writes_under,
 };
 
@@ -68,14 +68,17 @@ pub(crate) enum Step {
 }
 
 impl Contenders {
+    /// Whether this head of a queue is the owner of a slot.
+    pub(crate) fn is_owned_slot(&self, head: &Ticket) -> bool {
+        self.candidates.get(head).is_some_and(|it| it.slot)
+    }
+
     /// Applies the changes to members, and to the elections of these slots. The queues must be
     /// up to date.
     #[inline]
     pub(crate) fn update_slots(&mut self, changes: &Changes, elections: &[Bytes]) {
         if !elections.is_empty() || writes_under(changes, [MEMBERS]) {
-            let mut slots = mem::take(&mut self.slots);
-            slots.update(changes, elections, self);
-            self.slots = slots;
+            self.slots = mem::take(&mut self.slots).updated(changes, elections, self);
         }
     }
 }
@@ -118,7 +121,8 @@ impl Slots {
         (index < group.count && slot_name(name, index) == election).then(|| (name.clone(), index))
     }
 
-    fn update(&mut self, changes: &Changes, elections: &[Bytes], contenders: &Contenders) {
+    #[cold]
+    fn updated(mut self, changes: &Changes, elections: &[Bytes], contenders: &Contenders) -> Self {
         let mut changed = BTreeSet::new();
         for change in &changes.records {
             let Some((name, _)) = member_of(&change.key) else {
@@ -146,6 +150,7 @@ impl Slots {
         for name in changed {
             self.plan(&name);
         }
+        self
     }
 
     fn plan(&mut self, name: &Bytes) {

@@ -1,25 +1,26 @@
 import { call } from "../api.js";
-import { html } from "../html.js";
 import { loadNames } from "../paging.js";
 import { count, quoted } from "../text/format.js";
 import { link, mono, muted, name, named } from "../widgets/basics.js";
 import { card, empty, emptyList, findings, header, pager, panel, search, table } from "../widgets/layout.js";
 import { age, deadlockFindings, holdersTable, mode, party, waitersTable } from "./contenders.js";
-import { loadSlotsOf } from "./slot-names.js";
 import { loadTimeline, timelineLink, timelineView } from "./timeline.js";
 import { waitGraph } from "./wait-graph.js";
 
-const SLOTS_LINKED = 3;
-
-/** @type {Page<{rows: Api<"LockInfo">[], next?: string, slots: string[], report: Api<"DeadlocksResponse">}>} */
+/** @type {Page<{rows: Api<"LockInfo">[], next?: string, report: Api<"DeadlocksResponse">}>} */
 export const locks = {
   section: "locks",
   title: () => "Locks",
   async load(params) {
-    const [page, report] = await Promise.all([loadLocks(params), call("lock/deadlocks")]);
+    const list = loadNames(
+      params,
+      (/** @type {Api<"LockInfo">} */ it) => it.name,
+      (request) => call("lock/list", request).then((it) => [it.locks, it.more]),
+    );
+    const [page, report] = await Promise.all([list, call("lock/deadlocks")]);
     return { ...page, report };
   },
-  view: ({ rows, next, slots, report: { deadlocks, truncated } }, params) => [
+  view: ({ rows, next, report: { deadlocks, truncated } }, params) => [
     header({
       title: "Locks",
       note: truncated && "There are too many contenders to find every deadlock.",
@@ -27,44 +28,15 @@ export const locks = {
     }),
     findings(deadlockFindings(deadlocks)),
     deadlocks.length > 0 && waitGraph(rows, deadlocks),
-    panel([
-      rows.length > 0 && lockTable(rows),
-      rows.length === 0 &&
-        !next &&
-        emptyList("locks", "A lock exists while someone holds it:", "conclave lock deploy -- sleep 60"),
-      slots.length > 0 && slotsLeftOut(slots),
-    ]),
+    panel(
+      rows.length > 0
+        ? lockTable(rows)
+        : emptyList("locks", "A lock exists while someone holds it:", "conclave lock deploy -- sleep 60"),
+    ),
     pager(next),
     timelineLink("lock", rows, params),
     deadlocks.length === 0 && waitGraph(rows, []),
   ],
-};
-
-/** Slots would fill many pages, so one is listed only if something else contends for it. @param {Params} params */
-async function loadLocks(params) {
-  const slotsOf = await loadSlotsOf();
-  /** @type {Set<string>} */
-  const leftOut = new Set();
-  /** @param {Api<"LockInfo">} lock */
-  const isListed = (lock) => {
-    const slots = lock.holder.candidate && lock.waiters_total === "0" && slotsOf(lock.name);
-    if (slots) leftOut.add(slots);
-    return !slots;
-  };
-  const page = await loadNames(
-    params,
-    (it) => it.name,
-    (request) => call("lock/list", request).then((it) => [it.locks, it.more]),
-    isListed,
-  );
-  return { ...page, slots: [...leftOut] };
-}
-
-/** @type {(names: string[]) => View} */
-const slotsLeftOut = (names) => {
-  const links = names.slice(0, SLOTS_LINKED).map((it, at) => [at > 0 && ", ", named("slot-map", it)]);
-  const rest = names.length > SLOTS_LINKED && [" and ", link("slots", {}, "others")];
-  return html`<p class="caption"><span>Not listed here: the slots of ${links}${rest}.</span></p>`;
 };
 
 /** @type {(rows: Api<"LockInfo">[]) => View} */
