@@ -364,13 +364,14 @@ async fn until(time_limit: Duration, verdict: impl AsyncFn() -> Verdict) -> Verd
     }
 }
 
-/// Checks that no lock is held, and that all servers have applied the same entries.
+/// Checks that no lock or slot is held, and that all servers have applied the same entries.
 async fn drained(cluster: &Cluster, client: &Client, world: &World) -> Verdict {
-    let locks = match client.locks().await {
-        Ok(locks) => locks,
-        Err(error) => return broken("liveness", format!("cannot list locks: {error}")),
+    let (locks, slots) = match tokio::try_join!(client.locks(), client.all_slots()) {
+        Ok(both) => both,
+        Err(error) => return broken("liveness", format!("cannot list locks and slots: {error}")),
     };
-    let contenders: Vec<String> = locks.into_iter().map(|lock| lock.name).collect();
+    let locks = locks.into_iter().map(|it| it.name);
+    let contenders = Vec::from_iter(locks.chain(slots.into_iter().map(|it| it.name)));
     let observer = cluster.observer();
     let mut applied = Vec::new();
     for node in cluster.members() {

@@ -7,8 +7,8 @@ use conclave_core::limits::SLOT_JOINS_GATHERED_MS;
 use super::{Verdict, broken, one_holder::OneHolder, succession::Change};
 
 const OWNER: &str = "slot_owner";
-const TAKEN: &str = "slot_taken";
-const SHARES: &str = "slot_shares";
+pub(crate) const TAKEN: &str = "slot_taken";
+pub(crate) const SHARES: &str = "slot_shares";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner {

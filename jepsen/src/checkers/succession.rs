@@ -11,9 +11,9 @@ use conclave_core::limits::TRANSFER_WITHIN_MS_DEFAULT;
 use super::{Verdict, broken, one_holder::OneHolder};
 
 const TERMS: &str = "terms_grow";
-const BEST: &str = "best_candidate";
+pub(crate) const BEST: &str = "best_candidate";
 const MOVES: &str = "moves";
-const EARLY: &str = "forced_early";
+pub(crate) const EARLY: &str = "forced_early";
 const TIMERS: &str = "succession_timers";
 const TOLD: &str = "succession_told";
 

@@ -13,12 +13,12 @@ use super::{
     world::{Belief, World},
 };
 use crate::{
-    checkers::{Verdict, broken},
+    checkers::{
+        Verdict, broken,
+        slots::{SHARES, TAKEN},
+    },
     rng::Rng,
 };
-
-const TAKEN: &str = "slot_taken";
-const SHARES: &str = "slot_shares";
 
 /// The operation that must succeed at least once in a run.
 pub(crate) const HANDED_OVER: &str = "slot-handover";
@@ -88,7 +88,10 @@ async fn work(world: Arc<World>, member: usize, slot: Slot) -> Result<(), Infall
     };
     world.believed(belief);
     if !is_lost {
-        world.completed(HANDED_OVER, "ok", Completion::Ok);
+        // The final stop ends every slot this way, and proves nothing.
+        if !world.is_stopping() {
+            world.completed(HANDED_OVER, "ok", Completion::Ok);
+        }
     } else if let why @ (LossReason::Forced { .. } | LossReason::KeyDeleted) = slot.lost().await
         && !slot.session().remaining().is_zero()
     {

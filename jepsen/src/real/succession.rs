@@ -4,10 +4,10 @@ use std::cmp::Reverse;
 
 use conclave_client::Contender;
 
-use crate::checkers::{Verdict, broken};
-
-const BEST: &str = "best_candidate";
-const EARLY: &str = "forced_early";
+use crate::checkers::{
+    Verdict, broken,
+    succession::{BEST, EARLY},
+};
 
 /// The time that every transfer gives the leader. A preemption gives it more.
 pub(crate) const WITHIN_US: u64 = 1_000_000;

@@ -83,7 +83,8 @@ impl Caller {
     /// Leads as etcd's libraries do. Returns whether the client was served.
     pub(super) async fn campaign_as_etcd(&mut self) -> bool {
         // While it waits, the candidates before it cannot be sorted.
-        sleep(self.millis(0, 4_000)).await;
+        let most = if self.world.is_healed() { 1_000 } else { 4_000 };
+        sleep(self.millis(0, most)).await;
         let Ok(lease) = self.client.lease(Duration::from_secs(3)).await else {
             return false;
         };
