@@ -11,7 +11,7 @@ const TRANSFER: &str = "/v1/election/transfer";
 
 impl Api {
     fn election(&self) -> Value {
-        self.ok("/v1/election/list", &json!({"name": "e"}))["elections"][0].take()
+        self.ok("/v1/election/list", &json!({"name": "e"}))["elections"][0].clone()
     }
 
     /// Adds a candidate with this base64 value, and returns its session once it is listed.
@@ -23,7 +23,7 @@ impl Api {
         let request = body.to_string();
         scope.spawn(move || self.send("/v1/election/campaign", &request));
         eventually("the candidate", || {
-            self.election().to_string().contains(value)
+            self.election().to_string().contains(&format!("{value:?}"))
         });
         session
     }
