@@ -50,7 +50,28 @@ pub(super) async fn start(client: &Client) -> Result<JoinSet<Infallible>, Error>
             programs.spawn(keep_running(client.clone(), format!("{name}-{n}"), role, n));
         }
     }
+    for n in 1..=3 {
+        programs.spawn(serve_shards(client.clone(), format!("indexer-{n}")));
+    }
     Ok(programs)
+}
+
+/// Shares slots with the other indexers. `serve` has its own session, and outlasts outages.
+async fn serve_shards(client: Client, name: String) -> Infallible {
+    let options = SessionOptions {
+        name: name.clone(),
+        ..SessionOptions::default()
+    };
+    let shards = client.slots("search-index", 16).session_options(options);
+    loop {
+        let served = shards.serve(name.clone(), |slot| async move {
+            slot.stepping_down().await;
+            Ok::<_, Infallible>(())
+        });
+        // A new cluster rejects slots until its members have agreed on their version.
+        served.await.ok();
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 async fn store(client: &Client) -> Result<(), Error> {
