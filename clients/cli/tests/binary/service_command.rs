@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     registry::listed,
-    support::{Cluster, Process, eventually, running},
+    support::{Cluster, Process, eventually, reported, running},
 };
 
 /// Starts `conclave service register web h:1` in the cluster's directory.
@@ -16,13 +16,6 @@ fn register(cluster: &Cluster, flags: &[&str]) -> Process {
     let mut command = cluster.conclave(["service", "register", "web", "h:1"]);
     command.args(flags).current_dir(cluster.directory());
     Process::start(cluster.directory(), &mut command)
-}
-
-async fn reported(process: &Process, text: &str) {
-    eventually(text, || async {
-        process.stderr().contains(text).then_some(())
-    })
-    .await;
 }
 
 #[tokio::test]

@@ -9,8 +9,8 @@ use crate::{
     lock_modes::{fails, run},
     snapshots::{restore, save},
     succession::line_is,
-    succession_command::{IDLE, candidate, reported, stubborn},
-    support::{Cluster, Process, eventually, runs},
+    succession_command::{IDLE, candidate, stubborn},
+    support::{Cluster, Process, eventually, reported, runs},
 };
 
 /// An instance whose commands make a guarded write, and then print their slot, term and PID.

@@ -10,7 +10,7 @@ use crate::{
     lock_modes::{fails, run},
     slots::options,
     succession::line_is,
-    support::{Cluster, Directory, Process, conclave_at, eventually, released, runs},
+    support::{Cluster, Directory, Process, conclave_at, eventually, released, reported, runs},
     upgrade::{make_leader, replace},
 };
 
@@ -62,13 +62,6 @@ async fn have_led(cluster: &Cluster, values: &[&str]) {
     let what = values.join(", ");
     eventually(&what, || async {
         (leaders(cluster) == values).then_some(())
-    })
-    .await;
-}
-
-pub async fn reported(process: &Process, text: &str) {
-    eventually(text, || async {
-        process.stderr().contains(text).then_some(())
     })
     .await;
 }

@@ -613,6 +613,14 @@ pub async fn ready(port: u16) {
     .await;
 }
 
+/// Waits until the process has written this text to stderr.
+pub async fn reported(process: &Process, text: &str) {
+    eventually(text, || async {
+        process.stderr().contains(text).then_some(())
+    })
+    .await;
+}
+
 /// Polls `attempt` until it returns a value. Panics on timeout.
 pub async fn eventually<T, F: Future<Output = Option<T>>>(
     what: &str,
