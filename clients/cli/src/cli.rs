@@ -4,8 +4,11 @@ pub(crate) mod dashes;
 pub(crate) mod etcd_forms;
 #[cfg(test)]
 mod interface;
+pub(crate) mod man;
 #[cfg(test)]
 mod reference;
+
+use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
@@ -161,6 +164,9 @@ pub(crate) enum Command {
         /// The shell.
         shell: Shell,
     },
+    /// Writes the man pages to a directory; used to build packages.
+    #[command(hide = true)]
+    ManPages { directory: PathBuf },
     /// Kills its process group when its stdin ends; used by `lock`.
     #[command(hide = true)]
     Watchdog,

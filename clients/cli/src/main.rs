@@ -18,7 +18,7 @@ use clap::{CommandFactory as _, error::ErrorKind};
 
 use crate::{
     child::watchdog,
-    cli::{Cli, Command, dashes, etcd_forms},
+    cli::{Cli, Command, dashes, etcd_forms, man},
     commands::{
         barrier, bench, callers, certs, check_data, compact, counter, dev, elect, gateway, history,
         kv, lease, list, lock, locks, member, queue, readiness,
@@ -105,6 +105,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
             output::bytes(&script)?;
             Ok(0)
         }
+        Command::ManPages { directory } => man::run(&directory),
         Command::Watchdog => watchdog::run(),
     }
 }
