@@ -1,6 +1,7 @@
 package examples
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -20,16 +22,20 @@ const program = `package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
 	"os"
+	"os/signal"
+	"syscall"
+	"time"
 
 	"conclave.example/conclave"
 	"conclave.example/conclave/conclaveotel"
 )
 
-var _ = conclaveotel.Instrument
-var ctx, stop = context.WithCancel(context.Background())
+var _, _, _ = conclaveotel.Instrument, errors.Is, time.Sleep
+var ctx, stop = signal.NotifyContext(context.Background(), syscall.SIGTERM)
 var examples = map[string]func(*conclave.Client) error{}
 
 func deploy(ctx context.Context, token uint64) error {
@@ -86,6 +92,14 @@ func codeBlocks(t *testing.T) map[string]string {
 	return blocks
 }
 
+// terminator is the output of an example that runs until SIGTERM, and sends that once it prints.
+type terminator struct{ command *exec.Cmd }
+
+func (t terminator) Write(output []byte) (int, error) {
+	_ = t.command.Process.Signal(syscall.SIGTERM) // It may have exited after an earlier one.
+	return len(output), nil
+}
+
 func TestGuidesRun(t *testing.T) {
 	blocks, code := codeBlocks(t), program
 	for name, block := range blocks {
@@ -108,8 +122,13 @@ func TestGuidesRun(t *testing.T) {
 			run := func() {
 				command := exec.CommandContext(ctx, binary, name)
 				command.Env = cluster.Env
-				if output, err := command.CombinedOutput(); err != nil {
-					t.Errorf("%v: %s", err, output)
+				var stderr bytes.Buffer
+				command.Stderr = &stderr
+				if strings.Contains(block, "SIGTERM") {
+					command.Stdout = terminator{command}
+				}
+				if err := command.Run(); err != nil {
+					t.Errorf("%v: %s", err, &stderr)
 				}
 			}
 			var other sync.WaitGroup
