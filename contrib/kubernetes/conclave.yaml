@@ -1,6 +1,19 @@
-# A three-member cluster for Kubernetes 1.30 or later. Set `image`, then follow
-# docs/operating/install.md#kubernetes, which also covers upgrades, replacing a member and scaling.
-
+# A three-member cluster for Kubernetes 1.30 or later. Set `image` in a copy of this file, then follow
+# docs/operating/kubernetes.md#without-helm. For TLS, users and backups, use the Helm chart.
+# Generated from contrib/helm/conclave by `.ci/kubernetes generate`.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: conclave
+  labels:
+    app.kubernetes.io/name: conclave
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: conclave
+---
 # For clients: routes to the members that are ready.
 apiVersion: v1
 kind: Service
@@ -40,18 +53,6 @@ spec:
       port: 2381
       targetPort: metrics
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: conclave
-  labels:
-    app.kubernetes.io/name: conclave
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: conclave
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -59,7 +60,7 @@ metadata:
   labels:
     app.kubernetes.io/name: conclave
 spec:
-  # Install with 3. Changing it later also takes a membership change.
+  # Changing it also takes a membership change.
   replicas: 3
   serviceName: conclave-peers
   # The default waits for the first pod to be ready, which it cannot be alone.
@@ -77,18 +78,17 @@ spec:
       automountServiceAccountToken: false
       # Service links, such as CONCLAVE_PORT, share their prefix with the server's settings.
       enableServiceLinks: false
-      # Covers the preStop delay and the shutdown, which takes up to about 6 s.
-      terminationGracePeriodSeconds: 30
       securityContext:
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 65532
         runAsNonRoot: true
         runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        # The default makes every file group-writable on each mount.
-        fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # Members that share a node fail together. Remove this for a trial on fewer than three nodes.
+      # Covers the preStop delay and the shutdown, which takes up to about 6 s.
+      terminationGracePeriodSeconds: 30
+      # Members that share a node fail together.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -105,9 +105,14 @@ spec:
               app.kubernetes.io/name: conclave
       containers:
         - name: conclave
-          # No image is published. Build the Dockerfile, and put your image's name and tag here.
           image: conclave
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          terminationMessagePolicy: FallbackToLogsOnError
           args:
             - serve
             - --name=$(POD_NAME)
@@ -134,8 +139,7 @@ spec:
             # A private subdirectory: the volume's root belongs to root, and may hold lost+found.
             - name: CONCLAVE_DATA_DIR
               value: /var/lib/conclave/default
-          # CONCLAVE_JOIN and any other settings. The ConfigMap is created after the first start,
-          # and is not in this file so that applying the file again leaves it alone.
+          # CONCLAVE_JOIN and any other settings. The ConfigMap is created after the first start.
           envFrom:
             - configMapRef:
                 name: conclave
@@ -176,21 +180,14 @@ spec:
             preStop:
               sleep:
                 seconds: 5
-          # Memory is twice the default quota, 256 MiB, and 1,000 connections; see "Sizing" in the
-          # manual. Change it together with CONCLAVE_QUOTA_BACKEND_BYTES. There is no CPU limit,
-          # since throttling delays heartbeats.
+          # Memory must follow the quota; see "Sizing" in the manual. There is no CPU limit, since
+          # throttling delays heartbeats.
           resources:
             requests:
               cpu: 250m
               memory: 4608Mi
             limits:
               memory: 4608Mi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - name: data
               mountPath: /var/lib/conclave
@@ -202,5 +199,4 @@ spec:
         # Set storageClassName if the default class is not backed by SSDs.
         resources:
           requests:
-            # Four checkpoints at the default quota, and the log kept while a member catches up.
             storage: 20Gi

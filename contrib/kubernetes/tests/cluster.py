@@ -1,8 +1,4 @@
-"""A real Kubernetes control plane, with stand-ins for the kubelet and cluster DNS.
-
-The control plane stores its state in Conclave. Each pod gets a network namespace with a new
-address, and a read-only root directory that, like the image, has no shell.
-"""
+"""A real Kubernetes control plane, stored in Conclave, with stand-ins for the kubelet and DNS."""
 
 import http.client
 import itertools
@@ -10,180 +6,19 @@ import json
 import os
 import re
 import secrets
+import shlex
 import shutil
 import ssl
 import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
-REPOSITORY = Path(__file__).resolve().parents[3]
-BINARY = os.environ["CONCLAVE_BINARY"]
-NAMESPACE = "coordination"
-CORE = f"/api/v1/namespaces/{NAMESPACE}"
-SUBNET = "10.244.0"
+from common import BINARY, CORE, NAMESPACE, REPOSITORY, SUBNET, Object, run
+from kubelet import Pod, volume
+
 # Of the server that stores the control plane's state.
 STORE_QUOTA_BYTES = 128 << 20
-# A user namespace maps only one user, so pods cannot run as another.
-CAN_SWITCH_USER = Path("/proc/self/uid_map").read_text().split()[2] != "1"
-
-Object = dict[str, Any]
-
-
-def run(*command: str | Path) -> str:
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=30).stdout
-
-
-def image_defaults() -> tuple[list[str], dict[str, str]]:
-    """Returns the Dockerfile's entrypoint and environment."""
-    lines = (REPOSITORY / "Dockerfile").read_text().replace("\\\n", " ").splitlines()
-    fields = dict(line.split(" ", 1) for line in lines if line.startswith(("ENV ", "ENTRYPOINT ")))
-    variables = dict(pair.split("=", 1) for pair in fields["ENV"].split())
-    return json.loads(fields["ENTRYPOINT"]), {"PATH": "/usr/local/bin", **variables}
-
-
-def expand(text: str, variables: dict[str, str]) -> str:
-    """Replaces $(NAME). Unlike the kubelet, fails if NAME is not defined."""
-    return re.sub(r"\$\((\w+)\)", lambda match: variables[match[1]], text)
-
-
-class Pod:
-    """One pod's sandbox and container."""
-
-    def __init__(self, cluster: "Cluster", pod: Object, number: int) -> None:
-        self.cluster = cluster
-        self.metadata, self.spec = pod["metadata"], pod["spec"]
-        self.name: str = self.metadata["name"]
-        (self.container,) = self.spec["containers"]
-        self.address = f"{SUBNET}.{number}"
-        self.sandbox = f"pod{number}"
-        self.root = cluster.scratch / self.sandbox
-        self.log = cluster.scratch / f"{self.name}.{number}.log"
-        self.exit_codes: list[int] = []
-        self.reported_ready: bool | None = None
-        self.connect()
-        self.mount()
-        self.start()
-
-    def connect(self) -> None:
-        name = self.sandbox
-        for command in [
-            f"netns add {name}",
-            f"link add {name} type veth peer name eth0 netns {name}",
-            f"link set {name} master pods up",
-            f"-n {name} address add {self.address}/24 dev eth0",
-            f"-n {name} link set eth0 up",
-            f"-n {name} link set lo up",
-        ]:
-            run("ip", *command.split())
-
-    def mount(self) -> None:
-        (mount,) = self.container["volumeMounts"]
-        (source,) = [it for it in self.spec["volumes"] if it["name"] == mount["name"]]
-        claim_name = source["persistentVolumeClaim"]["claimName"]
-        claim = self.cluster.api("GET", f"{CORE}/persistentvolumeclaims/{claim_name}")
-        volume = self.cluster.scratch / claim["metadata"]["uid"]
-        if not volume.exists():
-            # A new ext4 file system.
-            volume.mkdir(0o755)
-            (volume / "lost+found").mkdir(0o700)
-        group = self.spec["securityContext"].get("fsGroup")
-        if group is not None and CAN_SWITCH_USER:
-            os.chown(volume, 0, group)
-            volume.chmod(0o2775)
-        path = mount["mountPath"].lstrip("/")
-        (self.cluster.image / path).mkdir(parents=True, exist_ok=True)
-        self.root.mkdir()
-        run("mount", "--bind", "-o", "ro", self.cluster.image, self.root)
-        run("mount", "--bind", volume, self.root / path)
-        run("mount", "--rbind", "/proc", self.root / "proc")
-
-    def environment(self) -> dict[str, str]:
-        variables: dict[str, str] = {}
-        if self.spec["enableServiceLinks"]:
-            for service in self.cluster.items(f"{CORE}/services"):
-                name = service["metadata"]["name"].upper().replace("-", "_")
-                address, port = service["spec"]["clusterIP"], service["spec"]["ports"][0]["port"]
-                if address != "None":
-                    variables[f"{name}_PORT"] = f"tcp://{address}:{port}"
-        maps = {it["metadata"]["name"]: it for it in self.cluster.items(f"{CORE}/configmaps")}
-        for source in self.container.get("envFrom", []):
-            reference = source["configMapRef"]
-            if reference["name"] in maps or not reference.get("optional"):
-                variables |= maps[reference["name"]]["data"]
-        for variable in self.container["env"]:
-            if "value" in variable:
-                variables[variable["name"]] = expand(variable["value"], variables)
-            else:
-                field = variable["valueFrom"]["fieldRef"]["fieldPath"]
-                variables[variable["name"]] = self.metadata[field.removeprefix("metadata.")]
-        return variables
-
-    def inside(self, command: list[str]) -> list[str]:
-        """Wraps a command so that it runs in the container."""
-        context = self.spec["securityContext"]
-        user = f"--userspec={context['runAsUser']}:{context['runAsGroup']}"
-        variables = image_defaults()[1] | self.variables
-        return [
-            *("nsenter", f"--net=/run/netns/{self.sandbox}", "env", "-i"),
-            *(f"{name}={value}" for name, value in variables.items()),
-            shutil.which("chroot") or "chroot",
-            *([user] if CAN_SWITCH_USER else []),
-            str(self.root),
-            *command,
-        ]
-
-    def start(self) -> None:
-        self.variables = self.environment()
-        command = self.container.get("command", image_defaults()[0]) + self.container["args"]
-        command = [expand(word, self.variables) for word in command]
-        with self.log.open("a") as log:
-            self.process = subprocess.Popen(self.inside(command), stdout=log, stderr=log)
-        self.started_at = time.monotonic()
-        self.has_started = False
-
-    def probe(self, kind: str) -> int | None:
-        """Returns the probe's HTTP status, or None without a response."""
-        probe = self.container[f"{kind}Probe"]
-        ports = {it["name"]: it["containerPort"] for it in self.container["ports"]}
-        port = ports[probe["httpGet"]["port"]]
-        connection = http.client.HTTPConnection(self.address, port, probe["timeoutSeconds"])
-        try:
-            connection.request("GET", probe["httpGet"]["path"])
-            return connection.getresponse().status
-        except OSError:
-            return None
-        finally:
-            connection.close()
-
-    def sync(self) -> None:
-        """Restarts the container if it has exited, and reports its readiness."""
-        is_running = self.process.poll() is None
-        if not is_running and time.monotonic() > self.started_at + 1:
-            self.exit_codes.append(self.process.returncode)
-            self.start()
-        self.has_started = is_running and (self.has_started or self.probe("startup") == 200)
-        self.report(self.has_started and self.probe("readiness") == 200)
-
-    def report(self, is_ready: bool) -> None:
-        if is_ready == self.reported_ready:
-            return
-        # Backdated past minReadySeconds, since there is no DNS cache to wait for.
-        since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - 3600))
-        condition = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": since}
-        status = {"phase": "Running", "podIP": self.address, "conditions": [condition]}
-        self.cluster.api("PATCH", f"{CORE}/pods/{self.name}/status", {"status": status})
-        self.reported_ready = is_ready
-
-    def stop(self) -> None:
-        """Terminates the container. Skips the preStop delay, but deducts it from the time left."""
-        delay = self.container["lifecycle"]["preStop"]["sleep"]["seconds"]
-        if self.process.poll() is None:
-            self.process.terminate()
-            code = self.process.wait(self.spec["terminationGracePeriodSeconds"] - delay)
-            assert code == 0 or not self.reported_ready, f"{self.name} exited with {code}"
-        run("ip", "link", "delete", self.sandbox)
 
 
 class Cluster:
@@ -200,6 +35,12 @@ class Cluster:
         self.records: dict[str, list[str]] = {}
         # Pods with these names are not started.
         self.held: set[str] = set()
+        # The log of each job's latest pod.
+        self.job_logs: dict[str, Path] = {}
+        # Further stand-ins.
+        self.controllers: list[Callable[[Cluster], None]] = []
+        # Where commands run: it has the repository's `contrib`, and the files that they create.
+        self.workspace = scratch / "workspace"
 
     def start(self) -> None:
         os.umask(0o022)
@@ -209,11 +50,14 @@ class Cluster:
         run("ip", "link", "add", "pods", "address", "02:00:00:00:00:01", "up", "type", "bridge")
         run("ip", "address", "add", f"{SUBNET}.1/24", "dev", "pods")
         self.build_image()
+        self.workspace.mkdir()
+        (self.workspace / "contrib").symlink_to(REPOSITORY / "contrib")
+        os.environ["PATH"] = f"{self.image}/usr/local/bin:{os.environ['PATH']}"
         self.start_api_server()
         self.start_controllers()
 
     def build_image(self) -> None:
-        for directory in ["etc", "proc", "usr/local/bin"]:
+        for directory in ["etc/ssl/certs", "proc", "usr/local/bin"]:
             (self.image / directory).mkdir(parents=True)
         shutil.copy(BINARY, self.image / "usr/local/bin/conclave")
         for library in re.findall(r"(/\S+) \(0x", run("ldd", BINARY)):
@@ -233,6 +77,8 @@ class Cluster:
         run("openssl", "ecparam", "-genkey", "-noout", "-name", "prime256v1", "-out", key)
         name = ["-subj", "/CN=kubernetes", "-addext", "subjectAltName=IP:127.0.0.1"]
         run("openssl", "req", "-x509", "-key", key, "-out", certificate, *name)
+        # Like the image's public CAs, it has signed no certificate of a member.
+        shutil.copy(certificate, self.image / "etc/ssl/certs/ca-certificates.crt")
         self.tls = ssl.create_default_context(cafile=certificate)
         listen = "--listen-client-urls=http://127.0.0.1:2379"
         self.serve(BINARY, "serve", listen, f"--quota-backend-bytes={STORE_QUOTA_BYTES}")
@@ -251,7 +97,8 @@ class Cluster:
             "--disable-admission-plugins=TaintNodesByCondition",
         )
         os.environ["KUBECONFIG"] = str(self.scratch / "kubeconfig")
-        os.environ["KUBECACHEDIR"] = str(self.scratch / "cache")
+        for variable in ["KUBECACHEDIR", "HELM_CACHE_HOME", "HELM_CONFIG_HOME", "HELM_DATA_HOME"]:
+            os.environ[variable] = str(self.scratch / "cache")
         for command in [
             "set-cluster test --server=https://127.0.0.1:6443",
             f"set-cluster test --certificate-authority={certificate}",
@@ -286,6 +133,7 @@ class Cluster:
             "--secure-port=0",
             "--leader-elect=false",
             "--controllers=statefulset,endpointslice,disruption,serviceaccount,pvc-protection",
+            "--controllers=job,garbagecollector",
         )
         # Nothing binds the claims: a volume is a directory named after its claim.
         plugins = ["VolumeBinding", "VolumeZone", "NodeVolumeLimits"]
@@ -328,17 +176,37 @@ class Cluster:
         status = {"allocatable": {"cpu": "4", "memory": "16Gi", "pods": "10"}}
         self.api("POST", "/api/v1/nodes", {"metadata": metadata, "status": status})
 
+    def find(self, path: str) -> Object | None:
+        status, text = self.request("GET", path)
+        assert status in (200, 404), f"GET {path}: {text}"
+        return dict(json.loads(text)) if status == 200 else None
+
+    def members(self) -> dict[str, Pod]:
+        return {name: pod for name, pod in self.pods.items() if not pod.job}
+
     def sync_pods(self) -> None:
         for pod in self.items(f"{CORE}/pods"):
-            name = pod["metadata"]["name"]
+            name, uid = pod["metadata"]["name"], pod["metadata"]["uid"]
             if "deletionTimestamp" in pod["metadata"]:
                 if name in self.pods:
                     self.pods.pop(name).stop()
-                self.api("DELETE", f"{CORE}/pods/{name}?gracePeriodSeconds=0")
+                options = {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}
+                self.request("DELETE", f"{CORE}/pods/{name}", options)
             elif name in self.pods:
-                self.pods[name].sync()
-            elif "nodeName" in pod["spec"] and name not in self.held:
-                self.pods[name] = Pod(self, pod, next(self.numbers))
+                if self.pods[name].sync() == "finished":
+                    self.pods.pop(name).stop()
+            elif "nodeName" in pod["spec"] and pod["status"]["phase"] == "Pending":
+                self.start_pod(pod)
+
+    def start_pod(self, pod: Object) -> None:
+        name = pod["metadata"]["name"]
+        volumes = {it["name"]: volume(self, it) for it in pod["spec"].get("volumes", [])}
+        ready = {name: path for name, path in volumes.items() if path}
+        if name in self.held or ready != volumes:
+            return
+        started = self.pods[name] = Pod(self, pod, next(self.numbers), ready)
+        if started.job:
+            self.job_logs[started.job] = started.log
 
     def sync_dns(self) -> None:
         """Publishes the endpoints. A Service's name resolves to its pods, in place of a proxy."""
@@ -367,23 +235,34 @@ class Cluster:
             for server in self.servers:
                 assert server.poll() is None, f"{server.args!r} exited"
             if sync:
+                for controller in self.controllers:
+                    controller(self)
                 self.sync_pods()
                 self.sync_dns()
-            time.sleep(0.1)
+            time.sleep(0.2)
 
-    def execute(self, command: list[str]) -> str:
-        """Runs a command while the cluster keeps working, and returns its output."""
-        if command[:2] == ["kubectl", "exec"]:
-            assert command[3] == "--"
-            wrapped = self.pods[command[2]].inside(command[4:])
-        else:
-            wrapped = command
-        output = self.scratch / "output"
-        with output.open("w") as file:
-            process = subprocess.Popen(wrapped, stdout=file, cwd=REPOSITORY)
+    def attempt(self, line: str, stdin: str = "") -> tuple[int, str]:
+        """Runs a line of shell while the cluster keeps working. Returns its code and output."""
+        match [word for word in shlex.split(line) if word != "-it"]:
+            case ["kubectl", "exec", pod, "--", *inner]:
+                command = self.pods[pod].inside(inner)
+            case ["kubectl", "logs", job] if job.startswith("job/"):
+                command = ["cat", str(self.job_logs[job.removeprefix("job/")])]
+            case _:
+                command = ["bash", "-c", line]
+        given, output = self.scratch / "input", self.scratch / "output"
+        given.write_text(stdin)
+        with given.open() as source, output.open("w") as sink:
+            process = subprocess.Popen(
+                command, stdin=source, stdout=sink, stderr=sink, cwd=self.workspace
+            )
         try:
-            self.wait(" ".join(command), lambda: process.poll() is not None)
+            self.wait(line, lambda: process.poll() is not None)
         finally:
             process.kill()
-        assert process.returncode == 0, f"{command} failed: {output.read_text()}"
-        return output.read_text()
+        return process.returncode, output.read_text()
+
+    def execute(self, line: str, stdin: str = "") -> str:
+        code, output = self.attempt(line, stdin)
+        assert code == 0, f"{line} failed: {output}"
+        return output

@@ -1,48 +1,79 @@
-"""Takes the manifest through its life cycle, with the commands in the manual as written."""
+"""Takes clusters through their life cycle, with the commands in the manual as written."""
 
-import os
 import re
-import shlex
-import sys
 import time
-import urllib.request
-from pathlib import Path
 
-from cluster import CORE, NAMESPACE, REPOSITORY, STORE_QUOTA_BYTES, Cluster, run
+from cluster import Cluster
+from common import CORE, NAMESPACE, REPOSITORY, run
+from extensions import issue_certificates
+from kubelet import volume
 
-MANIFEST = REPOSITORY / "contrib/kubernetes/conclave.yaml"
-MANUAL = (REPOSITORY / "docs/operating/install.md").read_text()
-STATEFUL_SET = f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/conclave"
+MANUAL = (REPOSITORY / "docs/operating/kubernetes.md").read_text()
+# Release 0.1.3, the last whose manifest was not rendered from the chart.
+RELEASED_MANIFEST = "d1041880:contrib/kubernetes/conclave.yaml"
 BUDGET = f"/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets/conclave"
+UPGRADE = "helm upgrade conclave contrib/helm/conclave --reset-then-reuse-values"
+PASSWORD = "typed at the prompt"
 
 
-def follow(cluster: Cluster, heading: str, block: int = 0) -> None:
-    """Runs one block of commands from a section of the manual."""
-    section = MANUAL.split(f"# {heading}\n")[1].split("\n#")[0]
-    for line in re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[block].splitlines():
-        cluster.execute(shlex.split(line, comments=True))
+def follow(cluster: Cluster, heading: str, block: int = 0, **placeholders: str) -> str:
+    """Writes the files of a section of the manual, and runs one of its blocks of commands."""
+    section = MANUAL.split(f"## {heading}\n")[1].split("\n##")[0]
+    for name, content in re.findall(r"```yaml\n# (\S+)\n(.*?)```", section, re.DOTALL):
+        (cluster.workspace / name).write_text(content)
+    commands = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[block].replace("\\\n", "")
+    for placeholder, value in placeholders.items():
+        commands = commands.replace(placeholder, value)
+    return "".join(cluster.execute(line, PASSWORD) for line in commands.splitlines())
 
 
 def conclave(cluster: Cluster, arguments: str, pod: str = "conclave-0") -> str:
-    return cluster.execute(["kubectl", "exec", pod, "--", "conclave", *arguments.split()])
+    return cluster.execute(f"kubectl exec {pod} -- conclave {arguments}")
+
+
+def expect_rejected(cluster: Cluster, arguments: str, reason: str) -> None:
+    code, output = cluster.attempt(f"kubectl exec conclave-0 -- conclave {arguments}")
+    assert code != 0 and re.search(reason, output), output
+
+
+def addresses(cluster: Cluster) -> set[str]:
+    return {pod.address for pod in cluster.members().values()}
 
 
 def expect_healthy(cluster: Cluster, size: int = 3) -> None:
     """Waits until the Service routes to `size` members, and checks that each has the data."""
 
     def is_healthy() -> bool:
-        ready = {pod.address for pod in cluster.pods.values() if pod.reported_ready}
+        ready = {pod.address for pod in cluster.members().values() if pod.reported_ready}
         routed = set(cluster.records.get("conclave", []))
-        return len(cluster.pods) == len(ready) == size and routed == ready
+        return len(cluster.members()) == len(ready) == size and routed == ready
 
     cluster.wait(f"{size} ready members", is_healthy)
     value = str(time.monotonic_ns())
-    conclave(cluster, f"kv put latest {value} --endpoints conclave.{NAMESPACE}.svc:2379")
-    for name in list(cluster.pods):
-        assert value in conclave(cluster, "kv get latest", name)
-        assert "intact" in conclave(cluster, "kv get first", name)
-    members = set(re.findall(r"http://(conclave-\d)\S*:2380", conclave(cluster, "member list")))
-    assert members == set(cluster.pods), members
+    scheme = "https" if "CONCLAVE_CACERT" in cluster.pods["conclave-0"].variables else "http"
+    service = f"{scheme}://conclave.{NAMESPACE}.svc:2379"
+    conclave(cluster, f"kv put data/latest {value} --endpoints {service}")
+    for name in cluster.members():
+        data = conclave(cluster, "kv get data/ --prefix", name)
+        assert value in data and "intact" in data, data
+    members = set(re.findall(r"://(conclave-\d)\S*:2380", conclave(cluster, "member list")))
+    assert members == set(cluster.members()), members
+
+
+def expect_clean_start(cluster: Cluster) -> None:
+    conclave(cluster, "kv put data/first intact")
+    expect_healthy(cluster)
+    for pod in cluster.members().values():
+        assert not pod.exit_codes
+        assert "ignoring" not in pod.log.read_text(), pod.log.read_text()
+
+
+def expect_secure(cluster: Cluster) -> None:
+    expect_rejected(cluster, "kv get data/first --user=", "authentication|permission denied")
+    plain = "--endpoints http://127.0.0.1:2379"
+    expect_rejected(cluster, f"status --check {plain}", "127.0.0.1:2379")
+    for pod in cluster.members().values():
+        assert "can pose as a member" not in pod.log.read_text()
 
 
 def expect_live_but_not_ready(cluster: Cluster, name: str) -> None:
@@ -61,21 +92,10 @@ def evict(cluster: Cluster, name: str) -> int:
     return cluster.request("POST", f"{CORE}/pods/{name}/eviction", eviction)[0]
 
 
-def validate(cluster: Cluster) -> None:
-    labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ["enforce", "warn"]}
-    cluster.api("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
-    cluster.wait("the service account", lambda: cluster.items(f"{CORE}/serviceaccounts"))
-    # Shows that the level is enforced, as it will be for the pods that the controller creates.
-    pod = {"metadata": {"name": "root"}, "spec": {"containers": [{"name": "a", "image": "a"}]}}
-    status, text = cluster.request("POST", f"{CORE}/pods", pod)
-    assert status == 403 and "violates PodSecurity" in text, text
-    run("kubectl", "apply", "--validate=strict", "--warnings-as-errors", "-f", MANIFEST)
-    assert cluster.api("GET", STATEFUL_SET)["spec"]["replicas"] == 3
-
-
-def start_with_a_node_missing(cluster: Cluster) -> None:
-    cluster.add_node("a")
-    cluster.add_node("b")
+def start_the_released_manifest_with_a_node_missing(cluster: Cluster) -> None:
+    run("kubectl", "cordon", *"cde")
+    released = run("git", "-C", REPOSITORY, "show", RELEASED_MANIFEST)
+    run("kubectl", "apply", "--filename=-", stdin=released)
 
     def is_unschedulable() -> bool:
         return "didn't match pod anti-affinity rules" in str(cluster.items(f"{CORE}/pods"))
@@ -84,17 +104,12 @@ def start_with_a_node_missing(cluster: Cluster) -> None:
     cluster.wait("two pods", lambda: len(cluster.pods) == 2)
     for name in list(cluster.pods):
         expect_live_but_not_ready(cluster, name)
-    for name in "cde":
-        cluster.add_node(name)
+    run("kubectl", "uncordon", *"cde")
 
 
-def install(cluster: Cluster) -> None:
-    follow(cluster, "Kubernetes")
-    conclave(cluster, "kv put first intact")
-    expect_healthy(cluster)
-    for pod in cluster.pods.values():
-        assert not pod.exit_codes
-        assert "ignoring" not in pod.log.read_text(), pod.log.read_text()
+def apply_the_manifest(cluster: Cluster) -> None:
+    follow(cluster, "Without Helm")
+    expect_clean_start(cluster)
 
 
 def drain(cluster: Cluster) -> None:
@@ -112,22 +127,67 @@ def lose_the_majority(cluster: Cluster) -> None:
     cluster.held.add("conclave-2")
     cluster.pods["conclave-2"].process.kill()
     cluster.pods["conclave-2"].process.wait(10)
-    cluster.execute(["kubectl", "delete", "pod", "conclave-2"])
+    cluster.execute("kubectl delete pod conclave-2")
     expect_live_but_not_ready(cluster, "conclave-0")
     cluster.held.clear()
     expect_healthy(cluster)
 
 
+def move_to_helm(cluster: Cluster) -> None:
+    cluster.api("PATCH", f"{CORE}/configmaps/conclave", {"data": {"CONCLAVE_MAX_TXN_OPS": "200"}})
+    follow(cluster, "Move to Helm")
+    expect_healthy(cluster)
+    assert cluster.pods["conclave-0"].variables["CONCLAVE_MAX_TXN_OPS"] == "200"
+
+
+def change_to_tls_from_cert_manager(cluster: Cluster) -> None:
+    cluster.controllers.append(issue_certificates)
+    follow(cluster, "Change a running cluster to TLS")
+    cluster.controllers.clear()
+    conclave(cluster, "kv get data/first --endpoints http://conclave:2379")
+    follow(cluster, "Change a running cluster to TLS", 1)
+    expect_healthy(cluster)
+
+
+def add_users_and_client_certificates(cluster: Cluster) -> None:
+    """The same command adds a member, which must join with both."""
+    cluster.execute("kubectl create secret generic root --from-literal=password='a:$(B) c'")
+    values = "auth.enabled=true,auth.secret=root,tls.requireClientCertificates=true"
+    cluster.execute(f"{UPGRADE} --set {values},settings.client-cert-auth=true,replicas=4")
+    cluster.execute("kubectl rollout status statefulset/conclave")
+    expect_healthy(cluster, 4)
+    expect_secure(cluster)
+    expect_rejected(cluster, "kv get data/first --cert= --key=", "certificate")
+
+
+def uninstall(cluster: Cluster) -> None:
+    follow(cluster, "Uninstall")
+    cluster.execute("kubectl delete pvc data-conclave-3 --ignore-not-found")
+    cluster.wait("the pods to stop", lambda: not cluster.pods)
+
+
+def install(cluster: Cluster) -> None:
+    earlier = set(cluster.scratch.glob("conclave-0.*.log"))
+    follow(cluster, "Install")
+    follow(cluster, "Install", 1)
+    expect_clean_start(cluster)
+    logs = set(cluster.scratch.glob("conclave-0.*.log")) - earlier
+    assert len(logs) == 1, "the end of the bootstrap has restarted a member"
+    follow(cluster, "Users")
+    expect_secure(cluster)
+
+
 def restart_all_at_new_addresses(cluster: Cluster) -> None:
-    cluster.execute(["kubectl", "delete", "pods", "--all"])
+    cluster.execute("kubectl delete pods --all")
     expect_healthy(cluster)
 
 
 def upgrade(cluster: Cluster) -> None:
-    old = {pod.address for pod in cluster.pods.values()}
-    follow(cluster, "Upgrade")
-    expect_healthy(cluster)
-    assert old.isdisjoint(pod.address for pod in cluster.pods.values())
+    for block in range(2):
+        old = addresses(cluster)
+        follow(cluster, "Upgrade", block)
+        expect_healthy(cluster)
+        assert old.isdisjoint(addresses(cluster))
 
 
 def replace_a_member(cluster: Cluster) -> None:
@@ -141,58 +201,64 @@ def replace_a_member(cluster: Cluster) -> None:
 
 
 def scale(cluster: Cluster) -> None:
+    old = addresses(cluster)
     follow(cluster, "Scale")
     expect_healthy(cluster, 5)
     follow(cluster, "Scale", 1)
     expect_healthy(cluster)
+    assert addresses(cluster) == old, "a member has restarted"
 
 
-def restart_the_api_server(cluster: Cluster) -> None:
-    """It lists everything at once, here more than the store's budget for bytes in flight."""
-    kinds = {"configmaps": "data", "secrets": "stringData"}
-    for kind, field in kinds.items():
-        for number in range(50):
-            metadata = {"name": f"large-{number}", "labels": {"large": "yes"}}
-            cluster.api("POST", f"{CORE}/{kind}", {"metadata": metadata, field: {"a": "a" * 10**6}})
-    cluster.restart_api_server()
-    for kind in kinds:
-        assert len(cluster.items(f"{CORE}/{kind}?labelSelector=large")) == 50
-    with urllib.request.urlopen("http://127.0.0.1:2379/metrics", timeout=20) as response:
-        metrics = response.read().decode()
-    codes = set(re.findall(r'conclave_requests_total\{.*Range.*code="(\w+)"', metrics))
-    assert "Ok" in codes and not codes & {"ResourceExhausted", "Unavailable"}, codes
-    status = Path(f"/proc/{cluster.servers[0].pid}/status").read_text()
-    (peak_kib,) = re.findall(r"VmHWM:\s*(\d+)", status)
-    assert int(peak_kib) << 10 < 2 * STORE_QUOTA_BYTES + (256 << 20), peak_kib
+def back_up(cluster: Cluster) -> None:
+    backups = volume(cluster, {"persistentVolumeClaim": {"claimName": "conclave-backups"}})
+    assert backups
+    old = [backups / f"conclave-20200101T{hour:02}0000Z.db" for hour in range(24)]
+    for file in old:
+        file.write_text("not a snapshot")
+    conclave(cluster, "queue put mail queued-before")
+    assert "saved" in follow(cluster, "Back up")
+    assert sorted(backups.glob("*.db"))[:-1] == old[1:]
+    conclave(cluster, "kv put lost written-after")
 
 
-def main() -> None:
-    assert os.getpid() == 1, "run .ci/kubernetes: this test needs its own namespaces"
-    cluster = Cluster(Path(sys.argv[1]))
-    began = time.monotonic()
-    try:
-        cluster.start()
-        for step in [
-            validate,
-            start_with_a_node_missing,
-            install,
-            drain,
-            lose_the_majority,
-            restart_all_at_new_addresses,
-            upgrade,
-            replace_a_member,
-            scale,
-            restart_the_api_server,
-        ]:
-            step(cluster)
-            print(f"ok: {step.__name__} ({time.monotonic() - began:.0f} s)", flush=True)
-    except Exception:
-        for log in sorted(cluster.scratch.glob("*.log")):
-            print(f"\n== {log.name}", *log.read_text().splitlines()[-12:], sep="\n", flush=True)
-        raise
-    finally:
-        cluster.stop()
+def restore_the_first_member(cluster: Cluster) -> None:
+    (file,) = re.findall(r"(\S+\.db) +\d+ +intact", follow(cluster, "Restore"))
+    follow(cluster, "Restore", 1)
+    follow(cluster, "Restore", 2, FILE=file)
+    expect_healthy(cluster, 1)
 
 
-if __name__ == "__main__":
-    main()
+def restore(cluster: Cluster) -> None:
+    restore_the_first_member(cluster)
+    follow(cluster, "Restore", 3)
+    expect_healthy(cluster)
+    expect_secure(cluster)
+    assert "written-after" not in conclave(cluster, "kv get l --prefix")
+    mailer = f"--user mailer --password '{PASSWORD}'"
+    assert "queued-before" in conclave(cluster, f"queue take mail {mailer}", "conclave-2")
+    backup = cluster.api("GET", f"/apis/batch/v1/namespaces/{NAMESPACE}/cronjobs/conclave-backup")
+    assert not backup["spec"]["suspend"]
+
+
+def expect_no_empty_cluster(cluster: Cluster) -> None:
+    def have_all_failed() -> bool:
+        pods = cluster.members().values()
+        assert not any(pod.has_started for pod in pods), "an empty member has started"
+        return len(pods) == 3 and all(pod.exit_codes for pod in pods)
+
+    cluster.wait("the pods to find no cluster", have_all_failed)
+
+
+def lose_all_volumes_and_restore(cluster: Cluster) -> None:
+    cluster.execute("kubectl delete pvc --selector=app.kubernetes.io/name=conclave --wait=false")
+    cluster.execute("kubectl delete pods --all")
+    expect_no_empty_cluster(cluster)
+    restore(cluster)
+
+
+def lose_the_release_and_restore(cluster: Cluster) -> None:
+    uninstall(cluster)
+    follow(cluster, "If the release is lost too")
+    cluster.wait("the pods", lambda: len(cluster.members()) == 3)
+    assert all("CONCLAVE_JOIN" in pod.variables for pod in cluster.members().values())
+    restore_the_first_member(cluster)

@@ -1,0 +1,115 @@
+# Copied from docs/monitoring/alerts.yaml by `.ci/kubernetes generate`. Edit that file instead.
+# Alerts for Prometheus. They take all members with the same label `job` for one cluster.
+groups:
+  - name: conclave
+    rules:
+      - alert: ConclaveDown
+        # The first part names a cluster among several, for a day. The second never ends.
+        expr: (group by (job) (last_over_time(conclave_info[1d])) unless group by (job) (conclave_info)) or on () absent(conclave_info)
+        for: 15s
+        annotations:
+          summary: "no member of {{ or $labels.job \"any cluster\" }} responds"
+      - alert: ConclaveNoLeader
+        expr: conclave_has_leader == 0
+        for: 15s
+        annotations:
+          summary: "{{ $labels.instance }} knows no leader: nothing can be written there"
+      - alert: ConclaveMemberUnreachable
+        expr: conclave_peer_connected == 0
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} has no connection to member {{ $labels.peer }}"
+      - alert: ConclaveMemberBehind
+        expr: max by (job) (conclave_applied_index) - on (job) group_right conclave_applied_index > 10000
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} is {{ $value }} entries behind"
+      - alert: ConclaveLeaderChanges
+        expr: changes(conclave_term[1h]) > 3
+        annotations:
+          summary: "the leader changed {{ $value }} times in an hour: look for slow disks first"
+      - alert: ConclaveLogGrows
+        # Two checkpoints need less than this.
+        expr: conclave_log_bytes > 300e6 + conclave_state_bytes
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} keeps {{ $value | humanize1024 }}B of log, for a member that is away"
+      - alert: ConclaveQuota
+        expr: conclave_alarm_nospace == 1 or conclave_state_bytes > 0.8 * etcd_server_quota_backend_bytes
+        annotations:
+          summary: "the state of {{ $labels.instance }} is at its quota, or close to it"
+      - alert: ConclaveSpaceShort
+        expr: >-
+          topk by (job) (1, max by (job, queue) (conclave_queue_bytes{queue!="_conclave/other"}))
+          and on (job) max by (job) (conclave_space_short) == 1
+          or on (job) max by (job) (conclave_space_short) == 1
+        annotations:
+          summary: "space is short, so large queues reject jobs; the largest is {{ or $labels.queue \"unknown\" }}"
+      - alert: ConclaveClock
+        expr: abs(conclave_clock_ahead_seconds) > 1
+        for: 10s
+        annotations:
+          summary: "the clock of {{ $labels.member }} is {{ $value }} s off"
+      - alert: ConclaveRequestsFail
+        expr: sum by (job, code) (rate(conclave_requests_total{code=~"Unavailable|ResourceExhausted|Internal"}[5m])) > 1
+        for: 5m
+        annotations:
+          summary: "{{ $value }} requests a second fail with {{ $labels.code }}"
+      - alert: ConclaveJobsWait
+        expr: max by (job, queue) (conclave_queue_oldest_ready_seconds) > 600
+        annotations:
+          summary: "queue {{ $labels.queue }}: a job has waited for {{ $value | humanizeDuration }}, and nobody takes it"
+      - alert: ConclaveQueueStuck
+        expr: >-
+          max by (job, queue) (conclave_queue_jobs{status=~"ready|claimed",queue!="_conclave/other"}) > 0
+          and max by (job, queue) (increase(conclave_queue_events_total{event="done"}[15m])) == 0
+        for: 15m
+        annotations:
+          summary: "queue {{ $labels.queue }} has jobs, but has completed none for 15 minutes"
+      - alert: ConclaveJobsFail
+        expr: >-
+          max by (job, queue) (rate(conclave_queue_events_total{event="failed",queue!="_conclave/other"}[10m]))
+          > max by (job, queue) (rate(conclave_queue_events_total{event="done"}[10m]))
+        for: 15m
+        annotations:
+          summary: "queue {{ $labels.queue }}: most attempts fail"
+      - alert: ConclaveJobsDead
+        expr: max by (job, queue) (conclave_queue_jobs{status="dead"}) > 0
+        annotations:
+          summary: "queue {{ $labels.queue }}: {{ $value }} jobs have failed too often"
+      - alert: ConclaveGroupsHalted
+        expr: max by (job, queue) (conclave_queue_halted_groups) > 0
+        annotations:
+          summary: "queue {{ $labels.queue }}: {{ $value }} groups are halted until their dead jobs are redriven or cancelled"
+      - alert: ConclaveSlotsStuck
+        expr: max by (job, status) (conclave_slots{status=~"stepping_down|unowned"}) > 0
+        for: 15m
+        annotations:
+          summary: "{{ $value }} slots are {{ $labels.status }}, and some have been for 15 minutes"
+      - alert: ConclaveAssertionFailed
+        expr: conclave_assertion_failures_total > 0
+        annotations:
+          summary: "{{ $labels.instance }} has detected a bug in its locks or jobs"
+      - alert: ConclaveCertificateEnds
+        expr: conclave_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} for {{ $labels.port }} ends in {{ $value | humanizeDuration }}"
+      - alert: ConclaveDiskSlow
+        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.25 and on (job, instance) conclave_info
+        for: 10m
+        annotations:
+          summary: "one sync in a hundred takes {{ $value | humanizeDuration }} at {{ $labels.instance }}"
+      - alert: ConclaveDiskDegraded
+        expr: conclave_disk_slow == 1 or conclave_checkpoint_overdue == 1
+        for: 1m
+        annotations:
+          summary: "the disk of {{ $labels.instance }} cannot keep up with its log or its checkpoints"
+      - alert: ConclaveEvenVoters
+        expr: max by (job) (conclave_members{role="voter"}) % 2 == 0
+        for: 1h
+        annotations:
+          summary: "an even number of members vote, which survives no more failures than one less"
+      - alert: ConclaveSnapshotFails
+        expr: increase(conclave_snapshot_failures_total[10m]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} cannot save snapshots"

@@ -1,0 +1,70 @@
+{{/*
+The name of the objects. A release's name may not suit a Service, or leave no room for "-backup" in
+the 52 characters of a CronJob's name. A hash then keeps the shortened names apart.
+*/}}
+{{- define "conclave.name" -}}
+{{- $name := .Release.Name }}
+{{- if not (contains "conclave" $name) }}
+{{- $name = print $name "-conclave" }}
+{{- end }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,44}$" $name) }}
+{{- $name = printf "conclave-%s-%s" (.Release.Name | replace "." "-" | trunc 27) (sha256sum .Release.Name | trunc 8) }}
+{{- end }}
+{{- .Values.fullnameOverride | default $name }}
+{{- end }}
+
+{{/*
+Selects the members. Selectors are immutable, and the manifest of earlier releases has only this
+label. So its value, not a second label, tells the releases of a namespace apart.
+*/}}
+{{- define "conclave.selector" -}}
+app.kubernetes.io/name: {{ include "conclave.name" . | quote }}
+{{- end }}
+
+{{/* Selects the pods of jobs, which Services and the disruption budget must not take for members. */}}
+{{- define "conclave.jobSelector" -}}
+app.kubernetes.io/part-of: {{ include "conclave.name" . | quote }}
+app.kubernetes.io/component: job
+{{- end }}
+
+{{/* Takes the context and a suffix for the name. Further labels may follow. */}}
+{{- define "conclave.metadata" -}}
+{{- $root := first . -}}
+name: {{ print (include "conclave.name" $root) (last .) | quote }}
+namespace: {{ $root.Release.Namespace | quote }}
+labels:
+  {{- include "conclave.selector" $root | nindent 2 }}
+{{- end }}
+
+{{- define "conclave.scheme" -}}
+{{ ternary "https" "http" .Values.tls.enabled }}
+{{- end }}
+
+{{/* The Service's host. A pod's search path adds the cluster domain. */}}
+{{- define "conclave.host" -}}
+{{ include "conclave.name" . }}.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{- define "conclave.endpoint" -}}
+{{ include "conclave.scheme" . }}://{{ include "conclave.host" . }}:2379
+{{- end }}
+
+{{/* Converts a size in Mi or Gi to a number of MiB. */}}
+{{- define "conclave.mebibytes" -}}
+{{ mul (regexFind "[0-9]+" . | atoi) (ternary 1024 1 (hasSuffix "Gi" .)) }}
+{{- end }}
+
+{{/* The formula of "Sizing" in docs/operating/configuration.md, rounded up to 256 MiB. */}}
+{{- define "conclave.memory" -}}
+{{- $quota := include "conclave.mebibytes" .Values.quota }}
+{{- $needed := add (mul 2 $quota) 256 (div (add .Values.connections 3) 4) }}
+{{- .Values.resources.memory | default (printf "%dMi" (mul (div (add $needed 255) 256) 256)) }}
+{{- end }}
+
+{{- define "conclave.serverSecret" -}}
+{{ .Values.tls.serverSecret | default (print (include "conclave.name" .) "-server-tls") }}
+{{- end }}
+
+{{- define "conclave.peerSecret" -}}
+{{ .Values.tls.peerSecret | default (print (include "conclave.name" .) "-peer-tls") }}
+{{- end }}

@@ -1,0 +1,133 @@
+{{/* What the pods of members and of jobs have in common. */}}
+
+{{/* Follows the labels of a selector. */}}
+{{- define "conclave.podMetadata" -}}
+{{- with .Values.podLabels }}
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.podAnnotations }}
+annotations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- define "conclave.pod" -}}
+automountServiceAccountToken: false
+# Service links, such as CONCLAVE_PORT, share their prefix with the server's settings.
+enableServiceLinks: false
+securityContext:
+  {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $field := list "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $field }}
+{{ dict $field . | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "conclave.container" -}}
+image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* What a client command needs to reach the cluster as root: for joining, jobs and kubectl exec. */}}
+{{- define "conclave.credentials" -}}
+{{- if .Values.tls.enabled }}
+- name: CONCLAVE_CACERT
+  value: /etc/conclave/server/ca.crt
+{{- end }}
+{{- if .Values.tls.requireClientCertificates }}
+- name: CONCLAVE_CERT
+  value: /etc/conclave/server/tls.crt
+- name: CONCLAVE_KEY
+  value: /etc/conclave/server/tls.key
+{{- end }}
+{{- if .Values.auth.enabled }}
+- name: CONCLAVE_USER
+  value: root
+- name: CONCLAVE_PASSWORD
+  valueFrom:
+    secretKeyRef:
+      name: {{ quote .Values.auth.secret }}
+      key: {{ quote .Values.auth.secretKey }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a name, a Secret and its keys. Naming the keys makes the kubelet report a missing one. */}}
+{{- define "conclave.tlsVolume" -}}
+- name: {{ first . }}
+  secret:
+    secretName: {{ index . 1 | quote }}
+    # 0440
+    defaultMode: 288
+    items:
+      {{- range last . }}
+      - key: {{ . }}
+        path: {{ . }}
+      {{- end }}
+{{- end }}
+
+{{/*
+The pod template of a job. Takes `root`, the command's `args`, `connects` if the command uses the
+cluster, and `backups` if it uses that volume.
+*/}}
+{{- define "conclave.jobPod" -}}
+{{- $values := .root.Values }}
+{{- $hasTls := and .connects $values.tls.enabled -}}
+metadata:
+  labels:
+    {{- include "conclave.jobSelector" .root | nindent 4 }}
+  {{- with include "conclave.podMetadata" .root }}{{ . | replace "\n" "\n  " }}{{ end }}
+spec:
+  # A failed pod stays, with its log.
+  restartPolicy: Never
+  {{- include "conclave.pod" .root | nindent 2 }}
+  containers:
+    - name: conclave
+      {{- include "conclave.container" .root | nindent 6 }}
+      args: {{ toJson .args }}
+      {{- if .connects }}
+      env:
+        - name: CONCLAVE_ENDPOINTS
+          value: {{ include "conclave.endpoint" .root }}
+        {{- with include "conclave.credentials" .root }}{{ trim . | nindent 8 }}{{ end }}
+      {{- end }}
+      resources:
+        requests:
+          cpu: 100m
+          memory: 256Mi
+        limits:
+          memory: 256Mi
+      {{- if or $hasTls .backups }}
+      volumeMounts:
+        {{- if $hasTls }}
+        - name: server-tls
+          mountPath: /etc/conclave/server
+        {{- end }}
+        {{- if .backups }}
+        - name: backups
+          mountPath: /backups
+        {{- end }}
+  volumes:
+    {{- if $hasTls }}
+    {{- $keys := ternary (list "ca.crt" "tls.crt" "tls.key") (list "ca.crt") $values.tls.requireClientCertificates }}
+    {{- include "conclave.tlsVolume" (list "server-tls" (include "conclave.serverSecret" .root) $keys) | nindent 4 }}
+    {{- end }}
+    {{- if .backups }}
+    - name: backups
+      persistentVolumeClaim:
+        claimName: {{ quote $values.backup.claim }}
+    {{- end }}
+      {{- end }}
+{{- end }}

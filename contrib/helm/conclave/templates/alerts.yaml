@@ -1,0 +1,40 @@
+{{- /* Fires too if no backup has ever succeeded, or if kube-state-metrics does not report the CronJob. */}}
+{{- define "conclave.backupAlert" -}}
+{{- $cronJob := printf `{namespace="%s",cronjob="%s-backup"}` .Release.Namespace (include "conclave.name" .) }}
+{{- $hours := int .Values.backup.alertAfterHours -}}
+alert: ConclaveBackupMissing
+expr: >-
+  absent(kube_cronjob_created{{ $cronJob }})
+  or time() - max by (namespace, cronjob) (kube_cronjob_status_last_successful_time{{ $cronJob }} or kube_cronjob_created{{ $cronJob }}) > {{ $hours }} * 3600
+for: 10m
+annotations:
+  summary: "no backup of {{ .Release.Namespace }}/{{ include "conclave.name" . }} is known to have succeeded in {{ $hours }} h"
+{{- end }}
+
+{{- if .Values.alerts.enabled }}
+{{- $job := printf `job="%s/%s"` .Release.Namespace (include "conclave.name" .) }}
+{{- $groups := (.Files.Get "files/alerts.yaml" | fromYaml).groups }}
+{{- if .Values.backup.enabled }}
+{{- $groups = append $groups (dict "name" "conclave-backups" "rules" (list (include "conclave.backupAlert" . | fromYaml))) }}
+{{- end }}
+{{- range $groups }}
+{{- range $rule := .rules }}
+{{- /* Limit each metric to this release, or every release would alert for all the others too. */}}
+{{- if $.Values.podMonitor.enabled }}
+{{- $expr := regexReplaceAll `\b((?:conclave|etcd|process|grpc)_\w+)\{?` $rule.expr "${0}@" }}
+{{- $_ := set $rule "expr" ($expr | replace "{@" (print "{" $job ",") | replace "@" (print "{" $job "}")) }}
+{{- end }}
+{{- with $.Values.alerts.ruleLabels }}
+{{- $_ := set $rule "labels" (merge (dict) . ($rule.labels | default dict)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  {{- include "conclave.metadata" (list . "") | nindent 2 }}
+    {{- with .Values.alerts.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+spec:
+  groups:
+    {{- toYaml $groups | nindent 4 }}
+{{- end }}

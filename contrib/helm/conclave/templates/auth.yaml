@@ -1,0 +1,16 @@
+{{- if .Values.auth.enabled }}
+# Enables authentication as soon as the cluster has a majority. Later runs check the password.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "conclave.metadata" (list . "-auth") | nindent 2 }}
+  annotations:
+    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 3
+  # A Job is immutable, so it must also go away where nothing runs it as a hook.
+  ttlSecondsAfterFinished: 600
+  template:
+    {{- include "conclave.jobPod" (dict "root" . "args" (list "auth" "enable" "--create-root") "connects" true) | nindent 4 }}
+{{- end }}

@@ -1,0 +1,9 @@
+{{- if not .Values.bootstrap.enabled }}
+# Not in the pods' template, so that the end of the bootstrap restarts no member.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "conclave.metadata" (list . "") | nindent 2 }}
+data:
+  CONCLAVE_JOIN: {{ include "conclave.endpoint" . }}
+{{- end }}

@@ -1,0 +1,144 @@
+# The manual is docs/operating/kubernetes.md.
+
+image:
+  # No image is published: push yours to a registry, and name it here.
+  repository: conclave
+  # By default, the chart's appVersion. It may end in @sha256:DIGEST.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with the registry's credentials.
+  pullSecrets: []
+
+# The name of the objects. By default, the release's name, plus "-conclave" unless it has that word.
+fullnameOverride: ""
+
+# The number of members. Before you lower it, remove members as the manual says.
+replicas: 3
+
+bootstrap:
+  # Whether pods with empty volumes form a new cluster. Set it to false after the first start:
+  # such pods then join the running cluster.
+  enabled: true
+  # How many members form the new cluster. Until `enabled` is false, it must equal `replicas`.
+  members: 3
+
+# The most state that the cluster stores, in Mi or Gi.
+quota: 2Gi
+# The client connections per member that the memory limit allows for.
+connections: 1000
+
+resources:
+  # The request. There is no CPU limit, since throttling delays heartbeats.
+  cpu: 250m
+  # The request and the limit, in Mi or Gi. By default, derived from `quota` and `connections`.
+  memory: ""
+
+# Each member's volume. Kubernetes does not let a StatefulSet change these later.
+storage:
+  # Four checkpoints at the default quota, and the log kept while a member catches up.
+  size: 20Gi
+  # Set it if the default class is not backed by SSDs.
+  className: ""
+
+# Further flags of `conclave serve`, such as `log-format: json`.
+settings: {}
+
+# Set it if the pods have IPv6 addresses only.
+ipv6: false
+
+tls:
+  # Encrypts the client port and the peer port, with certificates from Secrets or from cert-manager.
+  enabled: false
+  # Secrets with the keys tls.crt, tls.key and ca.crt: one for the client port, one for the peer port.
+  serverSecret: ""
+  peerSecret: ""
+  certManager:
+    enabled: false
+    # The issuer for the client port, such as {name: internal, kind: ClusterIssuer}. By default, the
+    # chart creates a CA. The peer port always gets a CA of its own.
+    issuerRef: {}
+    # Further DNS names at which clients reach the cluster.
+    extraDnsNames: []
+    clusterDomain: cluster.local
+  # Whether clients need a certificate from the CA of the client port.
+  requireClientCertificates: false
+  # Also accepts plaintext on both ports, while a running cluster changes to TLS.
+  allowPlaintext: false
+
+auth:
+  # Creates the user root, and enables authentication.
+  enabled: false
+  # A Secret with the password of root, and its key there.
+  secret: ""
+  secretKey: password
+
+backup:
+  enabled: false
+  # An existing PersistentVolumeClaim. It is not part of the release, so that it outlives it.
+  claim: ""
+  # In cron's format, in UTC.
+  schedule: "17 * * * *"
+  # How many snapshots to keep.
+  keep: 24
+  # A backup fails if it takes longer.
+  timeoutMinutes: 30
+  # With `alerts.enabled`, an alert fires once the last backup is this old.
+  alertAfterHours: 3
+
+restore:
+  # A file on `backup.claim`. While it is set, only the first member runs. Follow the manual.
+  snapshot: ""
+  # The flag --large-revisions of `conclave snapshot restore`.
+  largeRevisions: false
+
+podDisruptionBudget:
+  # Lets node drains evict only one member at a time.
+  enabled: true
+
+# Whether members run on different nodes, and evenly across zones: required, preferred or none.
+spread:
+  nodes: required
+  zones: preferred
+
+# These apply to the members and to the pods of the chart's jobs.
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+# Where the platform assigns IDs, as OpenShift does, set the three IDs to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  # The default makes every file group-writable on each mount.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+# For the members only, such as to mount the keys that `auth-token` names.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+networkPolicy:
+  # Opens the peer port to the members only. The lists take the entries of an ingress rule's `from`.
+  enabled: false
+  # Who may reach the client port. By default, the pods of this namespace.
+  clients:
+    - podSelector: {}
+  # Who may reach the metrics port. By default, the pods of all namespaces.
+  metrics:
+    - namespaceSelector: {}
+
+# These two need the Prometheus Operator. `labels` are those by which your Prometheus selects objects.
+podMonitor:
+  enabled: false
+  interval: 15s
+  labels: {}
+alerts:
+  enabled: false
+  labels: {}
+  # Added to every alert, such as `severity: page`.
+  ruleLabels: {}

@@ -1,0 +1,173 @@
+"""Checks what the chart renders, without starting pods."""
+
+import json
+import re
+import subprocess
+from collections import defaultdict
+
+from cluster import Cluster
+from common import NAMESPACE, REPOSITORY, Object, run
+
+CHART = REPOSITORY / "contrib/helm/conclave"
+BACKUP = "backup.enabled=true,backup.claim=backups"
+CERT_MANAGER = "tls.enabled=true,tls.certManager.enabled=true"
+# Each option, and a text that is rendered only with it.
+OPTIONS = {
+    "tls.enabled=true,tls.serverSecret=a,tls.peerSecret=b": "--peer-tls=only",
+    CERT_MANAGER: "kind: Certificate",
+    f"{CERT_MANAGER},tls.certManager.issuerRef.name=ours": "name: ours",
+    f"{CERT_MANAGER},tls.certManager.extraDnsNames={{a.example}}": "- a.example",
+    f"{CERT_MANAGER},tls.requireClientCertificates=true": "--trusted-ca-file",
+    f"{CERT_MANAGER},tls.allowPlaintext=true": "--peer-tls=both",
+    "auth.enabled=true,auth.secret=root": "--create-root",
+    BACKUP: "--keep=24",
+    f"{BACKUP},bootstrap.enabled=false,restore.snapshot=a,restore.largeRevisions=true": "--large",
+    "bootstrap.enabled=false": "kind: ConfigMap",
+    "networkPolicy.enabled=true": "kind: NetworkPolicy",
+    "podMonitor.enabled=true,podMonitor.labels.release=main": "kind: PodMonitor",
+    "alerts.enabled=true,alerts.ruleLabels.severity=page": "severity: page",
+    "spread.nodes=preferred,spread.zones=required": "DoNotSchedule",
+    "tolerations[0].key=dedicated,tolerations[0].operator=Exists": "key: dedicated",
+    "priorityClassName=critical,nodeSelector.disk=ssd": "priorityClassName: critical",
+    "podLabels.team=a,podAnnotations.owner=b,image.pullSecrets={registry}": "imagePullSecrets",
+    "quota=128Mi": "memory: 768Mi",
+    "quota=8Gi,connections=10000": "memory: 19200Mi",
+    "resources.memory=32Gi,storage.className=fast": "memory: 32Gi",
+    "replicas=5,bootstrap.members=5": "conclave-4=http",
+    "settings.log-format=json,ipv6=true": "--log-format=json",
+    "extraEnv[0].name=A,extraEnv[0].value=b": "name: A\n",
+    "extraVolumes[0].name=jwt,extraVolumes[0].secret.secretName=jwt,"
+    "extraVolumeMounts[0].name=jwt,extraVolumeMounts[0].mountPath=/jwt": "mountPath: /jwt",
+}
+# Each option that is on by default, and a text that is no longer rendered without it.
+DEFAULTS = {
+    "podDisruptionBudget.enabled=false": "PodDisruptionBudget",
+    "spread.nodes=none": "podAntiAffinity",
+    "spread.zones=none": "topologySpreadConstraints",
+    "podSecurityContext.runAsUser=null": "runAsUser",
+}
+EVERYTHING = ",".join(list(OPTIONS)[1:])
+# Values that Helm must reject, and a part of its message.
+MISTAKES = {
+    "replicaCount=5": "replicaCount",
+    "backup.kep=3": "kep",
+    "backup.keep=0": "keep",
+    "backup.schedule=hourly": "schedule",
+    "quota=2GB": "quota",
+    "spread.zones=yes": "zones",
+    "networkPolicy.clients[0].podSelector.app=a": "app",
+    "replicas=5": "set bootstrap.enabled=false",
+    "resources.memory=1Gi": "needs at least 4352Mi",
+    "tls.enabled=true": "tls.enabled needs",
+    "tls.certManager.enabled=true": "without tls.enabled",
+    "auth.enabled=true": "needs auth.secret",
+    "backup.enabled=true": "need backup.claim",
+    "backup.claim=a,restore.snapshot=a.db": "needs bootstrap.enabled=false",
+    "settings.quota-backend-bytes=1": "set quota instead",
+    f"{CERT_MANAGER},settings.client-cert-auth=true": "needs tls.requireClientCertificates",
+    "settings.force-new-cluster=true": "is not allowed",
+}
+
+
+def template(values: str, release: str = "conclave", namespace: str = NAMESPACE) -> list[str]:
+    options = [f"--namespace={namespace}", "--kube-version=1.30.0-gke.1", f"--set={values}"]
+    return ["helm", "template", release, str(CHART), *options]
+
+
+def accept(*rendered: str) -> list[Object]:
+    """Returns the objects as the API server would store them. Pod Security warnings are errors."""
+    strict = ["--dry-run=server", "--validate=strict", "--warnings-as-errors", "--output=json"]
+    applied = run("kubectl", "apply", *strict, "--filename=-", stdin="\n".join(rendered))
+    return list(json.loads(applied)["items"])
+
+
+def accept_each_option(_: Cluster) -> None:
+    default = run(*template(""))
+    rendered = {values: run(*template(values)) for values in OPTIONS | DEFAULTS}
+    for values, text in OPTIONS.items():
+        assert text in rendered[values] and text not in default, values
+    for values, text in DEFAULTS.items():
+        assert text in default and text not in rendered[values], values
+    everything = run(*template(EVERYTHING))
+    assert everything == run(*template(EVERYTHING), "--is-upgrade"), "Argo CD would differ"
+    # Many objects are the same with most options.
+    documents = {it for text in [everything, *rendered.values()] for it in text.split("\n---\n")}
+    accept(*(f"---\n{it}" for it in documents))
+    # Helm reads a number in a file as a float.
+    large = "settings: {snapshot-count: 2000000}"
+    assert "--snapshot-count=2000000" in run(*template(""), "--values=-", stdin=large)
+
+
+def reject_mistakes(_: Cluster) -> None:
+    for values, reason in MISTAKES.items():
+        done = subprocess.run(template(values), capture_output=True, text=True, timeout=120)
+        assert done.returncode != 0 and reason in done.stderr, (values, done.stderr)
+
+
+def keep_releases_apart(cluster: Cluster) -> None:
+    """No two releases have an object of the same name, and none selects the pods of another."""
+    releases = ["conclave", "prod", "1.2", "a" * 52 + "b", "a" * 52 + "c", "conclave" + "d" * 37]
+    # A name that YAML would read as a number.
+    cluster.api("POST", "/api/v1/namespaces", {"metadata": {"name": "123"}})
+    objects = accept(*(run(*template(EVERYTHING, release, "123")) for release in releases))
+    assert len({(it["kind"], it["metadata"]["name"]) for it in objects}) == len(objects)
+    by_kind = defaultdict(list)
+    for it in objects:
+        by_kind[it["kind"]].append(it.get("spec", it))
+    jobs = by_kind["Job"] + [it["jobTemplate"]["spec"] for it in by_kind["CronJob"]]
+    pods = [it["template"]["metadata"]["labels"] for it in by_kind["StatefulSet"] + jobs]
+
+    def selected(labels: Object) -> int:
+        return sum(labels.items() <= pod.items() for pod in pods)
+
+    for service in by_kind["Service"]:
+        assert selected(service["selector"]) == 1
+    for it in by_kind["PodDisruptionBudget"] + by_kind["PodMonitor"]:
+        assert selected(it["selector"]["matchLabels"]) == 1
+    for policy in by_kind["NetworkPolicy"]:
+        assert selected(policy["podSelector"]["matchLabels"]) == 1
+        sources = [rule["from"][0]["podSelector"]["matchLabels"] for rule in policy["ingress"][:2]]
+        assert [selected(it) for it in sources] == [1, 3], "the members, and the three jobs"
+
+
+def fire_alerts(cluster: Cluster) -> None:
+    objects = accept(run(*template(f"alerts.enabled=true,podMonitor.enabled=true,{BACKUP}")))
+    specs = {it["kind"]: it["spec"] for it in objects}
+    job = specs["PodMonitor"]["podMetricsEndpoints"][0]["relabelings"][0]["replacement"]
+    rules = specs["PrometheusRule"]
+    source = (REPOSITORY / "docs/monitoring/alerts.yaml").read_text()
+    shared = rules["groups"][0]["rules"]
+    assert [it["alert"] for it in shared] == re.findall(r"- alert: (\w+)", source)
+    assert all(f'job="{job}"' in it["expr"] for it in shared)
+    cron_job = f'{{namespace="{NAMESPACE}",cronjob="conclave-backup"}}'
+    created = {f"kube_cronjob_created{cron_job}": "0x300"}
+    succeeded = f"kube_cronjob_status_last_successful_time{cron_job}"
+    # The alert, the series by minute, a time, and whether the alert fires then.
+    cases = [
+        ("NoLeader", {f'conclave_has_leader{{job="{job}"}}': "0x9"}, "5m", True),
+        ("NoLeader", {'conclave_has_leader{job="another"}': "0x9"}, "5m", False),
+        ("Down", {'conclave_info{job="another"}': "1x9"}, "5m", True),
+        ("BackupMissing", created, "2h", False),
+        ("BackupMissing", created, "4h", True),
+        ("BackupMissing", created | {succeeded: "0+60x300"}, "5h", False),
+        ("BackupMissing", created | {succeeded: "3600x300"}, "5h", True),
+        ("BackupMissing", {}, "1h", True),
+    ]
+    tests = [
+        {
+            "interval": "1m",
+            "input_series": [{"series": name, "values": it} for name, it in series.items()],
+            "promql_expr_test": [
+                {
+                    "expr": f'count(ALERTS{{alertname="Conclave{alert}",alertstate="firing"}})',
+                    "eval_time": time,
+                    "exp_samples": [{"labels": "{}", "value": 1}] if fires else [],
+                }
+            ],
+        }
+        for alert, series, time, fires in cases
+    ]
+    (cluster.scratch / "rules.json").write_text(json.dumps(rules))
+    file = cluster.scratch / "alerts.json"
+    file.write_text(json.dumps({"rule_files": ["rules.json"], "tests": tests}))
+    run("promtool", "test", "rules", file)
