@@ -1,4 +1,5 @@
-# Builds the `conclave` image: docker build -t conclave .
+# Builds the `conclave` image from source: docker build -t conclave .
+# A release's image is built by contrib/docker/release.Dockerfile, and must behave the same.
 # See docs/operating/install.md for usage, and contrib/docker/compose.yaml for three members.
 
 FROM rust:1-slim-bookworm AS build

@@ -1,4 +1,5 @@
-# Builds and tests the packages, and keeps them as an artifact. It publishes nothing.
+# Builds and tests the packages and container images for x86-64 and arm64, and keeps them as an
+# artifact. It publishes nothing.
 name: Packages
 
 on:
@@ -12,7 +13,7 @@ permissions:
 jobs:
   package:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     container:
       image: rust:1.95-bookworm
       # The tests run in roots that debootstrap makes.
@@ -27,6 +28,10 @@ jobs:
         if: github.ref_type == 'tag'
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: ./.github/actions/set-up
+      - name: Install the tools for arm64 and for images
+        run: |
+          apt-get install -q -y --no-install-recommends buildah gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+          rustup target add aarch64-unknown-linux-gnu
       - run: .ci/package
       - run: .ci/package-test
       - uses: actions/upload-artifact@v6

@@ -1,55 +1,89 @@
-#!/bin/sh
-# Takes the Debian package from installation to purge, under systemd; see .ci/package-test.
-# /first-cluster has the commands of the manual for member a. Members b and c are plain processes.
-set -eux
-export CONCLAVE_ENDPOINTS=a.example:2379
+#!/usr/bin/env bash
+# Takes the packages from installation to purge under systemd, and configures the unit as the manual says.
+# shellcheck disable=SC2016,SC2317  # The machines expand these. The tests are called by name.
+source contrib/packages/tests/machines.sh
 
-pid() { systemctl show --value -p MainPID conclave; }
-serves() { until conclave kv get key | grep value; do sleep 1; done; }
-setting() { sed -n "s/^CONCLAVE_$1=//p" /etc/default/conclave; }
-member() {
-    conclave serve --name "$1" --listen-client-urls "http://$2:2379" --listen-peer-urls "http://$2:2380" \
-        --initial-cluster "$(setting INITIAL_CLUSTER)" --initial-cluster-token "$(setting INITIAL_CLUSTER_TOKEN)"
+pid='$(systemctl show --value -p MainPID conclave)'
+deb='/dist/conclave_*_$(dpkg --print-architecture).deb'
+
+test_the_debian_package_from_installation_to_purge() {
+    scenario a b c f
+    install_package 'a b c f'
+    on a "test \"\$(systemctl is-enabled conclave) $pid\" = 'disabled 0'"
+    start_three
+    on a 'test "$(stat -c %a /etc/default/conclave)" = 600; journalctl -u conclave | grep INFO'
+
+    # A killed member restarts.
+    on a "before=$pid; kill -9 \$before; until [ $pid != \$before -a $pid != 0 ]; do sleep 0.3; done"
+    are_ready a
+
+    # An upgrade leaves it running.
+    on a "before=$pid; dpkg -i $deb | grep 'keeps running its old version'; test $pid = \$before"
+
+    # It does not start with an empty directory if its disk is missing.
+    on a 'systemctl stop conclave
+        echo "missing /var/lib/private/conclave ext4 nofail" >/etc/fstab
+        systemctl daemon-reload
+        if systemctl start conclave; then exit 1; fi
+        rm /etc/fstab
+        systemctl daemon-reload
+        systemctl start conclave'
+    are_ready a
+
+    on a "dpkg --remove conclave; test $pid = 0"
+
+    # A unit that systemd rejects does not prevent the removal, and a purge keeps the data.
+    on a "dpkg -i $deb"
+    on a 'mkdir /etc/systemd/system/conclave.service.d
+        printf "[Service]\nExecStart=/bin/true\n" >/etc/systemd/system/conclave.service.d/second-command.conf
+        systemctl daemon-reload
+        dpkg --purge conclave
+        test ! -L /etc/systemd/system/multi-user.target.wants/conclave.service
+        test -s /var/lib/conclave/default/members.json'
 }
 
-printf '10.0.0.%s %s.example\n' 1 a 2 b 3 c >>/etc/hosts
-apt-get install -y /dist/conclave_*.deb
-test "$(systemctl is-enabled conclave) $(pid)" = "disabled 0"
+test_the_tarball_replaces_a_running_member_without_a_user() {
+    scenario a
+    on a "cd /dist; $(block install 'Other Linux systems'); systemctl daemon-reload; systemctl start conclave"
+    on a 'until conclave kv put key value --endpoints localhost:2379; do sleep 0.3; done'
+    on a "cd /dist; $(block install 'Other Linux systems'); $(block install 'Other Linux systems' 2)"
+    follow backup 'Scheduled backups'
+    on a 'conclave kv get key --endpoints localhost:2379 | grep value; test "$(stat -c %a /etc/default/conclave)" = 600'
+}
 
-sh -e /first-cluster
-member b 10.0.0.2 &
-member c 10.0.0.3 &
-until conclave lock demo -- conclave kv put key value; do sleep 1; done
+test_tls_files_are_read_and_renewed() {
+    local presented='$(openssl s_client -connect a.example:2379 </dev/null 2>/dev/null | openssl x509 || true)'
+    scenario a b c f
+    install_package 'a b c f'
+    on f "$(block tls 'Set up')"
+    on 'a b c' "$(first_settings | sed s/http:/https:/g)
+        $(block tls 'Set up' 2)
+        echo '$(block tls 'Set up' 3)' >>/etc/default/conclave
+        systemctl start conclave"
+    on f "$(block tls 'Set up' 4 | sed '$d'); until conclave kv put key value; do sleep 0.3; done"
 
-# A killed member restarts.
-before=$(pid)
-kill -9 "$before"
-serves
-test "$(pid)" != "$before"
+    on f "$(block tls 'Set up'); test \"$presented\" != \"\$(openssl x509 <certs/server.pem)\""
+    on 'a b c' "$(block tls 'Set up' 2)"
+    on f "until [ \"$presented\" = \"\$(openssl x509 <certs/server.pem)\" ]; do sleep 0.3; done"
+}
 
-# An upgrade leaves it running.
-before=$(pid)
-dpkg -i /dist/conclave_*.deb | grep 'keeps running its old version'
-test "$(pid)" = "$before"
+test_a_configuration_file_and_a_drop_in_apply() {
+    scenario a
+    install_package a
+    on a 'printf "%s\n" "name: from-the-file" "data-dir: /ignored" \
+        "listen-client-urls: http://127.0.0.1:2379,unix:///run/conclave/client.sock" >conclave.yaml'
+    on a "$(block configuration 'Under systemd')"
+    on a "$(block install 'Change the unit')"
+    on a 'until conclave member list --endpoints unix:///run/conclave/client.sock | grep from-the-file; do sleep 0.3; done
+        test -s /var/lib/conclave/default/members.json'
+    on a "grep 'open files *262144' /proc/$pid/limits || [ \$(ulimit -Hn) -lt 262144 ]"
+    on a 'systemctl set-property conclave MemoryMax=1536M; systemctl show conclave | grep -x MemoryMax=1610612736'
 
-# It does not start with an empty directory if its disk is missing.
-systemctl stop conclave
-echo 'missing /var/lib/private/conclave ext4 nofail' >/etc/fstab
-systemctl daemon-reload
-if systemctl start conclave; then exit 1; fi
-rm /etc/fstab
-systemctl daemon-reload
-systemctl start conclave
-serves
+    # The manual's repair after a server has run as root.
+    on a 'systemctl stop conclave
+        timeout 5 conclave serve --name from-the-file --data-dir /var/lib/conclave/default --force-new-cluster || [ $? = 124 ]
+        if systemctl start conclave; then exit 1; fi'
+    on a "$(block install 'The data directory'); systemctl start conclave"
+}
 
-dpkg --remove conclave
-test "$(pid)" = 0
-
-# A unit that systemd rejects does not prevent the removal, and a purge keeps the data.
-dpkg -i /dist/conclave_*.deb
-mkdir /etc/systemd/system/conclave.service.d
-printf '[Service]\nExecStart=/bin/true\n' >/etc/systemd/system/conclave.service.d/second-command.conf
-systemctl daemon-reload
-dpkg --purge conclave
-test ! -L /etc/systemd/system/multi-user.target.wants/conclave.service
-test -s /var/lib/conclave/default/members.json
+run_tests
