@@ -1,6 +1,7 @@
 //! Runs the commands in the manual's pages on members, backups and upgrades as written. A machine is
 //! simulated by a directory and two ports, `systemctl stop` by a signal, and `systemctl start` by a
-//! server on the data directory and with the settings file of the shipped unit.
+//! server on the data directory and with the settings file of the shipped unit. `.ci/package-test`
+//! runs the same commands under systemd itself, but needs the packages.
 
 mod upgrades;
 
@@ -25,6 +26,35 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const MEMBERS: &str = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
 const LISTEN: &str =
     "--listen-client-urls http://$ADDRESS:2379 --listen-peer-urls http://$ADDRESS:2380";
+const SETTINGS: &str = "all$ cat > /etc/default/conclave <<END
+CONCLAVE_NAME=$NAME
+CONCLAVE_LISTEN_CLIENT_URLS=http://$ADDRESS:2379
+CONCLAVE_LISTEN_PEER_URLS=http://$ADDRESS:2380
+CONCLAVE_INITIAL_CLUSTER=$MEMBERS
+END";
+/// Commands of the manual, and what stands for them here.
+const SUBSTITUTES: [(&str, &str); 6] = [
+    ("enable --now --no-block", "start"),
+    ("enable --now", "start"),
+    ("disable --now", "stop"),
+    ("apt install -y --allow-downgrades", "apt install -y"),
+    ("apt install -y", "install"),
+    ("conclave_*.deb", "conclave /usr/bin/conclave"),
+];
+
+/// Splits a block into commands, each with its prompt and its here-document.
+fn commands(block: &str) -> Vec<String> {
+    let mut commands: Vec<String> = Vec::new();
+    for line in block.replace("\\\n", "").lines() {
+        match commands.last_mut() {
+            Some(last) if last.contains("<<END") && !last.ends_with("\nEND") => {
+                *last += &format!("\n{line}");
+            }
+            _ => commands.push(line.to_owned()),
+        }
+    }
+    commands
+}
 
 struct Machines {
     servers: BTreeMap<&'static str, Process>,
@@ -53,7 +83,7 @@ impl Machines {
 
     async fn with_three(self) -> Self {
         let mut machines = self;
-        machines.run("all$ touch /etc/default/conclave").await;
+        machines.run(SETTINGS).await;
         // As systemd does for a unit with DynamicUser=.
         machines.run("all$ mkdir -p /var/lib/private/conclave && ln -s private/conclave /var/lib/conclave").await;
         machines.run("all$ systemctl start conclave").await;
@@ -77,12 +107,13 @@ impl Machines {
         let heading = format!("\n## {heading}\n");
         let (_, section) = PAGES.iter().find_map(|it| it.split_once(&heading)).unwrap();
         let block = section.split("```").nth(1).unwrap();
-        let block = block.strip_prefix("console\n").unwrap().replace("\\\n", "");
-        let lines = Vec::from_iter(block.lines());
+        let substitute = |text: String, (from, to): (&str, &str)| text.replace(from, to);
+        let block = block.strip_prefix("console\n").unwrap().to_owned();
+        let lines = commands(&SUBSTITUTES.into_iter().fold(block, substitute));
         let is_each = |line: &str| line.starts_with("each$");
         for group in lines.chunk_by(|one, next| is_each(one) && is_each(next)) {
-            if !is_each(group[0]) {
-                self.run(group[0]).await;
+            if !is_each(&group[0]) {
+                self.run_or_restart(&group[0]).await;
                 continue;
             }
             for name in names {
@@ -107,15 +138,12 @@ impl Machines {
             .lines()
             .find_map(|it| it.strip_prefix("Environment="))
             .unwrap();
-        let unit = format!(
-            "env {data_dir} $(grep -s . /etc/default/conclave) conclave serve --name $NAME \
-             --initial-cluster $MEMBERS {LISTEN}"
-        );
+        let unit = format!("env {data_dir} $(xargs < /etc/default/conclave) conclave serve");
         let command = &command.replace("systemctl start conclave", &unit);
         let first = NAMES.iter().position(|name| *name == prompt).unwrap_or(0);
         let count = if prompt == "all" { 3 } else { 1 };
         for (machine, name) in NAMES.into_iter().enumerate().skip(first).take(count) {
-            let serves = command.contains("--listen-");
+            let serves = command.contains("--listen-") || *command == unit;
             if command.starts_with("systemctl stop") {
                 let server = self.servers.remove(name).unwrap();
                 server.signal(Signal::TERM);
@@ -373,6 +401,7 @@ async fn etcd_hands_over_100_000_keys_with_leases_and_users_and_takes_them_back(
     let keys = machines.keys().await;
     assert_eq!(keys.len(), 100_001);
 
+    machines.run(SETTINGS).await;
     machines.follow("Move from etcd").await;
     machines
         .run("$ conclave snapshot status a.etcd/member/snap/db --skip-hash-check | grep -w 100001")
