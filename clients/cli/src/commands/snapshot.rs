@@ -1,12 +1,14 @@
 //! `conclave snapshot`: saves, verifies and restores snapshots.
 
 mod input;
+mod series;
 mod target;
 
 use std::{
     env,
     error::Error,
     io,
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -22,7 +24,7 @@ use conclave_server::{
 };
 use serde_json::{Value, json};
 
-use self::target::Target;
+use self::{series::Series, target::Target};
 use crate::common::{
     connect::connect,
     failure::{Failure, GENERAL, UNREACHABLE, USAGE, chain},
@@ -34,7 +36,7 @@ use crate::common::{
 
 pub(crate) const HELP: &str = "\
 A snapshot has all keys, leases, users, roles, queues and counters, in etcd's format: etcd can
-restore it, and all three commands work on etcd and its files, too.
+restore it, and these commands work on etcd and its files, too.
 
 Examples:
   conclave snapshot save backup.db
@@ -47,6 +49,7 @@ check the exit code of this command too, as with `set -o pipefail`.
 
 Examples:
   conclave snapshot save backup.db
+  conclave snapshot save backups/prod.db --keep 24
   conclave snapshot save - | gzip > backup.db.gz
   conclave snapshot save backup.db --allow-stale --endpoints 10.0.0.1:2379
   conclave snapshot save backup.db --data-dir /var/lib/conclave/default";
@@ -77,6 +80,13 @@ enum SnapshotCommand {
     /// Verify a snapshot and summarize its contents.
     #[command(after_help = "Example:\n  conclave snapshot status backup.db")]
     Status(Source),
+    /// List the snapshots in a directory, and check their hashes.
+    #[command(after_help = "Example:\n  conclave snapshot list backups")]
+    List {
+        /// A directory with files named `*.db`.
+        #[arg(value_name = "DIR")]
+        directory: PathBuf,
+    },
     /// Restore the data directory for one member of a new cluster.
     #[command(after_help = RESTORE_HELP)]
     Restore(RestoreArgs),
@@ -93,6 +103,10 @@ struct SaveArgs {
     /// Read the data directory of a stopped member instead. The file is marked as possibly stale.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Save NAME.db as NAME-TIME.db, such as prod-20261225T031500Z.db. Then delete all but the newest
+    /// N files with such names.
+    #[arg(long, value_name = "N")]
+    keep: Option<NonZeroUsize>,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -144,11 +158,30 @@ struct RestoreArgs {
 
 pub(crate) async fn run(args: SnapshotArgs, global: Global) -> Result<u8, Failure> {
     match args.command {
-        SnapshotCommand::Save(args) => save(&args, &global).await?,
+        SnapshotCommand::Save(args) => match args.keep {
+            Some(keep) => save_in_series(args, keep, &global).await?,
+            None => save(&args, &global).await?,
+        },
+        SnapshotCommand::List { directory } => list(&directory, global.output)?,
         SnapshotCommand::Status(source) => status(&source, global.output)?,
         SnapshotCommand::Restore(args) => restore(args, global.output)?,
     }
     Ok(0)
+}
+
+/// Deletes old snapshots only once the new one is durable.
+async fn save_in_series(
+    args: SaveArgs,
+    keep: NonZeroUsize,
+    global: &Global,
+) -> Result<(), Failure> {
+    let series = Series::of(&args.file)
+        .ok_or_else(|| Failure::new(USAGE, "--keep needs a file name that ends in .db"))?;
+    let file = series.next().map_err(about(&named(&args.file)))?;
+    let args = SaveArgs { file, ..args };
+    save(&args, global).await?;
+    let pruned = series.prune(&args.file, keep);
+    pruned.map_err(about("cannot delete the old snapshots"))
 }
 
 async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
@@ -247,6 +280,26 @@ fn status(source: &Source, format: Format) -> Result<(), Failure> {
     Ok(match format {
         Format::Json => output::json(&described),
         Format::Table => output::table(&header, &[row.into()]),
+    }?)
+}
+
+fn list(directory: &Path, format: Format) -> Result<(), Failure> {
+    let (mut rows, mut entries) = (Vec::new(), Vec::new());
+    for path in series::all(directory).map_err(about(&named(directory)))? {
+        let file = path.file_name().unwrap_or_default().to_string_lossy();
+        let bytes = path.metadata().map_err(about(&named(&path)))?.len();
+        let status = match Snapshot::open(&path) {
+            Ok(snapshot) if snapshot.is_intact != Some(true) => "no valid hash".to_owned(),
+            Ok(snapshot) if snapshot.is_possibly_stale => "possibly stale".to_owned(),
+            Ok(_) => "intact".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        entries.push(json!({ "file": file, "bytes": bytes, "status": status }));
+        rows.push(vec![plain(&file), bytes.to_string(), status]);
+    }
+    Ok(match format {
+        Format::Json => output::json(&json!({ "snapshots": entries })),
+        Format::Table => output::table(&["FILE", "BYTES", "STATUS"], &rows),
     }?)
 }
 

@@ -4,6 +4,7 @@ use std::{
     ffi::OsString,
     io::{self, IsTerminal as _},
     os::unix::ffi::OsStringExt as _,
+    time::Duration,
 };
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -19,6 +20,9 @@ use crate::common::{
     password::password,
 };
 
+/// The user and the role that have full access.
+const ROOT: &str = "root";
+
 pub(crate) const AUTH_HELP: &str = "\
 While authentication is disabled, access is unrestricted. Create the root user, which has
 full access, then enable it. Clients without credentials are rejected immediately, so
@@ -27,7 +31,10 @@ configure them first with --user, or CONCLAVE_USER and CONCLAVE_PASSWORD.
 Example:
   conclave user add root
   conclave user grant root root
-  conclave auth enable";
+  conclave auth enable
+
+The same for a script, which can run it any number of times:
+  CONCLAVE_USER=root CONCLAVE_PASSWORD=... conclave auth enable --create-root";
 
 pub(crate) const USER_HELP: &str = "\
 Passwords are prompted for, or read from the first line of stdin.
@@ -57,7 +64,12 @@ pub(crate) struct AuthArgs {
 #[derive(Debug, Subcommand)]
 enum AuthCommand {
     /// Enable authentication.
-    Enable,
+    Enable {
+        /// First wait for the cluster, and give it the user root with the password of --password. If
+        /// authentication is already enabled, only check that password.
+        #[arg(long)]
+        create_root: bool,
+    },
     /// Disable authentication.
     Disable,
     /// Show authentication status.
@@ -220,7 +232,10 @@ impl ResourceArgs {
 pub(crate) async fn auth(args: AuthArgs, global: Global) -> Result<u8, Failure> {
     let users = connect(&global)?.users();
     match args.what {
-        AuthCommand::Enable => users.enable().await?,
+        AuthCommand::Enable { create_root: true } => {
+            enable_with_root(&users, root_password(&global)?).await?;
+        }
+        AuthCommand::Enable { create_root: false } => users.enable().await?,
         AuthCommand::Disable => users.disable().await?,
         AuthCommand::Status => {}
     }
@@ -231,6 +246,45 @@ pub(crate) async fn auth(args: AuthArgs, global: Global) -> Result<u8, Failure> 
         Format::Table => output::text("authentication is disabled\n")?,
     }
     Ok(0)
+}
+
+fn root_password(global: &Global) -> Result<&str, Failure> {
+    let access = &global.access;
+    let (Some(ROOT), Some(password)) = (access.login.as_deref(), &access.login_password) else {
+        let message = "--create-root needs --user root and --password, or their variables";
+        return Err(Failure::new(USAGE, message));
+    };
+    check_password(password)?;
+    // A secret that was made from a file often has one, and nobody could type that password.
+    if password.ends_with(['\n', '\r']) {
+        return Err(Failure::new(USAGE, "the password ends with a line break"));
+    }
+    Ok(password)
+}
+
+/// Repeats until the cluster has a majority. Each attempt continues where the last one stopped.
+async fn enable_with_root(users: &Users, password: &str) -> Result<(), Failure> {
+    let attempt = async || {
+        if users.is_enabled().await? {
+            // Only root may list the users.
+            return users.list().await.map(drop);
+        }
+        match users.list().await?.iter().any(|name| name == ROOT) {
+            true => users.change_password(ROOT, password).await?,
+            false => users.add(ROOT, Some(password)).await?,
+        }
+        users.grant(ROOT, ROOT).await?;
+        users.enable().await
+    };
+    loop {
+        match attempt().await {
+            Err(error) if error.is_retryable() => {
+                output::report_line(&format!("waiting for the cluster: {error}"));
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            result => return Ok(result?),
+        }
+    }
 }
 
 pub(crate) async fn user(args: UserArgs, global: Global) -> Result<u8, Failure> {
@@ -345,9 +399,17 @@ fn end(permission: &Permission) -> String {
 
 /// Reads a new password, with confirmation if stdin is a terminal.
 fn new_password(user: &str) -> Result<String, Failure> {
+    let password = password(&format!("Password for {user}: "))?;
+    check_password(&password)?;
+    if io::stdin().is_terminal() && self::password("Confirm password: ")? != password {
+        return Err(Failure::new(USAGE, "the passwords do not match"));
+    }
+    Ok(password)
+}
+
+fn check_password(password: &str) -> Result<(), Failure> {
     /// bcrypt's input limit.
     const BYTES_MAX: usize = 72;
-    let password = password(&format!("Password for {user}: "))?;
     if password.is_empty() {
         return Err(Failure::new(USAGE, "the password is empty"));
     }
@@ -355,8 +417,5 @@ fn new_password(user: &str) -> Result<String, Failure> {
         let message = format!("a password must be at most {BYTES_MAX} bytes");
         return Err(Failure::new(USAGE, message));
     }
-    if io::stdin().is_terminal() && self::password("Confirm password: ")? != password {
-        return Err(Failure::new(USAGE, "the passwords do not match"));
-    }
-    Ok(password)
+    Ok(())
 }

@@ -272,6 +272,45 @@ async fn a_member_saves_snapshots_and_deletes_only_its_own_old_ones() {
 }
 
 #[tokio::test]
+async fn save_keeps_the_newest_of_its_own_files_and_list_checks_them() {
+    let mut cluster = Cluster::ready("series", 1).await;
+    let backups = cluster.directory().join("backups");
+    fs::create_dir(&backups).unwrap();
+    let (future, foreign) = ("a-29990101T000000Z.db", "a-b-20200101T000000Z.db");
+    let (old, killed) = ("a-20200101T000000Z.db", "a-20200102T000000Z.db.part");
+    for name in [future, foreign, old, killed] {
+        fs::write(backups.join(name), "").unwrap();
+    }
+    let endpoint = cluster.endpoints().remove(0);
+    let line = format!("snapshot save backups/a.db --endpoints {endpoint} --keep");
+    let saved = cluster.own_directory().run(&format!("{line} 2")).await;
+    assert_eq!(saved.code, 0, "{saved:?}");
+    assert!(!backups.join(killed).exists());
+
+    // A failed run deletes no snapshot.
+    cluster.kill(0);
+    let directory = cluster.own_directory();
+    let failing = format!("{line} 1 --command-timeout 200ms");
+    assert_ne!(directory.run(&failing).await.code, 0);
+    let listed = directory.run("snapshot list backups -o json").await.json();
+    let [new, second, third] = &listed["snapshots"].as_array().unwrap()[..] else {
+        panic!("{listed}");
+    };
+    assert_eq!([&second["file"], &third["file"]], [future, foreign]);
+    assert_eq!(new["status"], "intact");
+    assert_ne!(second["status"], "intact");
+
+    let new = backups.join(new["file"].as_str().unwrap());
+    let mut bytes = fs::read(&new).unwrap();
+    bytes[10_000] ^= 1;
+    fs::write(new, bytes).unwrap();
+    let listed = directory.run("snapshot list backups -o json").await.json();
+    assert_eq!(listed["snapshots"][0]["status"], "no valid hash");
+    let ended = directory.run("snapshot save - --keep 1").await;
+    assert!(ended.error_message().contains("ends in .db"), "{ended:?}");
+}
+
+#[tokio::test]
 async fn revisions_have_14_digits_until_large_ones_are_requested() {
     let mut cluster = Cluster::start("digits", 1);
     let mut newest = assert_advances((0, 0), &cluster).await;

@@ -1,6 +1,6 @@
 //! Tests commands that authenticate as a user.
 
-use crate::support::Cluster;
+use crate::support::{Cluster, reported};
 
 /// Starts one server with authentication enabled. The password of `root` is `pw`.
 async fn with_users(name: &str) -> Cluster {
@@ -29,6 +29,33 @@ async fn a_login_moves_on_from_a_member_without_a_leader() {
         let ended = cluster.run(words).await;
         assert_eq!(ended.code, 0, "{line}: {ended:?}");
     }
+}
+
+#[tokio::test]
+async fn create_root_waits_for_the_cluster_and_can_be_repeated() {
+    let line = |password| {
+        let words = "auth enable --create-root --user root --password".split(' ');
+        words.chain([password])
+    };
+    let mut cluster = Cluster::ready("create-root", 1).await;
+    cluster.kill(0);
+    let first = cluster.begin(line("one"));
+    reported(&first, "waiting for the cluster").await;
+    cluster.spawn(0);
+    assert_eq!(first.ended().await.code, 0);
+    assert_ne!(cluster.run(["kv", "put", "a", "1"]).await.code, 0);
+    assert_eq!(cluster.run(line("one")).await.code, 0);
+    for (password, reason) in [("two", "authentication failed"), ("one\n", "line break")] {
+        let ended = cluster.run(line(password)).await;
+        assert!(ended.error_message().contains(reason), "{ended:?}");
+    }
+
+    // While authentication is disabled, an existing root gets the new password.
+    let disabled = cluster.run(["auth", "disable", "--user=root:one"]).await;
+    assert_eq!(disabled.code, 0, "{disabled:?}");
+    assert_eq!(cluster.run(line("two")).await.code, 0);
+    let listed = cluster.run(["user", "list", "--user=root:two"]).await;
+    assert_eq!(listed.code, 0, "{listed:?}");
 }
 
 #[tokio::test]
