@@ -3,6 +3,7 @@
 import { loadAccess } from "./access.js";
 import { ApiError, isLoggedIn, messageOf, needsLogin, SignOnError } from "./api.js";
 import { html, render } from "./html.js";
+import { sampleLoad } from "./load.js";
 import { loginView } from "./login.js";
 import { isLeaderless, loadMember } from "./member.js";
 import { cannotStart, outages } from "./outages.js";
@@ -68,7 +69,10 @@ function openPage() {
     const access = isLeaderless() ? undefined : loadAccess().catch(() => {});
     return (await Promise.all([page.load(params, previous, closed), access]))[0];
   };
-  const sample = () => sampleFollowed(id === "queue" ? params.name : undefined);
+  const sample = () => {
+    sampleLoad();
+    return sampleFollowed(id === "queue" ? params.name : undefined);
+  };
   return { page, params, poller: new Poller(load, draw), sampler: new Poller(sample, () => {}) };
 }
 

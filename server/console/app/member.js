@@ -1,10 +1,6 @@
 // The member that serves the console, and who is logged in there.
 
 import { call } from "./api.js";
-import { Samples } from "./samples.js";
-
-/** @type {Samples<Api<"InspectMemberResponse">>} */
-export const memberSamples = new Samples();
 
 /** @type {Api<"InspectMemberResponse"> | undefined} */
 let latest;
@@ -21,7 +17,6 @@ export async function loadMember() {
   }
   // Members before 0.1.3 do not send their time.
   if (latest.now_ms) clockOffset = Number(latest.now_ms) - Date.now();
-  memberSamples.add(latest);
   return latest;
 }
 

@@ -14,23 +14,12 @@ export class Samples {
   #all = [];
 
   /** @param {Sample} sample */
-  add(sample) {
-    const time = Date.now();
+  add(sample, time = Date.now()) {
     // The browser's clock may have been set back.
     this.#all = this.#all.filter((it) => it.time > time - HISTORY_MS && it.time <= time);
     const last = this.#all.at(-1);
     if (last && time - last.time < APART_MS) return;
     this.#all.push({ time, sample, run: last && time - last.time <= GAP_MS ? last.run : time });
-  }
-
-  /** Separates the samples of different sources. @type {(sourceOf: (sample: Sample) => string) => [string, Samples<Sample>][]} */
-  split(sourceOf) {
-    return [...Map.groupBy(this.#all, (it) => sourceOf(it.sample))].map(([source, all]) => {
-      /** @type {Samples<Sample>} */
-      const samples = new Samples();
-      samples.#all = all;
-      return [source, samples];
-    });
   }
 
   /** @type {(of: (sample: Sample) => string | number) => Point[]} */
@@ -47,10 +36,10 @@ export class Samples {
     });
   }
 
-  /** Per second. A total that has started again leaves a gap. @type {(of: (sample: Sample) => string) => Point[]} */
+  /** Per second. A total that is absent or has started again leaves a gap. @type {(of: (sample: Sample) => string | undefined) => Point[]} */
   rates(of) {
     return this.changes((before, after, seconds) => {
-      const added = Number(BigInt(of(after)) - BigInt(of(before)));
+      const added = Number(of(after)) - Number(of(before));
       return added < 0 ? Number.NaN : added / seconds;
     });
   }

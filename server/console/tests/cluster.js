@@ -1,16 +1,19 @@
 // Real servers on free ports. The program is CONCLAVE_BINARY, or else the debug build.
 
-import { spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
 
 export const BINARY = process.env.CONCLAVE_BINARY ?? join(import.meta.dirname, "../../../target/debug/conclave");
 
 export const base64 = (data) => Buffer.from(data).toString("base64");
+
+const flagsOf = (settings) => Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`);
 
 /** Below the range from which outgoing connections take theirs, so that it stays free during a restart. */
 export async function freePort() {
@@ -48,20 +51,27 @@ export class Cluster {
     return this.members[0].url;
   }
 
-  spawn(n) {
-    const { name, url, peer } = this.members[n];
-    const settings = {
+  /** The flags that identify a member, for both `serve` and `snapshot restore`. */
+  #identity(n) {
+    const { name, peer } = this.members[n];
+    return flagsOf({
       name,
       "data-dir": join(this.directory, name),
+      "initial-advertise-peer-urls": peer,
+      "initial-cluster": this.members.map((it) => `${it.name}=${it.peer}`).join(),
+    });
+  }
+
+  spawn(n) {
+    const { url, peer } = this.members[n];
+    const settings = {
       "listen-client-urls": url,
       "advertise-client-urls": url,
       "listen-peer-urls": peer,
-      "initial-advertise-peer-urls": peer,
-      "initial-cluster": this.members.map((it) => `${it.name}=${it.peer}`).join(),
       "bcrypt-cost": 4,
       "log-level": "error",
     };
-    const flags = Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`);
+    const flags = [...this.#identity(n), ...flagsOf(settings)];
     // It stops with this process, however that ends.
     this.members[n].process = spawn(BINARY, ["serve", "--stop-on-stdin-eof", ...flags, ...this.flags], {
       stdio: ["pipe", "ignore", "inherit"],
@@ -94,6 +104,31 @@ export class Cluster {
   async stop() {
     await Promise.all(this.members.map((_, n) => this.kill(n)));
     rmSync(this.directory, { recursive: true });
+  }
+
+  #snapshot(command, flags) {
+    const args = ["snapshot", command, join(this.directory, "backup.db"), `--endpoints=${this.url}`, ...flags];
+    return promisify(execFile)(BINARY, args, { env: {}, timeout: 60_000 });
+  }
+
+  backUp() {
+    return this.#snapshot("save", []);
+  }
+
+  /** Replaces the data of all members with the backup. */
+  async restore() {
+    await Promise.all(this.members.map((_, n) => this.kill(n)));
+    for (const [n, { name }] of this.members.entries()) {
+      rmSync(join(this.directory, name), { recursive: true });
+      await this.#snapshot("restore", this.#identity(n));
+      this.spawn(n);
+    }
+    await this.ready();
+  }
+
+  /** The first member's clock, in Unix milliseconds. */
+  async time() {
+    return Number((await this.call("v1/history/list", { limit: 1 })).now_ms);
   }
 
   /** Calls a JSON API, such as `v1/lock/list`. */

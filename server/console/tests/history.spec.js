@@ -7,7 +7,6 @@ import { expect, test } from "./fixtures.js";
 const TOKYO_MS = 9 * 3_600_000;
 /** As a user in Tokyo enters it. Browsers omit zero seconds. */
 const inTokyo = (unixMillis) => new Date(unixMillis + TOKYO_MS).toISOString().slice(0, 19).replace(/:00$/, "");
-const clusterTime = async (cluster) => Number((await cluster.call("v1/history/list")).now_ms);
 
 test.use({ timezoneId: "Asia/Tokyo" });
 
@@ -17,7 +16,7 @@ test("who held this lock at that time, and who forced it?", async ({ ui, cluster
   /** A time whose whole second lies within this call. */
   const pause = async () => {
     await sleep(1100);
-    const time = await clusterTime(cluster);
+    const time = await cluster.time();
     await sleep(1100);
     return time;
   };
@@ -87,7 +86,7 @@ test("who purged this queue, even before a flood of failures?", async ({ ui, clu
   await ui.go("Queues");
   await ui.follow("mail");
   const changes = ui.card("Recent changes").locator("tbody tr");
-  await expect(changes).toHaveText([/purged 1 job\s*ann\s*127.0.0.1/]);
+  await expect(changes).toHaveText([/purged 1 job \(number 1\)\s*ann\s*127.0.0.1/]);
   await ui.act("Pause", "mail");
   await expect(changes).toHaveText([/paused\s*root/, /purged/]);
   await ui.audit();
@@ -141,8 +140,8 @@ test("the history is paged, and limited in time", async ({ ui, cluster }) => {
   await expect(ui.row("role-")).toHaveCount(10);
   await expect(ui.row("role-").last()).toContainText("role-0");
 
-  const boundary = Math.ceil((await clusterTime(cluster)) / 1000 + 1) * 1000;
-  await expect.poll(() => clusterTime(cluster)).toBeGreaterThan(boundary + 1000);
+  const boundary = Math.ceil((await cluster.time()) / 1000 + 1) * 1000;
+  await expect.poll(() => cluster.time()).toBeGreaterThan(boundary + 1000);
   await cluster.call("v3/auth/role/add", { name: "role-late" });
   await ui.enter({ Since: inTokyo(boundary) });
   await expect(ui.row("role-")).toHaveText([/role-late/]);
@@ -159,18 +158,18 @@ test("the history is paged, and limited in time", async ({ ui, cluster }) => {
 });
 
 test("pages say when older events were dropped", async ({ ui, cluster }) => {
-  const at = new Date(await clusterTime(cluster)).toISOString();
-  await ui.open("history");
-  await expect(ui.main).not.toContainText("Complete since");
+  const at = new Date(await cluster.time()).toISOString();
+  await ui.open("history", { until: at });
+  await expect(ui.main).not.toContainText("may be missing");
   // Forced releases share their space with changes to roles.
   for (let n = 0; (await cluster.call("v1/history/list", { limit: 1 })).complete_since_ms === "0"; n++) {
     const add = (_, at) => cluster.call("v3/auth/role/add", { name: `${n}-${at}`.padEnd(1000, "x") });
     await Promise.all(Array.from({ length: 50 }, add));
   }
-  await expect(ui.main).toContainText("Complete since");
-  await ui.open("history", { since: new Date((await clusterTime(cluster)) + 1).toISOString() });
+  await expect(ui.main).toContainText(/may be missing.*were dropped/);
+  await ui.open("history", { since: new Date((await cluster.time()) + 1).toISOString() });
   await expect(ui.main).toContainText("No matching events");
-  await expect(ui.main).not.toContainText("Complete since");
+  await expect(ui.main).not.toContainText("may be missing");
   await ui.open("lock", { name: "deploy", at });
   await expect(ui.main.getByRole("status")).toContainText("its holder is unknown");
 });
@@ -232,7 +231,7 @@ test("which client is hammering the cluster?", async ({ ui, cluster }) => {
     const busiest = ui.card("Busiest callers").locator("tbody tr").first();
     await expect(busiest).toContainText(/ann\s*127.0.0.1.*Range/s, { timeout: 1000 });
   }).toPass();
-  await expect(ui.card("Busiest callers")).toContainText("requests to node0");
+  await expect(ui.card("Busiest callers")).toContainText("All members have reported");
   await ui.go("Sessions");
   await expect(ui.row("importer")).toContainText(/ann\s*127.0.0.1/);
   await ui.follow("importer");

@@ -90,6 +90,27 @@ test.describe("with three members", () => {
     await expect(ui.main).toContainText("2 of 3");
   });
 
+  test("a follower's console shows the others' load and lag, and who did not report", async ({ ui, cluster }) => {
+    const { header, members } = await cluster.call("v1/cluster/status");
+    const leader = cluster.members.find((it) => it.name === members.find(({ id }) => id === header.leader_id).name);
+    const [follower, other] = cluster.members.filter((it) => it !== leader);
+    ui.url = follower.url;
+    await ui.open("overview");
+    await expect(ui.row("node", "Members")).toHaveText(Array(3).fill(/up to date/));
+    const read = () => fetch(`${other.url}/v1/counter/list`, { method: "POST", body: "{}" }).then((it) => it.text());
+    await expect(async () => {
+      await Promise.all(Array.from({ length: 50 }, read));
+      await expect(ui.row(other.name)).toContainText(/[1-9][\d.]+\/s/, { timeout: 200 });
+      await expect(ui.card("Throughput")).toContainText(/Requests [1-9]\d[\d.]*\/s/, { timeout: 200 });
+    }).toPass({ intervals: [500], timeout: 60_000 });
+
+    other.process.kill("SIGSTOP");
+    await expect(ui.main.getByRole("note")).toContainText(`The figures leave out ${other.name}, which did not`);
+    await expect(ui.card("Busiest callers")).toContainText(`${other.name}, which did not report`);
+    await expect(ui.row(other.name)).toContainText(/unreachable\s*unknown\s*unknown/);
+    await ui.audit();
+  });
+
   test("without a majority, the login says so", async ({ ui, cluster }) => {
     await cluster.enableAuth();
     await Promise.all([cluster.kill(1), cluster.kill(2)]);

@@ -89,19 +89,22 @@ test.describe("behind a proxy that terminates TLS", () => {
 test.describe("behind a load balancer", () => {
   test.use({ size: 3, flags: "--election-timeout=1500" });
 
-  test("each member's rates come from its own counters", async ({ ui, cluster, nginx }) => {
-    const read = () => cluster.call("v3/kv/range", { key: base64("k"), serializable: true });
-    for (let n = 0; n < 100; n++) await Promise.all(Array.from({ length: 20 }, read));
+  test("the overview shows the load of all members, whichever responds", async ({ ui, cluster, nginx }) => {
+    const body = JSON.stringify({ key: base64("k"), serializable: true });
+    const read = ({ url }) => fetch(`${url}/v3/kv/range`, { method: "POST", body }).then((it) => it.text());
+    // The counters differ widely, so a rate from those of two members would be far too high.
+    for (let n = 0; n < 100; n++) await Promise.all(Array(20).fill(cluster.members[0]).map(read));
+    for (let n = 0; n < 7; n++) await Promise.all(cluster.members.map(read));
     // In turn, the console's requests could fall into a cycle that leaves a member out.
     ui.url = await nginx.start(cluster, { balancing: "random;" });
     await ui.open("overview");
-    const legend = ui.card("Throughput").locator("figcaption");
-    await expect(legend).toContainText(/(Requests at node\d [\d.]+\/s.*){2}/s, { timeout: 90_000 });
-    await expect(legend).toContainText(/Requests at node0 [\d.]+\/s/, { timeout: 90_000 });
+    await expect(ui.card("Busiest callers").locator("tbody tr")).toHaveText([/Range 2,021/]);
+    await expect(ui.row("node", "Members")).toHaveText(Array(3).fill(/up to date\s*[\d.]+\/s/));
+    await expect(ui.card("Throughput").locator("figcaption")).toContainText(/Requests [\d.]+\/s/);
     // The scale covers all samples so far.
     const top = await ui.card("Throughput").locator(".scale span").first().innerText();
     expect(top).toMatch(/^\d\d?\/s$/);
-    await expect(ui.main).toContainText("load balancer");
+    await expect(ui.main).not.toContainText("did not report");
     await ui.audit();
   });
 });

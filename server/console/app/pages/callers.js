@@ -1,70 +1,65 @@
-// Who sends the most requests. Each member counts only its own.
+// Who sends the most requests, to all members together.
 
-import { callIfKnown } from "../api.js";
 import { html } from "../html.js";
+import { reports } from "../load.js";
 import { member } from "../member.js";
 import { count, rounded } from "../text/format.js";
 import { muted, name } from "../widgets/basics.js";
 import { card, empty, table } from "../widgets/layout.js";
+import { unreported } from "./member-load.js";
 
-/** By member, since a load balancer may lead to several. @typedef {Map<string, Api<"InspectCallersResponse"> & {time: number}>} Callers */
-/** @typedef {Api<"CallerLoad"> & {memberId: string, perSecond: number}} Row */
+/** @typedef {{user: string, address: string, requests: number, perSecond: number, methods: Map<string, number>}} Caller */
 
 const CALLERS_SHOWN = 10;
 const METHODS_SHOWN = 3;
-const KEPT_MS = 60_000;
 
-/** @type {(previous: Callers) => Promise<Callers>} */
-export const loadCallers = async (previous) => {
-  const [found, time] = [await callIfKnown("inspect/callers", {}), Date.now()];
-  const all = new Map([...previous].filter(([, it]) => it.time > time - KEPT_MS));
-  return found ? all.set(found.header.member_id, { ...found, time }) : all;
-};
-
-/** @type {(id: string) => View} */
-const memberName = (id) => name(member().status.members.find((it) => it.id === id)?.name ?? "a former member");
-
-/** @type {(all: Callers) => View} */
-export const callersView = (all) => {
-  if (all.size === 0) return undefined;
-  const rows = [...all].flatMap(([memberId, { callers, interval_ms }]) =>
-    callers.map((it) => ({
-      ...it,
-      memberId,
-      perSecond: Number(it.requests) / Math.max(Number(interval_ms) / 1000, 1),
-    })),
-  );
-  const busiest = rows.sort((a, b) => b.perSecond - a.perSecond).slice(0, CALLERS_SHOWN);
-  const members = [...all.keys()].sort().map((id, at) => [at > 0 && ", ", memberName(id)]);
+/** @type {() => View} */
+export const callersView = () => {
+  const all = reports() ?? [];
+  if (all.length === 0) return undefined;
+  const busiest = merged(all).sort((a, b) => b.perSecond - a.perSecond);
   return card("Busiest callers", [
-    busiest.length > 0 ? callerTable(busiest, all.size > 1) : empty("No requests"),
+    busiest.length > 0 ? callerTable(busiest.slice(0, CALLERS_SHOWN)) : empty("No requests"),
     html`<p class="caption"><span>
-      Up to a minute of requests to ${members}. Each member counts its own, and sees a proxy's address if there is one.
-      ${!member().is_root && "Only root sees other users."}
+      Up to a minute of requests. ${unreported() || "All members have reported."}
+      Behind a proxy, the address is the proxy's. ${!member().is_root && "Only root sees other users."}
     </span></p>`,
   ]);
 };
 
-/** @type {(rows: Row[], hasMember: boolean) => View} */
-const callerTable = (rows, hasMember) =>
-  table(rows, (it) => `${it.memberId} ${it.address} ${it.user}`, [
+/** @type {(caller: {user: string, address: string}) => string} */
+const idOf = ({ user, address }) => `${address} ${user}`;
+
+/** Each member's counts cover an interval of its own. @type {(all: import("../load.js").Report[]) => Caller[]} */
+const merged = (all) => {
+  /** @type {Map<string, Caller>} */
+  const byId = new Map();
+  for (const { callers, interval_ms } of all) {
+    for (const it of callers) {
+      const sum = byId.get(idOf(it)) ?? { ...it, requests: 0, perSecond: 0, methods: new Map() };
+      sum.requests += Number(it.requests);
+      sum.perSecond += Number(it.requests) / Math.max(Number(interval_ms) / 1000, 1);
+      for (const [method, requests] of Object.entries(it.methods))
+        sum.methods.set(method, (sum.methods.get(method) ?? 0) + Number(requests));
+      byId.set(idOf(it), sum);
+    }
+  }
+  return [...byId.values()];
+};
+
+/** @type {(rows: Caller[]) => View} */
+const callerTable = (rows) =>
+  table(rows, idOf, [
     ["User", (it) => (it.user ? name(it.user) : muted("no login")), "medium"],
-    [
-      "Address",
-      (it) => [
-        it.address ? name(it.address) : muted("Unix socket"),
-        hasMember && muted([" to ", memberName(it.memberId)]),
-      ],
-      "medium",
-    ],
+    ["Address", (it) => (it.address ? name(it.address) : muted("Unix socket")), "medium"],
     ["Per second", (it) => rounded(it.perSecond), "number"],
     ["Requests", (it) => count(it.requests), "number"],
     ["Mostly", methods, "text"],
   ]);
 
-/** @type {(caller: Row) => View} */
+/** @type {(caller: Caller) => View} */
 const methods = (caller) =>
-  Object.entries(caller.methods)
-    .sort(([, a], [, b]) => Number(b) - Number(a))
+  [...caller.methods]
+    .sort(([, a], [, b]) => b - a)
     .slice(0, METHODS_SHOWN)
     .map(([method, requests], at) => [at > 0 && ", ", name(method), " ", muted(count(requests))]);

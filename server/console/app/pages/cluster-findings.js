@@ -2,6 +2,7 @@
 
 import { call } from "../api.js";
 import { html } from "../html.js";
+import { highestApplied, reportOf, reports } from "../load.js";
 import { isLeaderless, member } from "../member.js";
 import { count, duration, size } from "../text/format.js";
 import { button, name } from "../widgets/basics.js";
@@ -15,11 +16,24 @@ const CLOCK_WRONG_MS = 1000;
 /** @type {(other: Api<"Member">) => Api<"PeerStatus"> | undefined} */
 export const peerOf = (other) => member().peers.find((peer) => peer.member_id === other.id);
 
-/** The committed entries that a member lacks, if this one knows. @type {(other: Api<"Member">) => number | undefined} */
+/** The log entries that a member lacks, if that is known. @type {(other: Api<"Member">) => number | undefined} */
 export const lagOf = (other) => {
+  if (isLeaderless()) return undefined;
+  const known = [reportedLag(other), observedLag(other)].filter((it) => it !== undefined);
+  return known.length > 0 ? Math.max(0, ...known) : undefined;
+};
+
+/** Without the leader's report, all others could be equally far behind. @type {(other: Api<"Member">) => number | undefined} */
+const reportedLag = (other) => {
+  const report = reportOf(member().status.header.leader_id) && reportOf(other.id);
+  return report && highestApplied(reports() ?? []) - Number(report.applied_index);
+};
+
+/** A member knows its own, and the leader also that of a member that does not report. @type {(other: Api<"Member">) => number | undefined} */
+const observedLag = (other) => {
   const { status } = member();
   const index = other.id === status.header.member_id ? status.applied_index : peerOf(other)?.stored_index;
-  return index === undefined ? undefined : Math.max(0, Number(status.committed_index) - Number(index));
+  return index === undefined ? undefined : Number(status.committed_index) - Number(index);
 };
 
 /** The worst comes first. @type {() => Finding[]} */

@@ -7,6 +7,7 @@ import { keyBase64, toBase64, utf8 } from "../text/bytes.js";
 import { count, dateTime, duration, parseId } from "../text/format.js";
 import { badge, link, muted, name, named, prose, sessionLink } from "../widgets/basics.js";
 import { empty, table } from "../widgets/layout.js";
+import { interval, isEndUnknown, isOutcomeUnknown, withGaps } from "./gaps.js";
 
 /** @typedef {Api<"HistoryEvent">} Event */
 /** @typedef {Api<"ListHistoryResponse">} Events */
@@ -18,22 +19,25 @@ const JOBS_LINKED = 3;
 /** `undefined` while the cluster keeps no history. @type {(filter: Filter) => Promise<Events | undefined>} */
 export const loadEvents = async ({ name: text = "", ...filter }) => {
   if (!isSince(RECORDED_SINCE_VERSION)) return undefined;
-  return callIfKnown("history/list", {
+  const list = await callIfKnown("history/list", {
     ...filter,
     name: filter.subject === "KEYS" ? keyBase64(text) : toBase64(utf8(text)),
   });
+  return list && withGaps(list);
 };
 
 export const noHistory = () => empty("No history yet", "It is recorded once all members run 0.1.3 or later.");
 
-/** Says where the record ends, if that is after `sinceMs`. @type {(list: Pick<Events, "complete_since_ms">, sinceMs?: number) => View} */
-export const completeness = ({ complete_since_ms }, sinceMs = 0) =>
-  Number(complete_since_ms) > sinceMs &&
-  html`<p class="caption">Complete since ${dateTime(complete_since_ms)}. Earlier events were dropped, or predate the history.</p>`;
-
 /** A time, and how long before `nowMs` it was. @type {(unixMillis: string, nowMs: string) => View} */
 export const past = (unixMillis, nowMs) =>
   html`${dateTime(unixMillis)}<div class="muted">${duration(Math.max(1000, Number(nowMs) - Number(unixMillis)))} ago</div>`;
+
+/** @type {(event: Event, nowMs: string) => View} */
+export const timeOf = (it, nowMs) => {
+  if (isEndUnknown(it)) return html`unknown<div class="muted">by ${dateTime(it.time_ms)}</div>`;
+  if (it.time_ms !== "0") return past(it.time_ms, nowMs);
+  return ["now", it.since_ms !== "0" && html`<div class="muted">granted ${dateTime(it.since_ms)}</div>`];
+};
 
 /** @type {Map<string, Tone>} */
 const TONES = new Map([
@@ -42,6 +46,8 @@ const TONES = new Map([
   ["transfer", "info"],
   ["failed", "warning"],
   ["skipped", "warning"],
+  ["missed", "warning"],
+  ["restored", "warning"],
   ["expired", "warning"],
   ["paused", "warning"],
   ["died", "danger"],
@@ -52,11 +58,17 @@ const TONES = new Map([
   ["deleted", "danger"],
 ]);
 
-/** @type {(action: string) => Tone} */
-export const toneOf = (action) => TONES.get(action) ?? "neutral";
+/** @type {(event: Event) => string} */
+const actionOf = (it) => (isOutcomeUnknown(it) ? "unknown" : it.action);
 
-/** @type {(action: string) => View} */
-export const actionBadge = (action) => badge(toneOf(action), action);
+/** @type {(event: Event) => Tone} */
+export const toneOf = (it) => TONES.get(actionOf(it)) ?? "neutral";
+
+/** @type {(event: Event) => View} */
+export const actionBadge = (it) => badge(toneOf(it), actionOf(it));
+
+/** @type {(event: Event) => View} */
+export const unknownPart = ({ unknown }) => unknown && html`<div class="muted">Unknown ${interval(unknown)}</div>`;
 
 /** Such as "ann at 10.0.0.7". @type {(who: {user: string, address: string}) => View} */
 export const origin = ({ user, address }) => [
@@ -78,17 +90,22 @@ export const holderOf = ({ holder }) =>
       ]
     : muted("no session");
 
-/** A current grant has no number. @type {(event: Event) => string} */
-export const idOf = (it) => `${it.number} ${it.token}`;
+/** A current grant has no number, and the locks of a set share their token. @type {(event: Event) => string} */
+export const idOf = (it) => `${it.number} ${it.token} ${it.name}`;
+
+/** A response has at most 100 current grants. @type {(list: Events) => View} */
+export const moreGrants = ({ has_more_grants }) =>
+  has_more_grants &&
+  html`<p class="caption"><span>Further grants may be held now. See ${link("locks", {}, "the list of locks")}.</span></p>`;
 
 /** @type {(list: Pick<Events, "events" | "now_ms">, options?: {hasSubject?: boolean}) => View} */
 export const eventTable = ({ events, now_ms }, { hasSubject = true } = {}) => {
   /** @type {import("../widgets/layout.js").Column<Event>[]} */
   const about = hasSubject ? [["Subject", subjectOf, "medium"]] : [];
   return table(events, idOf, [
-    ["Time", (it) => (it.time_ms === "0" ? "now" : past(it.time_ms, now_ms)), "time"],
+    ["Time", (it) => timeOf(it, now_ms), "time"],
     ...about,
-    ["What happened", (it) => [actionBadge(it.action), " ", prose(afterAction(it)), related(it)], "text"],
+    ["What happened", (it) => [actionBadge(it), " ", prose(afterAction(it)), unknownPart(it), related(it)], "text"],
     [
       "By",
       (it) =>
@@ -99,10 +116,10 @@ export const eventTable = ({ events, now_ms }, { hasSubject = true } = {}) => {
 };
 
 /** The summary, without a first word that the badge already shows. @type {(event: Event) => string} */
-const afterAction = ({ subject, summary, action }) => {
-  const [, word, rest] = /^(\w+)(?::? (.*))?$/s.exec(summary) ?? [];
+const afterAction = (it) => {
+  const [, word, rest] = /^(\w+)(?:[:;]? (.*))?$/s.exec(it.summary) ?? [];
   // That of a session begins with its name.
-  return word === action && subject !== "SESSION" ? (rest ?? "") : summary;
+  return word === actionOf(it) && it.subject !== "SESSION" ? (rest ?? "") : it.summary;
 };
 
 /** @type {(event: Event) => View} */

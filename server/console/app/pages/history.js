@@ -1,4 +1,5 @@
 import { ApiError, messageOf } from "../api.js";
+import { html } from "../html.js";
 import { member } from "../member.js";
 import { PAGE_SIZE } from "../paging.js";
 import { changed, href } from "../route.js";
@@ -7,7 +8,8 @@ import { link, prose } from "../widgets/basics.js";
 import { choice, field } from "../widgets/dialog.js";
 import { checkbox, filters, timeField } from "../widgets/filters.js";
 import { empty, header, pager, panel } from "../widgets/layout.js";
-import { completeness, eventTable, loadEvents, noHistory } from "./events.js";
+import { eventTable, loadEvents, moreGrants, noHistory } from "./events.js";
+import { gapNotes, gapsOf } from "./gaps.js";
 
 /** Each subject's name in URLs, its label, and its name in the API. */
 const SUBJECTS = /** @type {const} */ ([
@@ -26,21 +28,33 @@ const SUBJECTS_OF_ROOT = /** @type {const} */ ([
   ["cluster", "The cluster", "CLUSTER"],
 ]);
 
+/** What can happen to a subject without an event. @type {Params} */
+const UNRECORDED = {
+  any: "Routine work leaves none, such as a lock that is held for less than a second, or a job that succeeds at once.",
+  lock: "A lock that is released within a second leaves none.",
+  session: "A session has none while it is open, or if its program closed it. Nor has an etcd lease.",
+  queue: "Jobs have none while they wait or run, or if they succeed at once.",
+  schedule: "Before 0.1.4, runs that were missed during a long outage left none.",
+  keys: "Puts, deletes of single keys, and keys that expire with their lease leave none.",
+};
+
 /** @type {Page<{list?: import("./events.js").Events, problem?: string}>} */
 export const history = {
   section: "history",
   title: () => "History",
-  async load({ subject: id = "any", name, user, since, until, calls, after }) {
+  async load(params) {
+    const { subject: id = "any", name, user, calls, after } = params;
     const subject = SUBJECTS_OF_ROOT.find(([it]) => it === id)?.[2];
     if (!subject) throw new Error("the history has no such subject");
-    const interval = { since_ms: since && String(parseTime(since)), until_ms: until && String(parseTime(until) + 999) };
+    const [since_ms, until_ms] = intervalOf(params).map((it) => it?.toString());
     try {
       return {
         list: await loadEvents({
           subject,
           name,
           user,
-          ...interval,
+          since_ms,
+          until_ms,
           calls_only: Boolean(calls),
           before: after,
           limit: PAGE_SIZE,
@@ -59,6 +73,12 @@ export const history = {
     problem && panel(empty("This cannot be shown", prose(problem))),
   ],
 };
+
+/** Times are entered in whole seconds. @type {(params: Params) => [number | undefined, number | undefined]} */
+const intervalOf = ({ since, until }) => [
+  since ? parseTime(since) : undefined,
+  until ? parseTime(until) + 999 : undefined,
+];
 
 /** @type {(params: Params) => View} */
 const form = ({ subject = "any", name, user, since, until, calls }) =>
@@ -79,18 +99,21 @@ const form = ({ subject = "any", name, user, since, until, calls }) =>
 /** @type {(list: import("./events.js").Events, params: Params) => View} */
 const results = (list, params) => [
   panel([
+    gapNotes(gapsOf(list, ...intervalOf(params))),
     list.events.length > 0 ? eventTable(list) : nothingFound(params),
-    completeness(list, params.since ? parseTime(params.since) : 0),
+    moreGrants(list),
   ]),
   pager(list.next === "0" ? undefined : changed({ after: list.next })),
 ];
 
 /** @type {(params: Params) => View} */
-const nothingFound = (params) =>
-  Object.keys(params).length > 0
-    ? empty("No matching events that you may see", link("history", {}, "Show all"))
-    : empty(
-        "No events that you may see",
-        "A lock that is held for a second leaves one:",
-        "conclave lock deploy -- sleep 2",
-      );
+const nothingFound = (params) => {
+  const { subject = "any", calls } = params;
+  const unrecorded = !calls && UNRECORDED[subject];
+  // Members before 0.1.4 list no current grants here.
+  const held =
+    ["any", "lock"].includes(subject) && html` See also ${link("locks", {}, "the locks that are held now")}.`;
+  return Object.keys(params).length > 0
+    ? empty("No matching events that you may see", [unrecorded, held, " ", link("history", {}, "Show all")])
+    : empty("No events that you may see", [unrecorded, held, " To leave an event:"], "conclave lock deploy -- sleep 2");
+};

@@ -4,7 +4,7 @@ import { count, dateTime, duration } from "../text/format.js";
 import { badge, link, name, named, prose, sessionLink } from "../widgets/basics.js";
 import { card, empty, facts, findings, header, panel, table } from "../widgets/layout.js";
 import { valueView } from "../widgets/value.js";
-import { attemptsView, loadAttempts } from "./job-attempts.js";
+import { attemptsView, isCertain, loadAttempts } from "./job-attempts.js";
 import { loadBatches, obstacles } from "./job-obstacles.js";
 import { jobButtons } from "./queue-actions.js";
 
@@ -36,14 +36,15 @@ export const job = {
     return { info: jobs[0], batches: await loadBatches(jobs), attempts };
   },
   view({ info, batches, attempts }, { number }) {
-    const queue = info?.job.queue ?? attempts?.events.find((it) => it.subject === "QUEUE")?.name;
+    const events = attempts?.events ?? [];
+    const queue = info?.job.queue ?? events.find((it) => it.subject === "QUEUE" && isCertain(it))?.name;
     return [
       header({
         title: `Job ${number}`,
         trail: [link("queues", {}, "Queues"), ...(queue ? [named("queue", queue)] : [])],
         actions: info && jobButtons(info),
       }),
-      info ? [findings(obstacles(info, batches)), summary(info)] : panel(gone(Boolean(attempts?.events.length))),
+      info ? [findings(obstacles(info, batches)), summary(info)] : panel(gone(events)),
       info && awaitedView(info.job),
       attemptsView(attempts, info),
       info && contents(info),
@@ -51,12 +52,14 @@ export const job = {
   },
 };
 
-/** @type {(hasEvents: boolean) => View} */
-const gone = (hasEvents) => {
+/** @type {(events: import("./events.js").Event[]) => View} */
+const gone = (events) => {
   const advice = html`To keep finished jobs, use <code>--keep-result</code>.`;
-  return hasEvents
-    ? empty("This job has left its queue", advice)
-    : empty("No such job", ["It is done or cancelled, or never existed. ", advice]);
+  if (events.some(isCertain)) return empty("This job has left its queue", advice);
+  const causes = events.some((it) => it.action !== "redriven")
+    ? "It may have been purged, as listed below. It may also have succeeded at once, been replaced, or never existed. "
+    : "A job leaves no event if it succeeds at once, is replaced, or was purged before 0.1.4. It may also never have existed. ";
+  return empty("What became of this job is unknown", ["No queue has it now. ", causes, advice]);
 };
 
 /** @type {(info: Api<"JobInfo">) => View} */

@@ -1,71 +1,84 @@
-// The charts of the members' requests. Behind a load balancer, the samples come from several members.
+// The throughput and latency of the cluster, from the counters of its members.
 
-import { memberSamples } from "../member.js";
-import { visible } from "../text/bytes.js";
-import { clipped, duration, rounded } from "../text/format.js";
+import { html } from "../html.js";
+import { highestApplied, loadSamples, reportOf, reports } from "../load.js";
+import { member } from "../member.js";
+import { duration, rounded } from "../text/format.js";
+import { muted, name } from "../widgets/basics.js";
 import { chart } from "../widgets/chart.js";
 import { card, columns } from "../widgets/layout.js";
 
-/** @type {Tone[]} */
-const TONES = ["info", "warning", "neutral", "danger"];
+/** @import { Report } from "../load.js" */
+/** @typedef {(before: Report[], after: Report[], seconds: number) => number | undefined} Change */
 
-/** Each member that has responded lately, with its own samples. */
-const sources = () =>
-  memberSamples
-    .split((it) => it.status.member_name)
-    .sort(([a], [b]) => a.localeCompare(b))
-    .map(([name, samples], at) => ({ label: visible(clipped(name, 40)), tone: TONES[at % TONES.length], samples }));
+export const loadCharts = () => columns([card("Throughput", throughput()), card("Latency", latency())]);
 
-export const isBalanced = () => sources().length > 1;
-
-export const loadCharts = () =>
-  columns([card("Throughput", throughput()), card(isBalanced() ? "Latency" : "Latency at this member", latency())]);
-
-function throughput() {
-  const all = sources();
-  const requests = all.map(({ label, tone, samples }) => ({
-    label: `Requests at ${all.length > 1 ? label : "this member"}`,
-    tone,
-    points: samples.rates((it) => it.requests),
-  }));
-  // All members apply the same entries.
-  const entries = all[0]?.samples.rates((it) => it.status.applied_index) ?? [];
-  return chart(
-    [...requests, { label: "Log entries", tone: "good", points: entries }],
-    (value) => `${rounded(value)}/s`,
+/** Names the members whose requests are left out. @type {() => View} */
+export const unreported = () => {
+  const missing = member().status.members.filter((it) => reports() && !reportOf(it.id));
+  const names = missing.map((it) => it.name || it.peer_urls[0]).sort();
+  return (
+    names.length > 0 &&
+    html`The figures leave out ${names.map((it, at) => [at > 0 && ", ", name(it)])}, which did not report. A member reports if it is reachable, and runs 0.1.4 or later.`
   );
-}
+};
 
-function latency() {
-  if (isBalanced()) {
-    const series = sources().map(({ label, tone, samples }) => ({
-      label: `99th percentile at ${label}`,
-      tone,
-      points: samples.changes(quantile(0.99)),
-    }));
-    return chart(series, duration);
-  }
-  return chart(
+/** @type {(memberId: string) => View} */
+export const requestsTo = (memberId) => {
+  const rates = loadSamples.rates((all) => reportOf(memberId, all)?.requests);
+  const rate = reportOf(memberId) && rates.at(-1)?.value;
+  return rate === undefined || Number.isNaN(rate) ? muted("unknown") : perSecond(rate);
+};
+
+/** @type {(value: number) => string} */
+const perSecond = (value) => `${rounded(value)}/s`;
+
+const throughput = () =>
+  chart(
     [
-      { label: "Median", tone: "info", points: memberSamples.changes(quantile(0.5)) },
-      { label: "99th percentile", tone: "warning", points: memberSamples.changes(quantile(0.99)) },
+      { label: "Requests", tone: "info", points: loadSamples.changes(requestRate) },
+      { label: "Log entries", tone: "good", points: loadSamples.changes(entryRate) },
+    ],
+    perSecond,
+  );
+
+const latency = () =>
+  chart(
+    [
+      { label: "Median", tone: "info", points: loadSamples.changes(quantile(0.5)) },
+      { label: "99th percentile", tone: "warning", points: loadSamples.changes(quantile(0.99)) },
     ],
     duration,
   );
-}
 
-/**
- * Estimates a quantile of the requests between two samples, in milliseconds, if there were any.
- * @type {(part: number) => (before: Api<"InspectMemberResponse">, after: Api<"InspectMemberResponse">) => number | undefined}
- */
+/** How much a counter has grown at the members that are in both samples. `NaN` after a restart. @type {(before: Report[], after: Report[], of: (report: Report) => string) => number} */
+const growth = (before, after, of) => {
+  const added = after.flatMap((it) => {
+    const earlier = reportOf(it.member_id, before);
+    return earlier ? [Number(of(it)) - Number(of(earlier))] : [];
+  });
+  return added.length === 0 || added.some((it) => it < 0) ? Number.NaN : added.reduce((sum, it) => sum + it);
+};
+
+/** @type {Change} */
+const requestRate = (before, after, seconds) => growth(before, after, (it) => it.requests) / seconds;
+
+/** All members apply the same entries. @type {Change} */
+const entryRate = (before, after, seconds) => {
+  const added = highestApplied(after) - highestApplied(before);
+  return added < 0 ? Number.NaN : added / seconds;
+};
+
+/** Estimates a quantile of the requests between two samples, in milliseconds, if there were any. @type {(part: number) => Change} */
 const quantile = (part) => (before, after) => {
-  const counts = after.latencies.map((bucket, at) => Number(bucket.count) - Number(before.latencies[at].count));
-  if (counts.some((it) => it < 0)) return Number.NaN;
+  const buckets = after[0].latencies;
+  const counts = buckets.map((_, at) => growth(before, after, (it) => it.latencies[at].count));
   let rank = part * counts.reduce((sum, it) => sum + it);
+  if (Number.isNaN(rank)) return rank;
   if (rank === 0) return undefined;
   let low = 0;
   for (const [at, inBucket] of counts.entries()) {
-    const high = Number(after.latencies[at].up_to_us ?? low);
+    const high = Number(buckets[at].up_to_us ?? low);
     if (rank <= inBucket) return (low + ((high - low) * rank) / inBucket) / 1000;
     [rank, low] = [rank - inBucket, high];
   }

@@ -4,10 +4,10 @@ import { consoleOf, isFresh, isLeaderless, member } from "../member.js";
 import { count, counted, size } from "../text/format.js";
 import { badge, link, muted, name } from "../widgets/basics.js";
 import { card, findings, header, table, tiles } from "../widgets/layout.js";
-import { callersView, loadCallers } from "./callers.js";
+import { callersView } from "./callers.js";
 import { clusterFindings, lagOf, peerOf } from "./cluster-findings.js";
 import { deadlockFinding } from "./contenders.js";
-import { isBalanced, loadCharts } from "./member-load.js";
+import { loadCharts, requestsTo, unreported } from "./member-load.js";
 import { queueFindings } from "./queue-findings.js";
 import { remember } from "./queue-samples.js";
 
@@ -19,30 +19,26 @@ const FINDINGS_SHOWN = 8;
 /** @type {Checks} */
 const UNCHECKED = { deadlocks: [], queues: [], more: false, isChecked: false };
 
-/** @type {Page<Checks & {callers: import("./callers.js").Callers}>} */
+/** @type {Page<Checks>} */
 export const overview = {
   section: "overview",
   title: () => "Overview",
-  initial: { ...UNCHECKED, callers: new Map() },
-  async load(_, previous) {
-    const [checks, callers] = await Promise.all([loadChecks(), loadCallers(previous?.callers ?? new Map())]);
-    return { ...checks, callers };
-  },
-  view({ callers, ...checks }) {
+  initial: UNCHECKED,
+  load: () => loadChecks(),
+  view(checks) {
     const { status } = member();
+    const omission = unreported();
     return [
       header({
         title: "Overview",
-        note: [
-          html`Conclave ${status.version} at apply version ${count(status.apply_version)}, as ${name(status.member_name)} sees it. `,
-          isBalanced() ? "A load balancer spreads the console's requests over several members." : leaderHint(),
-        ],
+        note: html`Conclave ${status.version} at apply version ${count(status.apply_version)}, as ${name(status.member_name)} sees it.`,
       }),
       findings(attention(checks)),
       figures(),
       loadCharts(),
+      omission && html`<p class="muted" role="note">${omission}</p>`,
       card("Members", members()),
-      callersView(callers),
+      callersView(),
     ];
   },
 };
@@ -80,14 +76,6 @@ const attention = ({ deadlocks, queues, more, isChecked }) => {
   ];
 };
 
-/** Clients prefer the leader, and only it knows how far the others are. */
-function leaderHint() {
-  const { members, header } = member().status;
-  const leader = members.find((it) => it.id === header.leader_id && it.id !== header.member_id);
-  const url = leader && consoleOf(leader);
-  return url && html`<a href=${url}>The leader's console</a> shows most requests, and each member's lag.`;
-}
-
 function figures() {
   const { status, quota_bytes, peers } = member();
   const leader = status.members.find((it) => it.id === status.header.leader_id);
@@ -120,7 +108,7 @@ function members() {
   const lag = (it) => {
     const entries = lagOf(it);
     if (entries !== undefined) return entries > 0 ? `${count(entries)} behind` : "up to date";
-    return muted(it.id === leader_id ? "–" : "known to the leader");
+    return muted("unknown");
   };
   /** @type {(it: Api<"Member">) => View} */
   const version = (it) => [
@@ -130,8 +118,9 @@ function members() {
   const sorted = status.members.toSorted((a, b) => a.name.localeCompare(b.name));
   return table(sorted, (it) => it.id, [
     ["Name", title],
-    ["State", state, "medium"],
+    ["State", state, "short"],
     ["Log entries", lag, "medium"],
+    ["Requests", (it) => requestsTo(it.id), "short"],
     ["Version", version],
     ["Client address", (it) => name(it.client_urls.join(", "))],
   ]);

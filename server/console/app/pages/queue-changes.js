@@ -2,7 +2,8 @@
 
 import { link } from "../widgets/basics.js";
 import { card, empty } from "../widgets/layout.js";
-import { completeness, eventTable, loadEvents } from "./events.js";
+import { eventTable, loadEvents } from "./events.js";
+import { gapNotes, gapsOf } from "./gaps.js";
 
 /** @import { Events } from "./events.js" */
 
@@ -17,10 +18,10 @@ export const changesView = (name, changes) =>
   card(
     "Recent changes",
     [
+      gapNotes(gapsOf(changes)),
       changes.events.length > 0
         ? eventTable(changes, { hasSubject: false })
         : empty("None recorded", "Purges, pauses, retries, cancellations and settings appear here."),
-      changes.next === "0" && completeness(changes),
     ],
     link("history", { subject: "queue", name }, "All events"),
   );

@@ -1,10 +1,11 @@
 // The runs of a schedule, each with the outcome of its job.
 
 import { html } from "../html.js";
-import { dateTime } from "../text/format.js";
+import { dateTime, duration } from "../text/format.js";
 import { badge, link, mono, muted, prose } from "../widgets/basics.js";
 import { table } from "../widgets/layout.js";
-import { actionBadge, byCaller, holderOf, loadEvents, past } from "./events.js";
+import { actionBadge, byCaller, holderOf, loadEvents, past, unknownPart } from "./events.js";
+import { gapsOf, isEndUnknown } from "./gaps.js";
 
 /** @import { Event, Events } from "./events.js" */
 /** @typedef {{start: Event, end?: Event}} Run */
@@ -14,6 +15,8 @@ import { actionBadge, byCaller, holderOf, loadEvents, past } from "./events.js";
 const RELOADED_PER_POLL = 10;
 const EVENTS_PER_SCHEDULE = 16;
 const EARLIER_RUNS_SHOWN = 3;
+/** A run that is enqueued sooner is on time. */
+const LATE_MS = 10_000;
 
 /** @type {(names: string[], previous?: LastRuns) => Promise<LastRuns>} */
 export const loadLastRuns = async (names, previous = new Map()) => {
@@ -34,20 +37,23 @@ export const runsOf = (events) =>
   });
 
 /** @type {(event: Event) => boolean} */
-export const isRun = ({ subject, action }) => subject === "SCHEDULE" && ["enqueued", "skipped"].includes(action);
+export const isRun = ({ subject, action }) =>
+  subject === "SCHEDULE" && ["enqueued", "skipped", "missed"].includes(action);
 
 /** @type {(run: Run) => View} */
 const outcome = ({ start, end }) =>
-  end || start.action === "skipped" ? actionBadge((end ?? start).action) : badge("info", "enqueued");
+  end || start.action !== "enqueued" ? actionBadge(end ?? start) : badge("info", "enqueued");
 
 /** For a row of the list. @type {(list?: Events) => View} */
 export const lastRuns = (list) => {
   const [last, ...earlier] = runsOf(list?.events ?? []);
-  if (!last) return muted(list?.next === "0" ? "none recorded" : "–");
+  const hasGap = list && gapsOf(list, Number(last?.start.time_ms ?? 0)).length > 0;
+  if (!last) return muted(hasGap ? "unknown" : list?.next === "0" ? "none recorded" : "–");
   const before = earlier.slice(0, EARLIER_RUNS_SHOWN).map((run) => [" ", outcome(run)]);
   return html`
     ${dateTime(last.start.time_ms)}
-    <div>${outcome(last)}${before.length > 0 && [muted(" after"), before]}</div>`;
+    <div>${outcome(last)}${before.length > 0 && [muted(" after"), before]}</div>
+    ${hasGap && html`<div class="muted">Later runs may be missing.</div>`}`;
 };
 
 /** @type {(runs: Run[], nowMs: string) => View} */
@@ -56,12 +62,26 @@ export const runTable = (runs, nowMs) =>
     ["Time", ({ start }) => past(start.time_ms, nowMs), "time"],
     ["Outcome", outcome, "short"],
     ["Job", ({ start: { jobs } }) => jobs[0] && link("job", { number: jobs[0] }, mono(jobs[0])), "short"],
-    ["Worker", ({ end }) => end?.holder && holderOf(end)],
+    ["Worker", ({ end }) => end?.holder && holderOf(end), "medium"],
     ["Details", details, "text"],
   ]);
 
 /** @type {(run: Run) => View} */
 const details = ({ start, end }) => [
-  start.since_ms === "0" && html`<div class="muted">Run on demand${byCaller(start)}</div>`,
-  (end ?? start).detail && prose((end ?? start).detail),
+  timing(start),
+  start.unknown &&
+    html`<div>${start.action === "enqueued" ? "It may also" : "It may"} have run before a restore.</div>`,
+  end && isEndUnknown(end)
+    ? "Its job was running in a backup that was restored, and may have succeeded after the backup."
+    : (end ?? start).detail && prose((end ?? start).detail),
+  unknownPart(end?.unknown ? end : start),
 ];
+
+/** Says when a run was due, unless that is when it was enqueued. @type {(start: Event) => View} */
+const timing = (it) => {
+  if (it.since_ms === "0") return html`<div class="muted">Run on demand${byCaller(it)}</div>`;
+  const [due, lateMs] = [dateTime(it.since_ms), Number(it.time_ms) - Number(it.since_ms)];
+  if (it.action === "missed") return html`<div>All runs that were due from ${due} on, except the latest.</div>`;
+  if (it.action === "skipped") return html`<div>Due at ${due}.</div>`;
+  return (lateMs >= LATE_MS || it.unknown) && html`<div>Due at ${due}, and enqueued ${duration(lateMs)} late.</div>`;
+};

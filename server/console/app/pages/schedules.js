@@ -7,7 +7,8 @@ import { count, dateTime, duration } from "../text/format.js";
 import { badge, button, link, mono, muted, name, named } from "../widgets/basics.js";
 import { ask } from "../widgets/dialog.js";
 import { card, empty, emptyList, facts, header, pager, panel, search, table } from "../widgets/layout.js";
-import { completeness, eventTable, loadEvents, noHistory } from "./events.js";
+import { eventTable, loadEvents, noHistory } from "./events.js";
+import { gapNotes, gapsOf } from "./gaps.js";
 import { isRun, lastRuns, loadLastRuns, runsOf, runTable } from "./schedule-runs.js";
 
 /** @import { Events } from "./events.js" */
@@ -94,7 +95,13 @@ const pastOf = (id, list) => {
   return [
     card(
       "Runs",
-      [runs.length > 0 ? runTable(runs, list.now_ms) : empty("None recorded"), list.next === "0" && completeness(list)],
+      [
+        gapNotes(gapsOf(list)),
+        runs.length > 0
+          ? runTable(runs, list.now_ms)
+          : empty("None recorded", "Before 0.1.4, runs that were missed during a long outage left no event."),
+        list.next !== "0" && html`<p class="caption">Only the last ${EVENTS_SHOWN} events are shown.</p>`,
+      ],
       link("history", { subject: "schedule", name: id }, "All events"),
     ),
     changes.length > 0 && card("Changes", eventTable({ ...list, events: changes }, { hasSubject: false })),

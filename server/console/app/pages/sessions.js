@@ -7,7 +7,8 @@ import { count, dateTime, duration, hexId, parseId } from "../text/format.js";
 import { badge, button, link, mono, muted, name, named, sessionLink } from "../widgets/basics.js";
 import { ask } from "../widgets/dialog.js";
 import { card, empty, emptyList, facts, header, pager, panel, table } from "../widgets/layout.js";
-import { byCaller, completeness, eventTable, loadEvents } from "./events.js";
+import { byCaller, eventTable, loadEvents, moreGrants } from "./events.js";
+import { gapNotes, gapsOf, interval, isEndUnknown } from "./gaps.js";
 import { loadSlotsOf } from "./slot-names.js";
 
 /** @import { Events } from "./events.js" */
@@ -73,26 +74,46 @@ export const session = {
       actions: found && button("End session", () => end(found.session), { kind: "risky" }),
     }),
     found ? details(found, slotsOf) : panel(ending(list)),
-    list &&
-      list.events.length > 0 &&
-      card(
-        "History",
-        eventTable(list),
-        link("history", { subject: "session", name: hexId(parseId(id)) }, "All events"),
-      ),
+    list && pastOf(id, list, slotsOf, found?.session),
   ],
 };
 
-/** A session that its program closes has no event of its own. @type {(list?: Events) => View} */
+/** A session that its program closes has no event of its own. @type {(list?: Events) => import("./events.js").Event | undefined} */
+const endOf = (list) =>
+  list?.events.find((it) => it.subject === "SESSION") ?? list?.events.find((it) => it.action === "closed");
+
+/** @type {(list?: Events) => View} */
 const ending = (list) => {
-  const events = list?.events ?? [];
-  const last = events.find((it) => it.subject === "SESSION") ?? events.find((it) => it.action === "closed");
-  if (!last) return [empty("No such session", "It has ended, or belongs to another user."), list && completeness(list)];
+  const last = endOf(list);
+  if (!last)
+    return empty(
+      "No such session",
+      "It has ended, or belongs to another user. No event records that a program closed its session, or that an etcd lease ended.",
+    );
+  if (last.unknown && isEndUnknown(last))
+    return empty(
+      "When this session ended is unknown",
+      `It was open in a backup that was restored, and may have ended at any time ${interval(last.unknown)}.`,
+    );
   const how =
     last.action === "expired"
       ? "It expired: no renewal arrived within its TTL."
       : ["It was ", last.action, byCaller(last), "."];
   return empty(`This session ended at ${dateTime(last.time_ms)}`, how);
+};
+
+/** `info` is absent if the session is gone. @type {(id: string, list: Events, slotsOf: SlotsOf, info?: Api<"SessionInfo">) => View} */
+const pastOf = (id, list, slotsOf, info) => {
+  // The slots that it owns are counted above.
+  const events = list.events.filter((it) => it.action !== "held" || !slotsOf(it.name));
+  const openedMs = info && Number(list.now_ms) - Number(info.age_ms);
+  const gaps = gapsOf(list, openedMs, Number(endOf(list)?.time_ms ?? list.now_ms));
+  if (events.length + gaps.length === 0) return undefined;
+  return card(
+    "History",
+    [gapNotes(gaps), events.length > 0 && eventTable({ ...list, events }), moreGrants(list)],
+    link("history", { subject: "session", name: hexId(parseId(id)) }, "All events"),
+  );
 };
 
 /** @type {(found: Api<"InspectSessionResponse">, slotsOf: SlotsOf) => View} */
