@@ -73,6 +73,7 @@ SCENARIOS: dict[str, list[Callable[[Cluster], None]]] = {
         runbooks.scale,
         runbooks.back_up,
         runbooks.lose_all_volumes_and_restore,
+        runbooks.save_a_survivor,
         runbooks.lose_the_release_and_restore,
     ],
     "store": [restart_the_api_server],

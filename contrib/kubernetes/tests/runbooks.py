@@ -221,8 +221,8 @@ def back_up(cluster: Cluster) -> None:
     conclave(cluster, "kv put lost written-after")
 
 
-def restore_the_first_member(cluster: Cluster) -> None:
-    (file,) = re.findall(r"(\S+\.db) +\d+ +intact", follow(cluster, "Restore"))
+def restore_the_first_member(cluster: Cluster, status: str = "intact") -> None:
+    (file,) = re.findall(rf"(\S+\.db) +\d+ +{status}", follow(cluster, "Restore"))
     follow(cluster, "Restore", 1)
     follow(cluster, "Restore", 2, FILE=file)
     expect_healthy(cluster, 1)
@@ -256,9 +256,16 @@ def lose_all_volumes_and_restore(cluster: Cluster) -> None:
     restore(cluster)
 
 
+def save_a_survivor(cluster: Cluster) -> None:
+    conclave(cluster, "kv put data/newer only-on-the-volumes")
+    expect_healthy(cluster)
+    follow(cluster, "Save a survivor's state")
+
+
 def lose_the_release_and_restore(cluster: Cluster) -> None:
     uninstall(cluster)
     follow(cluster, "If the release is lost too")
     cluster.wait("the pods", lambda: len(cluster.members()) == 3)
     assert all("CONCLAVE_JOIN" in pod.variables for pod in cluster.members().values())
-    restore_the_first_member(cluster)
+    restore_the_first_member(cluster, "possibly stale")
+    assert "only-on-the-volumes" in conclave(cluster, "kv get data/newer")
