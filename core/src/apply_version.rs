@@ -12,7 +12,7 @@
 //! | 4 | 0.1.1 | 4 | membership changes and restores |
 //! | 5 | 0.1.2 | 4 | shared locks, sets of locks, barriers, queue policies and large commands |
 //! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
-//! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, and slots |
+//! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, slots, and a history with gaps and busy sources |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
@@ -122,3 +122,11 @@ pub const EVICTIONS_BY_SIZE_SINCE: u32 = 7;
 /// Candidates have priorities, leadership can be transferred, and slots exist.
 #[doc(hidden)]
 pub const SUCCESSION_SINCE: u32 = 7;
+/// The history limits every field, and keeps the events of busy sources from evicting others.
+#[doc(hidden)]
+pub const BUSY_SOURCES_SINCE: u32 = 7;
+/// The history records the time that a restore loses, transactions and revocations that delete
+/// several keys, who deletes a lock's key, missed runs,
+/// and the range of jobs in a purge or redrive.
+#[doc(hidden)]
+pub const HISTORY_GAPS_SINCE: u32 = 7;

@@ -12,6 +12,7 @@
 
 mod access;
 mod dedup;
+mod deletions;
 mod frozen;
 pub(crate) mod query;
 mod recorded;
@@ -51,8 +52,9 @@ use crate::{
 };
 
 pub use self::{
+    deletions::{deletes_keys, deletes_range, describe_deleted},
     frozen::{FrozenState, Part},
-    recorded::{deletes_range, describe_range},
+    recorded::describe_range,
     restored::LARGE_REVISIONS_FROM,
 };
 use self::{
@@ -81,7 +83,7 @@ pub struct State<M: Machine> {
     cursor: InProgress<StateCursor>,
     call: Call,
     /// See [`State::take_audited`].
-    audited: InProgress<Vec<history::Event>>,
+    audited: InProgress<Vec<history::Audited>>,
     /// The memory of the last command's changes.
     spare: InProgress<Changes>,
 }
@@ -599,7 +601,7 @@ impl<M: Machine> State<M> {
             }
             command::Body::AcceptClocks(accept) => {
                 let date_ms = accept.date_ms;
-                self.system.wall_ms = date_ms;
+                self.system.accept_time(date_ms);
                 AnswerBody::Date { date_ms }
             }
             command::Body::ChangeAuth(change) => {
@@ -651,9 +653,7 @@ impl<M: Machine> State<M> {
             keys: self.keyspace.keep(writes),
             records: Vec::new(),
         };
-        for range in ranges {
-            self.record(Category::Deletes, recorded::keys_deleted(&range));
-        }
+        self.record_deletes(&ranges);
         self.settle(&changes, Cause::Txn, applied);
         Some(Ok(reply))
     }

@@ -70,6 +70,35 @@ impl Coordinator {
         let name = Bytes::copy_from_slice(name.as_bytes());
         Ok(self.contenders.held(view, &name).take(limit).collect())
     }
+
+    /// The same for a scope, without checking permissions. Each item takes bounded work; it is
+    /// `None` for a key that is no grant.
+    #[doc(hidden)]
+    pub fn grants<'a>(
+        &'a self,
+        view: View<'a>,
+        scope: &GrantScope,
+    ) -> Box<dyn Iterator<Item = Option<history::Event>> + 'a> {
+        self.contenders.grants(view, scope)
+    }
+
+    /// The queue of a job that still exists. It does not check permissions.
+    #[doc(hidden)]
+    pub fn queue_of(&self, job: queue::JobNumber) -> Option<&str> {
+        self.queues.queue_of(job)
+    }
+}
+
+/// Selects current grants.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub enum GrantScope {
+    /// Those of one lock or election.
+    Lock(Bytes),
+    /// Those of one session.
+    Session(SessionId),
+    /// All, by name.
+    All,
 }
 
 /// Like `extend`, but an empty list takes over the memory of the items' vector if they fit.

@@ -27,7 +27,7 @@ pub fn visible_part(permit: &Permit<'_>, user: Option<&str>, event: Event) -> Op
             });
         }
         Subject::Schedule => Kind::Schedule.read(permit, &name).is_ok(),
-        Subject::Keys => permit.read(&event.name, &event.end).is_ok(),
+        Subject::Keys => Some(&*event.user) == user || permit.read(&event.name, &event.end).is_ok(),
         Subject::Session => event.holder.iter().any(|it| Some(&*it.user) == user),
         Subject::Queue
         | Subject::User

@@ -242,6 +242,13 @@ pub(crate) struct LinkReport {
     pub(crate) counters: Arc<LinkCounters>,
 }
 
+impl LinkReport {
+    /// Members ping each other every second. A hung one keeps its connections open.
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.is_connected && self.counters.has_responded_within(Duration::from_secs(4))
+    }
+}
+
 /// Values that are sampled at scrape time.
 #[derive(Debug)]
 pub(crate) struct Snapshot<'a> {

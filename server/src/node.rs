@@ -4,7 +4,8 @@
 //!   tells a lack of CPU time from a slow disk.
 //! - Requests: `context` submits them as the current `caller`, `replicated` runs the commands of
 //!   primitives, `mailbox` delivers the responses, and `status` has the errors.
-//! - Load: `callers` counts the calls of each client, and `latency` measures them.
+//! - Load: `callers` counts the calls of each client, `latency` measures them, and `target` says
+//!   what a slow one was about. `load` reports the load to clients and other members.
 //! - Events: `session_hub`, `job_hub`, `watch_streams` and `observe`.
 //! - `exports` limits the snapshots in progress.
 //! - `schedules` computes the next run times of recurring jobs while this member leads.
@@ -16,6 +17,7 @@ pub(crate) mod event_loop;
 pub(crate) mod exports;
 pub(crate) mod job_hub;
 pub(crate) mod latency;
+pub(crate) mod load;
 pub(crate) mod mailbox;
 pub(crate) mod observe;
 pub(crate) mod pauses;
@@ -23,5 +25,6 @@ pub(crate) mod replicated;
 pub(crate) mod schedules;
 pub(crate) mod session_hub;
 pub(crate) mod status;
+pub(crate) mod target;
 pub(crate) mod wal_writer;
 pub(crate) mod watch_streams;

@@ -4,7 +4,7 @@
 //! go to the replica. Both sides start with a greeting, and a mismatch closes the connection with a
 //! reason. Greetings carry the cluster configuration, so a returning member learns the current
 //! membership even if it is rejected. `handshake` and `lineage` reject members from a different
-//! history. `wire` defines the format.
+//! history. `wire` defines the format, and `survey` collects the members' load.
 //!
 //! All of this runs on the node thread between event loop iterations, so a message costs no context
 //! switch. The node only enqueues messages and never waits for the network.
@@ -18,6 +18,7 @@ pub mod joining;
 mod lineage;
 mod outbox;
 mod releases;
+mod survey;
 mod wire;
 
 use std::{
@@ -43,6 +44,7 @@ use crate::{
     config::options::{Member, Settings, Topology},
     metrics::LinkReport,
     net::{self, acceptor::Acceptor},
+    node::load::Load,
     storage::Storage,
 };
 pub(crate) use dial::request_membership;
@@ -50,6 +52,7 @@ pub(crate) use dialler::Dialler;
 use lineage::LineageFile;
 use outbox::Outbox;
 use releases::Release;
+use survey::Survey;
 
 /// The peer protocol version.
 const PROTOCOL: u32 = 2;
@@ -72,6 +75,7 @@ pub(crate) struct Peers {
     rejects_commands: AtomicBool,
     /// The size of each link's queue.
     queue_bytes: u64,
+    survey: Survey,
 }
 
 /// The latest durable cluster configuration, and a link to each peer in it.
@@ -111,6 +115,7 @@ impl Peers {
             dialler: Arc::new(dialler),
             rejects_commands: AtomicBool::new(false),
             queue_bytes: settings.allowance().peer_queue_bytes(),
+            survey: Survey::new(),
         };
         peers.follow(topology);
         peers
@@ -204,6 +209,7 @@ impl Peers {
         self: Arc<Self>,
         handle: Handle<Coordinator>,
         sender: Arc<CheckpointSender>,
+        load: Load,
         listeners: Vec<(StdListener, Arc<Acceptor>)>,
     ) {
         tokio::spawn(dial::keep_links(Arc::clone(&self), handle.clone()));
@@ -212,6 +218,6 @@ impl Peers {
             let accept = net::accept(listener, acceptor, vec![accepted.clone()], None, || ());
             tokio::spawn(accept);
         }
-        accept::serve(self, handle, sender, connections).await;
+        accept::serve(self, handle, sender, load, connections).await;
     }
 }

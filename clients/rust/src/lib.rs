@@ -103,8 +103,8 @@ pub use conclave_proto::v1::history_event::Subject as HistorySubject;
 pub use conclave_proto::v1::job_info::Status as JobStatus;
 pub use conclave_proto::v1::{
     BarrierInfo, BatchOutcome, CallerLoad, Clock, Contender, CounterInfo, Deadlock, DeadlockWait,
-    ElectionInfo, HistoryEvent, HistoryHolder, JobInfo, Leader, LockInfo, Member, QueueInfo,
-    QueueOrdering, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, SessionInfo,
+    ElectionInfo, HistoryEvent, HistoryGap, HistoryHolder, JobInfo, Leader, LockInfo, Member,
+    QueueInfo, QueueOrdering, QueuePolicy, QueueSettings, QueueTotals, ScheduleInfo, SessionInfo,
     SetQueuePolicyRequest, SlotMember, SlotsInfo, StatusResponse, StepDown, TakenJob,
 };
 #[cfg(feature = "discovery")]

@@ -7,7 +7,7 @@ use conclave_proto::internal::{
 
 use super::records::{Sum, encode, format_of};
 use crate::{
-    apply_version::{APPLY_VERSION, RESTORE_NUMBERING_SINCE},
+    apply_version::{APPLY_VERSION, HISTORY_GAPS_SINCE, RESTORE_NUMBERING_SINCE},
     ids::{Index, Revision, Term},
 };
 
@@ -56,11 +56,18 @@ impl FirstCheckpoint {
     /// Returns the final records. `revision` is the old cluster's latest revision.
     pub fn finish(mut self, cluster: u64, revision: Revision) -> [Bytes; 2] {
         let apply_version = Self::apply_version(self.system.apply_version);
+        // The new cluster takes its time from its own clocks, since the old ones may have been wrong.
+        let backup_date_ms = match self.system.is_restoring {
+            _ if apply_version < HISTORY_GAPS_SINCE => 0,
+            true => self.system.backup_date_ms,
+            false => self.system.date_ms,
+        };
         let system = encode(Body::System(CheckpointSystem {
             log_time_ms: self.system.log_time_ms,
             timestamps_end: self.system.timestamps_end,
             apply_version,
             is_restoring: true,
+            backup_date_ms,
             ..CheckpointSystem::default()
         }));
         self.sum.add(&system);

@@ -586,6 +586,7 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         auth,
         membership,
         is_restoring,
+        backup_ms,
     } = system;
     let counts = Body::System(CheckpointSystem {
         log_time_ms: log_time,
@@ -596,6 +597,7 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         out_of_space: out_of_space.into_iter().map(|node| node.0).collect(),
         timestamps_end,
         is_restoring,
+        backup_date_ms: backup_ms,
     });
     let members = members.into_iter().map(|(node, member)| {
         let PublishedMember {

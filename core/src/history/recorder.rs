@@ -19,6 +19,14 @@ pub(crate) struct Call {
     pub(crate) is_own: bool,
 }
 
+/// An event that this member must log.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Audited {
+    pub(crate) event: Event,
+    /// Whether its source is known to cause few events.
+    pub(crate) is_quiet: bool,
+}
+
 /// Records the events of one command or timer.
 #[derive(Debug)]
 pub struct Recorder<'a> {
@@ -30,8 +38,8 @@ pub struct Recorder<'a> {
     pub date_ms: u64,
     pub(crate) history: &'a mut History,
     pub(crate) call: &'a Call,
-    /// Receives the events that this member must log.
-    pub(crate) audited: &'a mut Vec<Event>,
+    pub(crate) apply_version: u32,
+    pub(crate) audited: &'a mut Vec<Audited>,
 }
 
 impl Recorder<'_> {
@@ -42,10 +50,23 @@ impl Recorder<'_> {
             false => event,
         };
         event.time_ms = self.date_ms;
-        self.history.add(category, &mut event);
+        let is_quiet = self.history.add(category, &mut event, self.apply_version);
         if category.is_audited() && self.call.is_own {
-            self.audited.push(event);
+            self.audited.push(Audited { event, is_quiet });
         }
+    }
+
+    /// The apply version in force.
+    #[doc(hidden)]
+    pub fn apply_version(&self) -> u32 {
+        self.apply_version
+    }
+
+    /// Whether the caller is known to be another user than the one who owns this session.
+    #[doc(hidden)]
+    pub fn is_by_other_user(&self, session: Option<SessionId>) -> bool {
+        let owner = session.and_then(|id| self.sessions.get(id)?.owner.as_deref());
+        (self.call.caller.user().zip(owner)).is_some_and(|(user, owner)| user != owner)
     }
 
     /// Names the caller in an event.

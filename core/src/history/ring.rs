@@ -1,4 +1,4 @@
-//! The events of one category, encoded in blocks. Copies and checkpoints share the full blocks, so
+//! A sequence of events, encoded in blocks. Copies and checkpoints share the full blocks, so
 //! their cost does not depend on the number of events.
 
 use std::{collections::VecDeque, iter};
@@ -26,22 +26,29 @@ impl Ring {
         self.full_bytes + self.newest.len()
     }
 
-    /// Appends encoded events, and drops the oldest blocks beyond `bytes_max`.
-    pub(super) fn push(&mut self, encoded: &[u8], bytes_max: usize) {
+    /// Appends encoded events.
+    pub(super) fn push(&mut self, encoded: &[u8]) {
         self.newest.extend_from_slice(encoded);
         if self.newest.len() >= BLOCK_BYTES {
             self.full_bytes += self.newest.len();
             self.full.push_back(Bytes::copy_from_slice(&self.newest));
             self.newest.clear();
         }
-        while self.bytes() > bytes_max
-            && let Some(oldest) = self.full.pop_front()
-        {
-            self.full_bytes -= oldest.len();
-            let last = split(&oldest).last().and_then(decode);
-            let dropped_ms = last.map_or(0, |event| event.time_ms);
-            self.complete_since_ms = self.complete_since_ms.max(dropped_ms);
-        }
+    }
+
+    /// The first event of the oldest full block.
+    pub(super) fn oldest(&self) -> Option<Event> {
+        let first = split(self.full.front()?).next().and_then(decode);
+        Some(first.unwrap_or_default())
+    }
+
+    /// Drops the oldest full block.
+    pub(super) fn drop_oldest(&mut self) {
+        let oldest = self.full.pop_front().unwrap_or_default();
+        self.full_bytes -= oldest.len();
+        let last = split(&oldest).last().and_then(decode);
+        let dropped_ms = last.map_or(0, |event| event.time_ms);
+        self.complete_since_ms = self.complete_since_ms.max(dropped_ms);
     }
 
     /// All blocks, oldest first.
@@ -51,10 +58,10 @@ impl Ring {
     }
 
     /// Appends one of those blocks. `None` unless it consists of whole events.
-    pub(super) fn restore(&mut self, block: &[u8], bytes_max: usize) -> Option<()> {
+    pub(super) fn restore(&mut self, block: &[u8]) -> Option<()> {
         let framed = |event: &[u8]| prost::length_delimiter_len(event.len()) + event.len();
         let is_whole = split(block).map(framed).sum::<usize>() == block.len();
-        is_whole.then(|| self.push(block, bytes_max))
+        is_whole.then(|| self.push(block))
     }
 
     pub(super) fn newest_first<'a>(

@@ -19,11 +19,11 @@ pub struct Overlay<'a> {
     /// The position of the last change of each changed key, once there are many changes.
     newest: Option<Box<KeyMap<(Bytes, usize)>>>,
     has_repeats: bool,
-    /// What a client's range deletes removed, for the history.
+    /// What a client's deletes removed, for the history.
     pub(crate) deleted_ranges: Vec<DeletedRange>,
 }
 
-/// A range, in wire format, from which one operation deleted `count` keys.
+/// A key or range, in wire format, from which one operation deleted `count` keys.
 #[derive(Debug, PartialEq)]
 pub(crate) struct DeletedRange {
     pub(crate) key: Bytes,

@@ -233,7 +233,7 @@ mod tests {
         execute(&mut overlay, &Sessions::default(), txn, false).unwrap();
         let ranges = overlay.deleted_ranges.iter();
         let ranges = Vec::from_iter(ranges.map(|it| (&it.key[..], it.count)));
-        assert_eq!(ranges, [(&b"b"[..], 2)]);
+        assert_eq!(ranges, [(&b"a1"[..], 1), (&b"b"[..], 2)]);
     }
 
     #[test]

@@ -3,12 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    history::{Event, Subject},
+    history::{AUDIT_TARGET, Audited, Subject},
     ids::RequestNumber,
-    state::describe_range,
+    state::describe_deleted,
 };
 
-/// Programs may delete prefixes and cancel jobs as a routine. The history still has those calls.
+/// Programs may delete keys and cancel jobs as a routine. Only the lines of such busy sources are
+/// limited, so that they hide nobody else's call.
 const ROUTINE_LINES_PER_SECOND_MAX: u32 = 100;
 
 #[derive(Debug, Default)]
@@ -20,17 +21,17 @@ pub(super) struct Audit {
 }
 
 impl Audit {
-    pub(super) fn log(&mut self, event: &Event, now_us: u64) {
+    pub(super) fn log(&mut self, Audited { event, is_quiet }: &Audited, now_us: u64) {
         let is_routine = event.subject() == Subject::Keys || !event.jobs.is_empty();
-        if is_routine && !self.has_room(now_us / 1_000_000) {
+        if is_routine && !is_quiet && !self.has_room(now_us / 1_000_000) {
             return;
         }
         let name = match event.subject() {
-            Subject::Keys => describe_range(&event.name, &event.end),
+            Subject::Keys => describe_deleted(event),
             _ => String::from_utf8_lossy(&event.name).into_owned(),
         };
         tracing::info!(
-            target: "conclave::audit",
+            target: AUDIT_TARGET,
             subject = event.subject().as_str_name().to_ascii_lowercase(),
             name,
             action = event.action,
@@ -51,8 +52,9 @@ impl Audit {
         self.routine_calls += 1;
         if self.routine_calls == ROUTINE_LINES_PER_SECOND_MAX + 1 {
             tracing::warn!(
-                target: "conclave::audit",
-                "omitting audit lines about keys and single jobs for the rest of this second"
+                target: AUDIT_TARGET,
+                "omitting audit lines about keys and single jobs for the rest of this second, for \
+                 the callers and queues that have the most"
             );
         }
         self.routine_calls <= ROUTINE_LINES_PER_SECOND_MAX

@@ -65,6 +65,8 @@ impl<M: Machine> Replica<M> {
             Message::SyncTime(report) => self.sync_times.receive(from, report),
             Message::Fitness(report) => self.receive_fitness(from, report),
             Message::FitnessAck(_) => self.priorities.acknowledged(from, self.now.boot_us),
+            // The server handles these.
+            Message::LoadRequest(_) | Message::LoadResponse(_) => {}
             Message::StateDigest(digest) => return self.receive_digest(from, digest),
             // Impossible: an entry held by all members would also be in this log.
             Message::Held(Held { index }) if index > self.consensus.last_index() => {}

@@ -1,18 +1,13 @@
 //! The events that core's own commands add to the history.
 
-use bytes::Bytes;
-use conclave_proto::internal::{
-    ChangeMembers, Txn, change_auth, change_members, command::Body, guarded_write::Write,
-    operation::Operation,
-};
+use conclave_proto::internal::{ChangeMembers, change_auth, change_members, command::Body};
 
 use super::State;
 use crate::{
     apply_version::HISTORY_SINCE,
-    history::{Category, Event, Recorder, Subject, event, holder},
+    history::{Audited, Category, Event, Recorder, Subject, event, holder},
     ids::SessionId,
-    keyspace::{DeletedRange, KeyRange},
-    limits,
+    keyspace::KeyRange,
     machine::Machine,
     session::EndReason,
 };
@@ -27,6 +22,7 @@ impl<M: Machine> State<M> {
             date_ms: self.system.wall_ms,
             history: &mut self.system.history,
             call: &self.call,
+            apply_version: self.system.apply_version,
             audited: self.audited.0.get_or_insert_default(),
         });
         (&mut self.machine, recorder)
@@ -39,7 +35,7 @@ impl<M: Machine> State<M> {
     }
 
     /// Takes the events of the last entry that this member's clients caused, for its log.
-    pub(crate) fn take_audited(&mut self) -> Vec<Event> {
+    pub(crate) fn take_audited(&mut self) -> Vec<Audited> {
         self.audited.0.take().unwrap_or_default()
     }
 
@@ -69,40 +65,6 @@ impl<M: Machine> State<M> {
             recorder.record(category, recorder.by_caller(ended));
         }
     }
-}
-
-pub(super) fn keys_deleted(DeletedRange { key, end, count }: &DeletedRange) -> Event {
-    // Readers need permission for the recorded range, so a cut one must contain the real one.
-    let is_cut = key.len().max(end.len()) > limits::HISTORY_TEXT_BYTES_MAX;
-    Event {
-        end: Bytes::copy_from_slice(if is_cut { b"\0" } else { &end[..] }),
-        count: *count as u64,
-        ..event(Subject::Keys, &key[..], "deleted")
-    }
-}
-
-/// Whether a command may delete a range of keys, which the history records with the client's
-/// address.
-pub fn deletes_range(body: &Body) -> bool {
-    match body {
-        Body::DeleteRange(delete) => !delete.end.is_empty(),
-        Body::Txn(txn) => has_range_delete(txn),
-        Body::GuardedWrite(guarded) => match &guarded.write {
-            Some(Write::DeleteRange(delete)) => !delete.end.is_empty(),
-            Some(Write::Txn(txn)) => has_range_delete(txn),
-            Some(Write::Put(_)) | None => false,
-        },
-        _ => false,
-    }
-}
-
-fn has_range_delete(txn: &Txn) -> bool {
-    let mut operations = txn.success.iter().chain(&txn.failure);
-    operations.any(|it| match &it.operation {
-        Some(Operation::DeleteRange(delete)) => !delete.end.is_empty(),
-        Some(Operation::Txn(txn)) => has_range_delete(txn),
-        _ => false,
-    })
 }
 
 /// The event of an administrative command, to be recorded if it succeeds.

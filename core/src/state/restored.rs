@@ -9,8 +9,8 @@ use conclave_proto::internal::FinishRestore;
 
 use super::{Applied, State};
 use crate::{
-    apply_version::{HISTORY_SINCE, RESTORE_NUMBERING_SINCE},
-    history::{Category, Subject, event},
+    apply_version::{HISTORY_GAPS_SINCE, HISTORY_SINCE, RESTORE_NUMBERING_SINCE},
+    history::{Category, Event, RESTORED, Restore, Subject, event},
     ids::Revision,
     machine::Machine,
     oracle,
@@ -56,17 +56,32 @@ impl<M: Machine> State<M> {
         if self.system.auth.is_enabled() {
             Arc::make_mut(&mut self.system.auth).key = finish.login_key;
         }
+        let since_ms = self.note_lost_time(wall_ms);
         let native = self.sessions.iter().filter(|(_, it)| !survives_restore(it));
         for id in native.map(|(id, _)| id).collect::<Vec<_>>() {
             self.end_session(id, EndReason::Revoked, applied);
         }
         self.system.is_restoring = false;
-        if version >= HISTORY_SINCE {
-            // The old cluster may have continued after the snapshot.
+        if (HISTORY_SINCE..HISTORY_GAPS_SINCE).contains(&version) {
             self.system.history.begin(wall_ms);
         }
-        let restored = event(Subject::Cluster, "", "restored");
+        let restored = Event {
+            since_ms,
+            ..event(Subject::Cluster, "", RESTORED)
+        };
         self.record(Category::Administration, restored);
+    }
+
+    /// The old cluster may have continued after the snapshot. Returns from when on, if that is known.
+    fn note_lost_time(&mut self, until_ms: u64) -> u64 {
+        let since_ms = std::mem::take(&mut self.system.backup_ms);
+        match self.system.apply_version() >= HISTORY_GAPS_SINCE {
+            true => self
+                .system
+                .history
+                .add_restore(Restore { since_ms, until_ms }),
+            false => 0,
+        }
     }
 }
 

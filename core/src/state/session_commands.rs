@@ -333,6 +333,9 @@ impl<M: Machine> State<M> {
         };
         let changes = self.keep(written);
         self.record_session_end(id, reason);
+        if reason == EndReason::Revoked && !self.system.is_restoring {
+            self.record_revoked_keys(id, &changes.keys);
+        }
         // The history names the session in the events of its grants and claims.
         self.settle(&changes, Cause::SessionEnded(reason), applied);
         let secret = self.sessions.remove(id).and_then(|session| session.secret);

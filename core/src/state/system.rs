@@ -8,7 +8,7 @@ use std::{
 use conclave_proto::internal::{ChangeMembers, CheckpointSystem, Stamp, change_members::Decision};
 
 use crate::{
-    apply_version::{HISTORY_SINCE, WALL_CLOCK_SINCE},
+    apply_version::{HISTORY_GAPS_SINCE, HISTORY_SINCE, WALL_CLOCK_SINCE},
     auth::Auth,
     history::History,
     ids::{LogTime, NodeId, Revision, SessionId},
@@ -88,6 +88,8 @@ pub struct System {
     pub(crate) membership: Arc<Roster>,
     /// The state comes from a snapshot, and no leader has finished the restore yet.
     pub(crate) is_restoring: bool,
+    /// Meanwhile, the time of that snapshot's last entry; 0 if it is not known.
+    pub(crate) backup_ms: u64,
 }
 
 impl System {
@@ -191,6 +193,14 @@ impl System {
         self.ceiling_bytes = ceiling_bytes;
     }
 
+    /// Sets the wall-clock time, even backwards.
+    pub(crate) fn accept_time(&mut self, wall_ms: u64) {
+        self.wall_ms = wall_ms;
+        if self.apply_version >= HISTORY_GAPS_SINCE {
+            self.history.forget_times_after(wall_ms);
+        }
+    }
+
     pub(crate) fn restore_counts(&mut self, counts: CheckpointSystem) {
         let CheckpointSystem {
             log_time_ms,
@@ -201,7 +211,9 @@ impl System {
             out_of_space,
             timestamps_end,
             is_restoring,
+            backup_date_ms,
         } = counts;
+        self.backup_ms = backup_date_ms;
         self.is_restoring = is_restoring;
         self.timestamps_end = timestamps_end;
         self.log_time = log_time_ms;

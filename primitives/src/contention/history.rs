@@ -5,8 +5,10 @@
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::HISTORY_GAPS_SINCE,
     history::{Category, Event, Holder, Recorder, Subject, event, holder},
     ids::SessionId,
+    limits,
     machine::{Cause, Context, View},
     session::{EndReason, Session, Sessions},
 };
@@ -18,7 +20,7 @@ use super::{
     succession::DEADLINE_PASSED,
     ticket::Ticket,
 };
-use crate::name;
+use crate::{coordinator::GrantScope, name};
 
 /// A grant that is released sooner is routine.
 const BRIEF_MS: u64 = 1_000;
@@ -30,11 +32,15 @@ enum End<'a> {
     /// Its holder gave it up.
     Normal(&'static str),
     Expired,
-    /// Through another client's call, or one that was not meant for it.
-    Removed(&'static str),
+    /// With its native session.
+    Revoked,
     /// With its etcd lease. That is also how etcd's clients close a session.
     LeaseRevoked,
     Forced(&'a str),
+    /// An etcd client unlocks by deleting its key, but anyone else may have made that call.
+    Unlocked,
+    /// Through a delete of its key that was not its holder's way to release it.
+    Deleted,
     /// At the deadline of a transfer, which needs no administrator.
     Overdue,
 }
@@ -58,8 +64,11 @@ impl Contenders {
                 let has_native_session = session.is_some_and(Session::is_native);
                 let is_native = gone.is_native || is_candidate && has_native_session;
                 let has_deadline = campaign.is_some_and(|it| it.force_out_ms != 0);
+                let names_deleters = recorder.apply_version() >= HISTORY_GAPS_SINCE;
                 let end = match end_of(cause, is_native) {
                     End::Forced(DEADLINE_PASSED) if has_deadline => End::Overdue,
+                    End::Unlocked if !names_deleters => End::Normal("released"),
+                    End::Unlocked if recorder.is_by_other_user(gone.session) => End::Deleted,
                     end => end,
                 };
                 self.record_end(gone, is_term, end, recorder);
@@ -84,10 +93,14 @@ impl Contenders {
     ) {
         let waiter = &gone.ticket.waiter;
         let since_ms = recorder.end_grant(waiter.revision);
-        let Some(category) = category_of(end, is_term, recorder.date_ms.saturating_sub(since_ms))
-        else {
-            return;
+        let held_ms = recorder.date_ms.saturating_sub(since_ms);
+        let category = match end {
+            End::Deleted if recorder.apply_version() >= HISTORY_GAPS_SINCE => {
+                Some(Category::Deletes)
+            }
+            _ => category_of(end, is_term, held_ms),
         };
+        let Some(category) = category else { return };
         let Some(session) = gone.session.filter(|id| name::is_of(&waiter.key, *id)) else {
             return;
         };
@@ -104,13 +117,14 @@ impl Contenders {
                 ..grant
             };
             let ended = match end {
-                End::Forced(_) | End::Removed("deleted") if *ticket != gone.ticket => {
+                End::Forced(_) | End::Deleted if *ticket != gone.ticket => {
                     recorder.by_caller(ended("lost", ""))
                 }
                 End::Normal(action) => ended(action, ""),
-                End::LeaseRevoked => recorder.by_caller(ended("revoked", "")),
+                End::Unlocked => recorder.by_caller(ended("released", "")),
+                End::Revoked | End::LeaseRevoked => recorder.by_caller(ended("revoked", "")),
                 End::Expired => ended("expired", ""),
-                End::Removed(action) => recorder.by_caller(ended(action, "")),
+                End::Deleted => recorder.by_caller(ended("deleted", "")),
                 End::Forced(reason) => ended("forced", reason),
                 End::Overdue => ended("forced", DEADLINE_PASSED),
             };
@@ -120,18 +134,43 @@ impl Contenders {
 
     /// The current grants of a lock or election, as events without a number or an end.
     pub(crate) fn held(&self, view: View<'_>, lock: &Bytes) -> impl Iterator<Item = Event> {
-        let holders = self.admitted(lock);
-        let holders = holders.filter(|ticket| self.standing(ticket) == Standing::Holds);
-        holders.filter_map(move |ticket| {
-            let Ticket { waiter, .. } = ticket;
-            let session = view.keyspace.get(&waiter.key).and_then(contends_as)?;
-            let since_ms = view.system.history().grant_start_ms(waiter.revision);
-            let is_term = self.candidates.get(ticket).is_some_and(|it| !it.slot);
-            Some(Event {
-                action: "held".to_owned(),
-                since_ms: since_ms.unwrap_or(0),
-                ..grant(view.sessions, ticket, session, is_term)
-            })
+        (self.admitted(lock)).filter_map(move |ticket| self.current_grant(view, ticket))
+    }
+
+    /// One item for each key that may be a grant in `scope`, so that the caller can bound its work.
+    pub(crate) fn grants<'a>(
+        &'a self,
+        view: View<'a>,
+        scope: &GrantScope,
+    ) -> Box<dyn Iterator<Item = Option<Event>> + 'a> {
+        let of_lock = move |lock: Bytes| {
+            let holders = self.admitted(&lock).take(limits::LIST_NAMES_MAX + 1);
+            Vec::from_iter(holders)
+                .into_iter()
+                .map(move |it| self.current_grant(view, it))
+        };
+        let of_key = move |key: &Bytes| {
+            let ticket = Ticket::of(view.keyspace.get(key)?, &name::lock_of(key)?);
+            self.current_grant(view, &ticket)
+        };
+        match scope {
+            GrantScope::Lock(name) => Box::new(of_lock(name.clone())),
+            GrantScope::Session(id) => Box::new(view.keyspace.keys_of(*id).map(of_key)),
+            GrantScope::All => {
+                Box::new((self.firsts_after(Bytes::new()).map(Ticket::lock)).flat_map(of_lock))
+            }
+        }
+    }
+
+    fn current_grant(&self, view: View<'_>, ticket: &Ticket) -> Option<Event> {
+        let Ticket { waiter, .. } = ticket;
+        let session = view.keyspace.get(&waiter.key).and_then(contends_as)?;
+        let since_ms = view.system.history().grant_start_ms(waiter.revision);
+        let is_term = self.candidates.get(ticket).is_some_and(|it| !it.slot);
+        (self.standing(ticket) == Standing::Holds).then(|| Event {
+            action: "held".to_owned(),
+            since_ms: since_ms.unwrap_or(0),
+            ..grant(view.sessions, ticket, session, is_term)
         })
     }
 }
@@ -170,11 +209,11 @@ fn end_of<'a>(cause: &Cause<'a, Note>, is_native: bool) -> End<'a> {
         Cause::Machine(Note::Forced(reason)) => End::Forced(reason),
         Cause::SessionEnded(EndReason::Closed) => End::Normal("closed"),
         Cause::SessionEnded(EndReason::Revoked) if !is_native => End::LeaseRevoked,
-        Cause::SessionEnded(EndReason::Revoked) => End::Removed("revoked"),
+        Cause::SessionEnded(EndReason::Revoked) => End::Revoked,
         Cause::SessionEnded(EndReason::Expired | EndReason::Unknown) => End::Expired,
-        // An etcd client unlocks by deleting its key.
-        Cause::Txn if is_native => End::Removed("deleted"),
-        Cause::Txn | Cause::Unwanted | Cause::Machine(_) => End::Normal("released"),
+        Cause::Txn if is_native => End::Deleted,
+        Cause::Txn => End::Unlocked,
+        Cause::Unwanted | Cause::Machine(_) => End::Normal("released"),
     }
 }
 
@@ -183,8 +222,10 @@ fn category_of(end: End<'_>, is_term: bool, held_ms: u64) -> Option<Category> {
     match (end, held_ms) {
         (End::Forced(_), _) => Some(Category::Administration),
         _ if is_term => Some(Category::Terms),
-        (End::Normal(_) | End::LeaseRevoked, ..BRIEF_MS) => None,
-        (End::Normal(_) | End::LeaseRevoked, ..LONG_MS) => Some(Category::BriefGrants),
+        (End::Normal(_) | End::Unlocked | End::LeaseRevoked, ..BRIEF_MS) => None,
+        (End::Normal(_) | End::Unlocked | End::LeaseRevoked, ..LONG_MS) => {
+            Some(Category::BriefGrants)
+        }
         _ => Some(Category::LongGrants),
     }
 }

@@ -119,7 +119,7 @@ pub(crate) fn listed(
     let asked = value.as_ref().map(|value| value.asked_ms);
     let asked = companion.map(|campaign| campaign.asked_ms).or(asked);
     let standing = contenders.standing(ticket);
-    let granted = view.system.history().grant_start_ms(record.create_revision);
+    let granted = view.system.history().held_since_ms(record.create_revision);
     let since_ms = match granted.filter(|_| standing == Standing::Holds) {
         Some(granted) => view.date_ms().saturating_sub(granted),
         None => asked.map_or(0, |asked| now.saturating_sub(asked)),

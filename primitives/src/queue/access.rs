@@ -109,7 +109,7 @@ impl Queues {
     }
 
     /// `None` for a deleted job.
-    fn queue_of(&self, number: JobNumber) -> Option<&str> {
+    pub(crate) fn queue_of(&self, number: JobNumber) -> Option<&str> {
         self.0.find(number).map(|(queue, _)| queue)
     }
 }

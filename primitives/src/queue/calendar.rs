@@ -1,6 +1,6 @@
 //! Computes a schedule's next run times, outside of apply. The leader's server logs them.
 
-use conclave_core::apply_version::QUEUE_POLICIES_SINCE;
+use conclave_core::apply_version::{HISTORY_GAPS_SINCE, QUEUE_POLICIES_SINCE};
 use conclave_proto::internal::{Horizon, JobSchedule, QueueDates};
 
 use super::index::RUN_TIMES_MIN;
@@ -54,6 +54,9 @@ pub fn more_dates(
         false => None,
     };
     let missed = missed.filter(|missed| *missed > known_ms);
+    let skipped = missed
+        .filter(|_| apply_version >= HISTORY_GAPS_SINCE)
+        .and_then(|last| calendar.after(known_ms, 1).pop().filter(|it| *it < last));
     let coming = calendar.after(missed.unwrap_or(known_ms), RUN_TIMES_ADDED);
     let horizon = match coming.len() {
         _ if !has_horizons => Horizon::Unknown,
@@ -66,6 +69,7 @@ pub fn more_dates(
         known_ms: schedule.known_ms,
         dates,
         horizon: horizon.into(),
+        missed_ms: skipped.unwrap_or(0),
     })
 }
 

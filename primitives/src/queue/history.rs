@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use conclave_core::{
+    apply_version::HISTORY_GAPS_SINCE,
     history::{Category, Event, Recorder, Subject, event, holder},
     ids::SessionId,
     keyspace::Change,
@@ -17,6 +18,7 @@ use super::{
     index::JobNumber,
     queue_index::QueueIndex,
     settings::effective_settings,
+    status::Stage,
     stored,
 };
 
@@ -110,10 +112,14 @@ impl Commands<'_, '_> {
             (true, _) => ("deleted", counts.sum(), ""),
             (false, _) => ("purged", counts.sum() - counts.claimed, ""),
         };
+        let purged = match count {
+            0 => event(Subject::Queue, &purge.queue, action),
+            _ => self.on_all_jobs(&purge.queue, purge.dead_only, action),
+        };
         self.record_call(Event {
             count: count as u64,
             detail: detail.to_owned(),
-            ..event(Subject::Queue, &purge.queue, action)
+            ..purged
         });
     }
 
@@ -123,8 +129,22 @@ impl Commands<'_, '_> {
         if dead > 0 {
             self.record_call(Event {
                 count: dead as u64,
-                ..event(Subject::Queue, queue, "redriven")
+                ..self.on_all_jobs(queue, true, "redriven")
             });
+        }
+    }
+
+    /// An event with the range of a queue's jobs, so that a search for one of them finds it.
+    fn on_all_jobs(&self, queue: &str, dead_only: bool, action: &str) -> Event {
+        let index = self.index.queue(queue);
+        let index = index.filter(|_| self.has_version(HISTORY_GAPS_SINCE));
+        let stage = dead_only.then_some(Stage::Dead);
+        let mut jobs = (index.into_iter()).flat_map(|it| it.jobs_between(0, JobNumber::MAX, stage));
+        let first_job = jobs.next().unwrap_or(0);
+        Event {
+            first_job,
+            last_job: jobs.next_back().unwrap_or(first_job),
+            ..event(Subject::Queue, queue, action)
         }
     }
 
@@ -172,6 +192,15 @@ impl Commands<'_, '_> {
         };
         let since_ms = schedule.reached_ms;
         (self.context).record(runs_of(schedule), Event { since_ms, ..run });
+    }
+
+    /// Records the runs that were skipped before their times had been computed.
+    pub(super) fn record_missed(&mut self, name: &str, schedule: &JobSchedule, since_ms: u64) {
+        let missed = Event {
+            since_ms,
+            ..event(Subject::Schedule, name, "missed")
+        };
+        self.context.record(runs_of(schedule), missed);
     }
 
     pub(super) fn record_run_on_demand(

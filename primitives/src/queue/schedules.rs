@@ -97,6 +97,9 @@ impl Commands<'_, '_> {
             let schedule = rewound(schedule, self.context.date_ms());
             return self.write_schedule(key, &schedule);
         }
+        if runs.missed_ms != 0 {
+            self.record_missed(&runs.name, &schedule, runs.missed_ms);
+        }
         schedule.horizon = runs.horizon;
         for run_ms in runs.dates {
             if run_ms > schedule.known_ms && schedule.dates.len() < RUN_TIMES_MAX {

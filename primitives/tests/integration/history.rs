@@ -6,6 +6,7 @@ use conclave_core::{
     ids::SessionId,
     machine::Outcome,
     replica::AnswerBody,
+    state::describe_deleted,
 };
 use conclave_primitives::{
     contention::{Command as Lock, Query, QueryResult},
@@ -13,16 +14,16 @@ use conclave_primitives::{
     queue::Reply,
 };
 use conclave_proto::internal::{
-    Command, DeleteRange, ElectCampaign, Entry, GrantLease, JobClaim, JobNack, LockAcquire,
-    LockAcquireSet, LockForceRelease, LockSpec, NewJob, Put, Queue, QueueCommand, QueueConfigure,
-    QueueFinish, QueuePut, QueueTake, RaiseApplyVersion, Stamp, command::Body,
-    queue_command::Command as Jobs,
+    AcceptClocks, Command, DeleteRange, ElectCampaign, Entry, GrantLease, JobClaim, JobNack,
+    LockAcquire, LockAcquireSet, LockForceRelease, LockSpec, NewJob, Operation, Put, Queue,
+    QueueCommand, QueueConfigure, QueueFinish, QueuePut, QueueTake, RaiseApplyVersion, RevokeLease,
+    Stamp, Txn, command::Body, operation, queue_command::Command as Jobs,
 };
 use prost::Message as _;
 
 use crate::harness::{Driver, EPOCH_MS, ask};
 
-fn events(driver: &Driver) -> Vec<Event> {
+pub(crate) fn events(driver: &Driver) -> Vec<Event> {
     let all = driver.state.system().history().events();
     let of = |category| all.newest_first(category, u64::MAX, b"");
     let mut events = Vec::from_iter(Category::ALL.into_iter().flat_map(of));
@@ -195,10 +196,29 @@ fn quickly(driver: &mut Driver, command: Jobs) -> Reply {
     }
 }
 
+/// Enqueues jobs that never die.
+fn fill(driver: &mut Driver, queue: &str, count: usize) {
+    let settings = Queue {
+        attempts_max: Some(u32::MAX),
+        ..Queue::default()
+    };
+    let configure = QueueConfigure {
+        queue: queue.into(),
+        settings: Some(settings),
+    };
+    quickly(driver, Jobs::Configure(configure));
+    let job = NewJob {
+        queue: queue.into(),
+        ..NewJob::default()
+    };
+    let jobs = vec![job; count];
+    quickly(driver, Jobs::Put(QueuePut { jobs }));
+}
+
 /// Fails an attempt of each of the queue's jobs, and returns how many there are.
-fn fail_all(driver: &mut Driver) -> u64 {
+fn fail_all(driver: &mut Driver, queue: &str) -> u64 {
     let take = QueueTake {
-        queue: "q".into(),
+        queue: queue.into(),
         max: 1_000,
         wait_ms: Some(0),
         ..QueueTake::default()
@@ -230,24 +250,10 @@ fn a_flood_of_failures_stays_in_its_space_and_evicts_no_forced_release() {
     let ann = open(&mut driver, "ann");
     acquire(&mut driver, ann);
     force(&mut driver);
-    let settings = Queue {
-        attempts_max: Some(u32::MAX),
-        ..Queue::default()
-    };
-    let configure = QueueConfigure {
-        queue: "q".into(),
-        settings: Some(settings),
-    };
-    quickly(&mut driver, Jobs::Configure(configure));
-    let job = NewJob {
-        queue: "q".into(),
-        ..NewJob::default()
-    };
-    let jobs = vec![job; 1_000];
-    quickly(&mut driver, Jobs::Put(QueuePut { jobs }));
+    fill(&mut driver, "q", 1_000);
     let mut failures = 0;
     while failures < count {
-        failures += fail_all(&mut driver);
+        failures += fail_all(&mut driver, "q");
         let bytes = driver.state.system().history().events().bytes();
         assert!(bytes <= Category::Attempts.bytes_max() + 1_000, "{bytes}");
     }
@@ -266,4 +272,147 @@ fn a_flood_of_failures_stays_in_its_space_and_evicts_no_forced_release() {
     let complete_ms = kept.complete_since_ms(Category::Attempts);
     assert!((oldest.time_ms - 2..=oldest.time_ms).contains(&complete_ms));
     assert_eq!(kept.complete_since_ms(Category::Administration), 0);
+}
+
+#[test]
+fn a_busy_queue_evicts_only_its_own_failures() {
+    let mut driver = Driver::at_version(7);
+    fill(&mut driver, "quiet", 1);
+    fill(&mut driver, "busy", 1_000);
+    for _ in 0..80 {
+        fail_all(&mut driver, "quiet");
+        fail_all(&mut driver, "busy");
+    }
+    // This passes the full history through a checkpoint.
+    driver.pass(0);
+    let kept = driver.state.system().history().events();
+    let size = Category::Attempts.bytes_max();
+    assert!((size * 9 / 10..size + 1_000).contains(&kept.bytes()));
+    let attempts = Vec::from_iter(kept.newest_first(Category::Attempts, u64::MAX, b""));
+    assert!(attempts.is_sorted_by(|a, b| a.number > b.number));
+    assert_eq!(attempts.iter().filter(|it| it.name == "quiet").count(), 80);
+    assert_eq!(
+        (&attempts[0].name[..], attempts[0].attempt),
+        (&b"busy"[..], 80)
+    );
+    let since_ms = |name: &str| kept.complete_since_ms_for(Category::Attempts, name.as_bytes());
+    assert_eq!(since_ms("quiet"), 0);
+    assert_ne!(since_ms("busy"), 0);
+    assert_eq!(since_ms("busy"), kept.complete_since_ms(Category::Attempts));
+}
+
+fn put(driver: &mut Driver, key: &str, lease: i64) {
+    driver.run(Body::Put(Put {
+        key: key.to_owned().into(),
+        lease,
+        ..Put::default()
+    }));
+}
+
+fn grant_lease(driver: &mut Driver, session_id: i64) {
+    driver.run(Body::GrantLease(GrantLease {
+        session_id,
+        ttl_ms: 15_000,
+    }));
+}
+
+#[test]
+fn a_long_owner_is_cut_since_version_7() {
+    for (version, expected) in [(6, 100_000), (7, 1_024)] {
+        let mut driver = Driver::at_version(version);
+        grant_lease(&mut driver, 7);
+        put(&mut driver, &format!("other/7:{}", "o".repeat(100_000)), 7);
+        driver.expire(SessionId(7));
+        let holder = events(&driver).remove(0).holder.unwrap();
+        assert_eq!(holder.owner.len(), expected);
+    }
+}
+
+#[test]
+fn deleting_several_keys_is_recorded_however_it_is_done_since_version_7() {
+    let delete = |(key, end): &(&'static str, &'static str)| Operation {
+        operation: Some(operation::Operation::DeleteRange(DeleteRange {
+            key: (*key).into(),
+            end: (*end).into(),
+            ..DeleteRange::default()
+        })),
+    };
+    let recorded = [6, 7].map(|version| {
+        let mut driver = Driver::at_version(version);
+        grant_lease(&mut driver, 7);
+        for key in ["a", "b/1", "b/2", "c", "d1", "d2", "e"] {
+            put(&mut driver, key, 0);
+        }
+        for key in ["lock/7", "service/70", "service/71"] {
+            put(&mut driver, key, 7);
+        }
+        for ranges in [
+            &[("a", ""), ("absent", "")][..],
+            &[("b/2", ""), ("c", ""), ("b/1", "")],
+            &[("d", "e"), ("e", "")],
+        ] {
+            driver.run(Body::Txn(Txn {
+                success: ranges.iter().map(delete).collect(),
+                ..Txn::default()
+            }));
+        }
+        driver.run(Body::RevokeLease(RevokeLease { session_id: 7 }));
+        let line = |it: &Event| format!("{} {}", it.count, describe_deleted(it));
+        Vec::from_iter(events(&driver).iter().map(line))
+    });
+    assert_eq!(recorded[0], ["2 the prefix d"]);
+    assert_eq!(
+        recorded[1],
+        [
+            "2 among the keys from b/1 to b/2",
+            "1 the key c",
+            "2 the prefix d",
+            "2 among the keys from service/70 to service/71"
+        ]
+    );
+}
+
+/// Applies the commands in a few large entries.
+fn flood(driver: &mut Driver, bodies: impl Iterator<Item = [Body; 2]>) {
+    let all = Vec::from_iter(bodies.flatten());
+    all.chunks(1_000).for_each(|it| driver.run_all(it.to_vec()));
+}
+
+fn put_and_delete(key: String, lease: i64, end: &str) -> [Body; 2] {
+    let put = Put {
+        key: key.clone().into(),
+        lease,
+        ..Put::default()
+    };
+    let delete = DeleteRange {
+        key: key.into(),
+        end: end.to_owned().into(),
+        ..DeleteRange::default()
+    };
+    [Body::Put(put), Body::DeleteRange(delete)]
+}
+
+#[test]
+fn a_client_that_uses_a_new_name_each_time_evicts_only_its_own_events() {
+    let mut driver = Driver::at_version(7);
+    let names = (0..15_000).map(|it| format!("cache:{it:040}:"));
+    let names = std::iter::once("billing/".to_owned()).chain(names);
+    flood(&mut driver, names.map(|it| put_and_delete(it, 0, "d")));
+    let kept = driver.state.system().history().events();
+    assert_ne!(kept.complete_since_ms(Category::Deletes), 0);
+    assert_eq!(events(&driver)[0].name, "billing/");
+}
+
+#[test]
+fn a_grant_that_began_while_the_clocks_were_ahead_has_an_unknown_start() {
+    let mut driver = Driver::at_version(7);
+    driver.epoch_ms = EPOCH_MS + 3_600_000;
+    let ann = open(&mut driver, "ann");
+    acquire(&mut driver, ann);
+    driver.epoch_ms = EPOCH_MS;
+    driver.run(Body::AcceptClocks(AcceptClocks { date_ms: EPOCH_MS }));
+    driver.pass(5_000);
+    close(&mut driver, ann);
+    let grant = events(&driver).pop().unwrap();
+    assert_eq!((&*grant.action, grant.since_ms), ("closed", 0));
 }

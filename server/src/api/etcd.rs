@@ -66,6 +66,7 @@ use crate::{
         caller,
         context::{Answer, ServiceContext},
         status::ApiError,
+        target::Targeted,
     },
 };
 
@@ -191,6 +192,7 @@ impl Etcd {
         work: impl FnOnce(A) -> F,
     ) -> Result<Response<T>, Status>
     where
+        A: Targeted,
         T: prost::Message + Default + 'static,
         M: Into<Outgoing<T>>,
         F: Future<Output = Result<M, Error>>,
@@ -199,8 +201,9 @@ impl Etcd {
         let (metadata, _, request) = request.into_parts();
         let outcome = match self.admit(method, &metadata, false).await {
             Ok(_) => {
+                let target = request.target();
                 let work = pin!(work(request));
-                let work = pin!(self.measure(method, work));
+                let work = pin!(self.measure((method, &target), work));
                 match method.may_wait() {
                     // Dropping the call withdraws it, so it has no effect.
                     true => (caller::while_logged_in(self, work).await)

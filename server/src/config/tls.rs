@@ -307,9 +307,15 @@ impl Tls {
         !self.trust.hosts.is_empty() || !self.trust.common_names.is_empty()
     }
 
-    /// Loads the configured files, so that startup fails before it changes anything.
-    pub(crate) fn check_files(&self) -> Result<(), Error> {
+    /// Loads the configured files, so that startup fails before it changes anything. Only a port
+    /// that `dials` needs the system's CAs.
+    pub(crate) fn check_files(&self, dials: bool) -> Result<(), Error> {
         match &self.own {
+            Own::Files(pair)
+                if !dials && self.trust.authorities.is_none() && self.trust.revoked.is_none() =>
+            {
+                self.accept_with(pair.clone()).map(drop)
+            }
             Own::Files(pair) => {
                 self.accept_with(pair.clone())?;
                 self.connector().map(drop)

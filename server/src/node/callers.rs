@@ -19,7 +19,7 @@ const OTHERS: &str = "others";
 pub(crate) type Loads = BTreeMap<(String, String), BTreeMap<&'static str, u64>>;
 
 /// One thread's counts, so that threads share no lock, and access to those of the others.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Callers {
     own: Arc<Mutex<Recent>>,
     all: Arc<Mutex<Vec<Arc<Mutex<Recent>>>>>,

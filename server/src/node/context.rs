@@ -12,17 +12,18 @@ use std::{
 
 use conclave_core::{
     flow::Flow,
+    history::AUDIT_TARGET,
     ids::{Attachment, Revision, SessionId, Term},
     limits,
     node::{ClientCommand, Handle, Request, Timing},
     replica::{self, AnswerBody, Failure, Query, Status},
-    state::deletes_range,
+    state::deletes_keys,
 };
 use conclave_primitives::{
     Coordinator,
     coordinator::{self, Guarded},
 };
-use conclave_proto::{internal::command::Body, v1};
+use conclave_proto::v1;
 use tokio::{sync::oneshot, time};
 use tokio_util::task::TaskTracker;
 use tonic::{Code, Response};
@@ -41,6 +42,7 @@ use crate::{
         mailbox::Mailbox,
         session_hub::SessionHub,
         status::ApiError,
+        target::Target,
         watch_streams::{WatchStream, WatchStreams},
     },
     peers::Peers,
@@ -378,7 +380,7 @@ impl ServiceContext {
                 let (caller, from) = (caller::current(), caller::address());
                 let (call, user) = (method.label(), caller.user().unwrap_or_default());
                 match &admitted {
-                    Ok(()) => tracing::info!(call, user, %from, "admin call"),
+                    Ok(()) => tracing::info!(target: AUDIT_TARGET, call, user, %from, "admin call"),
                     Err(why) => tracing::warn!(call, user, %from, %why, "rejected a call"),
                 }
                 admitted
@@ -419,12 +421,12 @@ impl ServiceContext {
     /// Counts a unary call for its caller, and measures it.
     pub(crate) fn measure<F: Future>(
         &self,
-        method: Method,
+        (method, target): (Method, &Target),
         work: Pin<&mut F>,
     ) -> impl Future<Output = F::Output> {
         let began = Instant::now();
         self.count_caller(method, began);
-        self.slow_log.measure(&self.metrics, (method, began), work)
+        (self.slow_log).measure(&self.metrics, (method, target, began), work)
     }
 
     pub(crate) fn count_caller(&self, method: Method, now: Instant) {
@@ -438,16 +440,17 @@ impl ServiceContext {
     pub(crate) async fn serve<T>(
         &self,
         method: Method,
+        target: Target,
         work: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<Response<T>, tonic::Status> {
         let call = self.metrics.begin(method);
         let work = pin!(work);
         let outcome = match self.admit_caller(method).await {
             Ok(()) if method.may_wait() => {
-                let work = pin!(self.measure(method, work));
+                let work = pin!(self.measure((method, &target), work));
                 caller::while_logged_in(self, work).await.flatten()
             }
-            Ok(()) => self.measure(method, work).await,
+            Ok(()) => self.measure((method, &target), work).await,
             Err(error) => Err(error),
         };
         match outcome {
@@ -510,10 +513,7 @@ fn needs_address(request: &Request<Coordinator>) -> bool {
     let (Request::Command(command) | Request::PriorityCommand(command)) = request else {
         return false;
     };
-    let is_contender = |key| conclave_primitives::name::session_of(key).is_some();
-    matches!(&command.body, Body::DeleteRange(delete) if is_contender(&delete.key))
-        || deletes_range(&command.body)
-        || latency::method().is_some_and(Method::needs_address)
+    deletes_keys(&command.body) || latency::method().is_some_and(Method::needs_address)
 }
 
 #[cfg(test)]

@@ -10,7 +10,14 @@ use std::{
 
 use conclave_core::node::Timing;
 
-use crate::{methods::Method, metrics::Metrics, node::caller};
+use crate::{
+    methods::Method,
+    metrics::Metrics,
+    node::{
+        caller,
+        target::{Kind, Target},
+    },
+};
 
 /// The default threshold, as in etcd.
 const SLOW: Duration = Duration::from_millis(300);
@@ -47,6 +54,9 @@ pub(crate) async fn timed<F: Future>(method: Method, work: F) -> (F::Output, Tim
     (output, timing.unwrap_or_default())
 }
 
+/// A call, and when it began.
+type Call<'a> = (Method, &'a Target, Instant);
+
 /// The rate-limited log of slow calls.
 #[derive(Debug)]
 pub(crate) struct SlowLog {
@@ -63,27 +73,26 @@ impl SlowLog {
         }
     }
 
-    /// Runs a call that began at this time. One that waits for a lock or a job is not measured.
+    /// Runs a call. One that waits for a lock or a job is not measured.
     pub(crate) async fn measure<F: Future>(
         &self,
         metrics: &Metrics,
-        (method, began): (Method, Instant),
+        call @ (method, target, began): Call<'_>,
         work: Pin<&mut F>,
     ) -> F::Output {
-        let mut abandoned =
-            Abandoned((!method.may_wait()).then_some((self, metrics, method, began)));
+        let mut abandoned = Abandoned((!method.may_wait()).then_some((self, metrics, call)));
         let (output, timing) = timed(method, work).await;
         abandoned.0 = None;
         if !timing.was_blocked && !method.waits_for_events() {
             let took = began.elapsed();
             metrics.observe(method, took);
-            self.log(method, took, Some(timing));
+            self.log((method, target), took, Some(timing));
         }
         output
     }
 
     /// `timing` is `None` if the client gave up.
-    fn log(&self, method: Method, took: Duration, timing: Option<Timing>) {
+    fn log(&self, (method, target): (Method, &Target), took: Duration, timing: Option<Timing>) {
         if took < self.threshold {
             return;
         }
@@ -93,6 +102,11 @@ impl SlowLog {
         let ms = |duration: Duration| duration.as_millis() as u64;
         tracing::warn!(
             call = method.label(),
+            key = target.text(Kind::Key),
+            name = target.text(Kind::Name),
+            queue = target.text(Kind::Queue),
+            job = target.job(),
+            session = target.session(),
             user = caller::current().user().unwrap_or_default(),
             from = &*caller::address(),
             total_ms = ms(took),
@@ -117,14 +131,14 @@ impl SlowLog {
 }
 
 /// Measures a call that is dropped, since the slowest calls outlast their clients' deadlines.
-struct Abandoned<'a>(Option<(&'a SlowLog, &'a Metrics, Method, Instant)>);
+struct Abandoned<'a>(Option<(&'a SlowLog, &'a Metrics, Call<'a>)>);
 
 impl Drop for Abandoned<'_> {
     fn drop(&mut self) {
-        if let Some((log, metrics, method, began)) = self.0 {
+        if let Some((log, metrics, (method, target, began))) = self.0 {
             let took = began.elapsed();
             metrics.observe(method, took);
-            log.log(method, took, None);
+            log.log((method, target), took, None);
         }
     }
 }
@@ -139,7 +153,11 @@ mod tests {
         let mut methods = Method::ALL.iter().copied();
         let method = methods.find(|it| it.is_native() && !it.may_wait() && !it.inspects());
         let stalled = std::pin::pin!(std::future::pending::<()>());
-        let call = log.measure(&metrics, (method.unwrap(), Instant::now()), stalled);
+        let call = log.measure(
+            &metrics,
+            (method.unwrap(), &Target::None, Instant::now()),
+            stalled,
+        );
         assert!(futures_util::FutureExt::now_or_never(call).is_none());
         assert!(metrics.latencies.buckets().any(|(_, count)| count > 0));
     }

@@ -29,9 +29,12 @@ use super::{
     fetch::{Chunks, KEEPALIVE, Sender, WINDOW_BYTES},
     wire::{self, Wire},
 };
-use crate::net::{
-    self, Connection, ConnectionReceiver,
-    acceptor::{Acceptor, RejectionLog},
+use crate::{
+    net::{
+        self, Connection, ConnectionReceiver,
+        acceptor::{Acceptor, RejectionLog},
+    },
+    node::load::Load,
 };
 
 /// Timeout for the greeting, which members send immediately.
@@ -41,12 +44,14 @@ pub(super) async fn serve(
     peers: Arc<Peers>,
     handle: Handle<Coordinator>,
     sender: Arc<Sender>,
+    load: Load,
     connections: ConnectionReceiver,
 ) {
     let service = Arc::new(PeerService {
         peers,
         handle,
         sender,
+        load,
         rejections: RejectionLog::default(),
     });
     let mut connections = std::pin::pin!(net::incoming(connections));
@@ -65,6 +70,7 @@ struct PeerService {
     peers: Arc<Peers>,
     handle: Handle<Coordinator>,
     sender: Arc<Sender>,
+    load: Load,
     rejections: RejectionLog,
 }
 
@@ -175,6 +181,9 @@ impl PeerService {
             let (count, bytes) = (frame.messages.len() as u64, frame.encoded_len() as u64);
             counters.received.fetch_add(count, Ordering::Relaxed);
             counters.received_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+        for message in &frame.messages {
+            self.peers.handle_survey(from, message, &self.load);
         }
         if !self.peers.rejects_commands.load(Ordering::Relaxed) {
             return self.handle.peer(from, frame.messages);

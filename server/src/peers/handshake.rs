@@ -126,7 +126,7 @@ impl Peers {
         self.releases().get(&peer)?.version(apply_version_max)
     }
 
-    fn releases(&self) -> MutexGuard<'_, BTreeMap<NodeId, Release>> {
+    pub(super) fn releases(&self) -> MutexGuard<'_, BTreeMap<NodeId, Release>> {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

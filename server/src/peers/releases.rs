@@ -23,6 +23,14 @@ impl Release {
         }
     }
 
+    /// Whether it precedes 0.1.4, and so never reports its load.
+    pub(super) fn ignores_surveys(&self) -> bool {
+        match self {
+            Self::Named(version) => matches!(&**version, "0.1.2" | "0.1.3"),
+            Self::WithoutLineage => true,
+        }
+    }
+
     /// The version, given the highest apply version that the member has published. A 0.1.1 member
     /// that holds an upgrade at apply version 1 passes for 0.1.0.
     pub(super) fn version(&self, apply_version_max: u32) -> Option<String> {

@@ -41,11 +41,10 @@ pub(crate) fn settings(options: &Options) -> Result<Settings, ServerError> {
 }
 
 pub(crate) fn check_files(settings: &Settings) -> Result<(), ServerError> {
-    for tls in [&settings.client_tls, &settings.peer_tls]
-        .into_iter()
-        .flatten()
-    {
-        tls.check_files()?;
+    for (tls, dials) in [(&settings.client_tls, false), (&settings.peer_tls, true)] {
+        if let Some(tls) = tls {
+            tls.check_files(dials)?;
+        }
     }
     if let Some(backups) = &settings.backups {
         backups.check_directory().map_err(ServerError::Backups)?;

@@ -47,7 +47,7 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// One report for each member that responds. Names the others on stderr.
+/// One report for each member that responds, directly or through another. Names the others on stderr.
 async fn query_members(client: &Client) -> Result<Vec<Callers>, Failure> {
     let statuses = client.status().await.into_iter();
     let members = statuses
@@ -57,7 +57,11 @@ async fn query_members(client: &Client) -> Result<Vec<Callers>, Failure> {
     let (mut reports, mut failure) = (BTreeMap::new(), None);
     for (_, result) in client.callers().await {
         match result {
-            Ok(report) => drop(reports.insert(report.member_id, report)),
+            Ok(mut report) => {
+                let others = std::mem::take(&mut report.others);
+                let all = others.into_iter().chain([report]);
+                reports.extend(all.map(|it| (it.member_id, it)));
+            }
             Err(error) => failure = Some(error),
         }
     }

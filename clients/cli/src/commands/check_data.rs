@@ -23,8 +23,8 @@ a majority of members holds the acknowledged data. A file rolled back to an olde
 copy, along with all that follows it, is also undetectable.
 
 Example:
-  conclave check-data /var/lib/conclave
-  conclave check-data /var/lib/conclave -o json | jq .start
+  conclave check-data /var/lib/conclave/default
+  conclave check-data /var/lib/conclave/default -o json | jq .start
 
 Exit codes:
   0 data is intact

@@ -1,11 +1,12 @@
 //! `conclave history`: what happened, and who did it.
 
+mod caveats;
 mod show;
 
 use std::{ffi::OsString, os::unix::ffi::OsStringExt as _, time::SystemTime};
 
 use clap::{Args, Subcommand, builder::RangedU64ValueParser};
-use conclave_client::{History, HistoryQuery, HistorySubject as Subject};
+use conclave_client::{HistoryQuery, HistorySubject as Subject};
 
 use crate::common::{
     connect::connect,
@@ -18,7 +19,8 @@ use crate::common::{
 
 pub(crate) const HELP: &str = "\
 Prints the newest events, oldest first. Routine work has none: a lock that is released within a
-second, or a job that succeeds at once. Users see only what they may read.
+second, or a job that succeeds at once. Users see only what they may read. Notes on stderr say
+what the history does not know, such as the time between a backup and its restore.
 
 TIME is a time of day such as 03:12 (the latest one, in the local zone), a date such as
 `2026-12-24 03:12 UTC`, or how long ago, such as 8h.
@@ -74,7 +76,7 @@ enum About {
         /// Its ID, in hex; by default all that expired or were revoked.
         id: Option<String>,
     },
-    /// Who deleted ranges of keys.
+    /// Who deleted ranges of keys, or several keys at once.
     Keys {
         /// Only deletes that overlap this prefix.
         #[arg(value_parser = flags::bytes())]
@@ -104,7 +106,7 @@ fn name(word: &str) -> Result<String, &'static str> {
 }
 
 pub(crate) async fn run(args: HistoryArgs, global: Global) -> Result<u8, Failure> {
-    let (query, since) = query(&args)?;
+    let query = query(&args)?;
     let client = connect(&global)?;
     let history = client.history(query, args.limit as usize).await?;
     let is_grants = matches!(args.about, Some(About::Lock(_) | About::Election(_)));
@@ -115,18 +117,26 @@ pub(crate) async fn run(args: HistoryArgs, global: Global) -> Result<u8, Failure
             date::show(date::ms(until.first))
         ));
     }
-    report_gaps(&history, since);
+    for caveat in caveats::of(&history, &args) {
+        output::report_line(&caveat);
+    }
     Ok(0)
 }
 
-/// The query, and the earliest time that it asks about.
-fn query(args: &HistoryArgs) -> Result<(HistoryQuery, Option<SystemTime>), Failure> {
+impl HistoryArgs {
+    /// The first and the last time that it asks about.
+    fn interval(&self) -> (Option<SystemTime>, Option<SystemTime>) {
+        let since = self.at.or(self.since).map(|it| it.first);
+        (since, self.at.or(self.until).map(|it| it.last))
+    }
+}
+
+fn query(args: &HistoryArgs) -> Result<HistoryQuery, Failure> {
     let mut query = args
         .about
         .as_ref()
         .map_or_else(HistoryQuery::default, about);
-    let since = args.at.or(args.since).map(|it| it.first);
-    let until = args.at.or(args.until).map(|it| it.last);
+    let (since, until) = args.interval();
     if let Some((since, until)) = since.zip(until).filter(|(since, until)| since > until) {
         let [since, until] = [since, until].map(|it| date::show(date::ms(it)));
         return Err(Failure::new(
@@ -137,14 +147,10 @@ fn query(args: &HistoryArgs) -> Result<(HistoryQuery, Option<SystemTime>), Failu
     query = since.into_iter().fold(query, HistoryQuery::since);
     query = until.into_iter().fold(query, HistoryQuery::until);
     query = args.by.iter().fold(query, HistoryQuery::by);
-    Ok((
-        if args.calls {
-            query.calls_only()
-        } else {
-            query
-        },
-        since,
-    ))
+    Ok(match args.calls {
+        true => query.calls_only(),
+        false => query,
+    })
 }
 
 fn about(about: &About) -> HistoryQuery {
@@ -164,21 +170,4 @@ fn about(about: &About) -> HistoryQuery {
         About::Members => (Subject::Member, &None),
     };
     all.about(subject, name.clone().unwrap_or_default())
-}
-
-/// Keeps a short or empty list from being mistaken for the whole truth.
-fn report_gaps(history: &History, since: Option<SystemTime>) {
-    let complete_ms = history.complete_since_ms;
-    if history.has_more {
-        output::report_line("there are older events; raise -n, or use --until");
-    } else if complete_ms != 0 && since.is_none_or(|since| date::ms(since) <= complete_ms) {
-        let until = date::show(complete_ms);
-        output::report_line(&format!(
-            "events up to {until} may be missing: they were dropped, or precede an upgrade or restore"
-        ));
-    } else if history.events.is_empty() {
-        output::report_line(
-            "no events that you may see; routine work has none, such as a lock held for under a second or a job that succeeds at once",
-        );
-    }
 }

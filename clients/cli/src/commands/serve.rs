@@ -202,7 +202,7 @@ pub(crate) struct ServeArgs {
     /// without it to finish an upgrade.
     #[arg(long)]
     pub(crate) hold_upgrade: bool,
-    /// debug, info, warn or error.
+    /// debug, info, warn or error. The audit log is written at every level.
     #[arg(long, default_value = "info", value_name = "LEVEL")]
     pub(crate) log_level: String,
     /// Log format; logs go to stderr.
@@ -392,7 +392,9 @@ fn start_logging(args: &ServeArgs) -> Result<(), Failure> {
     if !level.split(',').all(is_level) {
         return Err(usage_error("must be debug, info, warn or error"));
     }
-    let filter = EnvFilter::try_new(level).map_err(|error| usage_error(&error.to_string()))?;
+    // A later directive for the same target replaces this one, and a less specific one does not.
+    let directives = format!("conclave::audit=info,{level}");
+    let filter = EnvFilter::try_new(directives).map_err(|error| usage_error(&error.to_string()))?;
     let logging = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)

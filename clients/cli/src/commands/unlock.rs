@@ -16,8 +16,9 @@ use conclave_client::{Contender, Error, LockInfo};
 use serde_json::json;
 
 pub(crate) const UNLOCK_HELP: &str = "\
-The holder is notified of the reason and loses the lock immediately; the next waiter
-acquires it. Until the holder notices, only the fencing token stops it.
+The holder is notified of the reason and loses the lock immediately. The next waiter
+acquires it after the lock-delay, if the holder has asked for one. Until the holder notices,
+only the fencing token stops it.
 If the holder acquired several locks together, the others stay blocked until it releases
 them, or until they are force-released too. A `reserved` lock's request is cancelled.
 
@@ -78,10 +79,14 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
             output::json(&json!({ "lock": args.name, "released": contender(&released) }))?;
         }
         Format::Table => output::text(&format!(
-            "released `{}` from session {} {}, token {}\n",
+            "released `{}` from session {}, token {}\n",
             args.name,
-            session_hex(released.session_id),
-            released.session_name,
+            format!(
+                "{} {}",
+                session_hex(released.session_id),
+                released.session_name
+            )
+            .trim_end(),
             released.token
         ))?,
     }

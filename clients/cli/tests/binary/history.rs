@@ -24,7 +24,7 @@ pub async fn ok(cluster: &Cluster, line: &str) -> String {
 }
 
 /// These fields of each event, oldest first.
-async fn history(cluster: &Cluster, line: &str, fields: &[&str]) -> Value {
+pub async fn history(cluster: &Cluster, line: &str, fields: &[&str]) -> Value {
     let shown = run(cluster, &format!("history {line} -o json"))
         .await
         .json();
@@ -152,7 +152,11 @@ async fn who_purged_deleted_and_changed_a_role_is_recorded_and_logged_once() {
         async |line: &str| history(&cluster, &format!("{line} --user root:pw"), &fields).await;
     assert_eq!(
         ask("--by ann").await,
-        json!([["purged 2 jobs", "ann", "127.0.0.1"]])
+        json!([[
+            "purged 2 jobs (numbers between 1 and 2)",
+            "ann",
+            "127.0.0.1"
+        ]])
     );
     let deleted = json!([["deleted 2 keys: the prefix cfg/", "root", "127.0.0.1"]]);
     assert_eq!(ask("keys").await, deleted);

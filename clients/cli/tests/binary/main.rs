@@ -25,6 +25,7 @@ mod elect_command;
 mod garbage;
 mod guides;
 mod history;
+mod history_gaps;
 mod install;
 mod kv_command;
 mod large_requests;

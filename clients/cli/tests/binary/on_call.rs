@@ -137,7 +137,7 @@ async fn slow_requests_are_logged_with_their_phases_and_waits_are_not_slow() {
     );
 
     let line = eventually("a line that stands for several", || async {
-        client.queues().list().await.unwrap();
+        client.queues().queue("mail").await.unwrap();
         tokio::time::sleep(Duration::from_millis(10)).await;
         let is_it =
             |line: &&str| line.contains(r#"call="Queue/List""#) && !line.ends_with("omitted=0");
@@ -147,10 +147,37 @@ async fn slow_requests_are_logged_with_their_phases_and_waits_are_not_slow() {
     for field in [
         "slow request",
         r#"from="127.0.0.1""#,
+        r#"queue="mail""#,
         "queue_ms=",
         "replication_ms=",
         "apply_ms=",
     ] {
         assert!(line.contains(field), "{line}");
+    }
+    eventually("a line with a key", || async {
+        client.kv().get("a\nb").await.unwrap();
+        cluster.log(0).contains(r#"key="a\nb""#).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn one_member_reports_the_callers_of_all_and_hides_other_users() {
+    let cluster = recording(Cluster::ready("callers-balanced", 3).await).await;
+    add_users(&cluster).await;
+    login(&cluster, "root").kv().get("a").await.unwrap();
+    let ann = login(&cluster, "ann");
+    let reports = eventually("each member to hear from the others", || async {
+        let reports = ann.callers().await.into_iter();
+        let reports = Vec::from_iter(reports.filter_map(|(_, report)| report.ok()));
+        (reports.len() == 3 && reports.iter().all(|it| it.others.len() == 2)).then_some(reports)
+    });
+    for report in reports.await {
+        for other in &report.others {
+            assert_ne!(other.member_id, report.member_id);
+            // Each member has received her request for its status.
+            let users = Vec::from_iter(other.callers.iter().map(|it| &it.user));
+            assert_eq!(users, ["ann"]);
+        }
     }
 }

@@ -202,6 +202,30 @@ async fn certificates_for_more_hosts_and_clients_are_added() {
 }
 
 #[tokio::test]
+async fn serving_clients_needs_no_system_cas() {
+    let directory = Directory::new("tls-no-cas");
+    let files = certs(directory.path(), &["--hosts", "127.0.0.1"]).await;
+    let empty = directory.path().join("empty");
+    fs::create_dir(&empty).unwrap();
+    let [tls, metrics, peer] = free_ports(3)[..] else {
+        unreachable!()
+    };
+    let mut command = conclave();
+    command
+        .args(["serve", "--data-dir=data"])
+        .arg(format!("--listen-client-urls=https://127.0.0.1:{tls}"))
+        .arg(format!("--listen-metrics-urls=http://127.0.0.1:{metrics}"))
+        .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
+        // Only the certificate and its key.
+        .args(&with_certificates(&files, "")[..4])
+        .env("SSL_CERT_DIR", &empty)
+        .env_remove("SSL_CERT_FILE")
+        .current_dir(directory.path());
+    let _server = Process::start(directory.path(), &mut command);
+    ready(metrics).await;
+}
+
+#[tokio::test]
 async fn each_address_keeps_its_own_scheme() {
     let directory = Directory::new("tls-schemes");
     let files = certs(directory.path(), &["--hosts", "127.0.0.1"]).await;

@@ -3,8 +3,8 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use conclave_proto::v1::{
-    self, CallerLoad, HistoryEvent, history_client::HistoryClient, history_event::Subject,
-    inspect_client::InspectClient,
+    self, CallerLoad, HistoryEvent, HistoryGap, history_client::HistoryClient,
+    history_event::Subject, inspect_client::InspectClient,
 };
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -69,12 +69,16 @@ impl HistoryQuery {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct History {
-    /// Newest first. For one lock or election, its current grants come first, beyond the limit.
+    /// Newest first. Up to 100 matching grants that are still held come first, beyond the limit.
     pub events: Vec<HistoryEvent>,
     /// Whether there are older matches.
     pub has_more: bool,
     /// Matches up to this time, in Unix milliseconds, may have been dropped or never recorded.
     pub complete_since_ms: u64,
+    /// The intervals up to then for which matches may be missing, oldest first.
+    pub gaps: Vec<HistoryGap>,
+    /// Whether further matching grants may be held.
+    pub has_more_grants: bool,
 }
 
 /// The busiest callers of one server; see [`Client::callers`].
@@ -87,6 +91,8 @@ pub struct Callers {
     pub interval_ms: u64,
     /// Up to 100, busiest first.
     pub callers: Vec<CallerLoad>,
+    /// What the server has learned from the other members, which the client may be unable to reach.
+    pub others: Vec<Callers>,
 }
 
 impl Client {
@@ -113,7 +119,9 @@ impl Client {
             left = left.saturating_sub(page.events.iter().filter(|it| it.number != 0).count());
             history.events.extend(page.events);
             history.has_more = page.next != 0;
+            history.has_more_grants |= page.has_more_grants;
             history.complete_since_ms = page.complete_since_ms;
+            history.gaps = gaps(page.gaps, page.complete_since_ms);
             if left == 0 || page.next == 0 {
                 return Ok(history);
             }
@@ -173,11 +181,34 @@ async fn callers(channel: Channel) -> Result<Callers, Error> {
     })?;
     let failed = |status| Failure::from(status).into_error(false).of_newer_call();
     let response = response.map_err(failed)?.into_inner();
+    let member_id = response.header.map_or(0, |header| header.member_id);
+    let others = response.members.into_iter();
+    let others = others
+        .filter(|it| it.member_id != member_id)
+        .map(|it| Callers {
+            member_id: it.member_id,
+            interval_ms: it.interval_ms,
+            callers: it.callers,
+            others: Vec::new(),
+        });
     Ok(Callers {
-        member_id: response.header.map_or(0, |header| header.member_id),
+        member_id,
         interval_ms: response.interval_ms,
         callers: response.callers,
+        others: others.collect(),
     })
+}
+
+/// Servers before 0.1.4 report only the end of the last gap.
+fn gaps(mut reported: Vec<HistoryGap>, until_ms: u64) -> Vec<HistoryGap> {
+    if reported.is_empty() && until_ms != 0 {
+        reported.push(HistoryGap {
+            since_ms: 0,
+            until_ms,
+            cause: "dropped".to_owned(),
+        });
+    }
+    reported
 }
 
 fn unix_ms(time: SystemTime) -> u64 {

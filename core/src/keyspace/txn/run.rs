@@ -139,7 +139,7 @@ pub(super) fn run_delete(
         },
     };
     let (DeleteRange { key, end, .. }, count) = (delete, deleted.len());
-    if !end.is_empty() && count > 0 {
+    if count > 0 {
         let range = DeletedRange { key, end, count };
         overlay.deleted_ranges.push(range);
     }

@@ -214,7 +214,7 @@ fn client_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
             name: subject.to_owned(),
             known_ms: number_or_0(words, "known"),
             dates: vec![number_or_0(words, "next")],
-            horizon: 0,
+            ..QueueDates::default()
         }),
     }
 }

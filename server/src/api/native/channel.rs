@@ -31,6 +31,7 @@ use crate::{
     node::{
         context::ServiceContext,
         status::{ApiError, Invalid},
+        target::Targeted as _,
     },
 };
 
@@ -211,8 +212,9 @@ fn run(context: &Arc<ServiceContext>, call: v1::Call) -> Running {
     macro_rules! call {
         ($method:ident, $work:path, $request:ident, $outcome:ident) => {
             Box::pin(async move {
+                let target = $request.target();
                 let work = std::pin::pin!($work(&context, $request));
-                match context.serve(Method::$method, work).await {
+                match context.serve(Method::$method, target, work).await {
                     Ok(response) => reply(tag, Outcome::$outcome(response.into_inner())),
                     Err(status) => failed(tag, &status),
                 }

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     config::options::Member,
     methods::Method,
-    node::{context::ServiceContext, status::ApiError},
+    node::{context::ServiceContext, status::ApiError, target::Target},
 };
 
 const UNEXPECTED_RESPONSE: ApiError = ApiError::Internal("cluster");
@@ -29,7 +29,9 @@ impl Cluster for ClusterService {
     ) -> Result<Response<v1::StatusResponse>, Status> {
         let context = &self.0;
         context
-            .serve(Method::ClusterStatus, async { Ok(status(context)) })
+            .serve(Method::ClusterStatus, Target::None, async {
+                Ok(status(context))
+            })
             .await
     }
 
@@ -39,7 +41,9 @@ impl Cluster for ClusterService {
     ) -> Result<Response<v1::CompactResponse>, Status> {
         let context = &self.0;
         let work = compact(context, request.into_inner());
-        context.serve(Method::ClusterCompact, work).await
+        context
+            .serve(Method::ClusterCompact, Target::None, work)
+            .await
     }
 
     async fn disarm(
@@ -48,7 +52,9 @@ impl Cluster for ClusterService {
     ) -> Result<Response<v1::DisarmResponse>, Status> {
         let context = &self.0;
         let work = disarm(context);
-        context.serve(Method::ClusterDisarm, work).await
+        context
+            .serve(Method::ClusterDisarm, Target::None, work)
+            .await
     }
 
     async fn accept_clocks(
@@ -57,7 +63,9 @@ impl Cluster for ClusterService {
     ) -> Result<Response<v1::AcceptClocksResponse>, Status> {
         let context = &self.0;
         let work = accept_clocks(context);
-        context.serve(Method::ClusterAcceptClocks, work).await
+        context
+            .serve(Method::ClusterAcceptClocks, Target::None, work)
+            .await
     }
 }
 

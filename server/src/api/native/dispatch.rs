@@ -13,7 +13,7 @@ use crate::{
         response::Outgoing,
     },
     methods::{Method, label_of, with_methods},
-    node::{context::ServiceContext, status::Invalid},
+    node::{context::ServiceContext, status::Invalid, target::Targeted},
 };
 
 pub(crate) type Running = BoxFuture<'static, Result<Outgoing<Bytes>, Status>>;
@@ -34,8 +34,9 @@ macro_rules! define_call {
                     Some(Box::pin(async move {
                         let request = prost::Message::decode(request)
                             .map_err(|_| context.status_of(MALFORMED.into()))?;
+                        let target = Targeted::target(&request);
                         let work = std::pin::pin!($made_by(&context, request));
-                        let response = context.serve(Method::$Method, work).await?;
+                        let response = context.serve(Method::$Method, target, work).await?;
                         Ok(match Outgoing::from(response.into_inner()) {
                             Outgoing::Small(it) => Outgoing::Small(it.encode_to_vec().into()),
                             Outgoing::Large(large) => Outgoing::Large(large),
@@ -76,12 +77,13 @@ macro_rules! service {
             ) -> Result<tonic::Response<v1::$Response>, tonic::Status> {
                 use $crate::api::response::{self, Outgoing};
                 let (context, method) = (&self.0, $crate::methods::Method::$Method);
+                let target = $crate::node::target::Targeted::target(request.get_ref());
                 let work = std::pin::pin!(async {
                     let page = context.reserve_page(method).await?;
                     let response = $name(context, request.into_inner()).await?;
                     Ok(Outgoing::from(response).covered_by(page))
                 });
-                let message = context.serve(method, work).await?.into_inner();
+                let message = context.serve(method, target, work).await?.into_inner();
                 Ok(response::unary(&context.budget, message))
             })*
 

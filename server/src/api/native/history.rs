@@ -1,18 +1,21 @@
 //! `conclave.v1.History`.
 
 mod filter;
+mod gaps;
 mod summary;
 
 use std::{cmp::Reverse, sync::Arc};
 
+use bytes::Bytes;
 use conclave_core::{
     apply_version::HISTORY_SINCE,
     auth::{Auth, Caller, Denied},
-    history::{Event, Events, Holder, Subject},
+    history::{Event, Events, Holder, Restore, Subject, limit_fields},
     limits,
-    state::describe_range,
+    machine::View,
+    state::describe_deleted,
 };
-use conclave_primitives::visible_part;
+use conclave_primitives::{Coordinator, visible_part};
 use conclave_proto::v1::{self, history_server::History};
 use prost::Message as _;
 
@@ -33,58 +36,92 @@ service! {
     }
 }
 
+/// What a search needs from the state. It is copied quickly, and searched on another thread.
+struct Copied {
+    events: Events,
+    auth: Arc<Auth>,
+    is_recording: bool,
+    /// The matching current grants.
+    held: Vec<Event>,
+    has_more_grants: bool,
+    /// The queue of the job that was asked for, if that still exists.
+    queue: Option<Bytes>,
+}
+
 async fn list(
     context: &ServiceContext,
     request: v1::ListHistoryRequest,
 ) -> Result<v1::ListHistoryResponse, ApiError> {
-    let filter = Filter::new(request)?;
-    let lock = filter.lock_to_inspect();
-    let (header, (events, auth, held, version)) = inspect(context, move |machine, view| {
-        let held = lock.map(|name| machine.held(view, &name, HELD_MAX));
-        let system = view.system;
-        let (events, auth) = (system.history().events().clone(), Arc::clone(system.auth()));
-        Ok((events, auth, held.transpose()?, system.apply_version()))
-    })
-    .await?;
-    let (caller, held) = (caller::current(), held.into_iter().flatten());
-    let permit = auth.permit(&caller)?;
-    let held = held.filter_map(|it| visible_part(&permit, caller.user(), it));
-    let mut listed = Vec::from_iter(held.filter(|it| filter.matches(it)).map(public));
-    let complete_since_ms = match version >= HISTORY_SINCE {
-        true => filter
-            .categories()
-            .map(|it| events.complete_since_ms(it))
-            .max(),
-        false => Some(now_ms()),
-    };
-    let (page, next) = worker::run(page(events, filter, auth, caller)).await?;
-    listed.extend(page);
-    Ok(v1::ListHistoryResponse {
-        header,
-        events: listed,
-        next,
-        complete_since_ms: complete_since_ms.unwrap_or(0),
-        now_ms: now_ms(),
-    })
+    let (filter, caller) = (Filter::new(request)?, caller::current());
+    let asked = (filter.clone(), caller.clone());
+    let read = move |machine: &_, view: View<'_>| Ok(copy(machine, view, &asked.0, &asked.1));
+    let (header, copied) = inspect(context, read).await?;
+    let found = worker::run(search(copied, filter, caller)).await?;
+    Ok(v1::ListHistoryResponse { header, ..found })
 }
 
-/// The newest matches that the caller may see, and where to continue.
-async fn page(
-    events: Events,
-    filter: Filter,
-    auth: Arc<Auth>,
+fn copy(machine: &Coordinator, view: View<'_>, filter: &Filter, caller: &Caller) -> Copied {
+    let scope = filter.grant_scope();
+    let mut grants = scope.iter().flat_map(|it| machine.grants(view, it));
+    let visited = grants.by_ref().take(limits::LIST_NAMES_MAX).flatten();
+    let visible = visited.filter_map(|it| visible_part(&view.reader, caller.user(), it));
+    let mut held = Vec::from_iter(visible.filter(|it| filter.matches(it)).take(HELD_MAX + 1));
+    let has_more_grants = held.len() > HELD_MAX || grants.next().is_some();
+    held.truncate(HELD_MAX);
+    Copied {
+        events: view.system.history().events().clone(),
+        auth: Arc::clone(view.system.auth()),
+        is_recording: view.system.apply_version() >= HISTORY_SINCE,
+        held,
+        has_more_grants,
+        queue: (machine.queue_of(filter.job)).map(|it| Bytes::copy_from_slice(it.as_bytes())),
+    }
+}
+
+async fn search(
+    copied: Copied,
+    mut filter: Filter,
     caller: Caller,
-) -> Result<(Vec<v1::HistoryEvent>, u64), Denied> {
-    let permit = auth.permit(&caller)?;
+) -> Result<v1::ListHistoryResponse, Denied> {
+    let Copied { events, held, .. } = copied;
+    let permit = copied.auth.permit(&caller)?;
     let visible = |event| visible_part(&permit, caller.user(), event);
     if filter.example().is_some_and(|it| visible(it).is_none()) {
         return Err(Denied::NotPermitted);
     }
-    let (mut found, needle) = (Vec::new(), filter.needle());
+    filter.locate_job(copied.queue, &events);
+    let restores = events.restores();
+    let found = newest_matches(&events, &filter, visible).await;
+    let (page, next) = page(found, filter.limit, &restores);
+    let dropped_ms = match copied.is_recording {
+        true => filter.complete_since_ms(&events),
+        false => now_ms(),
+    };
+    let gaps = gaps::all(dropped_ms, &restores);
+    let current = held.into_iter().map(|it| public(it, &restores));
+    Ok(v1::ListHistoryResponse {
+        header: None,
+        events: current.chain(page).collect(),
+        next,
+        complete_since_ms: gaps.iter().map(|it| it.until_ms).max().unwrap_or(0),
+        now_ms: now_ms(),
+        gaps,
+        has_more_grants: copied.has_more_grants,
+    })
+}
+
+/// The newest matches that the caller may see: one more than the limit, if there are so many.
+async fn newest_matches(
+    events: &Events,
+    filter: &Filter,
+    visible: impl Fn(Event) -> Option<Event>,
+) -> Vec<Event> {
+    let mut found = Vec::new();
     for category in filter.categories() {
+        let needle = filter.needle(category);
         let all = events.newest_first(category, filter.before, &needle);
         // Again after `visible`, so that a condition reveals nothing about a hidden field.
-        let matches = all.filter(|it| filter.matches(it)).filter_map(visible);
+        let matches = all.filter(|it| filter.matches(it)).filter_map(&visible);
         let matches = matches.filter(|it| filter.matches(it));
         found.extend(matches.take(filter.limit + 1));
         found.sort_unstable_by_key(|event: &Event| Reverse(event.number));
@@ -92,27 +129,35 @@ async fn page(
         // TLS handshakes share this thread.
         tokio::task::yield_now().await;
     }
+    found
+}
+
+/// The events that fit in a response, and where to continue.
+fn page(found: Vec<Event>, limit: usize, restores: &[Restore]) -> (Vec<v1::HistoryEvent>, u64) {
     let (count, mut bytes) = (found.len(), 0);
     let fits = |event: &v1::HistoryEvent| {
         bytes += event.encoded_len();
         bytes <= limits::LIST_VALUES_BYTES_MAX
     };
-    let page = found.into_iter().take(filter.limit).map(public);
+    let page = found.into_iter().take(limit).map(|it| public(it, restores));
     let page = Vec::from_iter(page.take_while(fits));
     let last = page.last().filter(|_| page.len() < count);
     let next = last.map_or(0, |event| event.number);
-    Ok((page, next))
+    (page, next)
 }
 
-fn public(event: Event) -> v1::HistoryEvent {
+fn public(mut event: Event, restores: &[Restore]) -> v1::HistoryEvent {
+    // Apply version 6 stored owners of any length, and current grants are not stored.
+    limit_fields(&mut event);
+    let doubt = gaps::doubt(&event, restores);
     v1::HistoryEvent {
-        summary: summary::of(&event),
+        summary: summary::of(&event, doubt.as_ref()),
         name: match event.subject() {
             Subject::Keys => event.name.escape_ascii().to_string(),
             _ => String::from_utf8_lossy(&event.name).into_owned(),
         },
         detail: match event.subject() {
-            Subject::Keys => describe_range(&event.name, &event.end),
+            Subject::Keys => describe_deleted(&event),
             _ => event.detail,
         },
         number: event.number,
@@ -128,6 +173,9 @@ fn public(event: Event) -> v1::HistoryEvent {
         attempt: event.attempt,
         schedule: event.schedule,
         count: event.count,
+        unknown: doubt.map(|it| it.gap),
+        first_job: event.first_job,
+        last_job: event.last_job,
     }
 }
 

@@ -1,10 +1,5 @@
 //! `conclave.v1.Inspect`.
 
-use std::{
-    cmp::Reverse,
-    time::{Duration, Instant},
-};
-
 use bytes::Bytes;
 use conclave_core::{
     browse::{Browse, Entry},
@@ -25,14 +20,12 @@ use super::{
 use crate::node::{
     caller,
     context::ServiceContext,
+    load::{Load, latencies},
     replicated::query,
     status::{ApiError, Invalid},
 };
 
 const UNEXPECTED_RESPONSE: ApiError = ApiError::Internal("inspect");
-/// Members ping each other every second. A hung one keeps its connections open.
-const SILENCE_MAX: Duration = Duration::from_secs(4);
-const CALLERS_MAX: usize = 100;
 const SEARCHED_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 1_024;
 /// How many reads one call may spend on a search that finds nothing.
@@ -64,11 +57,10 @@ async fn member(
         .into_iter()
         .map(|link| v1::PeerStatus {
             member_id: link.id.0,
-            reachable: link.is_connected && link.counters.has_responded_within(SILENCE_MAX),
+            reachable: link.is_reachable(),
             stored_index: (status.stored.iter())
                 .find_map(|(id, index)| (*id == link.id).then_some(*index)),
         });
-    let latencies = context.metrics.latencies.buckets();
     let user = caller.user().filter(|_| status.auth.is_enabled());
     Ok(v1::InspectMemberResponse {
         status: Some(cluster::status(context)),
@@ -77,9 +69,7 @@ async fn member(
         quota_bytes: context.settings.quota_bytes,
         peers: peers.collect(),
         requests: context.metrics.requests(),
-        latencies: latencies
-            .map(|(up_to_us, count)| v1::LatencyBucket { up_to_us, count })
-            .collect(),
+        latencies: latencies(&context.metrics),
         now_ms: crate::wall_clock::now_ms(),
     })
 }
@@ -90,26 +80,14 @@ async fn callers(
 ) -> Result<v1::InspectCallersResponse, ApiError> {
     let (status, caller) = (context.handle.status(), caller::current());
     let is_root = status.auth.permit(&caller)?.administer().is_ok();
-    let (loads, interval) = context.callers.report(Instant::now());
-    let loads = loads.into_iter();
-    let loads = loads.filter(|((_, user), _)| is_root || caller.user() == Some(user));
-    let mut callers = Vec::from_iter(loads.map(|((address, user), methods)| {
-        v1::CallerLoad {
-            user,
-            address,
-            requests: methods.values().sum(),
-            methods: methods
-                .into_iter()
-                .map(|(name, count)| (name.to_owned(), count))
-                .collect(),
-        }
-    }));
-    callers.sort_by_key(|it| Reverse(it.requests));
-    callers.truncate(CALLERS_MAX);
+    let only = (!is_root).then(|| caller.user().unwrap_or_default().to_owned());
+    let own = Load::of(context).report(only.as_deref());
+    let others = context.peers.loads(only).await;
     Ok(v1::InspectCallersResponse {
         header: context.header(status.revision, status.term),
-        callers,
-        interval_ms: interval.as_millis() as u64,
+        callers: own.callers.clone(),
+        interval_ms: own.interval_ms,
+        members: [own].into_iter().chain(others).collect(),
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use conclave_client::{History, HistoryEvent, HistorySubject};
+use conclave_client::{History, HistoryEvent, HistoryGap, HistorySubject};
 use serde_json::{Value, json};
 
 use crate::common::{
@@ -18,6 +18,8 @@ pub(super) fn events(history: &History, is_grants: bool, format: Format) -> io::
             "events": Vec::from_iter(events.map(value)),
             "more": history.has_more,
             "complete_since_ms": history.complete_since_ms,
+            "gaps": Vec::from_iter(history.gaps.iter().map(gap)),
+            "more_grants": history.has_more_grants,
         }));
     } else if history.events.is_empty() {
         return Ok(());
@@ -27,7 +29,10 @@ pub(super) fn events(history: &History, is_grants: bool, format: Format) -> io::
         let subject = format!("{} {}", subject(event), shown(event.name.as_bytes()));
         // What happened comes last, since an error can be long.
         let rest = [
-            time(event.time_ms, "now"),
+            match is_grants && is_end_unknown(event) {
+                true => "?".to_owned(),
+                false => time(event.time_ms, "now"),
+            },
             subject,
             caller(event),
             shown(event.summary.as_bytes()),
@@ -39,6 +44,11 @@ pub(super) fn events(history: &History, is_grants: bool, format: Format) -> io::
         false => &["TIME", "SUBJECT", "BY", "WHAT"],
     };
     output::table(header, &Vec::from_iter(events.map(row)))
+}
+
+/// Whether only a restore ended the grant.
+fn is_end_unknown(event: &HistoryEvent) -> bool {
+    (event.unknown.as_ref()).is_some_and(|gap| gap.until_ms == event.time_ms)
 }
 
 fn time(ms: u64, none: &str) -> String {
@@ -92,5 +102,12 @@ fn value(event: &HistoryEvent) -> Value {
         "schedule": event.schedule,
         "count": if_set(event.count),
         "detail": event.detail,
+        "unknown": event.unknown.as_ref().map(gap),
+        "first_job": if_set(event.first_job),
+        "last_job": if_set(event.last_job),
     })
+}
+
+fn gap(gap: &HistoryGap) -> Value {
+    json!({ "since_ms": gap.since_ms, "until_ms": gap.until_ms, "cause": gap.cause })
 }

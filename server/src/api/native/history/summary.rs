@@ -2,25 +2,51 @@
 
 use conclave_core::{
     history::{Event, Holder, Subject},
-    state::describe_range,
+    state::describe_deleted,
 };
 
+use super::gaps::Doubt;
+
+/// A run that is enqueued sooner is on time.
+const LATE_MS: u64 = 10_000;
+
 /// What happened to the event's subject. Omits the time and the caller.
-pub(super) fn of(event: &Event) -> String {
+pub(super) fn of(event: &Event, doubt: Option<&Doubt>) -> String {
+    let Some(doubt) = doubt else {
+        return as_recorded(event);
+    };
+    match (event.subject(), doubt.is_end_unknown) {
+        (Subject::Lock | Subject::Election, true) => format!(
+            "perhaps held by {} until the restore; when that ended is unknown",
+            grantee(event)
+        ),
+        (Subject::Lock | Subject::Election, false) => format!(
+            "{}; who held it between the backup and the restore is unknown",
+            grant(event, 0)
+        ),
+        (Subject::Session, _) => format!(
+            "{} was open in the restored backup; when it ended is unknown",
+            holder(event)
+        ),
+        _ => format!(
+            "{}; what happened between the backup and the restore is unknown",
+            as_recorded(event)
+        ),
+    }
+}
+
+fn as_recorded(event: &Event) -> String {
     let what = match event.subject() {
-        Subject::Lock | Subject::Election => grant(event),
+        Subject::Lock | Subject::Election => grant(event, event.since_ms),
         Subject::Session => format!("{} {}", holder(event), event.action),
-        Subject::Queue => queue(event),
-        Subject::Schedule if !event.jobs.is_empty() && event.action == "enqueued" => {
-            format!("enqueued {}", jobs(event))
-        }
-        Subject::Schedule if !event.jobs.is_empty() => format!("skipped for {}", jobs(event)),
-        Subject::Keys => {
-            let range = describe_range(&event.name, &event.end);
-            format!("deleted {}: {range}", counted(event.count, "key"))
-        }
+        Subject::Queue => queue(event) + &job_range(event),
+        Subject::Schedule => run(event),
+        Subject::Keys => return deleted(event),
         Subject::User | Subject::Role | Subject::Cluster if !event.detail.is_empty() => {
             return event.detail.clone();
+        }
+        Subject::Cluster if event.since_ms != 0 => {
+            format!("restored; the {} before are unknown", age(event))
         }
         _ => event.action.clone(),
     };
@@ -30,13 +56,19 @@ pub(super) fn of(event: &Event) -> String {
     }
 }
 
-fn grant(event: &Event) -> String {
-    let who = format!("{} with token {}", holder(event), event.token);
+fn grantee(event: &Event) -> String {
+    format!("{} with token {}", holder(event), event.token)
+}
+
+/// Omits the duration if `since_ms` is 0.
+fn grant(event: &Event, since_ms: u64) -> String {
+    let who = grantee(event);
     let end = match &*event.action {
         "held" => return format!("held now by {who}"),
         "cleared" => return format!("cleared the lock-delay or request of {who}"),
         "transfer" => return format!("asked {who} to step down"),
-        "released" => "released",
+        "released" if event.user.is_empty() && event.address.is_empty() => "released",
+        "released" => "released by deleting its key",
         "forced" => "released by force",
         "lost" => "another lock of its set was taken away",
         "deleted" => "its key was deleted",
@@ -45,13 +77,46 @@ fn grant(event: &Event) -> String {
         "closed" => "its session was closed",
         other => other,
     };
-    match event.since_ms {
+    match since_ms {
         0 => format!("held by {who}; {end}"),
-        since_ms => {
-            let held = duration(event.time_ms.saturating_sub(since_ms));
-            format!("held for {held} by {who}; {end}")
-        }
+        _ => format!("held for {} by {who}; {end}", age(event)),
     }
+}
+
+fn run(event: &Event) -> String {
+    let what = match (&*event.action, event.jobs.is_empty()) {
+        ("missed", _) => {
+            return format!("missed all runs of the last {} but the latest", age(event));
+        }
+        (action, true) => action.to_owned(),
+        ("enqueued", false) => format!("enqueued {}", jobs(event)),
+        (_, false) => format!("skipped for {}", jobs(event)),
+    };
+    match event.since_ms != 0 && event.time_ms >= event.since_ms + LATE_MS {
+        true => format!("{what}, {} after it was due", age(event)),
+        false => what,
+    }
+}
+
+fn deleted(event: &Event) -> String {
+    let (count, keys) = (counted(event.count, "key"), describe_deleted(event));
+    match &*event.detail {
+        "" => format!("deleted {count}: {keys}"),
+        how => format!("deleted {count} {how}: {keys}"),
+    }
+}
+
+fn job_range(event: &Event) -> String {
+    match (event.first_job, event.last_job) {
+        (0, _) => String::new(),
+        (first, last) if first == last => format!(" (number {first})"),
+        (first, last) => format!(" (numbers between {first} and {last})"),
+    }
+}
+
+/// How long before the event its grant, gap or run time began.
+fn age(event: &Event) -> String {
+    duration(event.time_ms.saturating_sub(event.since_ms))
 }
 
 fn queue(event: &Event) -> String {

@@ -1,0 +1,166 @@
+//! Tells which sources of events are busy, in constant time and space.
+//!
+//! A name is busy once it has exceeded the rate at which it would fill a quarter of its category in
+//! a day, by more than a sixteenth of the category. A client may cause four times as much with names
+//! that are not busy, which catches one that uses a new name each time.
+//!
+//! Each source is charged to two leaky buckets, which it shares with others, and is busy only if both
+//! are full. So a quiet source is rarely taken for a busy one, and then only loses its protection.
+//! These constants are part of apply version 7.
+
+use conclave_proto::internal::CheckpointHistorySources;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::{Category, Event, Subject};
+
+/// The time in which a bucket leaks the size of its category.
+const CATEGORY_MS: u64 = 4 * 24 * 3_600_000;
+/// A bucket is full if it takes longer than this to drain. It holds twice as much, so that a busy
+/// source stays busy through a pause.
+const FULL_MS: u64 = CATEGORY_MS / 16;
+const NAMES_PER_CLIENT: u64 = 4;
+const SLOTS: usize = 2 * 256;
+
+/// An event's part of its category, as the time in which a bucket leaks it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Share(u64);
+
+impl Share {
+    pub(super) fn of(bytes: usize, category: Category) -> Self {
+        Self(bytes as u64 * CATEGORY_MS / category.bytes_max() as u64)
+    }
+}
+
+/// The hash of what an event is about, or of who caused it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Source(u64);
+
+impl Source {
+    /// A lock, election, queue, schedule, user or role. The slots `NAME/INDEX` count as `NAME`.
+    pub(super) fn named(name: &[u8]) -> Self {
+        let digits = name.iter().rev().take_while(|it| it.is_ascii_digit());
+        let slots = name[..name.len() - digits.count()].strip_suffix(b"/");
+        Self(xxh3_64(slots.unwrap_or(name)))
+    }
+
+    /// The holder, or else the caller.
+    fn client_of(event: &Event) -> Self {
+        let (user, address) = match &event.holder {
+            Some(holder) => (&holder.user, &holder.address),
+            None => (&event.user, &event.address),
+        };
+        Self(xxh3_64_with_seed(
+            user.as_bytes(),
+            xxh3_64(address.as_bytes()),
+        ))
+    }
+
+    /// Sessions and ranges of keys rarely repeat their names, so their client stands in.
+    fn name_of(event: &Event) -> Self {
+        let of_client = |name| Self(xxh3_64_with_seed(name, Self::client_of(event).0));
+        match event.subject() {
+            Subject::Session => of_client(b""),
+            Subject::Keys => of_client(top_directory(&event.name)),
+            _ if !event.schedule.is_empty() => Self::named(event.schedule.as_bytes()),
+            _ => Self::named(&event.name),
+        }
+    }
+
+    fn slots(self) -> [usize; 2] {
+        let [first, second, ..] = self.0.to_le_bytes().map(usize::from);
+        [first, SLOTS / 2 + second]
+    }
+}
+
+/// The first part of a key, such as `app` for `/app/config`.
+pub(crate) fn top_directory(key: &[u8]) -> &[u8] {
+    let mut parts = key.split(|byte| *byte == b'/');
+    parts.find(|it| !it.is_empty()).unwrap_or_default()
+}
+
+/// The buckets of one category; none before its first event.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Sources(Vec<Bucket>);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Bucket {
+    /// When it will be empty.
+    drained_ms: u64,
+    /// The time of its names' last event that counted as busy.
+    busy_ms: u64,
+}
+
+impl Sources {
+    /// Charges an event to its sources. Returns whether one is busy.
+    pub(super) fn charge(&mut self, event: &Event, Share(cost_ms): Share) -> bool {
+        self.0.resize(SLOTS, Bucket::default());
+        let (name, now_ms) = (Source::name_of(event), event.time_ms);
+        let is_busy = self.overflows(name, cost_ms, now_ms)
+            || self.overflows(Source::client_of(event), cost_ms / NAMES_PER_CLIENT, now_ms);
+        if is_busy {
+            for slot in name.slots() {
+                self.0[slot].busy_ms = self.0[slot].busy_ms.max(now_ms);
+            }
+        }
+        is_busy
+    }
+
+    /// Adds to a source's buckets. Returns whether both are full.
+    fn overflows(&mut self, source: Source, cost_ms: u64, now_ms: u64) -> bool {
+        let levels_ms = source.slots().map(|slot| {
+            let drained_ms = &mut self.0[slot].drained_ms;
+            let level_ms = (drained_ms.saturating_sub(now_ms) + cost_ms).min(2 * FULL_MS);
+            *drained_ms = now_ms.saturating_add(level_ms);
+            level_ms
+        });
+        levels_ms.iter().all(|it| *it > FULL_MS)
+    }
+
+    /// No event with this name has counted as busy after this time.
+    pub(super) fn busy_until_ms(&self, source: Source) -> u64 {
+        let busy_ms = |slot: usize| self.0.get(slot).map_or(0, |it| it.busy_ms);
+        let [first, second] = source.slots().map(busy_ms);
+        first.min(second)
+    }
+
+    pub(super) fn to_schema(&self, dropped_ms: u64) -> CheckpointHistorySources {
+        CheckpointHistorySources {
+            dropped_ms,
+            drained_ms: self.0.iter().map(|it| it.drained_ms).collect(),
+            busy_ms: self.0.iter().map(|it| it.busy_ms).collect(),
+        }
+    }
+
+    /// `None` if the record is malformed.
+    pub(super) fn from_schema(stored: CheckpointHistorySources) -> Option<Self> {
+        let lengths = (stored.drained_ms.len(), stored.busy_ms.len());
+        let bucket = |(drained_ms, busy_ms)| Bucket {
+            drained_ms,
+            busy_ms,
+        };
+        let buckets = stored.drained_ms.into_iter().zip(stored.busy_ms);
+        matches!(lengths, (0, 0) | (SLOTS, SLOTS)).then(|| Self(buckets.map(bucket).collect()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::event;
+
+    #[test]
+    fn slots_count_together_and_a_busy_name_recovers() {
+        let mut sources = Sources::default();
+        let mut charge = |name: &str, time_ms| {
+            let event = Event {
+                time_ms,
+                ..event(Subject::Lock, name, "")
+            };
+            sources.charge(&event, Share(FULL_MS / 10))
+        };
+        let slots = Vec::from_iter((0..12).map(|index| charge(&format!("shards/{index}"), 1)));
+        assert_eq!(slots.iter().position(|is_busy| *is_busy), Some(10));
+        assert!(!charge("shards7", 1));
+        assert!(!charge("shards/0", FULL_MS));
+    }
+}

@@ -1,0 +1,105 @@
+//! Asks the other members for their load, since a client behind a load balancer reaches only one.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use conclave_core::ids::NodeId;
+use conclave_proto::{
+    internal::{LoadRequest, LoadResponse, PeerMessage, peer_message::Message},
+    v1::MemberLoad,
+};
+use prost::Message as _;
+use tokio::{
+    sync::{Semaphore, broadcast},
+    time::{self, Instant},
+};
+
+use super::{Peers, releases::Release};
+use crate::{node::load::Load, random, worker};
+
+/// Released clients wait for a second.
+const RESPONSES_WITHIN: Duration = Duration::from_millis(500);
+/// Reports in progress, and responses that nobody has read yet. Further ones are dropped.
+const PENDING_MAX: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Survey {
+    next_number: AtomicU64,
+    responses: broadcast::Sender<LoadResponse>,
+    reporting: Arc<Semaphore>,
+}
+
+impl Survey {
+    pub(super) fn new() -> Self {
+        Self {
+            // A response to an earlier process must not match.
+            next_number: AtomicU64::new(random::random()),
+            responses: broadcast::Sender::new(PENDING_MAX),
+            reporting: Arc::new(Semaphore::new(PENDING_MAX)),
+        }
+    }
+}
+
+impl Peers {
+    /// The loads of the other members that respond in time, with the callers of one user or of all.
+    pub(crate) async fn loads(&self, user: Option<String>) -> Vec<MemberLoad> {
+        let number = self.survey.next_number.fetch_add(1, Ordering::Relaxed);
+        let mut responses = self.survey.responses.subscribe();
+        let request = message(Message::LoadRequest(LoadRequest { number, user }));
+        let reachable = self.reports().into_iter().filter(|it| it.is_reachable());
+        let asked = reachable.filter(|it| {
+            !self
+                .releases()
+                .get(&it.id)
+                .is_some_and(Release::ignores_surveys)
+        });
+        let requests = Vec::from_iter(asked.map(|link| (link.id, request.clone())));
+        let expected = requests.len() - self.send(requests).len();
+        let (mut loads, deadline) = (Vec::new(), Instant::now() + RESPONSES_WITHIN);
+        while loads.len() < expected
+            && let Ok(received) = time::timeout_at(deadline, responses.recv()).await
+        {
+            let own = received.ok().filter(|it| it.number == number);
+            loads.extend(own.and_then(|it| MemberLoad::decode(it.load).ok()));
+        }
+        loads
+    }
+
+    /// Handles a message if it belongs to a survey. It does not block.
+    pub(super) fn handle_survey(self: &Arc<Self>, from: NodeId, it: &PeerMessage, load: &Load) {
+        match &it.message {
+            Some(Message::LoadRequest(request)) => self.report(from, request.clone(), load.clone()),
+            Some(Message::LoadResponse(response)) => {
+                // Fails if the client has gone.
+                self.survey.responses.send(response.clone()).ok();
+            }
+            _ => {}
+        }
+    }
+
+    fn report(self: &Arc<Self>, to: NodeId, LoadRequest { number, user }: LoadRequest, load: Load) {
+        let Ok(permit) = Arc::clone(&self.survey.reporting).try_acquire_owned() else {
+            return;
+        };
+        let peers = Arc::clone(self);
+        tokio::spawn(async move {
+            // This thread runs the replica.
+            let report = async move { load.report(user.as_deref()).encode_to_vec().into() };
+            let load = worker::run(report).await;
+            let response = Message::LoadResponse(LoadResponse { number, load });
+            peers.send(vec![(to, message(response))]);
+            drop(permit);
+        });
+    }
+}
+
+fn message(message: Message) -> PeerMessage {
+    PeerMessage {
+        message: Some(message),
+    }
+}
