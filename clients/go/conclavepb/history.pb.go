@@ -39,9 +39,10 @@ const (
 	// after a failure or for a schedule. The queue was `purged`, `redriven`, `configured`,
 	// `paused`, `resumed` or `deleted`.
 	HistoryEvent_QUEUE HistoryEvent_Subject = 4
-	// `enqueued`, `skipped`, `declared`, `deleted`.
+	// `enqueued`, `skipped`, `declared`, `deleted`. `missed`: all runs from `since_ms` on were
+	// skipped, except for the latest one that was due.
 	HistoryEvent_SCHEDULE HistoryEvent_Subject = 5
-	// `deleted`, by a request for a range.
+	// `deleted`: by a request for a range, or several by one transaction or with a revoked lease.
 	HistoryEvent_KEYS HistoryEvent_Subject = 6
 	// `added`, `deleted`, `changed`.
 	HistoryEvent_USER HistoryEvent_Subject = 7
@@ -106,7 +107,7 @@ func (x HistoryEvent_Subject) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use HistoryEvent_Subject.Descriptor instead.
 func (HistoryEvent_Subject) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_history_proto_rawDescGZIP(), []int{2, 0}
+	return file_conclave_v1_history_proto_rawDescGZIP(), []int{3, 0}
 }
 
 // All conditions must hold. Times are in Unix milliseconds, on the cluster's clock.
@@ -119,11 +120,12 @@ type ListHistoryRequest struct {
 	// its ID in hex; this also selects its grants and attempts. For SCHEDULE, this also selects how
 	// its jobs ended.
 	Name []byte `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Only events of this job; 0: all.
+	// Only events of this job, and the purges and redrives that may have included it; 0: all.
 	Job uint64 `protobuf:"varint,3,opt,name=job,proto3" json:"job,omitempty"`
 	// Only calls of this user; empty: all.
 	User string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
-	// Only events in this interval, and grants that overlap it. Both are inclusive; 0: unbounded.
+	// Only events in this interval, grants that overlap it, and runs that were due in it. Both are
+	// inclusive; 0: unbounded.
 	SinceMs uint64 `protobuf:"varint,5,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
 	UntilMs uint64 `protobuf:"varint,6,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
 	// The `next` of the previous page.
@@ -232,14 +234,20 @@ func (x *ListHistoryRequest) GetCallsOnly() bool {
 type ListHistoryResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// The first page for one lock or election begins with up to 100 current grants, beyond the limit.
+	// The first page begins with up to 100 current grants, beyond the limit, if the request is about
+	// locks, elections or one session, or has a name or a time. Before 0.1.4, only for one lock.
 	Events []*HistoryEvent `protobuf:"bytes,2,rep,name=events,proto3" json:"events,omitempty"`
 	// Where to continue; 0 at the end.
 	Next uint64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
-	// Matching events up to this time may have been dropped, or predate the history.
+	// Matching events up to this time may be missing. It is the end of the last gap.
 	CompleteSinceMs uint64 `protobuf:"varint,4,opt,name=complete_since_ms,json=completeSinceMs,proto3" json:"complete_since_ms,omitempty"`
 	// The responding member's clock.
-	NowMs         uint64 `protobuf:"varint,5,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	NowMs uint64 `protobuf:"varint,5,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
+	// The intervals for which matching events may be missing, oldest first, whatever times the request
+	// asks for. Since 0.1.4.
+	Gaps []*HistoryGap `protobuf:"bytes,6,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	// Whether there may be further current grants that match. Since 0.1.4.
+	HasMoreGrants bool `protobuf:"varint,7,opt,name=has_more_grants,json=hasMoreGrants,proto3" json:"has_more_grants,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -309,6 +317,85 @@ func (x *ListHistoryResponse) GetNowMs() uint64 {
 	return 0
 }
 
+func (x *ListHistoryResponse) GetGaps() []*HistoryGap {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
+func (x *ListHistoryResponse) GetHasMoreGrants() bool {
+	if x != nil {
+		return x.HasMoreGrants
+	}
+	return false
+}
+
+// An interval about which the history does not know everything.
+type HistoryGap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// 0: it reaches back indefinitely.
+	SinceMs uint64 `protobuf:"varint,1,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	UntilMs uint64 `protobuf:"varint,2,opt,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty"`
+	// `restore`: it lies between a backup and its restore, or precedes a forced start.
+	// `dropped`: its events were dropped for lack
+	// of space, or predate the history.
+	Cause         string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HistoryGap) Reset() {
+	*x = HistoryGap{}
+	mi := &file_conclave_v1_history_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HistoryGap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HistoryGap) ProtoMessage() {}
+
+func (x *HistoryGap) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_history_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HistoryGap.ProtoReflect.Descriptor instead.
+func (*HistoryGap) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_history_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *HistoryGap) GetSinceMs() uint64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *HistoryGap) GetUntilMs() uint64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return 0
+}
+
+func (x *HistoryGap) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
 type HistoryEvent struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Increases with each event; 0 for a current grant.
@@ -339,14 +426,21 @@ type HistoryEvent struct {
 	// How many jobs or keys it affected.
 	Count uint64 `protobuf:"varint,15,opt,name=count,proto3" json:"count,omitempty"`
 	// An error, a reason or the change, cut to 1,024 bytes.
-	Detail        string `protobuf:"bytes,16,opt,name=detail,proto3" json:"detail,omitempty"`
+	Detail string `protobuf:"bytes,16,opt,name=detail,proto3" json:"detail,omitempty"`
+	// Set if a restore makes the event uncertain: the grant, session or attempt may have ended at any
+	// time in this interval, or the run may have taken place then. Since 0.1.4.
+	Unknown *HistoryGap `protobuf:"bytes,17,opt,name=unknown,proto3" json:"unknown,omitempty"`
+	// The lowest and highest number of the jobs that a purge or redrive found; 0: not recorded. Jobs
+	// of other queues have numbers in between.
+	FirstJob      uint64 `protobuf:"varint,18,opt,name=first_job,json=firstJob,proto3" json:"first_job,omitempty"`
+	LastJob       uint64 `protobuf:"varint,19,opt,name=last_job,json=lastJob,proto3" json:"last_job,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HistoryEvent) Reset() {
 	*x = HistoryEvent{}
-	mi := &file_conclave_v1_history_proto_msgTypes[2]
+	mi := &file_conclave_v1_history_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +452,7 @@ func (x *HistoryEvent) String() string {
 func (*HistoryEvent) ProtoMessage() {}
 
 func (x *HistoryEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_history_proto_msgTypes[2]
+	mi := &file_conclave_v1_history_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +465,7 @@ func (x *HistoryEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryEvent.ProtoReflect.Descriptor instead.
 func (*HistoryEvent) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_history_proto_rawDescGZIP(), []int{2}
+	return file_conclave_v1_history_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *HistoryEvent) GetNumber() uint64 {
@@ -486,6 +580,27 @@ func (x *HistoryEvent) GetDetail() string {
 	return ""
 }
 
+func (x *HistoryEvent) GetUnknown() *HistoryGap {
+	if x != nil {
+		return x.Unknown
+	}
+	return nil
+}
+
+func (x *HistoryEvent) GetFirstJob() uint64 {
+	if x != nil {
+		return x.FirstJob
+	}
+	return 0
+}
+
+func (x *HistoryEvent) GetLastJob() uint64 {
+	if x != nil {
+		return x.LastJob
+	}
+	return 0
+}
+
 type HistoryHolder struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	SessionId int64                  `protobuf:"varint,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -501,7 +616,7 @@ type HistoryHolder struct {
 
 func (x *HistoryHolder) Reset() {
 	*x = HistoryHolder{}
-	mi := &file_conclave_v1_history_proto_msgTypes[3]
+	mi := &file_conclave_v1_history_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -513,7 +628,7 @@ func (x *HistoryHolder) String() string {
 func (*HistoryHolder) ProtoMessage() {}
 
 func (x *HistoryHolder) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_history_proto_msgTypes[3]
+	mi := &file_conclave_v1_history_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -526,7 +641,7 @@ func (x *HistoryHolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistoryHolder.ProtoReflect.Descriptor instead.
 func (*HistoryHolder) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_history_proto_rawDescGZIP(), []int{3}
+	return file_conclave_v1_history_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *HistoryHolder) GetSessionId() int64 {
@@ -579,13 +694,20 @@ const file_conclave_v1_history_proto_rawDesc = "" +
 	"\x06before\x18\a \x01(\x04R\x06before\x12\x14\n" +
 	"\x05limit\x18\b \x01(\rR\x05limit\x12\x1d\n" +
 	"\n" +
-	"calls_only\x18\t \x01(\bR\tcallsOnly\"\xd4\x01\n" +
+	"calls_only\x18\t \x01(\bR\tcallsOnly\"\xa9\x02\n" +
 	"\x13ListHistoryResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x121\n" +
 	"\x06events\x18\x02 \x03(\v2\x19.conclave.v1.HistoryEventR\x06events\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\x04R\x04next\x12*\n" +
 	"\x11complete_since_ms\x18\x04 \x01(\x04R\x0fcompleteSinceMs\x12\x15\n" +
-	"\x06now_ms\x18\x05 \x01(\x04R\x05nowMs\"\xd7\x04\n" +
+	"\x06now_ms\x18\x05 \x01(\x04R\x05nowMs\x12+\n" +
+	"\x04gaps\x18\x06 \x03(\v2\x17.conclave.v1.HistoryGapR\x04gaps\x12&\n" +
+	"\x0fhas_more_grants\x18\a \x01(\bR\rhasMoreGrants\"X\n" +
+	"\n" +
+	"HistoryGap\x12\x19\n" +
+	"\bsince_ms\x18\x01 \x01(\x04R\asinceMs\x12\x19\n" +
+	"\buntil_ms\x18\x02 \x01(\x04R\auntilMs\x12\x14\n" +
+	"\x05cause\x18\x03 \x01(\tR\x05cause\"\xc2\x05\n" +
 	"\fHistoryEvent\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x04R\x06timeMs\x12;\n" +
@@ -603,7 +725,10 @@ const file_conclave_v1_history_proto_rawDesc = "" +
 	"\aattempt\x18\r \x01(\rR\aattempt\x12\x1a\n" +
 	"\bschedule\x18\x0e \x01(\tR\bschedule\x12\x14\n" +
 	"\x05count\x18\x0f \x01(\x04R\x05count\x12\x16\n" +
-	"\x06detail\x18\x10 \x01(\tR\x06detail\"\x87\x01\n" +
+	"\x06detail\x18\x10 \x01(\tR\x06detail\x121\n" +
+	"\aunknown\x18\x11 \x01(\v2\x17.conclave.v1.HistoryGapR\aunknown\x12\x1b\n" +
+	"\tfirst_job\x18\x12 \x01(\x04R\bfirstJob\x12\x19\n" +
+	"\blast_job\x18\x13 \x01(\x04R\alastJob\"\x87\x01\n" +
 	"\aSubject\x12\a\n" +
 	"\x03ANY\x10\x00\x12\b\n" +
 	"\x04LOCK\x10\x01\x12\f\n" +
@@ -641,28 +766,31 @@ func file_conclave_v1_history_proto_rawDescGZIP() []byte {
 }
 
 var file_conclave_v1_history_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_conclave_v1_history_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_conclave_v1_history_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_conclave_v1_history_proto_goTypes = []any{
 	(HistoryEvent_Subject)(0),   // 0: conclave.v1.HistoryEvent.Subject
 	(*ListHistoryRequest)(nil),  // 1: conclave.v1.ListHistoryRequest
 	(*ListHistoryResponse)(nil), // 2: conclave.v1.ListHistoryResponse
-	(*HistoryEvent)(nil),        // 3: conclave.v1.HistoryEvent
-	(*HistoryHolder)(nil),       // 4: conclave.v1.HistoryHolder
-	(*ResponseHeader)(nil),      // 5: conclave.v1.ResponseHeader
+	(*HistoryGap)(nil),          // 3: conclave.v1.HistoryGap
+	(*HistoryEvent)(nil),        // 4: conclave.v1.HistoryEvent
+	(*HistoryHolder)(nil),       // 5: conclave.v1.HistoryHolder
+	(*ResponseHeader)(nil),      // 6: conclave.v1.ResponseHeader
 }
 var file_conclave_v1_history_proto_depIdxs = []int32{
 	0, // 0: conclave.v1.ListHistoryRequest.subject:type_name -> conclave.v1.HistoryEvent.Subject
-	5, // 1: conclave.v1.ListHistoryResponse.header:type_name -> conclave.v1.ResponseHeader
-	3, // 2: conclave.v1.ListHistoryResponse.events:type_name -> conclave.v1.HistoryEvent
-	0, // 3: conclave.v1.HistoryEvent.subject:type_name -> conclave.v1.HistoryEvent.Subject
-	4, // 4: conclave.v1.HistoryEvent.holder:type_name -> conclave.v1.HistoryHolder
-	1, // 5: conclave.v1.History.List:input_type -> conclave.v1.ListHistoryRequest
-	2, // 6: conclave.v1.History.List:output_type -> conclave.v1.ListHistoryResponse
-	6, // [6:7] is the sub-list for method output_type
-	5, // [5:6] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	6, // 1: conclave.v1.ListHistoryResponse.header:type_name -> conclave.v1.ResponseHeader
+	4, // 2: conclave.v1.ListHistoryResponse.events:type_name -> conclave.v1.HistoryEvent
+	3, // 3: conclave.v1.ListHistoryResponse.gaps:type_name -> conclave.v1.HistoryGap
+	0, // 4: conclave.v1.HistoryEvent.subject:type_name -> conclave.v1.HistoryEvent.Subject
+	5, // 5: conclave.v1.HistoryEvent.holder:type_name -> conclave.v1.HistoryHolder
+	3, // 6: conclave.v1.HistoryEvent.unknown:type_name -> conclave.v1.HistoryGap
+	1, // 7: conclave.v1.History.List:input_type -> conclave.v1.ListHistoryRequest
+	2, // 8: conclave.v1.History.List:output_type -> conclave.v1.ListHistoryResponse
+	8, // [8:9] is the sub-list for method output_type
+	7, // [7:8] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_history_proto_init() }
@@ -677,7 +805,7 @@ func file_conclave_v1_history_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_history_proto_rawDesc), len(file_conclave_v1_history_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

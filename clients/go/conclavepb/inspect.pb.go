@@ -776,10 +776,13 @@ func (*InspectCallersRequest) Descriptor() ([]byte, []int) {
 type InspectCallersResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// At most 100, busiest first.
+	// Those of the responding member: at most 100, busiest first.
 	Callers []*CallerLoad `protobuf:"bytes,2,rep,name=callers,proto3" json:"callers,omitempty"`
 	// The interval that the counts cover.
-	IntervalMs    uint64 `protobuf:"varint,3,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"`
+	IntervalMs uint64 `protobuf:"varint,3,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"`
+	// The responding member, and each other that told it within half a second. Members before 0.1.4
+	// neither ask nor tell.
+	Members       []*MemberLoad `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -835,6 +838,101 @@ func (x *InspectCallersResponse) GetIntervalMs() uint64 {
 	return 0
 }
 
+func (x *InspectCallersResponse) GetMembers() []*MemberLoad {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+// The requests that one member has received.
+type MemberLoad struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	MemberId uint64                 `protobuf:"varint,1,opt,name=member_id,json=memberId,proto3" json:"member_id,omitempty"`
+	// As in InspectCallersResponse.
+	Callers    []*CallerLoad `protobuf:"bytes,2,rep,name=callers,proto3" json:"callers,omitempty"`
+	IntervalMs uint64        `protobuf:"varint,3,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"`
+	// As in InspectMemberResponse.
+	Requests  uint64           `protobuf:"varint,4,opt,name=requests,proto3" json:"requests,omitempty"`
+	Latencies []*LatencyBucket `protobuf:"bytes,5,rep,name=latencies,proto3" json:"latencies,omitempty"`
+	// The last log entry that it has applied.
+	AppliedIndex  uint64 `protobuf:"varint,6,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MemberLoad) Reset() {
+	*x = MemberLoad{}
+	mi := &file_conclave_v1_inspect_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MemberLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MemberLoad) ProtoMessage() {}
+
+func (x *MemberLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_inspect_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MemberLoad.ProtoReflect.Descriptor instead.
+func (*MemberLoad) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_inspect_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *MemberLoad) GetMemberId() uint64 {
+	if x != nil {
+		return x.MemberId
+	}
+	return 0
+}
+
+func (x *MemberLoad) GetCallers() []*CallerLoad {
+	if x != nil {
+		return x.Callers
+	}
+	return nil
+}
+
+func (x *MemberLoad) GetIntervalMs() uint64 {
+	if x != nil {
+		return x.IntervalMs
+	}
+	return 0
+}
+
+func (x *MemberLoad) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *MemberLoad) GetLatencies() []*LatencyBucket {
+	if x != nil {
+		return x.Latencies
+	}
+	return nil
+}
+
+func (x *MemberLoad) GetAppliedIndex() uint64 {
+	if x != nil {
+		return x.AppliedIndex
+	}
+	return 0
+}
+
 // The requests of one user from one address, except those of this service.
 type CallerLoad struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -852,7 +950,7 @@ type CallerLoad struct {
 
 func (x *CallerLoad) Reset() {
 	*x = CallerLoad{}
-	mi := &file_conclave_v1_inspect_proto_msgTypes[12]
+	mi := &file_conclave_v1_inspect_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -864,7 +962,7 @@ func (x *CallerLoad) String() string {
 func (*CallerLoad) ProtoMessage() {}
 
 func (x *CallerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_inspect_proto_msgTypes[12]
+	mi := &file_conclave_v1_inspect_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -877,7 +975,7 @@ func (x *CallerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallerLoad.ProtoReflect.Descriptor instead.
 func (*CallerLoad) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_inspect_proto_rawDescGZIP(), []int{12}
+	return file_conclave_v1_inspect_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CallerLoad) GetUser() string {
@@ -970,12 +1068,22 @@ const file_conclave_v1_inspect_proto_rawDesc = "" +
 	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12$\n" +
 	"\x0ebody_bytes_max\x18\x05 \x01(\rR\fbodyBytesMax\"\x17\n" +
-	"\x15InspectCallersRequest\"\xa1\x01\n" +
+	"\x15InspectCallersRequest\"\xd4\x01\n" +
 	"\x16InspectCallersResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x121\n" +
 	"\acallers\x18\x02 \x03(\v2\x17.conclave.v1.CallerLoadR\acallers\x12\x1f\n" +
 	"\vinterval_ms\x18\x03 \x01(\x04R\n" +
-	"intervalMs\"\xd2\x01\n" +
+	"intervalMs\x121\n" +
+	"\amembers\x18\x04 \x03(\v2\x17.conclave.v1.MemberLoadR\amembers\"\xf8\x01\n" +
+	"\n" +
+	"MemberLoad\x12\x1b\n" +
+	"\tmember_id\x18\x01 \x01(\x04R\bmemberId\x121\n" +
+	"\acallers\x18\x02 \x03(\v2\x17.conclave.v1.CallerLoadR\acallers\x12\x1f\n" +
+	"\vinterval_ms\x18\x03 \x01(\x04R\n" +
+	"intervalMs\x12\x1a\n" +
+	"\brequests\x18\x04 \x01(\x04R\brequests\x128\n" +
+	"\tlatencies\x18\x05 \x03(\v2\x1a.conclave.v1.LatencyBucketR\tlatencies\x12#\n" +
+	"\rapplied_index\x18\x06 \x01(\x04R\fappliedIndex\"\xd2\x01\n" +
 	"\n" +
 	"CallerLoad\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x18\n" +
@@ -1004,7 +1112,7 @@ func file_conclave_v1_inspect_proto_rawDescGZIP() []byte {
 	return file_conclave_v1_inspect_proto_rawDescData
 }
 
-var file_conclave_v1_inspect_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_conclave_v1_inspect_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_conclave_v1_inspect_proto_goTypes = []any{
 	(*InspectMemberRequest)(nil),   // 0: conclave.v1.InspectMemberRequest
 	(*InspectMemberResponse)(nil),  // 1: conclave.v1.InspectMemberResponse
@@ -1018,47 +1126,51 @@ var file_conclave_v1_inspect_proto_goTypes = []any{
 	(*InspectJobsRequest)(nil),     // 9: conclave.v1.InspectJobsRequest
 	(*InspectCallersRequest)(nil),  // 10: conclave.v1.InspectCallersRequest
 	(*InspectCallersResponse)(nil), // 11: conclave.v1.InspectCallersResponse
-	(*CallerLoad)(nil),             // 12: conclave.v1.CallerLoad
-	nil,                            // 13: conclave.v1.CallerLoad.MethodsEntry
-	(*StatusResponse)(nil),         // 14: conclave.v1.StatusResponse
-	(*ResponseHeader)(nil),         // 15: conclave.v1.ResponseHeader
-	(*SessionInfo)(nil),            // 16: conclave.v1.SessionInfo
-	(*Grant)(nil),                  // 17: conclave.v1.Grant
-	(*Place)(nil),                  // 18: conclave.v1.Place
-	(*JobInfo)(nil),                // 19: conclave.v1.JobInfo
-	(JobInfo_Status)(0),            // 20: conclave.v1.JobInfo.Status
-	(*ShowJobsResponse)(nil),       // 21: conclave.v1.ShowJobsResponse
+	(*MemberLoad)(nil),             // 12: conclave.v1.MemberLoad
+	(*CallerLoad)(nil),             // 13: conclave.v1.CallerLoad
+	nil,                            // 14: conclave.v1.CallerLoad.MethodsEntry
+	(*StatusResponse)(nil),         // 15: conclave.v1.StatusResponse
+	(*ResponseHeader)(nil),         // 16: conclave.v1.ResponseHeader
+	(*SessionInfo)(nil),            // 17: conclave.v1.SessionInfo
+	(*Grant)(nil),                  // 18: conclave.v1.Grant
+	(*Place)(nil),                  // 19: conclave.v1.Place
+	(*JobInfo)(nil),                // 20: conclave.v1.JobInfo
+	(JobInfo_Status)(0),            // 21: conclave.v1.JobInfo.Status
+	(*ShowJobsResponse)(nil),       // 22: conclave.v1.ShowJobsResponse
 }
 var file_conclave_v1_inspect_proto_depIdxs = []int32{
-	14, // 0: conclave.v1.InspectMemberResponse.status:type_name -> conclave.v1.StatusResponse
+	15, // 0: conclave.v1.InspectMemberResponse.status:type_name -> conclave.v1.StatusResponse
 	2,  // 1: conclave.v1.InspectMemberResponse.peers:type_name -> conclave.v1.PeerStatus
 	3,  // 2: conclave.v1.InspectMemberResponse.latencies:type_name -> conclave.v1.LatencyBucket
-	15, // 3: conclave.v1.InspectKeysResponse.header:type_name -> conclave.v1.ResponseHeader
+	16, // 3: conclave.v1.InspectKeysResponse.header:type_name -> conclave.v1.ResponseHeader
 	6,  // 4: conclave.v1.InspectKeysResponse.entries:type_name -> conclave.v1.KeyEntry
-	15, // 5: conclave.v1.InspectSessionResponse.header:type_name -> conclave.v1.ResponseHeader
-	16, // 6: conclave.v1.InspectSessionResponse.session:type_name -> conclave.v1.SessionInfo
-	17, // 7: conclave.v1.InspectSessionResponse.grants:type_name -> conclave.v1.Grant
-	18, // 8: conclave.v1.InspectSessionResponse.places:type_name -> conclave.v1.Place
-	19, // 9: conclave.v1.InspectSessionResponse.jobs:type_name -> conclave.v1.JobInfo
-	20, // 10: conclave.v1.InspectJobsRequest.status:type_name -> conclave.v1.JobInfo.Status
-	15, // 11: conclave.v1.InspectCallersResponse.header:type_name -> conclave.v1.ResponseHeader
-	12, // 12: conclave.v1.InspectCallersResponse.callers:type_name -> conclave.v1.CallerLoad
-	13, // 13: conclave.v1.CallerLoad.methods:type_name -> conclave.v1.CallerLoad.MethodsEntry
-	0,  // 14: conclave.v1.Inspect.Member:input_type -> conclave.v1.InspectMemberRequest
-	4,  // 15: conclave.v1.Inspect.Keys:input_type -> conclave.v1.InspectKeysRequest
-	7,  // 16: conclave.v1.Inspect.Session:input_type -> conclave.v1.InspectSessionRequest
-	9,  // 17: conclave.v1.Inspect.Jobs:input_type -> conclave.v1.InspectJobsRequest
-	10, // 18: conclave.v1.Inspect.Callers:input_type -> conclave.v1.InspectCallersRequest
-	1,  // 19: conclave.v1.Inspect.Member:output_type -> conclave.v1.InspectMemberResponse
-	5,  // 20: conclave.v1.Inspect.Keys:output_type -> conclave.v1.InspectKeysResponse
-	8,  // 21: conclave.v1.Inspect.Session:output_type -> conclave.v1.InspectSessionResponse
-	21, // 22: conclave.v1.Inspect.Jobs:output_type -> conclave.v1.ShowJobsResponse
-	11, // 23: conclave.v1.Inspect.Callers:output_type -> conclave.v1.InspectCallersResponse
-	19, // [19:24] is the sub-list for method output_type
-	14, // [14:19] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	16, // 5: conclave.v1.InspectSessionResponse.header:type_name -> conclave.v1.ResponseHeader
+	17, // 6: conclave.v1.InspectSessionResponse.session:type_name -> conclave.v1.SessionInfo
+	18, // 7: conclave.v1.InspectSessionResponse.grants:type_name -> conclave.v1.Grant
+	19, // 8: conclave.v1.InspectSessionResponse.places:type_name -> conclave.v1.Place
+	20, // 9: conclave.v1.InspectSessionResponse.jobs:type_name -> conclave.v1.JobInfo
+	21, // 10: conclave.v1.InspectJobsRequest.status:type_name -> conclave.v1.JobInfo.Status
+	16, // 11: conclave.v1.InspectCallersResponse.header:type_name -> conclave.v1.ResponseHeader
+	13, // 12: conclave.v1.InspectCallersResponse.callers:type_name -> conclave.v1.CallerLoad
+	12, // 13: conclave.v1.InspectCallersResponse.members:type_name -> conclave.v1.MemberLoad
+	13, // 14: conclave.v1.MemberLoad.callers:type_name -> conclave.v1.CallerLoad
+	3,  // 15: conclave.v1.MemberLoad.latencies:type_name -> conclave.v1.LatencyBucket
+	14, // 16: conclave.v1.CallerLoad.methods:type_name -> conclave.v1.CallerLoad.MethodsEntry
+	0,  // 17: conclave.v1.Inspect.Member:input_type -> conclave.v1.InspectMemberRequest
+	4,  // 18: conclave.v1.Inspect.Keys:input_type -> conclave.v1.InspectKeysRequest
+	7,  // 19: conclave.v1.Inspect.Session:input_type -> conclave.v1.InspectSessionRequest
+	9,  // 20: conclave.v1.Inspect.Jobs:input_type -> conclave.v1.InspectJobsRequest
+	10, // 21: conclave.v1.Inspect.Callers:input_type -> conclave.v1.InspectCallersRequest
+	1,  // 22: conclave.v1.Inspect.Member:output_type -> conclave.v1.InspectMemberResponse
+	5,  // 23: conclave.v1.Inspect.Keys:output_type -> conclave.v1.InspectKeysResponse
+	8,  // 24: conclave.v1.Inspect.Session:output_type -> conclave.v1.InspectSessionResponse
+	22, // 25: conclave.v1.Inspect.Jobs:output_type -> conclave.v1.ShowJobsResponse
+	11, // 26: conclave.v1.Inspect.Callers:output_type -> conclave.v1.InspectCallersResponse
+	22, // [22:27] is the sub-list for method output_type
+	17, // [17:22] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_inspect_proto_init() }
@@ -1077,7 +1189,7 @@ func file_conclave_v1_inspect_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_inspect_proto_rawDesc), len(file_conclave_v1_inspect_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

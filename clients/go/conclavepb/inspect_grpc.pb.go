@@ -42,8 +42,8 @@ type InspectClient interface {
 	Session(ctx context.Context, in *InspectSessionRequest, opts ...grpc.CallOption) (*InspectSessionResponse, error)
 	// Lists a queue's jobs in one state, sorted by number. Linearizable.
 	Jobs(ctx context.Context, in *InspectJobsRequest, opts ...grpc.CallOption) (*ShowJobsResponse, error)
-	// The clients that sent the most requests to the responding member in the last 30 to 60 seconds.
-	// Only root sees those of other users. Served locally, so it needs no majority.
+	// The clients that sent the most requests to each member in the last 30 to 60 seconds. Only root
+	// sees those of other users. It needs no majority.
 	Callers(ctx context.Context, in *InspectCallersRequest, opts ...grpc.CallOption) (*InspectCallersResponse, error)
 }
 
@@ -121,8 +121,8 @@ type InspectServer interface {
 	Session(context.Context, *InspectSessionRequest) (*InspectSessionResponse, error)
 	// Lists a queue's jobs in one state, sorted by number. Linearizable.
 	Jobs(context.Context, *InspectJobsRequest) (*ShowJobsResponse, error)
-	// The clients that sent the most requests to the responding member in the last 30 to 60 seconds.
-	// Only root sees those of other users. Served locally, so it needs no majority.
+	// The clients that sent the most requests to each member in the last 30 to 60 seconds. Only root
+	// sees those of other users. It needs no majority.
 	Callers(context.Context, *InspectCallersRequest) (*InspectCallersResponse, error)
 	mustEmbedUnimplementedInspectServer()
 }

@@ -3348,7 +3348,7 @@ type ScheduleJobRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 1,024 bytes.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// With a key, no job is enqueued until the previous one is done.
+	// With a key, no job is enqueued until the previous one is done or dead.
 	Job *NewJob `protobuf:"bytes,2,opt,name=job,proto3" json:"job,omitempty"`
 	// A cron expression: five fields, six with seconds first, or seven with years last.
 	Cron string `protobuf:"bytes,3,opt,name=cron,proto3" json:"cron,omitempty"`
