@@ -26,7 +26,7 @@ boot() {
         printf '10.0.0.%s %s.example\n' 1 a 2 b 3 c >>"$disk/root/etc/hosts"
         start_systemd "$disk/root" "$cgroup/$boots" &
         launcher[$name]=$!
-        until init[$name]=$(pgrep -x -P $! systemd); do kill -0 $! && sleep 0.1; done
+        until init[$name]=$(pgrep -x -P $! systemd); do kill -0 $!; sleep 0.1; done
         ip link add "port$boots" up master switch type veth peer eth0 netns "${init[$name]}"
         nsenter -t "${init[$name]}" --net sh -ec \
             "ip link set lo up; ip link set eth0 up; ip address add 10.0.0.${number[$name]}/24 dev eth0"

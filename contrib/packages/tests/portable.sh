@@ -5,7 +5,7 @@ set -eux
 
 serve() {
     conclave serve --data-dir "$1" --snapshot-count 20 2>>log &
-    until conclave status --check; do kill -0 $! && sleep 1; done
+    until conclave status --check; do kill -0 $!; sleep 1; done
 }
 
 stop() { kill $! && wait $!; }
