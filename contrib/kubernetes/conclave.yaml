@@ -65,7 +65,8 @@ spec:
   serviceName: conclave-peers
   # The default waits for the first pod to be ready, which it cannot be alone.
   podManagementPolicy: Parallel
-  # Cluster DNS can serve a pod's old address for 30 s. Let it expire before the next restart.
+  # Asks for a pause between restarts, since cluster DNS can serve a pod's old address for 30 s.
+  # With Parallel, some versions of Kubernetes ignore it, and wait only until the pod is ready.
   minReadySeconds: 30
   selector:
     matchLabels:

@@ -3,7 +3,7 @@
 image:
   # No image is published: push yours to a registry, and name it here.
   repository: conclave
-  # By default, the chart's appVersion. It may end in @sha256:DIGEST.
+  # By default, the chart's appVersion. It may end in @sha256:DIGEST. Users and backups need 0.1.4 or later.
   tag: ""
   pullPolicy: IfNotPresent
   # Names of Secrets with the registry's credentials.
@@ -17,7 +17,7 @@ replicas: 3
 
 bootstrap:
   # Whether pods with empty volumes form a new cluster. Set it to false after the first start:
-  # such pods then join the running cluster.
+  # such pods then join the running cluster, and scheduled backups begin.
   enabled: true
   # How many members form the new cluster. Until `enabled` is false, it must equal `replicas`.
   members: 3
@@ -40,7 +40,7 @@ storage:
   # Set it if the default class is not backed by SSDs.
   className: ""
 
-# Further flags of `conclave serve`, such as `log-format: json`.
+# Further flags of `conclave serve`, such as `log-format: json`. A flag that is null is left out.
 settings: {}
 
 # Set it if the pods have IPv6 addresses only.
@@ -75,6 +75,7 @@ auth:
 backup:
   enabled: false
   # An existing PersistentVolumeClaim. It is not part of the release, so that it outlives it.
+  # User 65532 must be able to write to it.
   claim: ""
   # In cron's format, in UTC.
   schedule: "17 * * * *"
@@ -82,8 +83,9 @@ backup:
   keep: 24
   # A backup fails if it takes longer.
   timeoutMinutes: 30
-  # With `alerts.enabled`, an alert fires once the last backup is this old.
-  alertAfterHours: 3
+  # With `alerts.enabled`, an alert fires once the last backup is this old. 0 stands for 3 if the
+  # schedule runs every hour, and for 26 if it runs every day. Any other schedule needs a number.
+  alertAfterHours: 0
 
 restore:
   # A file on `backup.claim`. While it is set, only the first member runs. Follow the manual.

@@ -2,14 +2,18 @@
 
 import json
 import re
+import shlex
 import subprocess
 from collections import defaultdict
 
 from cluster import Cluster
-from common import NAMESPACE, REPOSITORY, Object, run
+from common import BINARY, NAMESPACE, REPOSITORY, Object, run
+from kubelet import expand
 
 CHART = REPOSITORY / "contrib/helm/conclave"
 BACKUP = "backup.enabled=true,backup.claim=backups"
+AUTH = "auth.enabled=true,auth.secret=root"
+RESTORE = f"{BACKUP},bootstrap.enabled=false,restore.snapshot=a"
 CERT_MANAGER = "tls.enabled=true,tls.certManager.enabled=true"
 # Each option, and a text that is rendered only with it.
 OPTIONS = {
@@ -19,9 +23,9 @@ OPTIONS = {
     f"{CERT_MANAGER},tls.certManager.extraDnsNames={{a.example}}": "- a.example",
     f"{CERT_MANAGER},tls.requireClientCertificates=true": "--trusted-ca-file",
     f"{CERT_MANAGER},tls.allowPlaintext=true": "--peer-tls=both",
-    "auth.enabled=true,auth.secret=root": "--create-root",
+    AUTH: "--create-root",
     BACKUP: "--keep=24",
-    f"{BACKUP},bootstrap.enabled=false,restore.snapshot=a,restore.largeRevisions=true": "--large",
+    f"{RESTORE},restore.largeRevisions=true": "--large",
     "bootstrap.enabled=false": "kind: ConfigMap",
     "networkPolicy.enabled=true": "kind: NetworkPolicy",
     "podMonitor.enabled=true,podMonitor.labels.release=main": "kind: PodMonitor",
@@ -31,8 +35,13 @@ OPTIONS = {
     "priorityClassName=critical,nodeSelector.disk=ssd": "priorityClassName: critical",
     "podLabels.team=a,podAnnotations.owner=b,image.pullSecrets={registry}": "imagePullSecrets",
     "quota=128Mi": "memory: 768Mi",
-    "quota=8Gi,connections=10000": "memory: 19200Mi",
-    "resources.memory=32Gi,storage.className=fast": "memory: 32Gi",
+    "quota=8Gi,connections=10000,storage.size=1.5T": "memory: 19200Mi",
+    "quota=16Gi,bootstrap.enabled=false": "memory: 33280Mi",
+    "image.tag=0.1.3": "conclave:0.1.3",
+    f"{AUTH},image.tag=0.1.10": "conclave:0.1.10",
+    f"{BACKUP},alerts.enabled=true,backup.schedule=@daily": "> 26 * 3600",
+    f"{BACKUP},alerts.enabled=true,backup.schedule=@weekly,backup.alertAfterHours=170": "> 170 *",
+    "resources.memory=64Gi,storage.className=fast": "memory: 64Gi",
     "replicas=5,bootstrap.members=5": "conclave-4=http",
     "settings.log-format=json,ipv6=true": "--log-format=json",
     "extraEnv[0].name=A,extraEnv[0].value=b": "name: A\n",
@@ -58,6 +67,11 @@ MISTAKES = {
     "networkPolicy.clients[0].podSelector.app=a": "app",
     "replicas=5": "set bootstrap.enabled=false",
     "resources.memory=1Gi": "needs at least 4352Mi",
+    "storage.size=8.5G": "needs at least 8448Mi",
+    f"{AUTH},image.tag=0.1.3": "need 0.1.4",
+    f"{BACKUP},image.tag=v0.1.2-arm64": "need 0.1.4",
+    f"{BACKUP},alerts.enabled=true,backup.schedule=0 3 * * 0": "set backup.alertAfterHours",
+    "settings.snapshot-dir=/backups": "needs a volume",
     "tls.enabled=true": "tls.enabled needs",
     "tls.certManager.enabled=true": "without tls.enabled",
     "auth.enabled=true": "needs auth.secret",
@@ -96,6 +110,7 @@ def accept_each_option(_: Cluster) -> None:
     # Helm reads a number in a file as a float.
     large = "settings: {snapshot-count: 2000000}"
     assert "--snapshot-count=2000000" in run(*template(""), "--values=-", stdin=large)
+    assert "log-format" not in run(*template("settings.log-format=null"))
 
 
 def reject_mistakes(_: Cluster) -> None:
@@ -104,12 +119,34 @@ def reject_mistakes(_: Cluster) -> None:
         assert done.returncode != 0 and reason in done.stderr, (values, done.stderr)
 
 
+def restore_only_the_first_member(cluster: Cluster) -> None:
+    specs = {it["kind"]: it.get("spec", {}) for it in accept(run(*template(f"{RESTORE},{AUTH}")))}
+    assert "Job" not in specs, "a hook can fail the revision of a restore"
+    (container,) = specs["StatefulSet"]["template"]["spec"]["initContainers"]
+    # Only the first pod gets as far as the file.
+    for pod, reason in {"conclave-0": "/backups/a", "conclave-1": "initial-cluster"}.items():
+        words = [expand(it, {"POD_NAME": pod, "DOMAIN": "peers"}) for it in container["args"]]
+        code, output = cluster.attempt(shlex.join([BINARY, *words]))
+        assert code != 0 and reason in output, output
+
+
+def end_jobs_that_hang(_: Cluster) -> None:
+    specs = {
+        it["metadata"]["name"]: it["spec"] for it in accept(run(*template(f"{AUTH},{BACKUP}")))
+    }
+    assert specs["conclave-auth"]["activeDeadlineSeconds"] > 300, "before Helm's own timeout"
+    job = specs["conclave-backup"]["jobTemplate"]["spec"]
+    pod = job["template"]["spec"]
+    assert pod["activeDeadlineSeconds"] < job["activeDeadlineSeconds"], "the log would be deleted"
+
+
 def keep_releases_apart(cluster: Cluster) -> None:
     """No two releases have an object of the same name, and none selects the pods of another."""
     releases = ["conclave", "prod", "1.2", "a" * 52 + "b", "a" * 52 + "c", "conclave" + "d" * 37]
     # A name that YAML would read as a number.
     cluster.api("POST", "/api/v1/namespaces", {"metadata": {"name": "123"}})
-    objects = accept(*(run(*template(EVERYTHING, release, "123")) for release in releases))
+    values = f"{EVERYTHING},restore.snapshot="
+    objects = accept(*(run(*template(values, release, "123")) for release in releases))
     assert len({(it["kind"], it["metadata"]["name"]) for it in objects}) == len(objects)
     by_kind = defaultdict(list)
     for it in objects:
@@ -142,6 +179,7 @@ def fire_alerts(cluster: Cluster) -> None:
     cron_job = f'{{namespace="{NAMESPACE}",cronjob="conclave-backup"}}'
     created = {f"kube_cronjob_created{cron_job}": "0x300"}
     succeeded = f"kube_cronjob_status_last_successful_time{cron_job}"
+    suspended = f"kube_cronjob_spec_suspend{cron_job}"
     # The alert, the series by minute, a time, and whether the alert fires then.
     cases = [
         ("NoLeader", {f'conclave_has_leader{{job="{job}"}}': "0x9"}, "5m", True),
@@ -152,6 +190,8 @@ def fire_alerts(cluster: Cluster) -> None:
         ("BackupMissing", created | {succeeded: "0+60x300"}, "5h", False),
         ("BackupMissing", created | {succeeded: "3600x300"}, "5h", True),
         ("BackupMissing", {}, "1h", True),
+        ("BackupSuspended", {suspended: "1x90"}, "70m", True),
+        ("BackupSuspended", {suspended: "1x30 0x60"}, "70m", False),
     ]
     tests = [
         {

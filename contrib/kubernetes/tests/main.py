@@ -52,6 +52,8 @@ SCENARIOS: dict[str, list[Callable[[Cluster], None]]] = {
     "chart": [
         chart.accept_each_option,
         chart.reject_mistakes,
+        chart.restore_only_the_first_member,
+        chart.end_jobs_that_hang,
         chart.keep_releases_apart,
         chart.fire_alerts,
     ],
@@ -67,12 +69,14 @@ SCENARIOS: dict[str, list[Callable[[Cluster], None]]] = {
     ],
     "helm": [
         runbooks.install,
+        runbooks.roll_back_to_the_bootstrap,
         runbooks.restart_all_at_new_addresses,
         runbooks.upgrade,
         runbooks.replace_a_member,
         runbooks.scale,
         runbooks.back_up,
         runbooks.lose_all_volumes_and_restore,
+        runbooks.roll_back_to_the_restore,
         runbooks.save_a_survivor,
         runbooks.lose_the_release_and_restore,
     ],

@@ -19,11 +19,11 @@ PASSWORD = "typed at the prompt"
 def follow(cluster: Cluster, heading: str, block: int = 0, **placeholders: str) -> str:
     """Writes the files of a section of the manual, and runs one of its blocks of commands."""
     section = MANUAL.split(f"## {heading}\n")[1].split("\n##")[0]
+    for placeholder, value in placeholders.items():
+        section = section.replace(placeholder, value)
     for name, content in re.findall(r"```yaml\n# (\S+)\n(.*?)```", section, re.DOTALL):
         (cluster.workspace / name).write_text(content)
     commands = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)[block].replace("\\\n", "")
-    for placeholder, value in placeholders.items():
-        commands = commands.replace(placeholder, value)
     return "".join(cluster.execute(line, PASSWORD) for line in commands.splitlines())
 
 
@@ -38,6 +38,11 @@ def expect_rejected(cluster: Cluster, arguments: str, reason: str) -> None:
 
 def addresses(cluster: Cluster) -> set[str]:
     return {pod.address for pod in cluster.members().values()}
+
+
+def are_backups_suspended(cluster: Cluster) -> bool:
+    backup = cluster.api("GET", f"/apis/batch/v1/namespaces/{NAMESPACE}/cronjobs/conclave-backup")
+    return bool(backup["spec"]["suspend"])
 
 
 def expect_healthy(cluster: Cluster, size: int = 3) -> None:
@@ -162,19 +167,30 @@ def add_users_and_client_certificates(cluster: Cluster) -> None:
 
 def uninstall(cluster: Cluster) -> None:
     follow(cluster, "Uninstall")
-    cluster.execute("kubectl delete pvc data-conclave-3 --ignore-not-found")
+    assert cluster.find(f"{CORE}/configmaps/conclave"), "the user's settings are lost"
+    follow(cluster, "Uninstall", 1)
+    left = cluster.execute("kubectl get pvc,configmap --output=name").split()
+    assert set(left) <= {"persistentvolumeclaim/conclave-backups"}, left
     cluster.wait("the pods to stop", lambda: not cluster.pods)
 
 
 def install(cluster: Cluster) -> None:
     earlier = set(cluster.scratch.glob("conclave-0.*.log"))
     follow(cluster, "Install")
-    follow(cluster, "Install", 1)
+    assert "NO BACKUPS" in follow(cluster, "Install", 1)
     expect_clean_start(cluster)
     logs = set(cluster.scratch.glob("conclave-0.*.log")) - earlier
     assert len(logs) == 1, "the end of the bootstrap has restarted a member"
     follow(cluster, "Users")
     expect_secure(cluster)
+
+
+def roll_back_to_the_bootstrap(cluster: Cluster) -> None:
+    cluster.execute("helm rollback conclave 1")
+    assert cluster.find(f"{CORE}/configmaps/conclave"), "empty pods would start another cluster"
+    assert are_backups_suspended(cluster)
+    cluster.execute(f"{UPGRADE} --set bootstrap.enabled=false")
+    assert not are_backups_suspended(cluster)
 
 
 def restart_all_at_new_addresses(cluster: Cluster) -> None:
@@ -188,6 +204,8 @@ def upgrade(cluster: Cluster) -> None:
         follow(cluster, "Upgrade", block)
         expect_healthy(cluster)
         assert old.isdisjoint(addresses(cluster))
+    removed = cluster.execute(f"{UPGRADE} --set settings.hold-upgrade=null --dry-run=client")
+    assert "--hold-upgrade" not in removed
 
 
 def replace_a_member(cluster: Cluster) -> None:
@@ -212,20 +230,24 @@ def scale(cluster: Cluster) -> None:
 def back_up(cluster: Cluster) -> None:
     backups = volume(cluster, {"persistentVolumeClaim": {"claimName": "conclave-backups"}})
     assert backups
-    old = [backups / f"conclave-20200101T{hour:02}0000Z.db" for hour in range(24)]
-    for file in old:
+    old = [backups / f"{NAMESPACE}_conclave-20200101T{hour:02}0000Z.db" for hour in range(24)]
+    foreign = backups / "another_conclave-20190101T000000Z.db"
+    for file in [foreign, *old]:
         file.write_text("not a snapshot")
     conclave(cluster, "queue put mail queued-before")
     assert "saved" in follow(cluster, "Back up")
-    assert sorted(backups.glob("*.db"))[:-1] == old[1:]
+    assert sorted(backups.glob("*.db"))[:-1] == [foreign, *old[1:]]
     conclave(cluster, "kv put lost written-after")
 
 
 def restore_the_first_member(cluster: Cluster, status: str = "intact") -> None:
-    (file,) = re.findall(rf"(\S+\.db) +\d+ +{status}", follow(cluster, "Restore"))
+    (file,) = re.findall(rf"(\S+\.db) .* {status}", follow(cluster, "Restore"))
     follow(cluster, "Restore", 1)
+    claims = [it["metadata"]["name"] for it in cluster.items(f"{CORE}/persistentvolumeclaims")]
+    assert claims == ["conclave-backups"], claims
     follow(cluster, "Restore", 2, FILE=file)
     expect_healthy(cluster, 1)
+    assert are_backups_suspended(cluster)
 
 
 def restore(cluster: Cluster) -> None:
@@ -236,8 +258,7 @@ def restore(cluster: Cluster) -> None:
     assert "written-after" not in conclave(cluster, "kv get l --prefix")
     mailer = f"--user mailer --password '{PASSWORD}'"
     assert "queued-before" in conclave(cluster, f"queue take mail {mailer}", "conclave-2")
-    backup = cluster.api("GET", f"/apis/batch/v1/namespaces/{NAMESPACE}/cronjobs/conclave-backup")
-    assert not backup["spec"]["suspend"]
+    assert not are_backups_suspended(cluster)
 
 
 def expect_no_empty_cluster(cluster: Cluster) -> None:
@@ -253,13 +274,35 @@ def lose_all_volumes_and_restore(cluster: Cluster) -> None:
     cluster.execute("kubectl delete pvc --selector=app.kubernetes.io/name=conclave --wait=false")
     cluster.execute("kubectl delete pods --all")
     expect_no_empty_cluster(cluster)
+    # As a cluster that once had seven members may have left it.
+    claim = cluster.api("GET", f"{CORE}/persistentvolumeclaims/data-conclave-0")
+    metadata = {"name": "data-conclave-6", "labels": claim["metadata"]["labels"]}
+    leftover = {"metadata": metadata, "spec": claim["spec"]}
+    cluster.api("POST", f"{CORE}/persistentvolumeclaims", leftover)
     restore(cluster)
+
+
+def roll_back_to_the_restore(cluster: Cluster) -> None:
+    conclave(cluster, "kv put since the-restore")
+    cluster.execute("helm rollback conclave")
+
+    def has_restore_failed() -> bool:
+        pod = cluster.pods.get("conclave-0")
+        return pod is not None and "is not empty" in pod.log.read_text()
+
+    cluster.wait("the restore to reject the member's volume", has_restore_failed)
+    follow(cluster, "If a finished restore starts again")
+    expect_healthy(cluster)
+    assert "the-restore" in conclave(cluster, "kv get since")
 
 
 def save_a_survivor(cluster: Cluster) -> None:
     conclave(cluster, "kv put data/newer only-on-the-volumes")
     expect_healthy(cluster)
-    follow(cluster, "Save a survivor's state")
+    failed = follow(cluster, "Save a survivor's state", 0, **{"/data/default": "/data/missing"})
+    assert "/data/missing" in failed and "saved" not in failed, failed
+    saved = follow(cluster, "Save a survivor's state")
+    assert re.search(r"saved .*survivor-\d+T\d+Z\.db", saved), saved
 
 
 def lose_the_release_and_restore(cluster: Cluster) -> None:

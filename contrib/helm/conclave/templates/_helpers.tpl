@@ -49,9 +49,18 @@ labels:
 {{ include "conclave.scheme" . }}://{{ include "conclave.host" . }}:2379
 {{- end }}
 
-{{/* Converts a size in Mi or Gi to a number of MiB. */}}
+{{/* Converts a size, such as 2Gi or 1.5T, to a whole number of MiB. */}}
 {{- define "conclave.mebibytes" -}}
-{{ mul (regexFind "[0-9]+" . | atoi) (ternary 1024 1 (hasSuffix "Gi" .)) }}
+{{- $units := dict "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- divf (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[MGT]i?" .))) 1048576 | int64 }}
+{{- end }}
+
+{{/* A message if the volumes cannot hold four checkpoints and the log, as "Sizing" requires. */}}
+{{- define "conclave.storageShortage" -}}
+{{- $least := add (mul 4 (include "conclave.mebibytes" .Values.quota)) 256 }}
+{{- if lt (include "conclave.mebibytes" .Values.storage.size | int64) $least }}
+{{- printf "storage.size is %s, but a quota of %s needs at least %dMi." .Values.storage.size .Values.quota $least }}
+{{- end }}
 {{- end }}
 
 {{/* The formula of "Sizing" in docs/operating/configuration.md, rounded up to 256 MiB. */}}

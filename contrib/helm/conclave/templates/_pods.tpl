@@ -80,7 +80,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 
 {{/*
 The pod template of a job. Takes `root`, the command's `args`, `connects` if the command uses the
-cluster, and `backups` if it uses that volume.
+cluster, `backups` if it uses that volume, and `seconds` if the pod has a deadline.
 */}}
 {{- define "conclave.jobPod" -}}
 {{- $values := .root.Values }}
@@ -92,6 +92,9 @@ metadata:
 spec:
   # A failed pod stays, with its log.
   restartPolicy: Never
+  {{- with .seconds }}
+  activeDeadlineSeconds: {{ . }}
+  {{- end }}
   {{- include "conclave.pod" .root | nindent 2 }}
   containers:
     - name: conclave

@@ -1,21 +1,42 @@
-{{- /* Fires too if no backup has ever succeeded, or if kube-state-metrics does not report the CronJob. */}}
-{{- define "conclave.backupAlert" -}}
+{{- /* By default, the longest time between two backups, plus two hours. */}}
+{{- define "conclave.alertAfterHours" -}}
+{{- if .alertAfterHours }}
+{{- int .alertAfterHours }}
+{{- else if regexMatch `^(@hourly|\S+( +\*){4})$` .schedule }}
+{{- 3 }}
+{{- else if regexMatch `^(@daily|@midnight|\S+ +\S+( +\*){3})$` .schedule }}
+{{- 26 }}
+{{- else }}
+{{- fail (printf "set backup.alertAfterHours to more than the longest time between two backups of the schedule %q" .schedule) }}
+{{- end }}
+{{- end }}
+
+{{- define "conclave.backupAlerts" -}}
 {{- $cronJob := printf `{namespace="%s",cronjob="%s-backup"}` .Release.Namespace (include "conclave.name" .) }}
-{{- $hours := int .Values.backup.alertAfterHours -}}
-alert: ConclaveBackupMissing
-expr: >-
-  absent(kube_cronjob_created{{ $cronJob }})
-  or time() - max by (namespace, cronjob) (kube_cronjob_status_last_successful_time{{ $cronJob }} or kube_cronjob_created{{ $cronJob }}) > {{ $hours }} * 3600
-for: 10m
-annotations:
-  summary: "no backup of {{ .Release.Namespace }}/{{ include "conclave.name" . }} is known to have succeeded in {{ $hours }} h"
+{{- $release := print .Release.Namespace "/" (include "conclave.name" .) }}
+{{- $hours := include "conclave.alertAfterHours" .Values.backup -}}
+name: conclave-backups
+rules:
+  # Fires too if no backup has ever succeeded, or if kube-state-metrics does not report the CronJob.
+  - alert: ConclaveBackupMissing
+    expr: >-
+      absent(kube_cronjob_created{{ $cronJob }})
+      or time() - max by (namespace, cronjob) (kube_cronjob_status_last_successful_time{{ $cronJob }} or kube_cronjob_created{{ $cronJob }}) > {{ $hours }} * 3600
+    for: 10m
+    annotations:
+      summary: "no backup of {{ $release }} is known to have succeeded in {{ $hours }} h"
+  - alert: ConclaveBackupSuspended
+    expr: max by (namespace, cronjob) (kube_cronjob_spec_suspend{{ $cronJob }}) == 1
+    for: 1h
+    annotations:
+      summary: "the backups of {{ $release }} are suspended, as they are until bootstrap.enabled is false and restore.snapshot is empty"
 {{- end }}
 
 {{- if .Values.alerts.enabled }}
 {{- $job := printf `job="%s/%s"` .Release.Namespace (include "conclave.name" .) }}
 {{- $groups := (.Files.Get "files/alerts.yaml" | fromYaml).groups }}
 {{- if .Values.backup.enabled }}
-{{- $groups = append $groups (dict "name" "conclave-backups" "rules" (list (include "conclave.backupAlert" . | fromYaml))) }}
+{{- $groups = append $groups (include "conclave.backupAlerts" . | fromYaml) }}
 {{- end }}
 {{- range $groups }}
 {{- range $rule := .rules }}

@@ -1,6 +1,8 @@
 {{- $backup := .Values.backup }}
 {{- if $backup.enabled }}
-{{- $file := printf "/backups/%s.db" (include "conclave.name" .) }}
+{{- /* Namespaces may share the volume. Neither name can have an underscore. */}}
+{{- $file := printf "/backups/%s_%s.db" .Release.Namespace (include "conclave.name" .) }}
+{{- $seconds := mul $backup.timeoutMinutes 60 }}
 {{- $args := list "snapshot" "save" $file (printf "--keep=%d" (int $backup.keep)) }}
 apiVersion: batch/v1
 kind: CronJob
@@ -9,16 +11,17 @@ metadata:
 spec:
   schedule: {{ quote $backup.schedule }}
   timeZone: Etc/UTC
-  # During a restore, the first member has the volume, and no backup may replace an older one.
-  suspend: {{ not (empty .Values.restore.snapshot) }}
+  # The backups of a cluster that may be empty, or is being restored, must not replace older ones.
+  suspend: {{ or .Values.bootstrap.enabled (not (empty .Values.restore.snapshot)) }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
       backoffLimit: 3
-      # Otherwise a pod that hangs, or never starts, would block all later backups.
-      activeDeadlineSeconds: {{ mul $backup.timeoutMinutes 60 }}
+      # Otherwise a pod that never starts would block all later backups. This deadline deletes the
+      # running pod, so a pod that hangs reaches its own first, which keeps the log.
+      activeDeadlineSeconds: {{ add $seconds 300 }}
       template:
-        {{- include "conclave.jobPod" (dict "root" . "args" $args "connects" true "backups" true) | nindent 8 }}
+        {{- include "conclave.jobPod" (dict "root" . "args" $args "connects" true "backups" true "seconds" $seconds) | nindent 8 }}
 {{- end }}
 {{- if $backup.claim }}
 ---

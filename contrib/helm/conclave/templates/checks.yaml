@@ -12,6 +12,15 @@
 {{- end }}
 {{- end }}
 
+{{- /* Later, storage.size cannot change, and the claims may have been expanded. */}}
+{{- if and .bootstrap.enabled (include "conclave.storageShortage" $) }}
+{{- fail (print (include "conclave.storageShortage" $) " Raise storage.size, or lower quota.") }}
+{{- end }}
+
+{{- if and (or .auth.enabled .backup.claim) (regexMatch `^v?0\.(0\.\d+|1\.[0-3])($|\D)` .image.tag) }}
+{{- fail (printf "image.tag is %s, but the jobs for auth.enabled and backup.claim need 0.1.4 or later" .image.tag) }}
+{{- end }}
+
 {{- with .tls }}
 {{- if and (not .enabled) (or .serverSecret .peerSecret .certManager.enabled .requireClientCertificates .allowPlaintext) }}
 {{- fail "values under tls are set, but have no effect without tls.enabled=true" }}
@@ -43,6 +52,12 @@
 {{- fail "set quota instead of settings.quota-backend-bytes, so that the memory limit follows it" }}
 {{- else if regexMatch "^(name|data-dir|join|force-new-cluster|initial-cluster|peer-tls|(peer-)?(cert|key|trusted-ca)-file|listen-(client|peer|metrics)-urls|.*advertise-.*)$" $flag }}
 {{- fail (printf "settings.%s is not allowed: the chart manages the members' names, addresses, certificates and membership" $flag) }}
+{{- end }}
+{{- end }}
+
+{{- range $flag := list "config-file" "snapshot-dir" }}
+{{- if and (get $.Values.settings $flag) (not $.Values.extraVolumeMounts) }}
+{{- fail (printf "settings.%s needs a volume of its own, from extraVolumes and extraVolumeMounts" $flag) }}
 {{- end }}
 {{- end }}
 

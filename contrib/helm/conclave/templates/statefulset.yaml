@@ -49,7 +49,8 @@ spec:
   serviceName: {{ $name }}-peers
   # The default waits for the first pod to be ready, which it cannot be alone.
   podManagementPolicy: Parallel
-  # Cluster DNS can serve a pod's old address for 30 s. Let it expire before the next restart.
+  # Asks for a pause between restarts, since cluster DNS can serve a pod's old address for 30 s.
+  # With Parallel, some versions of Kubernetes ignore it, and wait only until the pod is ready.
   minReadySeconds: 30
   selector:
     matchLabels:
@@ -108,7 +109,8 @@ spec:
             - restore
             - {{ print "/backups/" $restore.snapshot | quote }}
             - --name=$(POD_NAME)
-            - --initial-cluster=$(POD_NAME)={{ $peerUrl }}
+            # Fails in any other pod, which would otherwise become a cluster of its own.
+            - --initial-cluster={{ first $founders }}
             {{- if $restore.largeRevisions }}
             - --large-revisions
             {{- end }}
@@ -157,8 +159,10 @@ spec:
             - --peer-cert-allowed-hostname=$(POD_NAME).$(DOMAIN)
             {{- end }}
             {{- range $flag, $value := .Values.settings }}
+            {{- if not (kindIs "invalid" $value) }}
             {{- /* A number from a file is a float, which would be printed as 1e+06. */}}
             - {{ printf "--%s=%v" $flag (ternary (int64 $value) $value (kindIs "float64" $value)) | quote }}
+            {{- end }}
             {{- end }}
           env:
             {{- include "conclave.memberEnv" . | nindent 12 }}
