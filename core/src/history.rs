@@ -160,10 +160,7 @@ impl History {
 
     /// Treats the starts of grants and gaps as unknown if a wrong clock has put them in the future.
     pub(crate) fn forget_times_after(&mut self, wall_ms: u64) {
-        let gaps = self.events.restores.iter_mut().map(|restore| {
-            restore.until_ms = restore.until_ms.min(wall_ms);
-            &mut restore.since_ms
-        });
+        let gaps = self.events.restores.iter_mut().map(|it| &mut it.since_ms);
         let starts = self.starts.values_mut().chain(gaps);
         starts.filter(|ms| **ms > wall_ms).for_each(|ms| *ms = 0);
     }

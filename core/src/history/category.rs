@@ -12,7 +12,7 @@ pub enum Category {
     QueueOperations,
     /// Calls that cancel, reschedule or run single jobs.
     JobOperations,
-    /// Deletes of key ranges, of several keys at once, or of the key of somebody's lock.
+    /// Deletes of key ranges, of several keys at once, or of the key of a native lock.
     Deletes,
     /// Sessions that expired, or that their own users revoked.
     Sessions,

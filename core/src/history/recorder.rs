@@ -62,13 +62,6 @@ impl Recorder<'_> {
         self.apply_version
     }
 
-    /// Whether the caller is known to be another user than the one who owns this session.
-    #[doc(hidden)]
-    pub fn is_by_other_user(&self, session: Option<SessionId>) -> bool {
-        let owner = session.and_then(|id| self.sessions.get(id)?.owner.as_deref());
-        (self.call.caller.user().zip(owner)).is_some_and(|(user, owner)| user != owner)
-    }
-
     /// Names the caller in an event.
     pub fn by_caller(&self, event: Event) -> Event {
         Event {

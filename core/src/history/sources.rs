@@ -43,11 +43,11 @@ impl Source {
         Self(xxh3_64(slots.unwrap_or(name)))
     }
 
-    /// The holder, or else the caller.
+    /// The holder, or else the caller. An etcd lease has neither a user nor an address.
     fn client_of(event: &Event) -> Self {
         let (user, address) = match &event.holder {
-            Some(holder) => (&holder.user, &holder.address),
-            None => (&event.user, &event.address),
+            Some(it) if !it.user.is_empty() || !it.address.is_empty() => (&it.user, &it.address),
+            _ => (&event.user, &event.address),
         };
         Self(xxh3_64_with_seed(
             user.as_bytes(),
@@ -72,9 +72,10 @@ impl Source {
     }
 }
 
-/// The first part of a key, such as `app` for `/app/config`.
+/// The first part of a key, such as `app` for `/app/config`. Empty for `config`.
 pub(crate) fn top_directory(key: &[u8]) -> &[u8] {
     let mut parts = key.split(|byte| *byte == b'/');
+    parts.next_back();
     parts.find(|it| !it.is_empty()).unwrap_or_default()
 }
 
@@ -95,8 +96,11 @@ impl Sources {
     pub(super) fn charge(&mut self, event: &Event, Share(cost_ms): Share) -> bool {
         self.0.resize(SLOTS, Bucket::default());
         let (name, now_ms) = (Source::name_of(event), event.time_ms);
-        let is_busy = self.overflows(name, cost_ms, now_ms)
-            || self.overflows(Source::client_of(event), cost_ms / NAMES_PER_CLIENT, now_ms);
+        let client = Source::client_of(event);
+        // The new names of a busy client are not charged, since they would fill all buckets.
+        let is_charged = self.is_full(name, now_ms) || !self.is_full(client, now_ms);
+        let is_busy_name = is_charged && self.fills(name, cost_ms, now_ms);
+        let is_busy = is_busy_name || self.fills(client, cost_ms / NAMES_PER_CLIENT, now_ms);
         if is_busy {
             for slot in name.slots() {
                 self.0[slot].busy_ms = self.0[slot].busy_ms.max(now_ms);
@@ -105,15 +109,19 @@ impl Sources {
         is_busy
     }
 
-    /// Adds to a source's buckets. Returns whether both are full.
-    fn overflows(&mut self, source: Source, cost_ms: u64, now_ms: u64) -> bool {
-        let levels_ms = source.slots().map(|slot| {
+    /// Adds to a source's buckets. Returns whether they are full.
+    fn fills(&mut self, source: Source, cost_ms: u64, now_ms: u64) -> bool {
+        for slot in source.slots() {
             let drained_ms = &mut self.0[slot].drained_ms;
             let level_ms = (drained_ms.saturating_sub(now_ms) + cost_ms).min(2 * FULL_MS);
             *drained_ms = now_ms.saturating_add(level_ms);
-            level_ms
-        });
-        levels_ms.iter().all(|it| *it > FULL_MS)
+        }
+        self.is_full(source, now_ms)
+    }
+
+    fn is_full(&self, source: Source, now_ms: u64) -> bool {
+        let is_full = |slot: &usize| self.0[*slot].drained_ms.saturating_sub(now_ms) > FULL_MS;
+        source.slots().iter().all(is_full)
     }
 
     /// No event with this name has counted as busy after this time.
@@ -162,5 +170,20 @@ mod tests {
         assert_eq!(slots.iter().position(|is_busy| *is_busy), Some(10));
         assert!(!charge("shards7", 1));
         assert!(!charge("shards/0", FULL_MS));
+    }
+
+    #[test]
+    fn a_client_with_endless_names_leaves_the_others_quiet() {
+        let mut sources = Sources::default();
+        let mut charge = |name: &str, address: &str| {
+            let event = Event {
+                address: address.to_owned(),
+                ..event(Subject::Lock, name, "")
+            };
+            sources.charge(&event, Share(FULL_MS / 10))
+        };
+        let orders = Vec::from_iter((0..10_000).map(|it| charge(&format!("order-{it}"), "a")));
+        assert!(orders[41..].iter().all(|is_busy| *is_busy));
+        assert!(!charge("deploy", "b"));
     }
 }

@@ -22,7 +22,11 @@ pub(super) struct Audit {
 
 impl Audit {
     pub(super) fn log(&mut self, Audited { event, is_quiet }: &Audited, now_us: u64) {
-        let is_routine = event.subject() == Subject::Keys || !event.jobs.is_empty();
+        let is_delete = match event.subject() {
+            Subject::Lock | Subject::Election => event.action == "deleted",
+            subject => subject == Subject::Keys,
+        };
+        let is_routine = is_delete || !event.jobs.is_empty();
         if is_routine && !is_quiet && !self.has_room(now_us / 1_000_000) {
             return;
         }

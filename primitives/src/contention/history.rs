@@ -39,7 +39,7 @@ enum End<'a> {
     Forced(&'a str),
     /// An etcd client unlocks by deleting its key, but anyone else may have made that call.
     Unlocked,
-    /// Through a delete of its key that was not its holder's way to release it.
+    /// Through a delete of its key, which is not how a native client releases it.
     Deleted,
     /// At the deadline of a transfer, which needs no administrator.
     Overdue,
@@ -68,7 +68,6 @@ impl Contenders {
                 let end = match end_of(cause, is_native) {
                     End::Forced(DEADLINE_PASSED) if has_deadline => End::Overdue,
                     End::Unlocked if !names_deleters => End::Normal("released"),
-                    End::Unlocked if recorder.is_by_other_user(gone.session) => End::Deleted,
                     end => end,
                 };
                 self.record_end(gone, is_term, end, recorder);

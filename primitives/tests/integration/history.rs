@@ -395,7 +395,7 @@ fn put_and_delete(key: String, lease: i64, end: &str) -> [Body; 2] {
 #[test]
 fn a_client_that_uses_a_new_name_each_time_evicts_only_its_own_events() {
     let mut driver = Driver::at_version(7);
-    let names = (0..15_000).map(|it| format!("cache:{it:040}:"));
+    let names = (0..15_000).map(|it| format!("cache{it:040}/"));
     let names = std::iter::once("billing/".to_owned()).chain(names);
     flood(&mut driver, names.map(|it| put_and_delete(it, 0, "d")));
     let kept = driver.state.system().history().events();

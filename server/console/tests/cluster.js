@@ -69,7 +69,7 @@ export class Cluster {
       "advertise-client-urls": url,
       "listen-peer-urls": peer,
       "bcrypt-cost": 4,
-      "log-level": "error",
+      "log-level": "error,conclave::audit=off",
     };
     const flags = [...this.#identity(n), ...flagsOf(settings)];
     // It stops with this process, however that ends.

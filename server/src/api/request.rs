@@ -28,7 +28,7 @@ use crate::{
     },
     budget::{Budget, SMALL_BYTES},
     methods::Method,
-    worker,
+    node::caller,
 };
 
 /// A larger request is decoded on the worker thread, since that can take over a millisecond.
@@ -84,7 +84,7 @@ impl Intake {
         let body = Body::new(axum::body::Body::from(reader.into_buffered()));
         let response = (self.services).handle(Request::from_parts(head, body));
         match bytes > INLINE_BYTES_MAX {
-            true => worker::run(response).await,
+            true => caller::on_worker(response).await,
             false => response.await,
         }
     }

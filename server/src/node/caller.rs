@@ -32,6 +32,7 @@ use crate::{
     auth::identity::{CertifiedUser, Identity},
     node::{context::ServiceContext, status::ApiError},
     pacer::paced,
+    worker,
 };
 
 tokio::task_local! {
@@ -105,6 +106,14 @@ pub(crate) fn describe(read: impl Fn(&str, &str)) {
 /// Runs `work` with this client address.
 pub(crate) fn at<F: Future>(address: Arc<str>, work: F) -> impl Future<Output = F::Output> {
     ADDRESS.scope(address, work)
+}
+
+/// Runs a call that has yet to verify its credentials on the [`worker`], with this client address.
+pub(crate) fn on_worker<F>(work: F) -> impl Future<Output = F::Output>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    worker::run(at(address(), work))
 }
 
 /// Runs `work` as `identity`.

@@ -104,7 +104,7 @@ struct SaveArgs {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Save NAME.db as NAME-TIME.db, such as prod-20261225T031500Z.db. Then delete all but the newest
-    /// N files with such names.
+    /// N files with such names, except those with a higher revision than the new one.
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
 }
@@ -180,8 +180,14 @@ async fn save_in_series(
     let file = series.next().map_err(about(&named(&args.file)))?;
     let args = SaveArgs { file, ..args };
     save(&args, global).await?;
-    let pruned = series.prune(&args.file, keep);
-    pruned.map_err(about("cannot delete the old snapshots"))
+    let spared = series.prune(&args.file, keep);
+    for path in spared.map_err(about("cannot delete the old snapshots"))? {
+        output::report_line(&format!(
+            "kept {}: its revision is higher, so it may be the backup of another cluster, or of data that this one has lost",
+            named(&path)
+        ));
+    }
+    Ok(())
 }
 
 async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
@@ -288,18 +294,22 @@ fn list(directory: &Path, format: Format) -> Result<(), Failure> {
     for path in series::all(directory).map_err(about(&named(directory)))? {
         let file = path.file_name().unwrap_or_default().to_string_lossy();
         let bytes = path.metadata().map_err(about(&named(&path)))?.len();
-        let status = match Snapshot::open(&path) {
+        let opened = Snapshot::open(&path);
+        let revision = opened.as_ref().ok().and_then(series::verified_revision);
+        let status = match opened {
             Ok(snapshot) if snapshot.is_intact != Some(true) => "no valid hash".to_owned(),
             Ok(snapshot) if snapshot.is_possibly_stale => "possibly stale".to_owned(),
             Ok(_) => "intact".to_owned(),
             Err(error) => error.to_string(),
         };
-        entries.push(json!({ "file": file, "bytes": bytes, "status": status }));
-        rows.push(vec![plain(&file), bytes.to_string(), status]);
+        entries
+            .push(json!({ "file": file, "bytes": bytes, "revision": revision, "status": status }));
+        let revision = revision.map_or_else(|| "-".to_owned(), |it| it.to_string());
+        rows.push(vec![plain(&file), bytes.to_string(), revision, status]);
     }
     Ok(match format {
         Format::Json => output::json(&json!({ "snapshots": entries })),
-        Format::Table => output::table(&["FILE", "BYTES", "STATUS"], &rows),
+        Format::Table => output::table(&["FILE", "BYTES", "REVISION", "STATUS"], &rows),
     }?)
 }
 

@@ -157,8 +157,15 @@ async fn a_pruning_import_is_audited_at_any_log_level() {
         &["--log-level=error"],
     ))
     .await;
-    for key in ["cfg/a", "cfg/b", "cfg/c"] {
-        cluster.client().kv().put(Put::new(key, "1")).await.unwrap();
+    // Long keys make it a large request, which another thread handles.
+    let long = format!("cfg/b{}", "b".repeat(100_000));
+    for key in ["cfg/a", &long, "cfg/c"] {
+        cluster
+            .client()
+            .kv()
+            .put(Put::new(key.to_owned(), "1"))
+            .await
+            .unwrap();
     }
     let file = cluster.directory().join("wrong.env");
     fs::write(&file, "other=1").unwrap();

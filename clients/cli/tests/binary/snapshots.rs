@@ -278,7 +278,8 @@ async fn save_keeps_the_newest_of_its_own_files_and_list_checks_them() {
     fs::create_dir(&backups).unwrap();
     let (future, foreign) = ("a-29990101T000000Z.db", "a-b-20200101T000000Z.db");
     let (old, killed) = ("a-20200101T000000Z.db", "a-20200102T000000Z.db.part");
-    for name in [future, foreign, old, killed] {
+    let kept = "a-20200103T000000Z.db";
+    for name in [future, foreign, old, killed, kept] {
         fs::write(backups.join(name), "").unwrap();
     }
     let endpoint = cluster.endpoints().remove(0);
@@ -286,6 +287,7 @@ async fn save_keeps_the_newest_of_its_own_files_and_list_checks_them() {
     let saved = cluster.own_directory().run(&format!("{line} 2")).await;
     assert_eq!(saved.code, 0, "{saved:?}");
     assert!(!backups.join(killed).exists());
+    fs::remove_file(backups.join(kept)).expect("a file from the future took its place");
 
     // A failed run deletes no snapshot.
     cluster.kill(0);
@@ -308,6 +310,25 @@ async fn save_keeps_the_newest_of_its_own_files_and_list_checks_them() {
     assert_eq!(listed["snapshots"][0]["status"], "no valid hash");
     let ended = directory.run("snapshot save - --keep 1").await;
     assert!(ended.error_message().contains("ends in .db"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn the_backups_of_an_empty_cluster_do_not_replace_those_with_data() {
+    let (old, new) = tokio::join!(Cluster::ready("full", 1), Cluster::ready("empty", 1));
+    assert_eq!(old.run(["kv", "put", "a", "1"]).await.code, 0);
+    let directory = new.own_directory();
+    let save = async |cluster: &Cluster, what: &str| {
+        let line = format!(
+            "snapshot save {what} --endpoints {}",
+            cluster.endpoints()[0]
+        );
+        directory.run(&line).await
+    };
+    assert_eq!(save(&old, "a-20200101T000000Z.db").await.code, 0);
+    let saved = save(&new, "a.db --keep 1").await;
+    assert!(saved.stderr.contains("its revision is higher"), "{saved:?}");
+    let listed = &directory.run("snapshot list . -o json").await.json()["snapshots"];
+    assert_eq!([&listed[0]["revision"], &listed[1]["revision"]], [2, 1]);
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ use crate::{
     api::request::reader::Reader,
     auth::identity::CertifiedUser,
     budget::{Budget, SMALL_BYTES, stall::Holds},
-    worker,
+    node::caller,
 };
 
 /// Headers with this prefix become gRPC metadata, without the prefix.
@@ -82,7 +82,7 @@ impl<S: Services> Call<S> {
             self.send(head, message.into()).await
         };
         let mut responses = match is_large {
-            true => Box::pin(worker::run(sent)).await?,
+            true => Box::pin(caller::on_worker(sent)).await?,
             false => sent.await?,
         };
         drop(reservation);

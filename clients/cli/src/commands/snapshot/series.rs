@@ -1,11 +1,13 @@
 //! Snapshots with the time in their names, such as `backup-20261225T031500Z.db` for `backup.db`.
 
 use std::{
+    cell::LazyCell,
     fs, io,
     num::NonZeroUsize,
     path::{Path, PathBuf},
 };
 
+use conclave_server::snapshot::Snapshot;
 use jiff::{Timestamp, civil::DateTime};
 
 /// As in the files of `serve --snapshot-dir`. Names sort by time.
@@ -41,11 +43,17 @@ impl Series {
         Ok(self.directory.join(format!("{prefix}{time}{COMPLETE}")))
     }
 
-    /// Deletes the oldest snapshots, but never `saved`, which is not the last if the clock went back.
-    pub(super) fn prune(&self, saved: &Path, keep: NonZeroUsize) -> io::Result<()> {
+    /// Deletes the oldest of the snapshots up to `saved`. Those that a wrong clock has dated later do
+    /// not count. Returns the files that it spared since they have a higher revision: they come from
+    /// another cluster, or this one has lost its data.
+    pub(super) fn prune(&self, saved: &Path, keep: NonZeroUsize) -> io::Result<Vec<PathBuf>> {
         let newest_first = self.files(COMPLETE)?.into_iter().rev();
-        let others = newest_first.filter(|it| it != saved);
-        others.skip(keep.get() - 1).try_for_each(fs::remove_file)
+        let earlier = newest_first.filter(|it| it.as_path() < saved);
+        let saved = LazyCell::new(|| revision(saved));
+        let (spared, excess): (Vec<_>, Vec<_>) =
+            (earlier.skip(keep.get() - 1)).partition(|it| revision(it) > *saved);
+        excess.into_iter().try_for_each(fs::remove_file)?;
+        Ok(spared)
     }
 
     fn files(&self, suffix: &str) -> io::Result<Vec<PathBuf>> {
@@ -55,6 +63,16 @@ impl Series {
             time.is_some_and(|it| DateTime::strptime(TIME_FORMAT, it).is_ok())
         })
     }
+}
+
+fn revision(path: &Path) -> Option<u64> {
+    verified_revision(&Snapshot::open(path).ok()?)
+}
+
+/// `None` for a damaged file, which only a restore could read.
+pub(super) fn verified_revision(snapshot: &Snapshot) -> Option<u64> {
+    let contents = snapshot.is_verified().then(|| snapshot.contents());
+    Some(contents?.ok()?.revision)
 }
 
 /// The files named `*.db` in a directory, sorted by name.

@@ -28,6 +28,17 @@ pub(super) fn of(event: &Event, doubt: Option<&Doubt>) -> String {
             "{} was open in the restored backup; when it ended is unknown",
             holder(event)
         ),
+        (Subject::Queue, _) => format!(
+            "{} was in attempt {}{} in the restored backup; how that ended is unknown{}",
+            jobs(event),
+            event.attempt,
+            worker(event),
+            if event.action == "died" {
+                ", and it is dead now"
+            } else {
+                ""
+            }
+        ),
         _ => format!(
             "{}; what happened between the backup and the restore is unknown",
             as_recorded(event)
@@ -120,12 +131,7 @@ fn age(event: &Event) -> String {
 }
 
 fn queue(event: &Event) -> String {
-    let action = &event.action;
-    let worker = event
-        .holder
-        .as_ref()
-        .map(|it| format!(" at {}", describe(it)));
-    let worker = worker.unwrap_or_default();
+    let (action, worker) = (&event.action, worker(event));
     match (event.attempt, event.count) {
         (0, 0) if event.jobs.is_empty() => action.clone(),
         (0, 0) => format!("{} {action}", jobs(event)),
@@ -134,6 +140,11 @@ fn queue(event: &Event) -> String {
         (0, _) => format!("{action} {}", jobs(event)),
         (attempt, _) => format!("{} {action} in attempt {attempt}{worker}", jobs(event)),
     }
+}
+
+fn worker(event: &Event) -> String {
+    let worker = event.holder.as_ref();
+    worker.map_or_else(String::new, |it| format!(" at {}", describe(it)))
 }
 
 fn jobs(event: &Event) -> String {
