@@ -612,18 +612,7 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
             apply_version,
         })
     });
-    let ended = ended.into_iter().map(|ended| {
-        let Ended {
-            session,
-            reason,
-            secret,
-        } = ended;
-        Body::Ended(CheckpointEnded {
-            session_id: session.0,
-            reason: reason_code(reason).into(),
-            secret: secret_bytes(secret),
-        })
-    });
+    let ended = ended.into_iter().map(ended_record);
     let forced = forced.into_values().map(forced_record);
     let users = auth
         .to_records()
@@ -638,6 +627,19 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
     let rest = ended.chain(forced).chain(users).chain(membership);
     let rest = rest.chain(history.into_records());
     iter::once(counts).chain(members).chain(rest)
+}
+
+fn ended_record(ended: Ended) -> Body {
+    let Ended {
+        session,
+        reason,
+        secret,
+    } = ended;
+    Body::Ended(CheckpointEnded {
+        session_id: session.0,
+        reason: reason_code(reason).into(),
+        secret: secret_bytes(secret),
+    })
 }
 
 fn forced_record(release: ForcedRelease) -> Body {

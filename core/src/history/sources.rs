@@ -6,6 +6,9 @@
 //!
 //! Each source is charged to two leaky buckets, which it shares with others, and is busy only if both
 //! are full. So a quiet source is rarely taken for a busy one, and then only loses its protection.
+//! A client that has used half of its allowance has its names charged to a second table, so that
+//! endless names fill none of the buckets of other clients.
+//!
 //! These constants are part of apply version 7.
 
 use conclave_proto::internal::CheckpointHistorySources;
@@ -19,7 +22,9 @@ const CATEGORY_MS: u64 = 4 * 24 * 3_600_000;
 /// source stays busy through a pause.
 const FULL_MS: u64 = CATEGORY_MS / 16;
 const NAMES_PER_CLIENT: u64 = 4;
-const SLOTS: usize = 2 * 256;
+/// Buckets per table.
+const TABLE: usize = 2 * 256;
+const SLOTS: usize = 2 * TABLE;
 
 /// An event's part of its category, as the time in which a bucket leaks it.
 #[derive(Clone, Copy, Debug)]
@@ -66,9 +71,10 @@ impl Source {
         }
     }
 
+    /// Its buckets in the first table.
     fn slots(self) -> [usize; 2] {
         let [first, second, ..] = self.0.to_le_bytes().map(usize::from);
-        [first, SLOTS / 2 + second]
+        [first, TABLE / 2 + second]
     }
 }
 
@@ -95,12 +101,15 @@ impl Sources {
     /// Charges an event to its sources. Returns whether one is busy.
     pub(super) fn charge(&mut self, event: &Event, Share(cost_ms): Share) -> bool {
         self.0.resize(SLOTS, Bucket::default());
-        let (name, now_ms) = (Source::name_of(event), event.time_ms);
-        let client = Source::client_of(event);
-        // The new names of a busy client are not charged, since they would fill all buckets.
-        let is_charged = self.is_full(name, now_ms) || !self.is_full(client, now_ms);
-        let is_busy_name = is_charged && self.fills(name, cost_ms, now_ms);
-        let is_busy = is_busy_name || self.fills(client, cost_ms / NAMES_PER_CLIENT, now_ms);
+        let (name, client) = (Source::name_of(event), Source::client_of(event).slots());
+        let now_ms = event.time_ms;
+        let is_heavy = self.level_ms(client, now_ms) > FULL_MS / 2;
+        let charged = match is_heavy && self.level_ms(name.slots(), now_ms) <= FULL_MS {
+            true => name.slots().map(|slot| TABLE + slot),
+            false => name.slots(),
+        };
+        let is_busy = self.fills(charged, cost_ms, now_ms)
+            || self.fills(client, cost_ms / NAMES_PER_CLIENT, now_ms);
         if is_busy {
             for slot in name.slots() {
                 self.0[slot].busy_ms = self.0[slot].busy_ms.max(now_ms);
@@ -110,18 +119,19 @@ impl Sources {
     }
 
     /// Adds to a source's buckets. Returns whether they are full.
-    fn fills(&mut self, source: Source, cost_ms: u64, now_ms: u64) -> bool {
-        for slot in source.slots() {
+    fn fills(&mut self, slots: [usize; 2], cost_ms: u64, now_ms: u64) -> bool {
+        for slot in slots {
             let drained_ms = &mut self.0[slot].drained_ms;
             let level_ms = (drained_ms.saturating_sub(now_ms) + cost_ms).min(2 * FULL_MS);
             *drained_ms = now_ms.saturating_add(level_ms);
         }
-        self.is_full(source, now_ms)
+        self.level_ms(slots, now_ms) > FULL_MS
     }
 
-    fn is_full(&self, source: Source, now_ms: u64) -> bool {
-        let is_full = |slot: &usize| self.0[*slot].drained_ms.saturating_sub(now_ms) > FULL_MS;
-        source.slots().iter().all(is_full)
+    /// How long the emptier of two buckets takes to drain.
+    fn level_ms(&self, [first, second]: [usize; 2], now_ms: u64) -> u64 {
+        let drained_ms = self.0[first].drained_ms.min(self.0[second].drained_ms);
+        drained_ms.saturating_sub(now_ms)
     }
 
     /// No event with this name has counted as busy after this time.
@@ -170,6 +180,25 @@ mod tests {
         assert_eq!(slots.iter().position(|is_busy| *is_busy), Some(10));
         assert!(!charge("shards7", 1));
         assert!(!charge("shards/0", FULL_MS));
+    }
+
+    #[test]
+    fn a_client_with_many_busy_names_keeps_its_quiet_ones() {
+        let mut sources = Sources::default();
+        let mut charge = |name: &str, time_ms| {
+            let event = Event {
+                time_ms,
+                ..event(Subject::Queue, name, "")
+            };
+            sources.charge(&event, Share(FULL_MS / 100))
+        };
+        for time_ms in (0..4 * FULL_MS).step_by(10_000) {
+            for name in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+                charge(name, time_ms);
+            }
+            let is_checked = time_ms >= 2 * FULL_MS && time_ms % 3_600_000 == 0;
+            assert!(!is_checked || !charge("billing", time_ms), "{time_ms}");
+        }
     }
 
     #[test]

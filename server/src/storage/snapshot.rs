@@ -146,6 +146,15 @@ impl Snapshot {
         }
     }
 
+    /// The newest revision. Unlike [`Self::contents`], it needs little memory, and checks little.
+    #[doc(hidden)]
+    pub fn revision(&self) -> io::Result<Revision> {
+        match first_format::is_one(&self.file) {
+            true => first_format::read(&self.file, &mut |_| Ok(())),
+            false => import::revision(&bolt::Reader::open(&self.file)?),
+        }
+    }
+
     /// Reads everything that a restore would, and counts it. A file that is not
     /// [verified](Self::is_verified) is loaded in full, which takes as much memory as a server.
     pub fn contents(&self) -> io::Result<Contents> {

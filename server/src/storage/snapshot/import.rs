@@ -95,6 +95,16 @@ pub(super) fn apply_version(file: &Reader<'_>) -> io::Result<Option<u32>> {
     }
 }
 
+/// The revision that [`read`] would return.
+pub(super) fn revision(file: &Reader<'_>) -> io::Result<Revision> {
+    let mut newest = compacted(file)?;
+    file.each(schema::KEYS, Order::Ascending, |at, _| {
+        newest = newest.max(number(at)?);
+        Ok(())
+    })?;
+    Ok(newest)
+}
+
 pub(super) fn has_been_in_etcd(file: &Reader<'_>) -> io::Result<bool> {
     Ok(file.get(schema::META, schema::CONSISTENT_INDEX)?.is_some())
 }

@@ -71,8 +71,7 @@ fn revision(path: &Path) -> Option<u64> {
 
 /// `None` for a damaged file, which only a restore could read.
 pub(super) fn verified_revision(snapshot: &Snapshot) -> Option<u64> {
-    let contents = snapshot.is_verified().then(|| snapshot.contents());
-    Some(contents?.ok()?.revision)
+    snapshot.is_verified().then(|| snapshot.revision().ok())?
 }
 
 /// The files named `*.db` in a directory, sorted by name.
