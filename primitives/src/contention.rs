@@ -23,7 +23,7 @@ mod counts;
 mod deadlock;
 mod details;
 pub mod election;
-mod history;
+pub(crate) mod history;
 mod listing;
 mod mode;
 pub mod mutex;

@@ -23,6 +23,8 @@ use conclave_core::{
 use conclave_proto::internal::{self, Guard, Request};
 pub use wire::command;
 
+#[doc(hidden)]
+pub use crate::contention::history::GrantScope;
 use crate::{
     barrier, contention, counter,
     described::Described,
@@ -87,18 +89,6 @@ impl Coordinator {
     pub fn queue_of(&self, job: queue::JobNumber) -> Option<&str> {
         self.queues.queue_of(job)
     }
-}
-
-/// Selects current grants.
-#[doc(hidden)]
-#[derive(Clone, Debug)]
-pub enum GrantScope {
-    /// Those of one lock or election.
-    Lock(Bytes),
-    /// Those of one session.
-    Session(SessionId),
-    /// All, by name.
-    All,
 }
 
 /// Like `extend`, but an empty list takes over the memory of the items' vector if they fit.

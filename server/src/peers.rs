@@ -44,7 +44,6 @@ use crate::{
     config::options::{Member, Settings, Topology},
     metrics::LinkReport,
     net::{self, acceptor::Acceptor},
-    node::load::Load,
     storage::Storage,
 };
 pub(crate) use dial::request_membership;
@@ -52,6 +51,7 @@ pub(crate) use dialler::Dialler;
 use lineage::LineageFile;
 use outbox::Outbox;
 use releases::Release;
+pub(crate) use survey::Reporter;
 use survey::Survey;
 
 /// The peer protocol version.
@@ -209,7 +209,7 @@ impl Peers {
         self: Arc<Self>,
         handle: Handle<Coordinator>,
         sender: Arc<CheckpointSender>,
-        load: Load,
+        load: Reporter,
         listeners: Vec<(StdListener, Arc<Acceptor>)>,
     ) {
         tokio::spawn(dial::keep_links(Arc::clone(&self), handle.clone()));

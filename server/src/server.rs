@@ -54,7 +54,7 @@ use crate::{
     config::options::{ExtraOptions, Options, Settings},
     metrics::Metrics,
     net::{self, ConnectionReceiver, ConnectionSender},
-    node::{caller, context::ServiceContext, load::Load, mailbox::Mailbox, schedules},
+    node::{caller, context::ServiceContext, load, mailbox::Mailbox, schedules},
     pacer,
     peers::CheckpointSender,
     storage::{
@@ -191,7 +191,7 @@ impl Server {
         let (context, event_loop) = open_node(settings, storage, &log_is_closed, metered, logins)?;
         let context = Arc::new(context);
         let threads = StopOnDrop::new(&context, &phase);
-        let (peers, load) = (Arc::clone(&context.peers), Load::of(&context));
+        let (peers, load) = (Arc::clone(&context.peers), load::reporter(&context));
         let rate = context.settings.extra.transfer_bytes_per_second;
         let sender = CheckpointSender::new(checkpoints, context.handle.clone(), rate);
         let links = peers.run(context.handle.clone(), sender, load, peer_listeners);

@@ -20,11 +20,23 @@ use super::{
     succession::DEADLINE_PASSED,
     ticket::Ticket,
 };
-use crate::{coordinator::GrantScope, name};
+use crate::name;
 
 /// A grant that is released sooner is routine.
 const BRIEF_MS: u64 = 1_000;
 const LONG_MS: u64 = 60_000;
+
+/// Selects current grants.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub enum GrantScope {
+    /// Those of one lock or election.
+    Lock(Bytes),
+    /// Those of one session.
+    Session(SessionId),
+    /// All, by name.
+    All,
+}
 
 /// How a grant ended.
 #[derive(Clone, Copy, PartialEq)]

@@ -7,12 +7,12 @@ use conclave_primitives::Coordinator;
 use conclave_proto::v1;
 
 use super::{callers::Callers, context::ServiceContext};
-use crate::metrics::Metrics;
+use crate::{metrics::Metrics, peers::Reporter};
 
 const CALLERS_MAX: usize = 100;
 
 /// The parts of a member that know its load.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Load {
     member: NodeId,
     callers: Callers,
@@ -57,6 +57,12 @@ impl Load {
             applied_index: self.handle.status().applied,
         }
     }
+}
+
+/// For the other members' surveys.
+pub(crate) fn reporter(context: &ServiceContext) -> Reporter {
+    let load = Load::of(context);
+    Arc::new(move |only| load.report(only))
 }
 
 pub(crate) fn latencies(metrics: &Metrics) -> Vec<v1::LatencyBucket> {

@@ -27,14 +27,12 @@ use tonic::{Request, Response, Status};
 use super::{
     PROTOCOL, Peers,
     fetch::{Chunks, KEEPALIVE, Sender, WINDOW_BYTES},
+    survey::Reporter,
     wire::{self, Wire},
 };
-use crate::{
-    net::{
-        self, Connection, ConnectionReceiver,
-        acceptor::{Acceptor, RejectionLog},
-    },
-    node::load::Load,
+use crate::net::{
+    self, Connection, ConnectionReceiver,
+    acceptor::{Acceptor, RejectionLog},
 };
 
 /// Timeout for the greeting, which members send immediately.
@@ -44,7 +42,7 @@ pub(super) async fn serve(
     peers: Arc<Peers>,
     handle: Handle<Coordinator>,
     sender: Arc<Sender>,
-    load: Load,
+    load: Reporter,
     connections: ConnectionReceiver,
 ) {
     let service = Arc::new(PeerService {
@@ -65,12 +63,11 @@ pub(super) async fn serve(
     }
 }
 
-#[derive(Debug)]
 struct PeerService {
     peers: Arc<Peers>,
     handle: Handle<Coordinator>,
     sender: Arc<Sender>,
-    load: Load,
+    load: Reporter,
     rejections: RejectionLog,
 }
 

@@ -20,12 +20,15 @@ use tokio::{
 };
 
 use super::{Peers, releases::Release};
-use crate::{node::load::Load, random, worker};
+use crate::{random, worker};
 
 /// Released clients wait for a second.
 const RESPONSES_WITHIN: Duration = Duration::from_millis(500);
 /// Reports in progress, and responses that nobody has read yet. Further ones are dropped.
 const PENDING_MAX: usize = 64;
+
+/// Reports this member's load, with the callers of one user or of all.
+pub(crate) type Reporter = Arc<dyn Fn(Option<&str>) -> MemberLoad + Send + Sync>;
 
 #[derive(Debug)]
 pub(super) struct Survey {
@@ -71,9 +74,11 @@ impl Peers {
     }
 
     /// Handles a message if it belongs to a survey. It does not block.
-    pub(super) fn handle_survey(self: &Arc<Self>, from: NodeId, it: &PeerMessage, load: &Load) {
+    pub(super) fn handle_survey(self: &Arc<Self>, from: NodeId, it: &PeerMessage, load: &Reporter) {
         match &it.message {
-            Some(Message::LoadRequest(request)) => self.report(from, request.clone(), load.clone()),
+            Some(Message::LoadRequest(request)) => {
+                self.report(from, request.clone(), Arc::clone(load))
+            }
             Some(Message::LoadResponse(response)) => {
                 // Fails if the client has gone.
                 self.survey.responses.send(response.clone()).ok();
@@ -82,14 +87,19 @@ impl Peers {
         }
     }
 
-    fn report(self: &Arc<Self>, to: NodeId, LoadRequest { number, user }: LoadRequest, load: Load) {
+    fn report(
+        self: &Arc<Self>,
+        to: NodeId,
+        LoadRequest { number, user }: LoadRequest,
+        load: Reporter,
+    ) {
         let Ok(permit) = Arc::clone(&self.survey.reporting).try_acquire_owned() else {
             return;
         };
         let peers = Arc::clone(self);
         tokio::spawn(async move {
             // This thread runs the replica.
-            let report = async move { load.report(user.as_deref()).encode_to_vec().into() };
+            let report = async move { load(user.as_deref()).encode_to_vec().into() };
             let load = worker::run(report).await;
             let response = Message::LoadResponse(LoadResponse { number, load });
             peers.send(vec![(to, message(response))]);

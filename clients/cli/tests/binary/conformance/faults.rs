@@ -9,7 +9,7 @@ use super::{
     driver::{Driver, Grant},
     scene::{LONG, MEDIUM, SHORT, Scene, Subject, contenders, jobs},
 };
-use crate::support::{Cluster, QUICK_ELECTIONS};
+use crate::support::{Cluster, QUICK_ELECTIONS, TIMEOUT, within};
 
 const CONTESTS: [&str; 2] = ["lock", "campaign"];
 
@@ -58,6 +58,11 @@ async fn survive(subject: &Subject, is_leader: bool, signal: Signal) {
     sleep(MEDIUM).await;
     assert_eq!(holder.ok(format!("status {}", held.id)).await, "HELD");
     holder.ok(format!("put in job a {}", held.token)).await;
+    // nginx keeps sending a third of all new connections to a hung member, so luck sets the pace.
+    within(4 * TIMEOUT, "the worker's job", || async {
+        client.queues().stats("out").await.ok().flatten()
+    })
+    .await;
     jobs(&client, "out", (1, 0)).await;
     holder.ok(format!("release {}", held.id)).await;
     let next = waiting.granted().await;
