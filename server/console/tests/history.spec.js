@@ -161,9 +161,10 @@ test("pages say when older events were dropped", async ({ ui, cluster }) => {
   const at = new Date(await cluster.time()).toISOString();
   await ui.open("history", { until: at });
   await expect(ui.main).not.toContainText("may be missing");
-  // Forced releases share their space with changes to roles.
+  // Forced releases share their space with changes to roles, and names like `deploy/7` count as `deploy`.
   for (let n = 0; (await cluster.call("v1/history/list", { limit: 1 })).complete_since_ms === "0"; n++) {
-    const add = (_, at) => cluster.call("v3/auth/role/add", { name: `${n}-${at}`.padEnd(1000, "x") });
+    const add = (_, at) =>
+      cluster.call("v3/auth/role/add", { name: `deploy/${String(50 * n + at).padStart(990, "0")}` });
     await Promise.all(Array.from({ length: 50 }, add));
   }
   await expect(ui.main).toContainText(/may be missing.*were dropped/);
@@ -172,6 +173,8 @@ test("pages say when older events were dropped", async ({ ui, cluster }) => {
   await expect(ui.main).not.toContainText("may be missing");
   await ui.open("lock", { name: "deploy", at });
   await expect(ui.main.getByRole("status")).toContainText("its holder is unknown");
+  await ui.open("lock", { name: "quiet", at });
+  await expect(ui.main.getByRole("status")).toContainText("it was free");
 });
 
 test("why did attempt 2 of this job fail, and where?", async ({ ui, cluster }) => {

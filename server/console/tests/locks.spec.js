@@ -84,6 +84,7 @@ test("a session shows what it holds, and can be ended", async ({ ui, cluster }) 
     /wanted\s*waits/,
     new RegExp(`${job}\\s*mail`),
     "alive/ann",
+    /held now by ann/,
   ]);
   await expect(ui.main).toContainText("web-1");
   await ui.act("End session", "ann");
