@@ -4,8 +4,8 @@
 //! data length (4 bytes), both little-endian, and the data. A second file holds the digest of the
 //! final state, which covers every key change and the effects of each entry.
 //!
-//! `log-v1` is what [`history`] records. `log-v5` and `log-v6` are the logs in the data directories
-//! that 0.1.2 and 0.1.3 wrote for `clients/cli/tests/released`. The compressed logs are from the
+//! `log-v1` is what [`history`] records. `log-v5` to `log-v7` are the logs in the data directories
+//! that 0.1.2 to 0.1.4 wrote for `clients/cli/tests/released`. The compressed logs are from the
 //! simulator of their release, with all workloads. These versions are frozen, so the fixtures never
 //! change: a change that would fail these tests needs a higher apply version.
 
@@ -35,8 +35,6 @@ const CLUSTER: u64 = 7;
 const RELEASED_CLUSTER: u64 = 0xdd98_e93c_7202_7ceb;
 /// The cluster in the simulator.
 const SIMULATED_CLUSTER: u64 = 0xC0_9C1A;
-/// What sets each simulated log apart, and its digest.
-const SIMULATED: [(&str, u64); 2] = [("users", 0xf6e4b69ee577d2e7), ("quota", 0xaf3c25280e778521)];
 
 /// Applies and records entries.
 struct Recorder {
@@ -427,18 +425,29 @@ fn fixture(name: &str) -> PathBuf {
 /// Applies a fixture's entries, and checks the digest of the resulting state.
 fn replay(version: u32, cluster: u64) -> State<Coordinator> {
     let log = fs::read(fixture(&format!("log-v{version}.bin"))).unwrap();
-    let state = applied(log.into(), cluster);
-    let digest = fs::read_to_string(fixture(&format!("log-v{version}.digest"))).unwrap();
-    assert_eq!(format!("{:016x}", state.digest()), digest.trim());
-    assert_eq!(state.system().apply_version(), version);
-    state
+    checked(&format!("log-v{version}"), log.into(), version, cluster)
 }
 
-/// Applies a log with the server's machine, and checks that the released one agrees.
-fn applied(log: Bytes, cluster: u64) -> State<Coordinator> {
-    let released = applied_by::<Primitives>(log.clone(), cluster);
-    let state = applied_by::<Coordinator>(log, cluster);
-    assert_eq!(released.digest(), state.digest());
+/// The same for the simulated logs of a version. Their names say what sets each apart.
+fn replay_simulated(version: u32) {
+    for kind in ["users", "quota"] {
+        let (name, mut log) = (format!("log-v{version}-{kind}"), Vec::new());
+        let file = fs::File::open(fixture(&format!("{name}.bin.gz"))).unwrap();
+        io::copy(&mut GzDecoder::new(file), &mut log).unwrap();
+        checked(&name, log.into(), version, SIMULATED_CLUSTER);
+    }
+}
+
+/// Applies a log with the server's machine. [`Primitives`] must agree if it supports the version.
+fn checked(name: &str, log: Bytes, version: u32, cluster: u64) -> State<Coordinator> {
+    let state = applied_by::<Coordinator>(log.clone(), cluster);
+    let digest = fs::read_to_string(fixture(&format!("{name}.digest"))).unwrap();
+    assert_eq!(format!("{:016x}", state.digest()), digest.trim(), "{name}");
+    assert_eq!(state.system().apply_version(), version);
+    if version <= Primitives::apply_version_max() {
+        let released = applied_by::<Primitives>(log, cluster);
+        assert_eq!(released.digest(), state.digest());
+    }
     state
 }
 
@@ -473,21 +482,23 @@ fn replaying_the_stored_log_of_version_6_gives_the_recorded_digest() {
 }
 
 #[test]
+fn replaying_the_stored_log_of_version_7_gives_the_recorded_digest() {
+    assert!(!replay(7, RELEASED_CLUSTER).sessions().is_empty());
+}
+
+#[test]
 fn replaying_the_simulated_logs_of_version_6_gives_the_recorded_digests() {
-    let digests = SIMULATED.map(|(name, _)| {
-        let mut log = Vec::new();
-        let file = fs::File::open(fixture(&format!("log-v6-{name}.bin.gz"))).unwrap();
-        io::copy(&mut GzDecoder::new(file), &mut log).unwrap();
-        let state = applied(log.into(), SIMULATED_CLUSTER);
-        assert_eq!(state.system().apply_version(), 6);
-        (name, state.digest())
-    });
-    assert_eq!(digests, SIMULATED);
+    replay_simulated(6);
+}
+
+#[test]
+fn replaying_the_simulated_logs_of_version_7_gives_the_recorded_digests() {
+    replay_simulated(7);
 }
 
 /// Converts the log in the data directory `DATA_DIR`, which must be complete, into a fixture.
 #[test]
-#[ignore = "run once for each release with a new apply version"]
+#[ignore = "not a test: run it once for each release with a new apply version"]
 fn record_the_log_of_a_release() {
     let directory = PathBuf::from(env::var_os("DATA_DIR").unwrap()).join("log");
     let (_, log) = Log::open(FileDisk::open(directory).unwrap())

@@ -135,7 +135,7 @@ impl Server {
 const SCHEDULES: u64 = 2;
 
 /// Fields that depend on elapsed time.
-const TIMES: [&str; 3] = ["since_ms", "age_ms", "left_ms"];
+const TIMES: [&str; 4] = ["since_ms", "age_ms", "left_ms", "within_ms"];
 
 /// Asserts that `now` contains everything in `recorded`. It may have additional fields.
 fn assert_contains(now: &Value, recorded: &Value, path: &str) {
@@ -224,12 +224,14 @@ async fn snapshots_of_earlier_releases_can_be_restored() {
         let all = ["kv", "get", "--prefix", "", "--rev", &revision];
         let mut expected = original.json(&all).await["kvs"].take();
         let mut found = restored.json(&all[..4]).await["kvs"].take();
-        // The sessions of locks and elections have ended.
+        // The sessions of locks, elections and slots have ended.
         for keys in [&mut expected, &mut found] {
-            let is_in = |it: &Value, name| it["key"].as_str().unwrap().contains(name);
-            keys.as_array_mut()
-                .unwrap()
-                .retain(|it| !is_in(it, "/lock/") && !is_in(it, "/election/"));
+            keys.as_array_mut().unwrap().retain(|it| {
+                let key = it["key"].as_str().unwrap();
+                !["/lock/", "/election/", "/slots/"]
+                    .iter()
+                    .any(|name| key.contains(name))
+            });
         }
         assert!(expected[3].is_object(), "{expected}");
         assert_eq!(found, expected);
