@@ -1,7 +1,5 @@
 //! Slows down the leader's disk once all other faults have stopped, and expects a new leader.
 
-use std::mem;
-
 use super::{
     context::{Event, SimContext},
     node::Node,
@@ -22,6 +20,8 @@ const WINDOW_US: u64 = 1_300_000;
 #[derive(Debug, Default)]
 pub(crate) struct SlowDisk {
     delay_us: u64,
+    /// Stays set once the disk is fast again.
+    pub(crate) was_injected: bool,
     /// The number of windows with a sync.
     windows: u32,
     next_window_us: u64,
@@ -47,6 +47,7 @@ pub(crate) fn begin(nodes: &mut [Node], context: &mut SimContext) {
     // Below the election timeout, so that only a transfer changes the leader.
     leader.slow_disk = SlowDisk {
         delay_us: context.rng.between(60_000, 200_000),
+        was_injected: true,
         ..SlowDisk::default()
     };
     let (node, term) = (leader.index(), context.term);
@@ -57,9 +58,9 @@ pub(crate) fn begin(nodes: &mut [Node], context: &mut SimContext) {
 }
 
 pub(crate) fn end(node: &mut Node, term: u64, context: &mut SimContext) {
+    node.slow_disk.delay_us = 0;
     // A leader that rarely writes has not noticed yet.
-    let was_busy = mem::take(&mut node.slow_disk).windows >= WINDOWS_MIN;
-    if !was_busy {
+    if node.slow_disk.windows < WINDOWS_MIN {
         return;
     }
     context.tally.fault(Fault::SlowLeaderDisk);
