@@ -173,9 +173,12 @@ pub(crate) async fn run(args: DevArgs) -> Result<u8, Failure> {
     let ports = ports(args.port, args.nodes)?;
     check_free(&ports)?;
     let directory = Directory::new(args.data_dir.as_deref())?;
+    // At `localhost`, a lone server starts without waiting for former peers. Stored data keeps its URL.
+    let is_throwaway = args.nodes == 1 && args.data_dir.is_none();
+    let peer_host = if is_throwaway { "localhost" } else { HOST };
     let plans: Vec<ServerSpec> = (1..)
         .zip(ports)
-        .map(|(n, port)| directory.plan(n, port))
+        .map(|(n, port)| directory.plan(n, port, peer_host))
         .collect();
     let mut servers = Vec::new();
     let tls = args.tls.then(|| Tls::new(&directory.path)).transpose()?;
@@ -286,11 +289,11 @@ impl Directory {
         Ok(Directory { path, _temporary })
     }
 
-    fn plan(&self, number: usize, port: u16) -> ServerSpec {
+    fn plan(&self, number: usize, port: u16, peer_host: &str) -> ServerSpec {
         let name = format!("node{number}");
         ServerSpec {
             client: format!("{HOST}:{port}"),
-            peer: format!("{HOST}:{}", port + 1),
+            peer: format!("{peer_host}:{}", port + 1),
             data_dir: self.path.join(&name),
             log: self.path.join(format!("{name}.log")),
             name,

@@ -40,6 +40,7 @@ async fn assert_kept_out(cluster: &Cluster, node: usize) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_founder_from_another_restore_of_the_same_file_is_rejected() {
     let mut cluster = Cluster::start("attempts", 5);
     put(&cluster, "saved").await;
@@ -62,7 +63,7 @@ async fn a_founder_from_another_restore_of_the_same_file_is_rejected() {
 
 #[tokio::test]
 async fn a_member_that_joined_another_restore_cannot_change_the_members() {
-    let mut cluster = Cluster::start("attempts-grown", 1);
+    let mut cluster = Cluster::founder("attempts-grown");
     put(&cluster, "saved").await;
     save(&cluster, "").await;
     let alone = format!("--initial-cluster {}", cluster.initial_cluster());
@@ -79,7 +80,7 @@ async fn a_member_that_joined_another_restore_cannot_change_the_members() {
 #[tokio::test]
 async fn a_sole_founder_with_an_emptied_volume_stays_stopped() {
     for is_restored in [false, true] {
-        let mut cluster = Cluster::start("emptied", 1);
+        let mut cluster = Cluster::founder("emptied");
         let alone = ["--initial-cluster", &cluster.initial_cluster()];
         put(&cluster, "v").await;
         if is_restored {
@@ -104,7 +105,7 @@ async fn a_sole_founder_with_an_emptied_volume_stays_stopped() {
 
 #[tokio::test]
 async fn a_server_with_wrong_flags_does_not_stop_a_sole_founder() {
-    let mut cluster = Cluster::start("wrong-flags", 1);
+    let mut cluster = Cluster::founder("wrong-flags");
     put(&cluster, "v").await;
     cluster.extend();
     cluster.spawn(1);
@@ -118,7 +119,7 @@ async fn a_server_with_wrong_flags_does_not_stop_a_sole_founder() {
 
 #[tokio::test]
 async fn a_failed_start_does_not_rearm_force_new_cluster() {
-    let mut cluster = Cluster::start("force-twice", 1);
+    let mut cluster = Cluster::founder("force-twice");
     put(&cluster, "v").await;
     cluster.kill(0);
     cluster.spawn_with(0, &[FORCE]);
@@ -168,7 +169,7 @@ async fn a_forced_start_accepts_a_new_address_and_a_corrupt_member_list() {
 
 #[tokio::test]
 async fn no_server_starts_next_to_data_that_was_meant_for_it() {
-    let mut cluster = Cluster::start("neighbours", 1);
+    let mut cluster = Cluster::founder("neighbours");
     put(&cluster, "v").await;
     save(&cluster, "").await;
     cluster.kill(0);

@@ -25,6 +25,7 @@ pub async fn ends(cluster: &mut Cluster, node: usize, code: i32, text: &str) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn a_cluster_grows_from_one_to_five_and_back_under_load() {
     let mut cluster = Cluster::start_with("grow", 1, &["--snapshot-count", "200"]);
     (1..5).for_each(|_| cluster.extend());
@@ -49,7 +50,7 @@ async fn a_cluster_grows_from_one_to_five_and_back_under_load() {
 
 #[tokio::test]
 async fn no_member_comes_back_with_an_empty_directory_until_it_is_removed() {
-    let mut cluster = Cluster::start("lost", 1);
+    let mut cluster = Cluster::founder("lost");
     let mut founding = cluster.command(0);
     for node in 1..3 {
         cluster.extend();
@@ -74,6 +75,7 @@ async fn no_member_comes_back_with_an_empty_directory_until_it_is_removed() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn members_that_were_down_learn_of_membership_changes() {
     let mut cluster = Cluster::start("away", 3);
     // Timestamps, like membership changes, require that all founders have served.
@@ -124,7 +126,7 @@ async fn members_talk_over_unix_sockets() {
 
 #[tokio::test]
 async fn a_join_that_cannot_start_leaves_no_member_behind() {
-    let mut cluster = Cluster::start("join-fails", 1);
+    let mut cluster = Cluster::founder("join-fails");
     ready(cluster.ports(0).0).await;
     cluster.extend();
     let first = cluster.endpoints().remove(0);

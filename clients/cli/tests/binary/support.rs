@@ -258,6 +258,8 @@ pub fn running(text: &str) -> Vec<u32> {
 pub struct Cluster {
     directory: Directory,
     ports: Vec<(u16, u16)>,
+    /// The host in the peer URLs that the servers advertise.
+    peer_host: &'static str,
     servers: Vec<Option<Child>>,
     /// The binary that each server runs at its next start.
     programs: Vec<PathBuf>,
@@ -272,8 +274,13 @@ type Environment = Box<dyn Fn(usize, &mut Command)>;
 impl Cluster {
     /// Starts `size` servers without waiting for them.
     pub fn start(name: &str, size: usize) -> Self {
-        let directory = Directory::new(name);
-        Self::start_in(directory, size, Box::new(|_, _| ()))
+        Self::start_with(name, size, &[])
+    }
+
+    /// Starts one server that first waits for former peers, as a founder in production does.
+    /// `start` saves that second by giving a lone server a peer URL with `localhost`.
+    pub fn founder(name: &str) -> Self {
+        Self::start_in(Directory::new(name), 1, Box::new(|_, _| ()))
     }
 
     /// Starts `size` servers and waits until they have a leader.
@@ -289,7 +296,9 @@ impl Cluster {
         let environment = move |_, command: &mut Command| {
             command.args(flags);
         };
-        Self::start_in(directory, size, Box::new(environment))
+        let programs = vec![Path::new(env!("CARGO_BIN_EXE_conclave")); size];
+        let peer_host = if size == 1 { "localhost" } else { "127.0.0.1" };
+        Self::start_at(peer_host, directory, &programs, Box::new(environment))
     }
 
     /// Like `start`, in the given directory and with a hook that adjusts each command.
@@ -304,6 +313,15 @@ impl Cluster {
         programs: &[&Path],
         environment: Environment,
     ) -> Self {
+        Self::start_at("127.0.0.1", directory, programs, environment)
+    }
+
+    fn start_at(
+        peer_host: &'static str,
+        directory: Directory,
+        programs: &[&Path],
+        environment: Environment,
+    ) -> Self {
         let size = programs.len();
         let ports = free_ports(2 * size)
             .chunks(2)
@@ -312,6 +330,7 @@ impl Cluster {
         let mut cluster = Self {
             directory,
             ports,
+            peer_host,
             servers: (0..size).map(|_| None).collect(),
             programs: programs.iter().map(|path| path.to_path_buf()).collect(),
             environment,
@@ -354,11 +373,12 @@ impl Cluster {
     }
 
     pub fn initial_cluster(&self) -> String {
-        let members = self.ports.iter().enumerate();
-        let members: Vec<_> = members
-            .map(|(n, (_, peer))| format!("n{n}=http://127.0.0.1:{peer}"))
-            .collect();
-        members.join(",")
+        let members = (0..self.ports.len()).map(|n| format!("n{n}={}", self.peer_url(n)));
+        Vec::from_iter(members).join(",")
+    }
+
+    fn peer_url(&self, node: usize) -> String {
+        format!("http://{}:{}", self.peer_host, self.ports[node].1)
     }
 
     /// Returns the command that starts a server.
@@ -382,7 +402,7 @@ impl Cluster {
             .args(["--listen-peer-urls", &peer]);
         // Repeated list flags would be concatenated.
         for (flag, value) in [
-            ("--initial-advertise-peer-urls", peer),
+            ("--initial-advertise-peer-urls", self.peer_url(node)),
             ("--initial-cluster", self.initial_cluster()),
         ] {
             if !flags.contains(&flag) {

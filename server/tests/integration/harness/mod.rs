@@ -127,7 +127,8 @@ pub(crate) fn alone(directory: &Scratch) -> Options {
         listen_client_urls: anywhere(),
         listen_peer_urls: anywhere(),
         listen_metrics_urls: anywhere(),
-        initial_advertise_peer_urls: vec!["http://127.0.0.1:1".to_owned()],
+        // At any other host, it would first wait for former peers.
+        initial_advertise_peer_urls: vec!["http://localhost:1".to_owned()],
         heartbeat_interval_ms: 20,
         election_timeout_ms: ELECTION_TIMEOUT_MS,
         io_threads: Some(2),
