@@ -286,6 +286,7 @@ fn failed(mut made: Fixture) -> Fixture {
 
 #[test]
 #[expect(clippy::print_stdout, reason = "the sizing page quotes these figures")]
+#[ignore = ".ci/run models"]
 fn the_reported_state_size_is_close_to_the_allocated_memory() {
     type Make = fn() -> Fixture;
     let mixes: [(&str, Make); 14] = [

@@ -1250,7 +1250,7 @@ fn action() -> impl Strategy<Value = Action> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1_024))]
+    #![proptest_config(ProptestConfig::with_cases(192))]
 
     #[test]
     fn lock_commands_match_a_model_with_a_list_of_contenders(

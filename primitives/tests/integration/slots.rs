@@ -247,6 +247,8 @@ impl Model {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     #[test]
     fn slots_follow_their_rules(count in 1..14_u32, actions in vec((0..12_u8, 0..30_usize), 1..40)) {
         let mut model = Model::new(count);

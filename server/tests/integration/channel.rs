@@ -301,6 +301,7 @@ async fn a_client_that_sends_faster_than_it_reads_is_throttled() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn every_call_of_a_burst_gets_exactly_one_response() {
     // More than the 65,536 calls that may wait for the replica, which may or may not keep up.
     const CALLS: u64 = 20_000;
@@ -374,6 +375,7 @@ async fn call_under_load(stream: &mut Stream, tag: u64, request: Request) -> Out
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn calls_above_the_limit_of_waiting_commands_are_rejected_as_overload() {
     const EACH: usize = limits::SESSION_LOCKS_MAX;
     const SESSIONS: usize = limits::PENDING_COMMANDS_MAX / EACH + 1;

@@ -164,6 +164,7 @@ async fn move_to_a_new_member(cluster: &mut Cluster) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_backlog_larger_than_the_quota_survives_killing_all_members() {
     let mut cluster = Cluster::start_with("backlog", 3, FLAGS);
     let queue = queue(&cluster).await;

@@ -39,7 +39,7 @@ const NAME: &str = "example";
 const ENDPOINTS: &str = "EXAMPLE_SERVER_ENDPOINTS";
 
 #[tokio::test]
-#[ignore = "the other tests run it as a process"]
+#[ignore = "not a test: the others run it as a process"]
 async fn server_process() {
     let Ok(endpoints) = env::var(ENDPOINTS) else {
         return;
@@ -176,6 +176,7 @@ async fn a_hung_server_gets_no_calls_after_a_timeout_and_returns_when_it_resumes
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn calls_continue_while_the_cluster_is_down_and_no_key_changes() {
     let mut cluster = Cluster::ready("balance-outage", 3).await;
     let ((_a, a), (_b, b), (_c, c)) =

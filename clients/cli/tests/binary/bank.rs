@@ -70,6 +70,7 @@ async fn die(clusters: &[Cluster]) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn bank_transfers_never_lose_money_while_servers_and_clients_are_killed() {
     let mut clusters = [Cluster::start("bank", 3), Cluster::start("bank-other", 1)];
     let clients: Vec<_> = clusters.iter().map(Cluster::client).collect();

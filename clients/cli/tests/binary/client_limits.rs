@@ -28,6 +28,7 @@ async fn revoke_sessions(cluster: &Cluster) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn thousands_of_waiters_for_one_lock_block_neither_its_release_nor_another_lock() {
     let cluster = Cluster::ready("many-waiters", 1).await;
     let session = cluster.session(&cluster.client(), TTL).await;

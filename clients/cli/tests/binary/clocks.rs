@@ -75,6 +75,7 @@ async fn take(client: Client, highest: Arc<AtomicU64>, stops: Arc<AtomicBool>) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn timestamps_grow_and_wrong_clocks_are_reported_to_operators() {
     let directory = Directory::new("clocks");
     let library = match shim::compile(directory.path()) {

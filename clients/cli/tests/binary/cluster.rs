@@ -172,6 +172,7 @@ async fn killing_servers_loses_no_acknowledged_operation_and_tokens_keep_growing
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn no_lock_or_lease_is_lost_while_one_server_of_three_hangs() {
     const TTL: Duration = Duration::from_secs(8);
     let cluster = Cluster::start_with("hangs", 3, QUICK_ELECTIONS);
@@ -212,6 +213,7 @@ async fn no_lock_or_lease_is_lost_while_one_server_of_three_hangs() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn acknowledged_operations_survive_killing_all_servers_under_load() {
     let mut cluster = Cluster::start("all", 3);
     let client = cluster.client();
@@ -247,6 +249,7 @@ async fn acknowledged_operations_survive_killing_all_servers_under_load() {
 
 /// A duplicate grant would create a holder that no client knows, and block the lock forever.
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn retried_requests_run_only_once_while_leaders_are_killed() {
     let mut cluster = Cluster::start("once", 3);
     let ready = cluster

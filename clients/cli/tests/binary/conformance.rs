@@ -12,46 +12,50 @@ mod silence;
 mod together;
 mod way;
 
-/// Defines the tests `CLIENT::WAY::GROUP::SCENARIO`. The attribute applies to those through HAProxy.
+/// Defines the tests `CLIENT::WAY::GROUP::SCENARIO`. The attribute applies to most direct ones.
 macro_rules! client {
     ($program:ident $(, $attribute:meta)?) => {
         mod $program {
-            way!($program, direct, Direct, []);
-            way!($program, haproxy, Haproxy, [$($attribute)?]);
-            way!($program, nginx, Nginx, []);
+            way!($program, direct, Direct, [], [$($attribute)?]);
+            way!($program, haproxy, Haproxy, [ignore = ".ci/run haproxy"], [ignore = ".ci/run haproxy"]);
+            way!($program, nginx, Nginx, [ignore = ".ci/run nginx"], [ignore = ".ci/run nginx"]);
         }
     };
 }
 
+/// `$few` is the attribute of a few quick scenarios, and `$most` that of the others.
 macro_rules! way {
-    ($program:ident, $module:ident, $way:ident, $attribute:tt) => {
+    ($program:ident, $module:ident, $way:ident, $few:tt, $most:tt) => {
         mod $module {
             // `.ci/soak` runs this group with the drivers of the last release.
             scenarios!(
-                $program, $way, $attribute, faults: leader_killed member_hung response_lost
-                session_expired forced_release wait_cancelled client_paused permission_revoked
+                $program, $way, faults: $few response_lost session_expired forced_release;
+                $most leader_killed member_hung wait_cancelled client_paused permission_revoked
             );
             scenarios!(
-                $program, $way, $attribute, rules: many_waiters many_held_locks many_long_jobs
-                many_requests connections_hung handlers_fail no_server too_large long_outage
-                deadlock worker_killed space_short
+                $program, $way, rules: $few handlers_fail;
+                $most many_waiters many_held_locks many_long_jobs many_requests connections_hung
+                no_server too_large long_outage deadlock worker_killed space_short
             );
             scenarios!(
-                $program, $way, $attribute, runtime: failures_explained orderly_stop many_results
-                crashing_job
+                $program, $way, runtime: $few failures_explained;
+                $most orderly_stop many_results crashing_job
             );
         }
     };
 }
 
 macro_rules! scenarios {
-    ($program:ident, $way:ident, $attribute:tt, $group:ident: $($scenario:ident)+) => {
+    ($program:ident, $way:ident, $group:ident: $($attribute:tt $($scenario:ident)+);+) => {
         mod $group {
             use crate::conformance::{$group, driver::Program, scene::Subject, way::Way};
 
-            $(scenarios!($program, $way, $attribute, $group::$scenario);)+
+            $($(scenario!($program, $way, $attribute, $group::$scenario);)+)+
         }
     };
+}
+
+macro_rules! scenario {
     ($program:ident, $way:ident, [$($attribute:meta)?], $group:ident::$scenario:ident) => {
         #[tokio::test]
         $(#[$attribute])?
@@ -64,7 +68,7 @@ macro_rules! scenarios {
 }
 
 client!(rust);
-client!(python, ignore = ".ci/soak runs it");
-client!(go, ignore = ".ci/soak runs it");
-client!(java, ignore = ".ci/soak runs it");
-client!(typescript, ignore = ".ci/soak runs it");
+client!(python, ignore = ".ci/run python_conformance");
+client!(go, ignore = ".ci/run go_conformance");
+client!(java, ignore = ".ci/run java_conformance");
+client!(typescript, ignore = ".ci/run typescript_conformance");

@@ -156,6 +156,7 @@ async fn add(client: Client, times: i64) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn each_counter_addition_counts_once_while_leaders_are_killed() {
     const CLIENTS: i64 = 8;
     const TIMES: i64 = 150;

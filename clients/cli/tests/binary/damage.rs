@@ -461,6 +461,7 @@ fn cases(whole: &Files, earlier: &Files) -> Vec<(PathBuf, Corruption)> {
 
 #[tokio::test]
 #[expect(clippy::print_stderr, reason = "the table is what it is for")]
+#[ignore = ".ci/run disks"]
 async fn file_corruption_never_silently_loses_acknowledged_data() {
     let (mut server, mut earlier) = directory().await;
     let expected = server.acknowledged().await.unwrap();

@@ -389,6 +389,7 @@ async fn incident(cluster: &Cluster) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn all_members_agree_after_a_checkpoint_transfer_and_a_restart() {
     const FLAGS: &[&str] = &["--snapshot-count=20", "--log-retention-bytes=1000000"];
     let mut cluster = recording(Cluster::start_with("history-transfer", 3, FLAGS)).await;
@@ -434,7 +435,7 @@ async fn a_restore_keeps_the_history_and_adds_itself() {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn the_history_begins_when_the_last_member_is_upgraded() {
     let (old, current) = (released("0.1.2"), Path::new(env!("CARGO_BIN_EXE_conclave")));
     let directory = Directory::new("history-upgrade");

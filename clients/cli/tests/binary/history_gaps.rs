@@ -95,7 +95,7 @@ async fn what_a_restore_has_lost_reads_as_unknown_and_nothing_else_does() {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn the_same_holds_for_a_backup_of_the_first_release_with_a_history() {
     let (old, directory) = (released("0.1.3"), Directory::new("history-old-gap"));
     let cluster = Cluster::start_programs(directory, &[&*old], Box::new(|_, _| ()));

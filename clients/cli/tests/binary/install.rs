@@ -59,6 +59,7 @@ async fn serves(cluster: &Cluster, lock: &str) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_server_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
     let mut cluster = Cluster::start_with("install", 3, FLAGS);
     let client = cluster.client();
@@ -107,6 +108,7 @@ async fn a_server_behind_the_compacted_log_installs_a_checkpoint_and_rejoins() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn one_checkpoint_suffices_although_the_log_outgrows_its_retention_during_the_transfer() {
     const SLOW: &[&str] = &[
         "--snapshot-count=20",

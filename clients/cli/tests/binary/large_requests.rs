@@ -34,6 +34,7 @@ async fn assert_has(cluster: &Cluster, node: usize, byte: u8) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_value_of_32_mib_is_restored_fetched_forwarded_and_replayed() {
     let mut cluster = Cluster::start_with("large", 1, FLAGS);
     ready(cluster.ports(0).0).await;
@@ -50,7 +51,7 @@ async fn a_value_of_32_mib_is_restored_fetched_forwarded_and_replayed() {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn large_requests_wait_for_the_end_of_an_upgrade() {
     let released = released("0.1.1");
     let current = Path::new(env!("CARGO_BIN_EXE_conclave"));

@@ -9,6 +9,7 @@ async fn leads(cluster: &Cluster, node: usize) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn leadership_follows_the_priorities_across_a_restart() {
     // A loaded machine must not change the leader, since that puts a member on probation.
     let mut cluster = Cluster::start_with("priority", 3, &["--election-timeout=3000"]);

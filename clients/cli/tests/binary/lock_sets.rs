@@ -148,6 +148,7 @@ async fn a_resumed_session_has_its_held_and_waiting_sets() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn modes_survive_a_restart_of_all_servers() {
     let mut cluster = Cluster::start_with("sets-restart", 3, &["--snapshot-count", "200"]);
     let (client, [one, two, three]) = sessions(&cluster).await;

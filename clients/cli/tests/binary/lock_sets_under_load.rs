@@ -76,6 +76,7 @@ async fn all_progress(seen: &Mutex<Seen>) {
 
 #[tokio::test]
 #[expect(clippy::print_stderr, reason = "a long run reports its figures")]
+#[ignore = ".ci/run failovers"]
 async fn random_sets_neither_deadlock_nor_overlap_while_leaders_are_killed() {
     let seconds = env::var("CONCLAVE_SETS_SECONDS").map_or(0, |it| it.parse().unwrap());
     let mut cluster = Cluster::ready("sets-load", 3).await;

@@ -120,6 +120,7 @@ fn quota() -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(target_os = "linux")]
+#[ignore = ".ci/run memory"]
 async fn members_stay_within_the_formula_under_all_loads_at_once() {
     let quota = quota();
     let limit = formula(quota, CONNECTIONS);
@@ -192,6 +193,7 @@ async fn members_stay_within_the_formula_under_all_loads_at_once() {
 
 #[tokio::test]
 #[cfg(target_os = "linux")]
+#[ignore = ".ci/run memory"]
 async fn a_member_stays_within_the_formula_while_one_command_deletes_all_keys() {
     let quota = quota();
     let keys = quota * 9 / 10 / 400;
@@ -241,6 +243,7 @@ async fn queues_of_one_job_stay_within_the_formula_and_the_metrics_count_them_al
 
 #[tokio::test]
 #[cfg(target_os = "linux")]
+#[ignore = ".ci/run memory"]
 async fn failed_jobs_in_groups_of_one_stay_within_the_formula_and_block_nothing() {
     let (mut cluster, port, limit) = start_alone("one-job-groups", 2).await;
     backlogs::fill(port, |number| ("mail".to_owned(), number.to_string())).await;
@@ -260,6 +263,7 @@ async fn failed_jobs_in_groups_of_one_stay_within_the_formula_and_block_nothing(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(target_os = "linux")]
+#[ignore = ".ci/run memory"]
 async fn sixty_thousand_waiting_calls_stay_within_the_formula_at_the_quota() {
     let (mut cluster, port, limit) = start_alone("waiters", WAITING_SESSIONS + 2).await;
     let mut calls = Vec::new();
@@ -280,6 +284,7 @@ async fn sixty_thousand_waiting_calls_stay_within_the_formula_at_the_quota() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg(target_os = "linux")]
+#[ignore = ".ci/run memory"]
 async fn waiting_grpc_calls_beyond_their_share_are_rejected_and_leave_room_for_locks() {
     let (mut cluster, port, limit) = start_alone("grpc-waiters", 3).await;
     let share = (64 * MIB + quota()) / (16 << 10);

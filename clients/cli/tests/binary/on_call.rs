@@ -12,6 +12,7 @@ use crate::{
 };
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn find_locates_one_job_of_100_000_and_redrives_5_000() {
     let cluster = Cluster::ready("find", 1).await;
     let orders = cluster
@@ -80,6 +81,7 @@ async fn cancelling_the_matches_spares_the_results_of_finished_jobs() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn the_busiest_caller_and_its_sessions_are_named() {
     let cluster = recording(Cluster::ready("callers", 3).await).await;
     add_users(&cluster).await;

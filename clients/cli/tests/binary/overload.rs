@@ -120,6 +120,7 @@ async fn work(channel: Channel, session: i64, name: String, stop: Arc<AtomicBool
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn under_overload_every_call_gets_a_response_and_no_session_expires() {
     let mut cluster = Cluster::start_with("flood", 3, FLAGS);
     cluster.leader().await;
@@ -198,6 +199,7 @@ async fn dropped_connections_leave_no_open_files_or_waiters() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn a_client_that_reads_nothing_does_not_disturb_others() {
     let mut cluster = Cluster::start_with("unread", 3, FLAGS);
     let leader = cluster.leader().await;

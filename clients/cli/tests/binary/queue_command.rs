@@ -205,6 +205,7 @@ async fn work(client: Client) -> Vec<u64> {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn each_job_is_done_once_while_leaders_are_killed() {
     const JOBS: usize = 2_000;
     let mut cluster = Cluster::ready("queue-once", 3).await;

@@ -126,6 +126,7 @@ async fn the_order_survives_a_restore() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn the_order_survives_a_checkpoint_transfer() {
     const FLAGS: &[&str] = &["--snapshot-count=20", "--log-retention-bytes=1000000"];
     let mut cluster = Cluster::start_with("order-transfer", 3, FLAGS);
@@ -186,7 +187,7 @@ async fn assert_rejects_ordering(cluster: &Cluster, node: usize) {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn ordering_waits_for_the_last_member_and_then_follows_older_jobs() {
     let (old, current) = (released("0.1.2"), Path::new(env!("CARGO_BIN_EXE_conclave")));
     let directory = Directory::new("order-upgrade");
@@ -216,7 +217,7 @@ async fn ordering_waits_for_the_last_member_and_then_follows_older_jobs() {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn unordered_groups_and_batch_outcomes_wait_for_the_last_member_of_0_1_3() {
     let (old, current) = (released("0.1.3"), Path::new(env!("CARGO_BIN_EXE_conclave")));
     let directory = Directory::new("unordered-upgrade");

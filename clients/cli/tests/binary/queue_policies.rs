@@ -184,6 +184,7 @@ async fn handlers_return_results_snooze_bury_and_learn_of_a_cancellation() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn limits_hold_across_workers_and_a_change_of_leader() {
     const JOBS: usize = 400;
     let mut cluster = Cluster::ready("queue-limits", 3).await;

@@ -89,6 +89,7 @@ async fn with_revoked_user(cluster: &Cluster) -> [String; 2] {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn the_first_member_to_return_keeps_its_secrets() {
     let mut cluster = Cluster::start_with("restart-users", 3, FLAGS);
     let [root, ann] = with_revoked_user(&cluster).await;
@@ -191,6 +192,7 @@ async fn the_first_entries_after_an_outage_have_the_present_time() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn a_member_that_finds_a_leader_late_reveals_nothing_while_it_catches_up() {
     let mut cluster = Cluster::start_with("restart-late", 3, FLAGS);
     ready(cluster.ports(2).0).await;

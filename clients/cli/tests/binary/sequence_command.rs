@@ -93,6 +93,7 @@ async fn number(client: Client, times: usize) -> Vec<u64> {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn sequence_numbers_have_no_gaps_while_leaders_are_killed() {
     const CLIENTS: usize = 8;
     const TIMES: usize = 100;

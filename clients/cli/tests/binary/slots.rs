@@ -125,6 +125,7 @@ impl Instance {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn a_hundred_instances_share_1024_slots_with_few_moves_and_restart_in_turn() {
     let cluster = Cluster::ready("slots-many", 1).await;
     let (client, service) = (cluster.client(), Service::default());

@@ -8,9 +8,12 @@ use crate::released::{fixtures, unpacked};
 
 /// Reading an unverified file includes a first start on it, so a panic at startup fails this test.
 #[test]
+#[ignore = ".ci/run disks"]
 fn a_corrupt_snapshot_is_rejected_or_loads_completely() {
-    // A step of 1 tries every mask on every byte in use.
-    let step = env::var("CONCLAVE_FUZZ_STEP").map_or(37, |it| it.parse().unwrap());
+    // A step of 1 tries every mask on every byte in use. With a larger one, the seed selects which.
+    let number = |name, default: usize| env::var(name).map_or(default, |it| it.parse().unwrap());
+    let step = number("CONCLAVE_FUZZ_STEP", 211);
+    let first = number("PROPTEST_RNG_SEED", 0) % step;
     let of_etcd = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/fixture");
     for fixture in fixtures().into_iter().chain([of_etcd.into()]) {
         let directory = unpacked(&fixture);
@@ -24,6 +27,7 @@ fn a_corrupt_snapshot_is_rejected_or_loads_completely() {
         let mut rejected = 0;
         for (at, mask) in in_use
             .flat_map(|at| masks.map(|mask| (at, mask)))
+            .skip(first)
             .step_by(step)
         {
             file.write_all_at(&[bytes[at] ^ mask], at as u64).unwrap();

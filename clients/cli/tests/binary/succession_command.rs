@@ -140,7 +140,7 @@ async fn a_command_that_ignores_a_transfer_is_killed_at_the_deadline() {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn etcd_clients_released_clients_and_priorities_share_an_election() {
     let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools");
     let etcdctl = tools.join("etcd-3.7/etcdctl");
@@ -193,7 +193,7 @@ async fn etcd_clients_released_clients_and_priorities_share_an_election() {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn priorities_transfers_and_slots_wait_for_the_last_member() {
     let (old, current) = (released("0.1.3"), Path::new(env!("CARGO_BIN_EXE_conclave")));
     let (directory, flags) = (Directory::new("elect-upgrade"), |_, _: &mut Command| ());

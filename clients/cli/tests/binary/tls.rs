@@ -23,6 +23,7 @@ const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 type Flags = Arc<Mutex<Vec<String>>>;
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn certificates_are_replaced_under_load() {
     let (cluster, files) = secure("tls-reload", 3).await;
     cluster.leader().await;
@@ -128,6 +129,7 @@ async fn a_server_generates_its_own_certificate() {
 
 /// Migrates peers from plaintext to TLS one member at a time, under load.
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn members_migrate_to_tls_without_downtime() {
     let directory = Directory::new("tls-change");
     let files = certs(directory.path(), &["--hosts", "127.0.0.1"]).await;

@@ -93,7 +93,7 @@ fn flags(others: &[&str], ca_file: &str) -> String {
 
 /// Follows docs/operating/tls.md.
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn a_cluster_with_one_ca_is_upgraded_behind_nat_and_moves_to_a_peer_ca() {
     let first = released("0.1.1");
     let mut nat = BehindNat::start(&first, flags(&[SERVER], "ca.pem"));

@@ -35,6 +35,7 @@ async fn tso_prints_increasing_timestamps_that_contain_the_wall_clock_time() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn timestamps_grow_while_leaders_are_killed() {
     let mut cluster = Cluster::ready("tso-killed", 3).await;
     let mut tasks = JoinSet::new();

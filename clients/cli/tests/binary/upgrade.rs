@@ -1,6 +1,6 @@
 //! Tests clusters that mix a released version with the current one, as during an upgrade.
 //!
-//! `.ci/released` builds the released binaries. These tests need them and are ignored by default.
+//! `.ci/released` builds the released binaries that these tests need.
 
 use std::{
     path::Path,
@@ -29,8 +29,9 @@ use crate::{
 
 /// The highest apply version of the current code.
 pub const APPLY_VERSION: u32 = 7;
-/// Each release, with its highest apply version.
-const RELEASES: [(&str, u64); 4] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5), ("0.1.3", 6)];
+/// The releases, each with its highest apply version.
+pub const LAST_RELEASE: (&str, u32) = ("0.1.4", 7);
+const OLDER_RELEASES: [(&str, u32); 4] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5), ("0.1.3", 6)];
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 
 /// Makes checkpoints frequent. Members also compare their states every 128 entries.
@@ -188,9 +189,15 @@ fn is_problem(line: &str) -> bool {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
-async fn released_and_current_servers_in_one_cluster_have_equal_states() {
-    for (version, _) in RELEASES {
+#[ignore = ".ci/run upgrades"]
+async fn servers_of_the_last_release_and_current_ones_have_equal_states() {
+    run_mixed(&released(LAST_RELEASE.0)).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run older_upgrades"]
+async fn servers_of_older_releases_and_current_ones_have_equal_states() {
+    for (version, _) in OLDER_RELEASES {
         run_mixed(&released(version)).await;
     }
 }
@@ -224,15 +231,21 @@ async fn run_mixed(released: &Path) {
 const HOLDS: usize = 1;
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
-async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
-    for (version, _) in &RELEASES[1..] {
-        roll(&released(version)).await;
+#[ignore = ".ci/run upgrades"]
+async fn a_rolling_upgrade_from_the_last_release_loses_no_data_and_can_be_undone() {
+    roll(LAST_RELEASE).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run older_upgrades"]
+async fn a_rolling_upgrade_from_an_older_release_loses_no_data_and_can_be_undone() {
+    for release in &OLDER_RELEASES[1..] {
+        roll(*release).await;
     }
 }
 
-async fn roll(released: &Path) {
-    let current = Path::new(CURRENT);
+async fn roll((version, apply_version): (&str, u32)) {
+    let (released, current) = (&*released(version), Path::new(CURRENT));
     let holds = Arc::new(AtomicBool::new(false));
     let flags = {
         let holds = Arc::clone(&holds);
@@ -272,6 +285,11 @@ async fn roll(released: &Path) {
         (in_force == APPLY_VERSION).then_some(())
     };
     eventually("the upgrade is finished", is_finished).await;
+    if apply_version == APPLY_VERSION {
+        // Without a switch, the way back stays open.
+        replace(&mut cluster, 0, released).await;
+        return assert_equal(&mut cluster).await;
+    }
     assert_eq!(cluster.stop(0).await, 0);
     cluster.install(0, released);
     cluster.spawn(0);
@@ -298,53 +316,64 @@ async fn status_at(cluster: &Cluster, node: usize) -> Value {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
-async fn status_names_the_release_of_each_member() {
-    const VERSION: &str = env!("CARGO_PKG_VERSION");
-    for (version, apply_version) in RELEASES {
-        let (released, current) = (released(version), Path::new(CURRENT));
-        let directory = Directory::new("upgrade-status");
-        let mut cluster = Cluster::start_programs(
-            directory,
-            &[&released, current, current],
-            Box::new(|_, _| ()),
-        );
-        let shows = async |cluster: &Cluster, version: &str| {
-            eventually(version, || async {
-                let server = status_at(cluster, 1).await;
-                let mut members = server["members"].as_array()?.iter();
-                let first = members.find(|it| it["name"] == "n0")?;
-                let is_in_force = first["apply_version_max"] == server["apply_version"];
-                (first["version"] == version && is_in_force)
-                    .then(|| server["apply_version"].as_u64())?
-            })
-            .await
-        };
-        assert_eq!(shows(&cluster, version).await, apply_version);
-        let table = cluster.run(["status"]).await;
-        let row = Vec::from_iter(table.stdout.lines().nth(1).unwrap().split_whitespace());
-        let in_force = if apply_version < 6 { "-" } else { "6" };
-        assert_eq!(row[8..], [version, in_force], "{table:?}");
-        let note = format!("with apply version {apply_version} in force: n0 runs {version} and");
-        assert!(table.stderr.contains(&note), "{table:?}");
-        let alone = cluster
-            .run(["status", "--endpoints", &cluster.endpoints()[0]])
-            .await;
-        let shown = if apply_version < 6 {
-            "<=0.1.2"
-        } else {
-            version
-        };
-        assert!(alone.stdout.contains(shown), "{alone:?}");
+#[ignore = ".ci/run upgrades"]
+async fn status_names_the_last_release() {
+    check_status(LAST_RELEASE).await;
+}
 
-        replace(&mut cluster, 0, current).await;
-        shows(&cluster, VERSION).await;
-        eventually("a finished upgrade", || async {
-            let table = cluster.run(["status"]).await;
-            table.stderr.is_empty().then_some(())
-        })
-        .await;
+#[tokio::test]
+#[ignore = ".ci/run older_upgrades"]
+async fn status_names_older_releases() {
+    for release in OLDER_RELEASES {
+        check_status(release).await;
     }
+}
+
+async fn check_status((version, apply_version): (&str, u32)) {
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+    let (released, current) = (released(version), Path::new(CURRENT));
+    let directory = Directory::new("upgrade-status");
+    let mut cluster = Cluster::start_programs(
+        directory,
+        &[&released, current, current],
+        Box::new(|_, _| ()),
+    );
+    let shows = async |cluster: &Cluster, version: &str| {
+        eventually(version, || async {
+            let server = status_at(cluster, 1).await;
+            let mut members = server["members"].as_array()?.iter();
+            let first = members.find(|it| it["name"] == "n0")?;
+            let is_in_force = first["apply_version_max"] == server["apply_version"];
+            (first["version"] == version && is_in_force)
+                .then(|| server["apply_version"].as_u64())?
+        })
+        .await
+    };
+    assert_eq!(shows(&cluster, version).await, u64::from(apply_version));
+    let table = cluster.run(["status"]).await;
+    let row = Vec::from_iter(table.stdout.lines().nth(1).unwrap().split_whitespace());
+    let number = apply_version.to_string();
+    let in_force = if apply_version < 6 { "-" } else { &number };
+    assert_eq!(row[8..], [version, in_force], "{table:?}");
+    let note = format!("with apply version {apply_version} in force: n0 runs {version} and");
+    assert!(table.stderr.contains(&note), "{table:?}");
+    let alone = cluster
+        .run(["status", "--endpoints", &cluster.endpoints()[0]])
+        .await;
+    let shown = if apply_version < 6 {
+        "<=0.1.2"
+    } else {
+        version
+    };
+    assert!(alone.stdout.contains(shown), "{alone:?}");
+
+    replace(&mut cluster, 0, current).await;
+    shows(&cluster, VERSION).await;
+    eventually("a finished upgrade", || async {
+        let table = cluster.run(["status"]).await;
+        table.stderr.is_empty().then_some(())
+    })
+    .await;
 }
 
 /// Stops a server and starts another binary on its data.
@@ -357,7 +386,7 @@ pub async fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded() {
     let released = &*released("0.1.0");
     let directory = Directory::new("upgrade-lost");
@@ -385,7 +414,7 @@ async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded()
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn a_member_that_never_started_does_not_hold_the_upgrade_back() {
     let released = &*released("0.1.1");
     let directory = Directory::new("upgrade-vacant");
@@ -425,7 +454,7 @@ async fn assert_rejects_sharing(cluster: &Cluster, node: usize, name: &str) -> (
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn shared_locks_and_barriers_wait_for_the_last_member() {
     let current = Path::new(CURRENT);
     let programs = [&*released("0.1.1"), current, current];

@@ -87,7 +87,7 @@ fn forced(release: &str) -> Cluster {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn the_old_release_takes_over_after_a_repair_with_the_hold() {
     for (mut cluster, size) in [(restored("0.1.2", &[0]).await, 3), (forced("0.1.2"), 1)] {
         settled_version(&cluster, 0).await;

@@ -321,7 +321,7 @@ fn seeds(usual: u64) -> Range<u64> {
 
 /// Tests the harness itself: two etcd servers must not differ.
 #[tokio::test]
-#[ignore = "a long control; .ci/soak runs it"]
+#[ignore = ".ci/run etcd_controls"]
 async fn two_etcd_servers_give_equal_responses_and_planted_bugs_are_found() {
     if !installed() {
         return;
@@ -427,6 +427,7 @@ const PLANTS: &[(&str, Plant)] = &[
 
 /// Conclave responds like etcd, except for known differences.
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn conclave_equals_etcd_in_every_response_but_known_differences() {
     let Some(version) = version() else { return };
     let reference = Etcd::start("etcd-reference", 1);
@@ -458,6 +459,7 @@ async fn conclave_equals_etcd_in_every_response_but_known_differences() {
 
 /// Adds TLS and changing permissions. Requires etcd 3.7, since older versions are more permissive.
 #[tokio::test]
+#[ignore = ".ci/run etcd_tls"]
 async fn conclave_equals_etcd_with_tls_and_users() {
     const FLAGS: &[&str] = &["--client-cert-auth", "--bcrypt-cost=4"];
     let Some(version @ "3.7.") = version() else {

@@ -156,6 +156,7 @@ async fn six_members_race_for_three_places() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn a_late_member_gets_the_same_list_after_the_keys_have_changed() {
     with_both(async |token| {
         token.put("_config/size", "3").await;
@@ -312,6 +313,7 @@ async fn bootstraps_with_tls_and_a_user(endpoint: &str, files: &Path) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn a_configuration_file_sets_tls_and_a_user() {
     let (cluster, files) = secure("discovery-secure", 1).await;
     Box::pin(bootstraps_with_tls_and_a_user(

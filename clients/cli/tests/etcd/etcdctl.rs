@@ -570,7 +570,7 @@ async fn scripts(size: usize) {
 
 /// Tests the harness itself.
 #[tokio::test]
-#[ignore = "a long control; .ci/soak runs it"]
+#[ignore = ".ci/run etcd_controls"]
 async fn etcdctl_sees_no_difference_between_two_etcd_servers() {
     if !installed() {
         return;
@@ -594,11 +594,13 @@ async fn etcdctl_sees_no_difference_between_two_etcd_servers() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn etcdctl_sees_no_difference_between_etcd_and_one_conclave_server() {
     scripts(1).await;
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn etcdctl_sees_no_difference_between_etcd_and_three_conclave_servers() {
     scripts(3).await;
 }

@@ -56,6 +56,7 @@ pub async fn printed_with(endpoints: &[String], variables: &Variables) -> String
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn the_go_client_sees_no_difference_between_etcd_and_conclave() {
     if !installed() || !is_installed() {
         return;

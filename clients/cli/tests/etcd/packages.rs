@@ -136,6 +136,7 @@ async fn patroni_works_with_etcd() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn patroni_works_with_conclave() {
     PATRONI.passes_on_conclave(3).await;
 }
@@ -151,11 +152,13 @@ async fn grpcio_works_with_conclave() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn node_etcd3_works_with_etcd() {
     NODE.passes_on_etcd(3).await;
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn node_etcd3_works_with_conclave() {
     NODE.passes_on_conclave(3).await;
 }

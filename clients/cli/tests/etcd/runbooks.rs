@@ -384,6 +384,7 @@ async fn assert_moved(machines: &Machines, keys: &[KeyValue]) -> i64 {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn etcd_hands_over_100_000_keys_with_leases_and_users_and_takes_them_back() {
     let Some(mut machines) = Machines::new().filter(|_| reference::installed()) else {
         return;

@@ -52,6 +52,7 @@ async fn cluster(size: usize) -> (Cluster, Variables) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd_tls"]
 async fn etcdctl_sees_no_difference_with_tls_and_users() {
     let Some(version) = version() else { return };
     let mut found = Vec::new();
@@ -92,6 +93,7 @@ async fn python_etcd3_works_with_tls_and_users() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd_tls"]
 async fn patroni_works_with_tls_and_users() {
     works(&PATRONI, 3).await;
 }
@@ -102,11 +104,13 @@ async fn grpcio_works_with_tls_and_users() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd_tls"]
 async fn node_etcd3_works_with_tls_and_users() {
     works(&NODE, 3).await;
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd_tls"]
 async fn the_go_client_works_with_tls_and_users() {
     if go_client::is_installed() {
         let (cluster, variables) = cluster(3).await;

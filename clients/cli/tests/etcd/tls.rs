@@ -166,6 +166,7 @@ fn with_alternative_names(words: &str) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd_tls"]
 async fn the_same_chains_are_accepted_as_the_same_users() {
     let Some(both) = Comparison::start(chains(), "").await else {
         return;
@@ -184,6 +185,7 @@ async fn the_same_chains_are_accepted_as_the_same_users() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd_tls"]
 async fn the_same_names_match_an_allowed_hostname() {
     let shapes = with_alternative_names(
         "DNS:m0.etcd DNS:M0.ETCD DNS:m0.etcd. DNS:*.etcd DNS:*.etcd. DNS:m*.etcd DNS:m0.* DNS:*.* \
@@ -201,6 +203,7 @@ async fn the_same_names_match_an_allowed_hostname() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd_tls"]
 async fn the_same_peers_are_accepted() {
     // Only names that resolve without a DNS server.
     let mut shapes = with_alternative_names(

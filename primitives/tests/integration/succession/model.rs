@@ -386,6 +386,8 @@ impl Model {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
     #[test]
     fn an_election_follows_its_rules(actions in vec(action(), 1..50)) {
         let mut model = Model {

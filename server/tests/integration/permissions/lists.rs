@@ -51,6 +51,7 @@ async fn listed(caller: &Caller, call: &str, entries: &str, key: &str) -> Vec<Va
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn lists_page_past_more_hidden_entries_than_one_read_examines() {
     let teams = Teams::start().await;
     let [root, a, b] = teams.enable().await;

@@ -87,6 +87,7 @@ async fn missing(cluster: &Cluster, node: usize) -> Vec<u64> {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn check_data_finds_damaged_packs_and_a_start_repairs_them() {
     let (mut cluster, numbers) = cluster_with_packs("backlog-repair").await;
     assert_eq!(cluster.stop(0).await, 0);
@@ -221,6 +222,7 @@ async fn snapshots_that_lack_a_body_say_so_and_do_not_replace_the_last_whole_one
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn the_member_with_the_last_copies_is_removed_only_after_the_repair() {
     let flags = &[
         QUOTA,

@@ -160,6 +160,7 @@ fn start_with_a_small_disk() -> Option<Cluster> {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_nearly_full_disk_rejects_jobs_and_stops_no_member() {
     let Some(mut cluster) = start_with_a_small_disk() else {
         return;

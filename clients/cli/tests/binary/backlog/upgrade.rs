@@ -1,4 +1,4 @@
-//! Backlogs and the last release that kept all bodies in memory.
+//! Backlogs in clusters with released servers.
 
 use std::{
     path::Path,
@@ -18,10 +18,11 @@ use super::{
 };
 use crate::{
     snapshots::save,
-    support::{Cluster, Directory, Process, TIMEOUT, conclave_at, eventually, released},
-    upgrade::{assert_equal, replace},
+    support::{Cluster, Directory, Process, TIMEOUT, conclave_at, eventually, ready, released},
+    upgrade::{LAST_RELEASE, assert_equal, replace},
 };
 
+/// The last release that kept all bodies in memory.
 const RELEASE: &str = "0.1.3";
 const FLAGS: [&str; 2] = ["--snapshot-count=50", "--log-retention-bytes=1000000"];
 /// The jobs that wait in the busy queue.
@@ -47,7 +48,7 @@ async fn wait_for_progress(done: &mut watch::Receiver<u64>, jobs: u64) {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn a_backlog_survives_an_upgrade_under_load_that_is_first_rolled_back() {
     let (old, new) = (
         &*released(RELEASE),
@@ -99,20 +100,64 @@ async fn a_backlog_survives_an_upgrade_under_load_that_is_first_rolled_back() {
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
-async fn a_new_member_receives_the_backlog_of_a_released_leader() {
+#[ignore = ".ci/run upgrades"]
+async fn packs_survive_an_upgrade_from_the_last_release_that_is_first_rolled_back() {
+    let (old, new) = (
+        &*released(LAST_RELEASE.0),
+        Path::new(env!("CARGO_BIN_EXE_conclave")),
+    );
+    let flags = Box::new(|_, command: &mut Command| {
+        command.args(FLAGS);
+    });
+    let mut cluster = Cluster::start_programs(Directory::new("packs-upgrade"), &[old; 3], flags);
+    let queue = queue(&cluster).await;
+    put(&queue, 0..20).await;
+    checkpoint(&cluster, 0..3).await;
+    let mut next = 20;
+    // The first member holds the upgrade, so that the way back stays open.
+    for program in [new, old, new] {
+        for node in 0..3 {
+            assert_eq!(cluster.stop(node).await, 0);
+            cluster.install(node, program);
+            cluster.spawn_with(node, if node == 0 { &["--hold-upgrade"] } else { &[] });
+            ready(cluster.ports(node).0).await;
+            put(&queue, next..next + 20).await;
+            next += 20;
+        }
+        checkpoint(&cluster, 0..3).await;
+        assert!((0..3).all(|node| !packs(&cluster, node).is_empty()));
+    }
+    (0..3).for_each(|node| cluster.kill(node));
+    (0..3).for_each(|node| cluster.spawn(node));
+    drain(&cluster, 0..next).await;
+    assert_equal(&mut cluster).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run upgrades"]
+async fn a_new_member_receives_the_packs_of_a_leader_of_the_last_release() {
+    move_from(LAST_RELEASE.0).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run older_upgrades"]
+async fn a_new_member_receives_the_backlog_of_a_leader_without_packs() {
+    move_from(RELEASE).await;
+}
+
+async fn move_from(release: &str) {
     let flags = Box::new(|_, command: &mut Command| {
         command.args(FLAGS);
     });
     let directory = Directory::new("backlog-old-leader");
-    let mut cluster = Cluster::start_programs(directory, &[&released(RELEASE)], flags);
+    let mut cluster = Cluster::start_programs(directory, &[&released(release)], flags);
     put(&queue(&cluster).await, 0..340).await;
     move_to_a_new_member(&mut cluster).await;
     drain(&cluster, 0..340).await;
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
+#[ignore = ".ci/run older_upgrades"]
 async fn the_release_rejects_a_snapshot_with_bodies() {
     let (cluster, _) = packed("backlog-old-restore", 5).await;
     save(&cluster, "").await;

@@ -53,7 +53,7 @@ impl std::error::Error for Outer {
 }
 
 #[tokio::test]
-#[ignore = "the scenarios run it as a process"]
+#[ignore = "not a test: the scenarios run it as a process"]
 #[expect(clippy::print_stdout, reason = "the driver protocol")]
 async fn process() {
     let Ok(ttl_ms) = env::var("DRIVER_TTL_MS") else {

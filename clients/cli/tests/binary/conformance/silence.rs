@@ -16,6 +16,7 @@ use crate::support::{Cluster, Process, eventually};
 const SILENCE: Duration = Duration::from_secs(63);
 
 #[tokio::test]
+#[ignore = ".ci/run nginx"]
 async fn waits_and_streams_outlast_the_read_timeout_of_nginx() {
     if Way::Nginx.is_missing() || lacks("curl") {
         return;

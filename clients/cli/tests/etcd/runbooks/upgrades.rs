@@ -70,13 +70,20 @@ async fn upgrade_and_roll_back(old: &Path, old_version: u32) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn the_commands_for_an_upgrade_and_its_rollbacks_work() {
     upgrade_and_roll_back(Path::new(CURRENT), APPLY_VERSION).await;
 }
 
 #[tokio::test]
-#[ignore = "needs .ci/released; .ci/soak runs it"]
-async fn an_upgrade_from_a_release_is_rolled_back_halfway_and_after_the_switch() {
+#[ignore = ".ci/run upgrades"]
+async fn an_upgrade_from_the_last_release_is_rolled_back_halfway_and_after_the_switch() {
+    upgrade_and_roll_back(&released("0.1.4"), 7).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run older_upgrades"]
+async fn an_upgrade_from_an_older_release_is_rolled_back_halfway_and_after_the_switch() {
     for (release, version) in [("0.1.3", 6), ("0.1.2", 5)] {
         upgrade_and_roll_back(&released(release), version).await;
     }
