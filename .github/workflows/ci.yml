@@ -28,3 +28,6 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/set-up
       - run: .ci/run
+        env:
+          # A new container does not know which commit passed last.
+          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}

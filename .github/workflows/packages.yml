@@ -1,5 +1,5 @@
-# Builds and tests the packages and container images for x86-64 and arm64, and keeps them as an
-# artifact. It publishes nothing.
+# Runs every part of the gate. Then builds and tests the packages and container images for x86-64
+# and arm64, and keeps them as an artifact. It publishes nothing.
 name: Packages
 
 on:
@@ -11,7 +11,24 @@ permissions:
   contents: read
 
 jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    container:
+      image: rust:1.95-bookworm
+      # Tests create namespaces and mounts, and leave orphans for an init process to reap.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The servers of releases are built from their commits.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/set-up
+      - run: .ci/run all
+
   package:
+    needs: check
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
