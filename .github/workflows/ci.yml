@@ -27,7 +27,15 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/set-up
+      # Which commits passed, and which parts did not.
+      - uses: actions/cache/restore@v5
+        with:
+          path: ~/.cache/conclave/gate
+          key: gate-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: gate-
       - run: .ci/run
-        env:
-          # A new container does not know which commit passed last.
-          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+      - uses: actions/cache/save@v5
+        if: always()
+        with:
+          path: ~/.cache/conclave/gate
+          key: gate-${{ github.run_id }}-${{ github.run_attempt }}

@@ -429,8 +429,8 @@ fn replay(version: u32, cluster: u64) -> State<Coordinator> {
 }
 
 /// The same for the simulated logs of a version. Their names say what sets each apart.
-fn replay_simulated(version: u32) {
-    for kind in ["users", "quota"] {
+fn replay_simulated(version: u32, kinds: &[&str]) {
+    for kind in kinds {
         let (name, mut log) = (format!("log-v{version}-{kind}"), Vec::new());
         let file = fs::File::open(fixture(&format!("{name}.bin.gz"))).unwrap();
         io::copy(&mut GzDecoder::new(file), &mut log).unwrap();
@@ -438,13 +438,13 @@ fn replay_simulated(version: u32) {
     }
 }
 
-/// Applies a log with the server's machine. [`Primitives`] must agree if it supports the version.
+/// Applies a log with the server's machine. [`Primitives`] must agree up to its last version, 6.
 fn checked(name: &str, log: Bytes, version: u32, cluster: u64) -> State<Coordinator> {
     let state = applied_by::<Coordinator>(log.clone(), cluster);
     let digest = fs::read_to_string(fixture(&format!("{name}.digest"))).unwrap();
     assert_eq!(format!("{:016x}", state.digest()), digest.trim(), "{name}");
     assert_eq!(state.system().apply_version(), version);
-    if version <= Primitives::apply_version_max() {
+    if version <= 6 {
         let released = applied_by::<Primitives>(log, cluster);
         assert_eq!(released.digest(), state.digest());
     }
@@ -488,12 +488,12 @@ fn replaying_the_stored_log_of_version_7_gives_the_recorded_digest() {
 
 #[test]
 fn replaying_the_simulated_logs_of_version_6_gives_the_recorded_digests() {
-    replay_simulated(6);
+    replay_simulated(6, &["users", "quota"]);
 }
 
 #[test]
 fn replaying_the_simulated_logs_of_version_7_gives_the_recorded_digests() {
-    replay_simulated(7);
+    replay_simulated(7, &["users", "quota", "isolation"]);
 }
 
 /// Converts the log in the data directory `DATA_DIR`, which must be complete, into a fixture.

@@ -209,6 +209,7 @@ async fn a_member_behind_the_compacted_log_fetches_only_the_bodies_that_it_misse
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_new_member_receives_the_backlog() {
     let mut cluster = Cluster::start_with("backlog-join", 1, FLAGS);
     put(&queue(&cluster).await, 0..340).await;

@@ -168,6 +168,7 @@ async fn tables_do_not_print_control_characters_of_lock_names() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn the_lock_benchmark_prints_all_its_figures() {
     let cluster = Cluster::ready("bench", 3).await;
     for hot in [false, true] {

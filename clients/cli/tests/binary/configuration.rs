@@ -474,6 +474,7 @@ async fn the_commands_export_import_and_roll_back() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn an_export_of_any_size_can_be_imported_and_undone_in_steps() {
     let cluster = Cluster::ready("in-steps", 1).await;
     let kv = cluster.client().kv();

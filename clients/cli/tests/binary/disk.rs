@@ -262,6 +262,7 @@ async fn exits_and_recovers(mut shimmed: Shimmed, says: &str) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_full_disk_during_a_checkpoint_stops_the_server_without_data_loss() {
     // A checkpoint writes its journal first, then its tables.
     for part in ["/checkpoints/", "/tables/"] {

@@ -223,6 +223,7 @@ fn serves_observer(cluster: &Cluster, node: usize) -> bool {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn an_observer_misses_no_leader_when_its_server_is_killed() {
     let mut cluster = Cluster::ready("elect-observer", 3).await;
     let observer = cluster.begin(["elect", "--observe", "db", "-o", "json"]);

@@ -49,6 +49,7 @@ async fn a_cluster_grows_from_one_to_five_and_back_under_load() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn no_member_comes_back_with_an_empty_directory_until_it_is_removed() {
     let mut cluster = Cluster::founder("lost");
     let mut founding = cluster.command(0);

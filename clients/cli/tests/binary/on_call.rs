@@ -164,6 +164,7 @@ async fn slow_requests_are_logged_with_their_phases_and_waits_are_not_slow() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn one_member_reports_the_callers_of_all_and_hides_other_users() {
     let cluster = recording(Cluster::ready("callers-balanced", 3).await).await;
     add_users(&cluster).await;

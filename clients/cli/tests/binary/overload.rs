@@ -159,6 +159,7 @@ async fn under_overload_every_call_gets_a_response_and_no_session_expires() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn dropped_connections_leave_no_open_files_or_waiters() {
     let mut cluster = Cluster::start_with("drops", 3, FLAGS);
     cluster.leader().await;

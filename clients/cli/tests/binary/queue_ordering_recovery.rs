@@ -108,6 +108,7 @@ async fn assert_order(cluster: &Cluster, replaced: &str) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn the_order_survives_a_restart() {
     let mut cluster = Cluster::ready("order-restart", 1).await;
     let replaced = prepare(&cluster).await;
@@ -117,6 +118,7 @@ async fn the_order_survives_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn the_order_survives_a_restore() {
     let mut cluster = Cluster::ready("order-restore", 1).await;
     let replaced = prepare(&cluster).await;

@@ -267,6 +267,7 @@ async fn bad_settings_change_nothing() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn a_restart_does_not_reset_a_delay() {
     let mut cluster = Cluster::ready("queue-delay", 1).await;
     ok(&cluster, "put q x --delay 1d").await;

@@ -132,6 +132,7 @@ async fn the_first_member_to_return_keeps_its_secrets() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn a_cleared_alarm_stays_cleared_after_a_restart() {
     let mut cluster = Cluster::start_with("restart-alarm", 1, &["--quota-backend-bytes=16777216"]);
     let kv = cluster.client().kv();
@@ -151,6 +152,7 @@ async fn a_cleared_alarm_stays_cleared_after_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn a_watch_that_requires_a_leader_survives_a_rolling_restart() {
     let mut cluster = Cluster::ready("restart-watch", 3).await;
     for node in 0..3 {
@@ -169,6 +171,7 @@ async fn a_watch_that_requires_a_leader_survives_a_rolling_restart() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run failovers"]
 async fn the_first_entries_after_an_outage_have_the_present_time() {
     let mut cluster = Cluster::ready("restart-time", 3).await;
     let create = async |cluster: &Cluster, queue: &str| {

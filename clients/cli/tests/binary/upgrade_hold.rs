@@ -55,6 +55,7 @@ async fn a_restore_keeps_the_apply_version_while_any_member_holds_the_upgrade() 
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_restore_without_the_hold_finishes_the_upgrade() {
     let cluster = restored("0.1.2", &[]).await;
     assert_eq!(settled_version(&cluster, 0).await, APPLY_VERSION);
@@ -117,6 +118,7 @@ async fn a_forced_start_keeps_the_apply_version_until_the_hold_ends() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn removing_the_only_holder_says_that_it_finishes_the_upgrade() {
     let mut cluster = restored("0.1.2", &[1, 2]).await;
     settled_version(&cluster, 0).await;

@@ -4,7 +4,7 @@
 //! printed with its seed:
 //!
 //! ```sh
-//! CONCLAVE_ETCD_SEED=4711 CONCLAVE_ETCD_CASES=1 cargo test -p conclave --test etcd differential
+//! CONCLAVE_ETCD_SEED=4711 CONCLAVE_ETCD_CASES=1 cargo test -p conclave --test etcd conclave_equals -- --ignored
 //! ```
 
 use std::{

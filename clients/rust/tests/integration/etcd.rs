@@ -45,6 +45,7 @@ async fn watches(etcd: &Etcd) -> usize {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run etcd"]
 async fn an_idle_watch_on_etcd_keeps_its_connection() {
     let Some(etcd) = start("quiet").await else {
         return;

@@ -133,6 +133,7 @@ async fn take_at(cluster: &Cluster, node: usize, indexes: Range<u64>) {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_running_member_delivers_intact_bodies_although_its_packs_are_damaged() {
     let (mut cluster, _) = cluster_with_packs("backlog-serve").await;
     let damages = [Damage::FlippedBody, Damage::DeletedPack, Damage::Truncated];

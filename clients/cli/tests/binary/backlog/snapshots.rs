@@ -9,6 +9,7 @@ use crate::{
 };
 
 #[tokio::test]
+#[ignore = ".ci/run disks"]
 async fn a_snapshot_keeps_the_bodies_of_jobs_that_finish_while_it_is_saved() {
     const SLOW: &[&str] = &[QUOTA, "--transfer-bytes-per-second=3000000"];
     let mut cluster = Cluster::start_with("backlog-save", 1, SLOW);

@@ -150,7 +150,7 @@ impl Run {
 
 #[tokio::test]
 #[expect(clippy::print_stderr, reason = "a long run reports its figures")]
-#[ignore = ".ci/run haproxy"]
+#[ignore = ".ci/run failovers"]
 async fn all_languages_lose_no_job_and_make_no_stale_write() {
     let Some(programs) = Program::all() else {
         return;
