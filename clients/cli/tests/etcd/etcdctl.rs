@@ -561,7 +561,8 @@ async fn scripts(size: usize) {
     let mut found = Vec::new();
     for script in SCRIPTS {
         let reference = Etcd::start("etcdctl-reference", size);
-        let cluster = Cluster::start("etcdctl", size);
+        // Unlike `start`, this gives a lone server the same kind of peer URL as etcd has here.
+        let cluster = Cluster::start_in(Directory::new("etcdctl"), size, Box::new(|_, _| ()));
         let ours = cluster.endpoints();
         found.extend(differences(script, reference.endpoints(), &ours).await);
     }
