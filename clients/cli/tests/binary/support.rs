@@ -112,6 +112,11 @@ pub fn conclave_at(program: &Path) -> Command {
     command
 }
 
+/// The highest apply version of the current code.
+pub const APPLY_VERSION: u32 = 7;
+/// The last release, and its highest apply version.
+pub const LAST_RELEASE: (&str, u32) = ("0.1.4", 7);
+
 /// The binary of a release.
 pub fn released(version: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");

@@ -24,13 +24,12 @@ use crate::{
     cluster::Load,
     lock_modes::{fails, revision, run},
     lock_sets::reason,
-    support::{Cluster, Directory, TIMEOUT, eventually, ready, released},
+    support::{
+        APPLY_VERSION, Cluster, Directory, LAST_RELEASE, TIMEOUT, eventually, ready, released,
+    },
 };
 
-/// The highest apply version of the current code.
-pub const APPLY_VERSION: u32 = 7;
-/// The releases, each with its highest apply version.
-pub const LAST_RELEASE: (&str, u32) = ("0.1.4", 7);
+/// The releases before the last, each with its highest apply version.
 const OLDER_RELEASES: [(&str, u32); 4] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5), ("0.1.3", 6)];
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 
@@ -378,9 +377,14 @@ async fn check_status((version, apply_version): (&str, u32)) {
 
 /// Stops a server and starts another binary on its data.
 pub async fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
+    replace_with(cluster, node, program, &[]).await;
+}
+
+/// Like [`replace`], with further flags for this start.
+pub async fn replace_with(cluster: &mut Cluster, node: usize, program: &Path, flags: &[&str]) {
     assert_eq!(cluster.stop(node).await, 0);
     cluster.install(node, program);
-    cluster.spawn(node);
+    cluster.spawn_with(node, flags);
     // The next server may stop only after this one is back.
     ready(cluster.ports(node).0).await;
 }

@@ -7,8 +7,8 @@ use conclave_client::{Client, Put};
 use crate::{
     released::unpacked,
     snapshots::fill,
-    support::{Cluster, Directory, eventually, ready, released},
-    upgrade::{APPLY_VERSION, replace},
+    support::{APPLY_VERSION, Cluster, Directory, eventually, ready, released},
+    upgrade::replace,
 };
 
 const HOLD: &[&str] = &["--hold-upgrade"];

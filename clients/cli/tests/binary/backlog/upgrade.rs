@@ -18,8 +18,10 @@ use super::{
 };
 use crate::{
     snapshots::save,
-    support::{Cluster, Directory, Process, TIMEOUT, conclave_at, eventually, ready, released},
-    upgrade::{LAST_RELEASE, assert_equal, replace},
+    support::{
+        Cluster, Directory, LAST_RELEASE, Process, TIMEOUT, conclave_at, eventually, released,
+    },
+    upgrade::{assert_equal, replace, replace_with},
 };
 
 /// The last release that kept all bodies in memory.
@@ -117,10 +119,8 @@ async fn packs_survive_an_upgrade_from_the_last_release_that_is_first_rolled_bac
     // The first member holds the upgrade, so that the way back stays open.
     for program in [new, old, new] {
         for node in 0..3 {
-            assert_eq!(cluster.stop(node).await, 0);
-            cluster.install(node, program);
-            cluster.spawn_with(node, if node == 0 { &["--hold-upgrade"] } else { &[] });
-            ready(cluster.ports(node).0).await;
+            let flags: &[&str] = if node == 0 { &["--hold-upgrade"] } else { &[] };
+            replace_with(&mut cluster, node, program, flags).await;
             put(&queue, next..next + 20).await;
             next += 20;
         }

@@ -5,11 +5,9 @@ use std::{fs, os::unix::fs::symlink, path::Path};
 use conclave_client::Put;
 
 use super::Machines;
-use crate::support::{eventually, released};
+use crate::support::{APPLY_VERSION, LAST_RELEASE, eventually, released};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
-/// The apply version of the current code.
-const APPLY_VERSION: u32 = 7;
 
 impl Machines {
     async fn write(&self, key: &'static str) {
@@ -78,7 +76,8 @@ async fn the_commands_for_an_upgrade_and_its_rollbacks_work() {
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
 async fn an_upgrade_from_the_last_release_is_rolled_back_halfway_and_after_the_switch() {
-    upgrade_and_roll_back(&released("0.1.4"), 7).await;
+    let (release, version) = LAST_RELEASE;
+    upgrade_and_roll_back(&released(release), version).await;
 }
 
 #[tokio::test]
