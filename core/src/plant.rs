@@ -90,7 +90,7 @@ impl Plant {
 
 // New bugs go after the semicolon.
 plants! {
-    AckBeforeFsync "ack-before-fsync" 4,
+    AckBeforeFsync "ack-before-fsync" 1,
     ReuseReadContext "reuse-read-context" 56,
     RenewWithoutConfirmation "renew-without-confirmation" 15,
     ClockOverStall "clock-over-stall" 2,
@@ -103,7 +103,7 @@ plants! {
     SkipLockDelay "skip-lock-delay" 1,
     OneReleaseFreesAll "one-release-frees-all" 1,
     AcquireCountsTwice "acquire-counts-twice" 1,
-    CutBehindUnsyncedCheckpoint "cut-behind-unsynced-checkpoint" 1,
+    CutBehindUnsyncedCheckpoint "cut-behind-unsynced-checkpoint" 2,
     RetryRunsTwice "retry-runs-twice" 1,
     RequestsLeftOutOfCheckpoint "requests-left-out-of-checkpoint" 1,
     NewLeaderKeepsOldDeadlines "new-leader-keeps-old-deadlines" 2,
