@@ -83,7 +83,7 @@ const LAYERS: [(&str, &str); 6] = [
 
 /// Modules whose layer is lower than that of the module that contains them.
 const NESTED: [&str; 5] = [
-    "core/src/replica/liveness.rs",
+    "core/src/replica/leader/liveness.rs",
     "core/src/state/records.rs",
     "core/src/state/requests.rs",
     "core/src/state/session.rs",

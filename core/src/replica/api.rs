@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use conclave_proto::internal::{PeerMessage, command};
 
-use super::{Answer, SessionEvent, compaction::Retention, install::Fetch};
+use super::{Answer, SessionEvent, leader::Retention, recovery::Fetch};
 use crate::{
     auth::Caller,
     ids::{Attachment, Index, NodeId, RequestNumber, Revision, SessionId},

@@ -1,26 +1,28 @@
-//! Applies committed entries and passes the results to clients, watchers and session deadlines.
+//! Advances the state, by committed entries or by a fetched checkpoint, and tells the parts.
 
-use std::collections::BTreeSet;
+use std::mem;
 
-use conclave_proto::internal::Origin;
+use conclave_proto::internal::{CheckpointManifest, Origin};
 
-use super::{Fatal, Replica};
+use super::{Fatal, Replica, recovery::delays_change_of_users, versions::log_switch};
 use crate::{
     limits,
     log::LogEntry,
-    machine::{Machine, Outcome},
-    state::Applied,
+    machine::Machine,
+    payloads::Urge,
+    state::{Applied, State},
 };
 
 impl<M: Machine> Replica<M> {
     /// Applies one iteration's worth of committed entries.
     pub(super) fn apply_committed(&mut self) -> Result<(), Fatal> {
+        self.clients.forget_newly_queued();
         let (mut work, mut bytes) = (0, 0);
         while work < limits::CHANGES_PER_TURN_MAX
             && bytes < limits::APPLIED_BYTES_PER_TURN_MAX
             && let Some(entry) = self.next_to_apply()
-            && !self.delays_slow_entry(entry.index)
-            && !self.delays_change_of_users(&entry)
+            && !(self.leader()).is_some_and(|mut it| it.delays_slow_entry(entry.index))
+            && !delays_change_of_users(&self.base, &mut self.saving, &entry)
         {
             work += self.apply(&entry)?;
             bytes += entry.data.len() + limits::ENTRY_OVERHEAD_BYTES;
@@ -29,69 +31,44 @@ impl<M: Machine> Replica<M> {
     }
 
     pub(super) fn next_to_apply(&self) -> Option<LogEntry> {
-        if self.saving.awaits_commit() || self.awaits_packs() {
+        if self.saving.awaits_commit() || self.payloads.awaits_packs() {
             return None;
         }
-        self.consensus.entry_to_apply(self.state.applied() + 1)
+        (self.base.consensus).entry_to_apply(self.base.state.applied() + 1)
     }
 
     /// Applies an entry. Returns its cost; see [`Applied::work`].
     fn apply(&mut self, entry: &LogEntry) -> Result<usize, Fatal> {
+        let base = &mut self.base;
         #[cfg(feature = "plants")]
-        crate::plant::note_node_term(self.consensus.term());
-        let (node, boot) = (self.config.node.0, self.config.boot);
+        crate::plant::note_node_term(base.consensus.term());
+        let (node, boot) = (base.config.node.0, base.config.boot);
         let is_own = |origin: &Origin| origin.node == node && origin.boot == boot;
-        let wall_ms = self.state.system().date_ms();
-        let version = self.state.system().apply_version();
-        let applied = self
-            .state
-            .apply(entry.index, entry.term, &entry.data, is_own)?;
-        self.take_payloads()?;
-        for event in self.state.take_audited() {
-            self.audit.log(&event, self.now.boot_us);
-        }
-        let notices = &mut self.output.notices;
-        self.watchers.advance(self.state.keyspace(), notices);
-        self.watchers.enforce(self.state.system().auth(), notices);
-        self.note_own_digest()?;
-        self.follow_time(entry, wall_ms);
-        self.log_switch_from(version);
-        self.check_replay();
+        let (wall_ms, version) = (base.state.system().date_ms(), base.apply_version());
         let Applied {
             outcomes,
             resolved,
             events,
             lives,
             work,
-        } = applied;
-        // Waits created by this entry need no broadcast: forwarding members are notified directly.
-        let mut is_new = BTreeSet::new();
-        self.output.answers.reserve(outcomes.len());
-        for (origin, outcome) in outcomes {
-            if !self.is_own_origin(&origin) {
-                if let (Outcome::Waiting(place), Some(_)) = (outcome, &self.leadership) {
-                    is_new.insert(place);
-                }
-                continue;
-            }
-            if self.clients.commands.remove(&origin.number).is_none() {
-                continue;
-            }
-            match outcome {
-                Outcome::Done(response) => self.output.answers.push((origin.number, Ok(response))),
-                Outcome::Waiting(place) => self.wait_at(place, origin.number),
-            }
+        } = (base.state).apply(entry.index, entry.term, &entry.data, is_own)?;
+        self.payloads.take_new(base)?;
+        for event in base.state.take_audited() {
+            base.audit.log(&event, base.now.boot_us);
         }
-        let mut is_awaited = false;
-        for resolved in resolved {
-            let elsewhere = !is_new.contains(&resolved.place) && M::may_be_awaited(&resolved.place);
-            is_awaited |= !self.resolve(resolved, entry.term) && elsewhere;
+        let notices = &mut base.output.notices;
+        self.watchers.advance(base.state.keyspace(), notices);
+        self.watchers.enforce(base.state.system().auth(), notices);
+        self.gossip.digests.note_own(base)?;
+        self.follow_time(entry, wall_ms);
+        let (base, leads) = (&mut self.base, self.leading.current().is_some());
+        log_switch(base, version, self.recovery.is_replaying());
+        self.recovery.check_replay(base);
+        if (self.clients).settle(base, entry.term, outcomes, resolved, leads) {
+            base.consensus.send_commit_to_all(entry.index);
         }
-        if is_awaited && self.leadership.is_some() {
-            self.consensus.send_commit_to_all(entry.index);
-        }
-        self.output.events.extend(events);
-        self.track_session_lifecycle(entry.term, &lives);
+        base.output.events.extend(events);
+        self.if_leading(|leader| leader.track_sessions(entry.term, &lives));
         Ok(work)
     }
 
@@ -101,17 +78,69 @@ impl<M: Machine> Replica<M> {
         if entry.data.is_empty() {
             return;
         }
-        let system = self.state.system();
-        let leading = self.leadership.as_ref().map(|leadership| leadership.term);
+        let base = &mut self.base;
+        let system = base.state.system();
+        let leading = self.leading.current().map(|it| it.term());
         if leading.is_none() {
-            self.clock.follow(system.log_time());
+            base.clock.follow(system.log_time());
         }
-        let may_be_old = self.catch_up.is_some() && leading != Some(entry.term);
-        if self.is_replaying() || may_be_old {
-            self.wall_clock.resume(system.date_ms(), self.now);
+        let may_be_old = !self.recovery.has_caught_up() && leading != Some(entry.term);
+        if self.recovery.is_replaying() || may_be_old {
+            base.wall_clock.resume(system.date_ms(), base.now);
         } else if leading != Some(entry.term) || system.date_ms() < wall_ms {
             // If the wall clock went back, an operator reset it.
-            self.wall_clock.follow(system.date_ms(), self.now);
+            base.wall_clock.follow(system.date_ms(), base.now);
         }
+    }
+
+    /// Gives up the state if the fetched checkpoint with this manifest would replace it. The driver
+    /// frees the returned state, loads the checkpoint, and reports it as
+    /// [`Input::Fetched`](super::Input::Fetched). Meanwhile this member votes and stores entries,
+    /// but serves nothing. If `None` is returned, the checkpoint is not worth loading.
+    ///
+    /// Call this between iterations, while no batch is unsaved.
+    pub fn discard_state(&mut self, manifest: &CheckpointManifest) -> Option<State<M>> {
+        let (base, at) = (&mut self.base, (manifest.applied, manifest.term));
+        if !(self.recovery).needs(base, &self.saving, manifest.cluster_id, at) {
+            return None;
+        }
+        // If loading fails, another checkpoint is needed, whatever the log receives.
+        self.recovery.want_checkpoint(base, manifest.applied);
+        base.consensus.restart(None);
+        (self.leading).follow_role(base, &mut self.clients, &mut self.reads);
+        self.clients.set_waiters_aside(base);
+        base.is_loading = true;
+        let placeholder = base.state.placeholder();
+        Some(mem::replace(&mut base.state, placeholder))
+    }
+
+    /// Continues from the state of a fetched checkpoint, if that is still needed.
+    pub(super) fn install(&mut self, state: State<M>) {
+        let (base, at) = (&mut self.base, (state.applied(), state.term()));
+        if !(self.recovery).needs(base, &self.saving, state.cluster(), at) {
+            return;
+        }
+        let holds = base.consensus.holds(at);
+        tracing::info!(index = at.0, keeps_log = holds, "installing a checkpoint");
+        base.consensus.restart(Some(at));
+        base.consensus.learn(state.system().roster());
+        if !holds {
+            self.saving.restart_log(at);
+        }
+        self.clients.set_waiters_aside(base);
+        let version = base.apply_version();
+        (base.state, base.is_loading) = (state, false);
+        log_switch(base, version, self.recovery.is_replaying());
+        self.recovery.installed(base);
+        self.watchers.install(base.state.keyspace());
+        let notices = &mut base.output.notices;
+        self.watchers.enforce(base.state.system().auth(), notices);
+        self.hashings.restart();
+        (self.payloads).cut(base, self.recovery.is_behind(base), Urge::All);
+        base.clock.follow(base.state.system().log_time());
+        // The checkpoint may be old.
+        (base.wall_clock).resume(base.state.system().date_ms(), base.now);
+        self.clients.resume(base);
+        base.output.installed = Some(at.0);
     }
 }

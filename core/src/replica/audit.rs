@@ -1,10 +1,7 @@
 //! Logs the administrative calls that this member has served, for collection elsewhere.
 
-use std::{collections::BTreeMap, sync::Arc};
-
 use crate::{
     history::{AUDIT_TARGET, Audited, Subject},
-    ids::RequestNumber,
     state::describe_deleted,
 };
 
@@ -14,8 +11,6 @@ const ROUTINE_LINES_PER_SECOND_MAX: u32 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Audit {
-    /// The client addresses of commands that are about to arrive.
-    pub(super) addresses: BTreeMap<RequestNumber, Arc<str>>,
     second: u64,
     routine_calls: u32,
 }

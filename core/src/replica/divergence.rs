@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use conclave_proto::internal::{StateDigest, peer_message::Message};
 
-use super::{Fatal, Replica};
+use super::{Fatal, base::Base};
 use crate::{
     ids::{Index, NodeId},
     limits,
@@ -50,39 +50,42 @@ impl Digests {
         let agree = |digest| said.values().filter(|other| *other == digest).count();
         others.map(agree).max().unwrap_or(0)
     }
-}
 
-impl<M: Machine> Replica<M> {
     /// Records and compares this member's digest, if one is due after the entry just applied.
-    pub(super) fn note_own_digest(&mut self) -> Result<(), Fatal> {
-        let index = self.state.applied();
+    pub(super) fn note_own<M: Machine>(&mut self, base: &Base<M>) -> Result<(), Fatal> {
+        let index = base.state.applied();
         if !index.is_multiple_of(limits::DIGEST_EVERY) {
             return Ok(());
         }
-        let digest = self.state.digest();
-        self.digests.unsent = Some(StateDigest { index, digest });
-        self.digests.note(self.config.node, index, digest);
-        self.compare_digests(index)
+        let digest = base.state.digest();
+        self.unsent = Some(StateDigest { index, digest });
+        self.note(base.config.node, index, digest);
+        self.compare(base, index)
     }
 
     /// Records and compares another member's digest.
-    pub(super) fn receive_digest(&mut self, from: NodeId, said: StateDigest) -> Result<(), Fatal> {
-        if !self.roster().is_voter(from) {
+    pub(super) fn receive<M: Machine>(
+        &mut self,
+        base: &Base<M>,
+        from: NodeId,
+        said: StateDigest,
+    ) -> Result<(), Fatal> {
+        if !base.roster().is_voter(from) {
             return Ok(());
         }
         let StateDigest { index, digest } = said;
-        let ahead = index.saturating_sub(self.consensus.last_index());
+        let ahead = index.saturating_sub(base.consensus.last_index());
         if ahead > AHEAD_MAX || !index.is_multiple_of(limits::DIGEST_EVERY) {
             return Ok(());
         }
-        self.digests.note(from, index, digest);
-        self.compare_digests(index)
+        self.note(from, index, digest);
+        self.compare(base, index)
     }
 
-    fn compare_digests(&self, index: Index) -> Result<(), Fatal> {
-        let node = self.config.node;
-        let against = self.digests.against(node, index);
-        let majority = self.roster().voters().count() / 2 + 1;
+    fn compare<M: Machine>(&self, base: &Base<M>, index: Index) -> Result<(), Fatal> {
+        let node = base.config.node;
+        let against = self.against(node, index);
+        let majority = base.roster().voters().count() / 2 + 1;
         if against >= majority {
             return Err(Fatal::Diverged { node, index });
         }
@@ -93,11 +96,10 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Sends the newest digest to the other members, once.
-    pub(super) fn broadcast_digest(&mut self) {
-        let Some(digest) = self.digests.unsent.take() else {
-            return;
-        };
-        self.broadcast(&Message::StateDigest(digest));
+    pub(super) fn broadcast<M: Machine>(&mut self, base: &mut Base<M>) {
+        if let Some(digest) = self.unsent.take() {
+            base.broadcast(&Message::StateDigest(digest));
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{AnswerBody, Failure, Replica};
+use super::{AnswerBody, Failure, base::Base};
 use crate::{
     ids::{RequestNumber, Revision},
     limits,
@@ -34,62 +34,55 @@ impl Hashings {
     pub(super) fn restart(&mut self) {
         self.is_begun = false;
     }
-}
 
-impl<M: Machine> Replica<M> {
     /// Queues a hash request. `None` means the current revision when hashing starts.
-    pub(super) fn hash(&mut self, number: RequestNumber, revision: Option<Revision>) {
-        if !self.may_read() {
-            let leader = self.consensus.leader();
-            return self.fail(number, Failure::NotLeader { leader });
+    pub(super) fn enqueue<M: Machine>(
+        &mut self,
+        base: &mut Base<M>,
+        number: RequestNumber,
+        revision: Option<Revision>,
+    ) {
+        if self.asked.len() >= limits::HASHINGS_MAX {
+            return base.fail(number, Failure::Overloaded);
         }
-        if self.hashings.asked.len() >= limits::HASHINGS_MAX {
-            return self.fail(number, Failure::Overloaded);
-        }
-        self.hashings.asked.push_back(HashRequest {
+        self.asked.push_back(HashRequest {
             number,
             revision,
-            deadline_us: self.now.boot_us + limits::HASHING_US_MAX,
+            deadline_us: base.now.boot_us + limits::HASHING_US_MAX,
         });
     }
 
     /// Does one iteration's worth of hashing.
-    pub(super) fn continue_hashing(&mut self) {
-        let Some(HashRequest {
-            number, revision, ..
-        }) = self.hashings.asked.front()
-        else {
+    pub(super) fn serve<M: Machine>(&mut self, base: &mut Base<M>) {
+        let Some(first) = self.asked.front() else {
             return;
         };
-        let (number, revision) = (*number, *revision);
-        let begun = match self.hashings.is_begun {
+        let begun = match self.is_begun {
             true => Ok(()),
-            false => self.state.begin_hash(revision),
+            false => base.state.begin_hash(first.revision),
         };
-        self.hashings.is_begun = begun.is_ok();
+        self.is_begun = begun.is_ok();
         let (max, max_bytes) = (
             limits::DRAWN_PER_TURN_MAX,
             limits::HASHED_BYTES_PER_TURN_MAX,
         );
-        let hashed = begun.map(|()| self.state.continue_hashing(max, max_bytes));
+        let hashed = begun.map(|()| base.state.continue_hashing(max, max_bytes));
         if let Some(hashed) = hashed.transpose() {
-            self.hashings.asked.pop_front();
-            self.hashings.is_begun = false;
-            self.respond(number, AnswerBody::Hashed(hashed));
+            base.respond(first.number, AnswerBody::Hashed(hashed));
+            self.asked.pop_front();
+            self.is_begun = false;
         }
     }
 
     /// Fails requests whose deadline has passed, oldest first.
-    pub(super) fn fail_timed_out_hashings(&mut self) {
-        let now_us = self.now.boot_us;
-        while let Some(late) = self.hashings.asked.front()
-            && late.deadline_us <= now_us
+    pub(super) fn fail_timed_out<M: Machine>(&mut self, base: &mut Base<M>) {
+        while let Some(late) = self.asked.front()
+            && late.deadline_us <= base.now.boot_us
         {
-            let number = late.number;
-            self.hashings.asked.pop_front();
-            self.hashings.is_begun = false;
-            self.state.abort_hash();
-            self.fail(number, Failure::Overloaded);
+            base.state.abort_hash();
+            base.fail(late.number, Failure::Overloaded);
+            self.asked.pop_front();
+            self.is_begun = false;
         }
     }
 }

@@ -6,32 +6,23 @@
 
 use std::collections::VecDeque;
 
-use super::{Query, Replica, timestamps::TimestampDemand, versions::Submission};
+use super::{
+    base::Base,
+    requests::{AcceptedRenewal, Read, Submission, TimestampDemand},
+};
 use crate::{
-    auth::Caller,
-    ids::{Attachment, Index, NodeId, RequestNumber, Term},
+    ids::{Index, NodeId, Term},
     machine::Machine,
     planted,
 };
 
 /// A request that waits for a quorum to confirm the leader.
 #[derive(Debug)]
-pub(super) struct PendingRead<M: Machine> {
-    /// The timeout, by CLOCK_BOOTTIME.
-    pub(super) deadline_us: u64,
-    pub(super) body: PendingReadBody<M>,
-}
-
-#[derive(Debug)]
-pub(super) enum PendingReadBody<M: Machine> {
-    Read {
-        number: RequestNumber,
-        query: Query<M>,
-        caller: Caller,
-    },
+pub(super) enum Unconfirmed<M: Machine> {
+    Read(Read<M>),
     /// This node must catch up before rejecting the command; see [`super::versions`].
     Command(Submission),
-    /// The first read after a start; see [`super::replay`].
+    /// The first read after a start, which has no deadline; see [`super::recovery`].
     CatchUp,
     /// Only on a leader.
     Renewal(AcceptedRenewal),
@@ -39,46 +30,11 @@ pub(super) enum PendingReadBody<M: Machine> {
     Timestamps(TimestampDemand),
 }
 
-impl<M: Machine> PendingRead<M> {
-    fn into_renewal(self) -> Option<AcceptedRenewal> {
-        match self.body {
-            PendingReadBody::Read { .. }
-            | PendingReadBody::Command(_)
-            | PendingReadBody::CatchUp
-            | PendingReadBody::Timestamps(_) => None,
-            PendingReadBody::Renewal(renewal) => Some(renewal),
-        }
-    }
-}
-
-/// A renewal that the leader has accepted.
 #[derive(Debug)]
-pub(super) struct AcceptedRenewal {
-    pub(super) request: LeaderRequest,
-    /// The arrival time on this leader's clock.
-    pub(super) arrived_us: u64,
-}
-
-/// A renewal, or a query for a session's remaining TTL.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct LeaderRequest {
-    pub(super) of: Attachment,
-    pub(super) from: ReplyTo,
-    /// A query that renews nothing.
-    pub(super) only_asks: bool,
-}
-
-/// The recipient of a reply.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum ReplyTo {
-    /// A client of this node.
-    Here(RequestNumber),
-    /// A client of another node.
-    There {
-        node: NodeId,
-        boot: u64,
-        number: RequestNumber,
-    },
+pub(super) struct PendingRead<M: Machine> {
+    /// The timeout, by CLOCK_BOOTTIME.
+    deadline_us: u64,
+    pub(super) body: Unconfirmed<M>,
 }
 
 /// Requests by confirmation stage.
@@ -112,8 +68,12 @@ impl<M: Machine> Default for Reads<M> {
 }
 
 impl<M: Machine> Reads<M> {
-    pub(super) fn add(&mut self, ask: PendingRead<M>) {
-        self.fresh.push(ask);
+    pub(super) fn add(&mut self, base: &Base<M>, body: Unconfirmed<M>) {
+        let deadline_us = match body {
+            Unconfirmed::CatchUp => u64::MAX,
+            _ => base.request_deadline_us(),
+        };
+        self.fresh.push(PendingRead { deadline_us, body });
     }
 
     /// Whether a client waits for one of the requests.
@@ -121,19 +81,25 @@ impl<M: Machine> Reads<M> {
         let asked = self.asked.iter().flat_map(|asked| &asked.asks);
         let confirmed = self.confirmed.iter().flat_map(|(_, asks)| asks);
         let mut all = asked.chain(confirmed).chain(&self.fresh);
-        all.any(|ask| !matches!(ask.body, PendingReadBody::CatchUp))
+        all.any(|ask| !matches!(ask.body, Unconfirmed::CatchUp))
     }
 
-    /// Whether there are new requests, or the newest round is overdue.
-    pub(super) fn needs_round(&self, now_us: u64) -> bool {
-        let is_overdue = |round: &ConfirmationRound<M>| round.retry_us <= now_us;
-        !self.fresh.is_empty()
+    /// Whether a round can begin, and there are new requests or the newest round is overdue.
+    pub(super) fn is_round_due(&self, base: &Base<M>) -> bool {
+        let is_overdue = |round: &ConfirmationRound<M>| round.retry_us <= base.now.boot_us;
+        let is_needed = !self.fresh.is_empty()
             || self.asked.back().is_some_and(is_overdue)
-                && self.asked.iter().any(|round| !round.asks.is_empty())
+                && self.asked.iter().any(|round| !round.asks.is_empty());
+        is_needed && base.can_confirm()
     }
 
-    /// Begins a round for all requests so far. Returns its sequence number.
-    pub(super) fn ask(&mut self, of: (NodeId, Term), retry_us: u64, deadline_us: u64) -> u64 {
+    /// Begins a round for all requests so far, if one is due.
+    pub(super) fn request_confirmation(&mut self, base: &mut Base<M>) {
+        let of = base.leader_and_term();
+        self.drop_stale(of, base.now.boot_us);
+        let Some(of) = of.filter(|_| self.is_round_due(base)) else {
+            return;
+        };
         self.sequence += 1;
         if planted!(ReuseReadContext) {
             self.sequence = 1;
@@ -142,11 +108,11 @@ impl<M: Machine> Reads<M> {
         self.asked.push_back(ConfirmationRound {
             sequence: self.sequence,
             of,
-            retry_us,
-            deadline_us,
+            retry_us: base.now.boot_us + base.election_us(),
+            deadline_us: base.request_deadline_us(),
             asks,
         });
-        self.sequence
+        base.consensus.confirm(self.sequence);
     }
 
     /// Handles a confirmation, which counts only if the leader and term are unchanged.
@@ -163,7 +129,7 @@ impl<M: Machine> Reads<M> {
     }
 
     /// Requeues the requests of rounds from another leader or term, and drops useless rounds.
-    pub(super) fn drop_stale(&mut self, of: Option<(NodeId, Term)>, now_us: u64) {
+    fn drop_stale(&mut self, of: Option<(NodeId, Term)>, now_us: u64) {
         self.asked.retain_mut(|round| {
             let is_current = Some(round.of) == of;
             if !is_current {
@@ -194,11 +160,12 @@ impl<M: Machine> Reads<M> {
 
     /// Takes all renewals, which a former leader cannot serve.
     pub(super) fn take_renewals(&mut self) -> Vec<AcceptedRenewal> {
-        let renewals = self.take(|ask| matches!(ask.body, PendingReadBody::Renewal(_)));
-        renewals
-            .into_iter()
-            .filter_map(PendingRead::into_renewal)
-            .collect()
+        let renewals = self.take(|ask| matches!(ask.body, Unconfirmed::Renewal(_)));
+        let renewal = |ask: PendingRead<M>| match ask.body {
+            Unconfirmed::Renewal(renewal) => Some(renewal),
+            _ => None,
+        };
+        renewals.into_iter().filter_map(renewal).collect()
     }
 
     fn take(&mut self, which: impl Fn(&PendingRead<M>) -> bool) -> Vec<PendingRead<M>> {
@@ -209,26 +176,5 @@ impl<M: Machine> Reads<M> {
             taken.extend(asks.extract_if(.., |ask| which(ask)));
         }
         taken
-    }
-}
-
-impl<M: Machine> Replica<M> {
-    /// Whether the leader can confirm reads. It ignores such requests before its term's first
-    /// commit; if a follower knows of that commit, so does the leader.
-    pub(super) fn can_confirm(&self) -> bool {
-        self.consensus.leader().is_some() && self.consensus.has_committed_in_term()
-    }
-
-    pub(super) fn request_confirmation(&mut self) {
-        let of = self.leader_and_term();
-        self.reads.drop_stale(of, self.now.boot_us);
-        if let Some(of) = of
-            && self.reads.needs_round(self.now.boot_us)
-            && self.can_confirm()
-        {
-            let retry_us = self.now.boot_us + self.election_us();
-            let sequence = self.reads.ask(of, retry_us, self.request_deadline_us());
-            self.consensus.confirm(sequence);
-        }
     }
 }

@@ -2,14 +2,18 @@
 
 use std::{collections::VecDeque, mem};
 
-use conclave_proto::internal::PeerMessage;
+use conclave_proto::internal::{PeerMessage, peer_message::Message};
 
-use super::{Replica, outbox::raft_message};
+use super::{
+    base::Base,
+    outbox::{addressed, raft_message},
+    reads::Reads,
+};
 use crate::{
-    consensus::Unsaved,
+    consensus::{Consensus, Unsaved},
     ids::{Index, NodeId, Term},
     limits,
-    log::Batch,
+    log::{Batch, Membership},
     machine::Machine,
 };
 
@@ -24,12 +28,13 @@ const SAVE_COMMIT_AFTER_US: u64 = 50_000;
 pub(super) struct Saving {
     /// The next batch must include the commit index.
     has_new_commit: bool,
-    /// The next batch must include the membership record.
-    pub(super) has_new_membership: bool,
+    membership: Membership,
+    /// The next batch must include that record.
+    has_new_membership: bool,
     /// The index and term of an installed checkpoint, after which the next batch restarts the log.
-    pub(super) last_included: Option<(Index, Term)>,
+    last_included: Option<(Index, Term)>,
     /// Messages held until the next batch is durable.
-    pub(super) messages: Vec<(NodeId, PeerMessage)>,
+    messages: Vec<(NodeId, PeerMessage)>,
     /// The total number of batches returned.
     given: u64,
     /// When an iteration first found all of them durable.
@@ -63,9 +68,10 @@ struct UnsyncedBatch {
 }
 
 impl Saving {
-    /// For a log that is durable up to this entry, with this commit index.
-    pub(super) fn new(durable: Index, durable_commit: Index) -> Self {
+    /// For a log that is durable up to this entry, with this commit index and membership record.
+    pub(super) fn new(durable: Index, durable_commit: Index, membership: Membership) -> Self {
         Self {
+            membership,
             durable,
             durable_commit,
             ..Self::default()
@@ -93,7 +99,7 @@ impl Saving {
             || held >= limits::APPENDS_INFLIGHT_MAX / 2
     }
 
-    /// Whether applying waits for [`Replica::save_commit`].
+    /// Whether applying waits for [`Saving::save_commit`].
     pub(super) fn awaits_commit(&self) -> bool {
         self.is_last_commit || self.awaited_commit > self.durable_commit
     }
@@ -115,6 +121,135 @@ impl Saving {
         self.durable_commit = done.commit;
         Some(done)
     }
+
+    /// Handles the report that the first `batches` batches are durable.
+    pub(super) fn saved<M: Machine>(&mut self, base: &mut Base<M>, batches: u64) {
+        while let Some(bound) = self.next_done(batches) {
+            base.consensus.saved(bound.number);
+            base.outbox.extend(bound.messages);
+        }
+    }
+
+    /// The deadline for starting to write the unsynced batches, if any.
+    pub(super) fn save_by_us(&self) -> Option<u64> {
+        self.bound.iter().map(|bound| bound.due_us).min()
+    }
+
+    /// The log's membership record, which the next batch will include.
+    pub(super) fn change_membership(&mut self) -> &mut Membership {
+        self.has_new_membership = true;
+        &mut self.membership
+    }
+
+    pub(super) fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    /// Makes the next batch restart the log after an installed checkpoint.
+    pub(super) fn restart_log(&mut self, after: (Index, Term)) {
+        self.last_included = Some(after);
+    }
+
+    /// Sends a message once the next batch is durable.
+    pub(super) fn send_when_durable(&mut self, to: NodeId, message: Message) {
+        self.messages.push(addressed(to, message));
+    }
+
+    /// Saves the current commit index without delay, and applies nothing meanwhile.
+    pub(super) fn save_commit(&mut self, consensus: &Consensus) {
+        self.awaited_commit = consensus.committed();
+    }
+
+    /// Stops applying for good, and saves the commit index. Returns whether that is durable yet.
+    pub(super) fn save_last_commit(&mut self, consensus: &Consensus) -> bool {
+        if !mem::replace(&mut self.is_last_commit, true) {
+            self.save_commit(consensus);
+        }
+        self.has_commit(self.awaited_commit)
+    }
+
+    pub(super) fn is_last_commit(&self) -> bool {
+        self.is_last_commit
+    }
+
+    /// When the commit index needs a batch of its own, unless another one takes it along.
+    pub(super) fn commit_due_us<M: Machine>(&self, base: &Base<M>) -> Option<u64> {
+        let saved = base.consensus.saved_commit();
+        if self.awaited_commit > saved {
+            return Some(base.now.boot_us);
+        }
+        let due_us = self.idle_since_us? + SAVE_COMMIT_AFTER_US;
+        (base.consensus.committed() > saved).then_some(due_us)
+    }
+
+    pub(super) fn plan_commit_save<M: Machine>(&mut self, base: &Base<M>) {
+        if self.is_done() {
+            self.idle_since_us.get_or_insert(base.now.boot_us);
+        }
+        let due_us = self.commit_due_us(base);
+        self.has_new_commit = due_us.is_some_and(|due_us| due_us <= base.now.boot_us);
+    }
+
+    /// Takes the consensus output. Returns the batch to persist, if any.
+    pub(super) fn take_ready<M: Machine>(
+        &mut self,
+        base: &mut Base<M>,
+        reads: &mut Reads<M>,
+    ) -> Option<Batch> {
+        let prepared = base.consensus.prepare(base.now.boot_us);
+        for (sequence, index) in prepared.reads {
+            reads.confirm(sequence, index, base.leader_and_term());
+        }
+        let messages = prepared.messages.into_iter().map(raft_message);
+        base.outbox.extend(messages);
+        let is_urgent = prepared.is_urgent || self.is_urgent();
+        let due_us = base.now.boot_us + if is_urgent { 0 } else { LAZY_SYNC_US };
+        let batch = self.batch(&mut base.consensus, prepared.unsaved);
+        let mut messages = mem::take(&mut self.messages);
+        messages.extend(prepared.bound.into_iter().map(raft_message));
+        if let Some(batch) = &batch {
+            self.given += 1;
+            self.idle_since_us = None;
+            self.bound.push_back(UnsyncedBatch {
+                batch: self.given,
+                due_us,
+                kept: kept(batch),
+                last: base.consensus.last_index(),
+                commit: base.consensus.saved_commit(),
+                number: prepared.number,
+                messages,
+            });
+        } else if let Some(last) = self.bound.back_mut() {
+            last.due_us = last.due_us.min(due_us);
+            last.number = last.number.max(prepared.number);
+            last.messages.extend(messages);
+        } else {
+            base.consensus.saved(prepared.number);
+            base.outbox.extend(messages);
+        }
+        batch
+    }
+
+    fn batch(&mut self, consensus: &mut Consensus, unsaved: Option<Unsaved>) -> Option<Batch> {
+        let membership = mem::take(&mut self.has_new_membership).then(|| self.membership.clone());
+        let last_included = self.last_included.take();
+        // A log that restarts after a checkpoint needs a commit index that includes it.
+        let needs_commit = mem::take(&mut self.has_new_commit) || last_included.is_some();
+        if unsaved.is_none() && membership.is_none() && !needs_commit {
+            return None;
+        }
+        let Unsaved {
+            hard_state,
+            entries,
+        } = unsaved.unwrap_or_default();
+        let hard_state = hard_state.or_else(|| needs_commit.then(|| consensus.hard_state()));
+        Some(Batch {
+            hard_state,
+            membership,
+            last_included,
+            entries,
+        })
+    }
 }
 
 /// The last earlier entry that a batch does not replace.
@@ -123,125 +258,6 @@ fn kept(batch: &Batch) -> Index {
         (Some(_), _) => 0,
         (None, Some(first)) => first.index - 1,
         (None, None) => Index::MAX,
-    }
-}
-
-impl<M: Machine> Replica<M> {
-    /// Reports that the first `batches` batches returned by [`Replica::begin`] are durable.
-    pub fn saved(&mut self, batches: u64) {
-        while let Some(bound) = self.saving.next_done(batches) {
-            self.consensus.saved(bound.number);
-            self.outbox.extend(bound.messages);
-        }
-    }
-
-    /// The deadline for starting to write the unsynced batches, if any, in CLOCK_BOOTTIME
-    /// microseconds. It is in the future unless one is urgent. All should share one sync.
-    pub fn save_by_us(&self) -> Option<u64> {
-        self.saving.bound.iter().map(|bound| bound.due_us).min()
-    }
-
-    /// Saves the current commit index without delay, and applies nothing meanwhile.
-    pub(super) fn save_commit(&mut self) {
-        self.saving.awaited_commit = self.consensus.committed();
-    }
-
-    /// Stops applying for good, and saves the commit index. Returns whether that is durable yet.
-    pub(crate) fn save_last_commit(&mut self) -> bool {
-        if !mem::replace(&mut self.saving.is_last_commit, true) {
-            self.save_commit();
-        }
-        self.has_saved_commit(self.saving.awaited_commit)
-    }
-
-    /// Whether [`Replica::save_last_commit`] was called.
-    pub(crate) fn has_stopped_applying(&self) -> bool {
-        self.saving.is_last_commit
-    }
-
-    /// Whether a restart would know that this entry is committed.
-    pub(crate) fn has_saved_commit(&self, entry: Index) -> bool {
-        self.saving.has_commit(entry)
-    }
-
-    /// Whether the commit index has advanced since the last batch.
-    pub(crate) fn has_unsaved_commit(&self) -> bool {
-        self.consensus.committed() > self.consensus.saved_commit()
-    }
-
-    /// When the commit index needs a batch of its own, unless another one takes it along.
-    pub(super) fn commit_due_us(&self) -> Option<u64> {
-        if self.saving.awaited_commit > self.consensus.saved_commit() {
-            return Some(self.now.boot_us);
-        }
-        let idle_since_us = self.saving.idle_since_us?;
-        (self.has_unsaved_commit()).then_some(idle_since_us + SAVE_COMMIT_AFTER_US)
-    }
-
-    pub(super) fn plan_commit_save(&mut self) {
-        if self.saving.is_done() {
-            self.saving.idle_since_us.get_or_insert(self.now.boot_us);
-        }
-        let due_us = self.commit_due_us();
-        self.saving.has_new_commit = due_us.is_some_and(|due_us| due_us <= self.now.boot_us);
-    }
-
-    /// Takes the consensus output. Returns the batch to persist, if any.
-    pub(super) fn take_ready(&mut self) -> Option<Batch> {
-        let prepared = self.consensus.prepare(self.now.boot_us);
-        for (sequence, index) in prepared.reads {
-            self.reads.confirm(sequence, index, self.leader_and_term());
-        }
-        let messages = prepared.messages.into_iter().map(raft_message);
-        self.outbox.extend(messages);
-        let is_urgent = prepared.is_urgent || self.saving.is_urgent();
-        let due_us = self.now.boot_us + if is_urgent { 0 } else { LAZY_SYNC_US };
-        let batch = self.batch(prepared.unsaved);
-        let mut messages = mem::take(&mut self.saving.messages);
-        messages.extend(prepared.bound.into_iter().map(raft_message));
-        if let Some(batch) = &batch {
-            self.saving.given += 1;
-            self.saving.idle_since_us = None;
-            self.saving.bound.push_back(UnsyncedBatch {
-                batch: self.saving.given,
-                due_us,
-                kept: kept(batch),
-                last: self.consensus.last_index(),
-                commit: self.consensus.saved_commit(),
-                number: prepared.number,
-                messages,
-            });
-        } else if let Some(last) = self.saving.bound.back_mut() {
-            last.due_us = last.due_us.min(due_us);
-            last.number = last.number.max(prepared.number);
-            last.messages.extend(messages);
-        } else {
-            self.consensus.saved(prepared.number);
-            self.outbox.extend(messages);
-        }
-        batch
-    }
-
-    fn batch(&mut self, unsaved: Option<Unsaved>) -> Option<Batch> {
-        let membership =
-            mem::take(&mut self.saving.has_new_membership).then(|| self.membership_record.clone());
-        let last_included = self.saving.last_included.take();
-        // A log that restarts after a checkpoint needs a commit index that includes it.
-        let needs_commit = mem::take(&mut self.saving.has_new_commit) || last_included.is_some();
-        if unsaved.is_none() && membership.is_none() && !needs_commit {
-            return None;
-        }
-        let Unsaved {
-            hard_state,
-            entries,
-        } = unsaved.unwrap_or_default();
-        let hard_state = hard_state.or_else(|| needs_commit.then(|| self.consensus.hard_state()));
-        Some(Batch {
-            hard_state,
-            membership,
-            last_included,
-            entries,
-        })
     }
 }
 
@@ -260,7 +276,7 @@ mod tests {
             number: 0,
             messages: Vec::new(),
         };
-        let mut saving = Saving::new(10, 0);
+        let mut saving = Saving::new(10, 0, Membership::default());
         // A vote, and then entries of a new leader that replace those from 8 on.
         saving
             .bound

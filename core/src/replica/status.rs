@@ -85,51 +85,53 @@ pub(super) fn is_wrong(ahead_ms: i64) -> bool {
 
 impl<M: Machine> Replica<M> {
     pub(super) fn update_status(&mut self) {
-        let system = self.state.system();
-        if system.publications() != self.published_seen {
-            self.published_seen = system.publications();
+        let is_behind = self.is_behind() || self.recovery.is_catching_up(&self.base);
+        let base = &mut self.base;
+        let (status, consensus, state) = (&mut base.status, &base.consensus, &base.state);
+        let system = state.system();
+        if system.publications() != base.published_seen {
+            base.published_seen = system.publications();
             let members = system.members().iter();
             let members =
                 members.map(|(id, member)| (*id, member.name.clone(), member.client_urls.clone()));
-            self.status.members = Arc::new(members.collect());
+            status.members = Arc::new(members.collect());
         }
-        if !Arc::ptr_eq(&self.status.auth, system.auth()) {
-            self.status.auth = Arc::clone(system.auth());
+        if !Arc::ptr_eq(&status.auth, system.auth()) {
+            status.auth = Arc::clone(system.auth());
         }
-        if !Arc::ptr_eq(&self.status.roster, self.roster()) {
-            self.status.roster = Arc::clone(self.roster());
+        if !Arc::ptr_eq(&status.roster, consensus.membership()) {
+            status.roster = Arc::clone(consensus.membership());
         }
-        let (seen, last) = self.status.leaders_seen;
-        if let Some((_, term)) = self.leader_and_term().filter(|(_, term)| *term != last) {
-            self.status.leaders_seen = (seen + 1, term);
+        status.apply_version = system.apply_version();
+        status.term = consensus.term();
+        status.leader = consensus.leader();
+        let (seen, last) = status.leaders_seen;
+        if status.leader.is_some() && status.term != last {
+            status.leaders_seen = (seen + 1, status.term);
         }
-        self.status.apply_version = system.apply_version();
-        self.status.term = self.consensus.term();
-        self.status.leader = self.consensus.leader();
-        self.status.role = match self.admission {
-            Some(_) => Role::Joining,
-            None => self.consensus.role(),
+        status.role = match self.recovery.is_admitted() {
+            true => consensus.role(),
+            false => Role::Joining,
         };
-        self.status.committed = self.consensus.committed();
-        self.status.last = self.consensus.last_index();
-        self.status.stored.clear();
-        self.status.stored.extend(self.consensus.stored());
-        self.status.stored.sort_unstable();
+        status.committed = consensus.committed();
+        status.last = consensus.last_index();
+        status.stored.clear();
+        status.stored.extend(consensus.stored());
+        status.stored.sort_unstable();
         // These appear in responses, so they must not go back while the state is being replaced.
-        if !self.install.is_loading() {
-            self.status.applied = self.state.applied();
-            self.status.revision = self.state.keyspace().revision();
-            self.status.compacted = self.state.keyspace().compacted();
+        if !base.is_loading {
+            status.applied = state.applied();
+            status.revision = state.keyspace().revision();
+            status.compacted = state.keyspace().compacted();
         }
-        self.status.sessions = self.state.sessions().len();
-        self.status.keys = self.state.keyspace().len();
-        self.status.state_bytes = self.state.bytes();
-        self.status.watching = self.watchers.load();
-        self.status.is_behind = self.is_behind() || self.is_catching_up();
-        if self.leadership.is_none() && !self.status.clocks.is_empty() {
-            self.status.clocks = Arc::default();
+        status.sessions = state.sessions().len();
+        status.keys = state.keyspace().len();
+        status.state_bytes = state.bytes();
+        status.watching = self.watchers.load();
+        status.is_behind = is_behind;
+        if self.leading.current().is_none() && !status.clocks.is_empty() {
+            status.clocks = Arc::default();
         }
-        let out_of_space = self.state.system().out_of_space();
-        self.status.out_of_space = out_of_space.iter().copied().collect();
+        status.out_of_space = system.out_of_space().iter().copied().collect();
     }
 }

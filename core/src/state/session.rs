@@ -1,5 +1,5 @@
 //! Replicated session state: the live sessions and their request deduplication tables. Expiry is
-//! decided by the leader (see `replica/liveness.rs`).
+//! decided by the leader (see `replica/leader/liveness.rs`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

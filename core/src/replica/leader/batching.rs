@@ -12,7 +12,7 @@
 
 use conclave_proto::internal::{Command, command};
 
-use super::{Replica, leadership::Leadership};
+use super::Leader;
 use crate::{ids::Index, limits, machine::Machine};
 
 /// The commands that a leader is delaying.
@@ -65,49 +65,38 @@ impl Batching {
     }
 }
 
-impl<M: Machine> Replica<M> {
+impl<M: Machine> Leader<'_, M> {
     /// Keeps commands in the batch while this leader may not propose. If that takes long, rejects
     /// them before the followers give up, so that their clients know the outcome.
     pub(super) fn hold(&mut self, arrived: Vec<Command>) {
-        let deadline_us = self.now.boot_us + 2 * self.election_us();
-        let Some(Leadership { batching, .. }) = &mut self.leadership else {
-            return;
-        };
+        let (batching, now_us) = (&mut self.own.batching, self.base.now.boot_us);
         batching.commands.extend(arrived);
         if batching.is_empty() {
             return;
         }
         batching.due_us = Some(0);
-        if *batching.held_until_us.get_or_insert(deadline_us) <= self.now.boot_us {
+        let deadline_us = now_us + 2 * self.base.election_us();
+        if *batching.held_until_us.get_or_insert(deadline_us) <= now_us {
             let late = batching.take();
-            self.reject_commands(late);
+            self.reject(late);
         }
     }
 
     /// Adds new commands to the batch and returns those to propose now.
     pub(super) fn batched(&mut self, arrived: Vec<Command>) -> Vec<Command> {
         // Asking decodes a command, so do not if the answer cannot matter.
-        let was_urgent = self
-            .leadership
-            .as_ref()
-            .is_some_and(|it| it.batching.is_urgent);
-        let is_urgent = was_urgent || !arrived.iter().all(|command| self.can_wait(command));
-        let committed = self.consensus.committed();
-        let Some(leadership) = &mut self.leadership else {
-            return arrived;
-        };
-        let batching = &mut leadership.batching;
+        let is_urgent = self.own.batching.is_urgent || !arrived.iter().all(|it| self.can_wait(it));
+        let (batching, now_us) = (&mut self.own.batching, self.base.now.boot_us);
         batching.commands.extend(arrived);
         if batching.commands.is_empty() {
             return Vec::new();
         }
         batching.is_urgent = is_urgent;
-        let now_us = self.now.boot_us;
         batching
             .due_us
             .get_or_insert(now_us + limits::BATCHED_WITHIN_US);
         let is_due = batching
-            .due_us(committed)
+            .due_us(self.base.consensus.committed())
             .is_some_and(|due_us| due_us <= now_us);
         let is_full = batching.commands.len() >= limits::BATCHED_MAX;
         match is_due || is_full {
@@ -120,7 +109,7 @@ impl<M: Machine> Replica<M> {
         let Some(command::Body::Machine(body)) = &command.body else {
             return false;
         };
-        let decoded = M::decode(body.clone());
-        decoded.is_some_and(|command| self.state.machine().can_wait(self.state.view(), &command))
+        let (state, decoded) = (&self.base.state, M::decode(body.clone()));
+        decoded.is_some_and(|command| state.machine().can_wait(state.view(), &command))
     }
 }

@@ -7,12 +7,12 @@ use std::{collections::BTreeMap, mem};
 
 use conclave_proto::internal::{SyncTime, peer_message::Message};
 
-use super::Replica;
 use crate::{
     ids::{Index, NodeId},
     limits,
     machine::Machine,
     planted,
+    replica::base::Base,
 };
 
 /// The period over which sync times are averaged.
@@ -30,7 +30,7 @@ const WARN_EVERY_US: u64 = 60_000_000;
 
 /// This member's sync times, and those that its followers report.
 #[derive(Debug, Default)]
-pub(super) struct SyncTimes {
+pub(crate) struct SyncTimes {
     window: Window,
     /// The result of the last window.
     recent_us: u64,
@@ -81,87 +81,76 @@ impl SyncTimes {
         true
     }
 
-    fn is_slow(&self) -> bool {
+    pub(crate) fn is_slow(&self) -> bool {
         self.slow_windows >= SLOW_WINDOWS
     }
 
-    pub(super) fn receive(&mut self, from: NodeId, report: SyncTime) {
+    pub(crate) fn receive(&mut self, from: NodeId, report: SyncTime) {
         self.followers.insert(from, report.typical_us);
     }
-}
 
-impl<M: Machine> Replica<M> {
-    /// Reports how long the driver took to write and sync some batches.
-    pub fn sync_took(&mut self, took_us: u64) {
-        let window = &mut self.sync_times.window;
-        window.ends_us.get_or_insert(self.now.boot_us + WINDOW_US);
-        window.sum_us += u128::from(took_us);
-        window.sum_of_squares += u128::from(took_us).pow(2);
+    pub(crate) fn record(&mut self, took_us: u64, now_us: u64) {
+        self.window.ends_us.get_or_insert(now_us + WINDOW_US);
+        self.window.sum_us += u128::from(took_us);
+        self.window.sum_of_squares += u128::from(took_us).pow(2);
     }
 
-    /// Whether this member's syncs have been slow for several seconds of writing.
-    pub fn is_disk_slow(&self) -> bool {
-        self.sync_times.is_slow()
-    }
-
-    /// Reports this member's sync times to the leader, or acts on them as the leader.
-    pub(super) fn check_disk(&mut self) {
-        let was_slow = self.is_disk_slow();
-        if !self.sync_times.close_window(self.now.boot_us) {
-            return;
+    /// Reports this member's sync times to the leader. The leader returns a member to hand over to.
+    pub(super) fn tick<M: Machine>(
+        &mut self,
+        base: &mut Base<M>,
+        leads: bool,
+        is_behind: bool,
+    ) -> Option<NodeId> {
+        let was_slow = self.is_slow();
+        if !self.close_window(base.now.boot_us) {
+            return None;
         }
-        let committed = mem::replace(&mut self.sync_times.committed, self.consensus.committed());
-        match self.consensus.leader() {
-            Some(_) if self.leadership.is_some() => self.leave_slow_disk(committed),
-            Some(leader) => self.report_sync_time(leader, committed),
+        let committed = mem::replace(&mut self.committed, base.consensus.committed());
+        let mut successor = None;
+        match base.consensus.leader() {
+            Some(_) if leads => successor = self.choose_successor(base, committed),
+            Some(leader) => {
+                // A member whose state lags would serve nothing for a while, however fast its disk is.
+                let lags = is_behind || base.state.applied() < committed;
+                let typical_us = if lags { u64::MAX } else { self.recent_us };
+                (base.outbox).send(leader, Message::SyncTime(SyncTime { typical_us }));
+            }
             None => {}
         }
-        self.log_disk(was_slow);
-    }
-
-    fn report_sync_time(&mut self, leader: NodeId, committed: Index) {
-        // A member whose state lags would serve nothing for a while, however fast its disk is.
-        let typical_us = match self.is_behind() || self.state.applied() < committed {
-            true => u64::MAX,
-            false => self.sync_times.recent_us,
-        };
-        (self.outbox).send(leader, Message::SyncTime(SyncTime { typical_us }));
+        self.log(was_slow, leads, base.now.boot_us);
+        successor
     }
 
     /// A successor must have the entries up to `committed`, since a transfer blocks all writes
     /// until it has caught up.
-    fn leave_slow_disk(&mut self, committed: Index) {
-        let times = &self.sync_times;
-        if !times.is_slow() || self.now.boot_us < times.next_transfer_us {
-            return;
+    fn choose_successor<M: Machine>(&mut self, base: &Base<M>, committed: Index) -> Option<NodeId> {
+        if !self.is_slow() || base.now.boot_us < self.next_transfer_us {
+            return None;
         }
         let is_fit = |(id, typical_us): &(&NodeId, &u64)| {
-            **typical_us <= times.recent_us / FASTER_TIMES
-                && self.roster().is_voter(**id)
-                && self.consensus.matched(**id) >= committed
+            **typical_us <= self.recent_us / FASTER_TIMES
+                && base.roster().is_voter(**id)
+                && base.consensus.matched(**id) >= committed
         };
-        let fastest = times.followers.iter().filter(is_fit).min_by_key(|it| it.1);
-        let Some((&to, &their_us)) = fastest.filter(|_| !planted!(IgnoreASlowDisk)) else {
-            return;
-        };
+        let fastest = self.followers.iter().filter(is_fit).min_by_key(|it| it.1);
+        let (&to, &their_us) = fastest.filter(|_| !planted!(IgnoreASlowDisk))?;
         tracing::warn!(
             %to,
-            sync_ms = times.recent_us / 1_000,
+            sync_ms = self.recent_us / 1_000,
             their_sync_ms = their_us / 1_000,
             "this leader's disk is slow; transferring leadership to a member with a faster one"
         );
-        self.sync_times.next_transfer_us = self.now.boot_us + COOLDOWN_US;
-        self.leave_to(to);
+        self.next_transfer_us = base.now.boot_us + COOLDOWN_US;
+        Some(to)
     }
 
-    fn log_disk(&mut self, was_slow: bool) {
-        let times = &mut self.sync_times;
-        let sync_ms = times.recent_us / 1_000;
-        if times.is_slow() && self.now.boot_us >= times.next_warning_us {
-            times.next_warning_us = self.now.boot_us + WARN_EVERY_US;
-            let is_leader = self.leadership.is_some();
+    fn log(&mut self, was_slow: bool, is_leader: bool, now_us: u64) {
+        let sync_ms = self.recent_us / 1_000;
+        if self.is_slow() && now_us >= self.next_warning_us {
+            self.next_warning_us = now_us + WARN_EVERY_US;
             tracing::warn!(sync_ms, is_leader, "the disk is slow to sync the log");
-        } else if was_slow && !times.is_slow() {
+        } else if was_slow && !self.is_slow() {
             tracing::info!(sync_ms, "the disk is fast again");
         }
     }

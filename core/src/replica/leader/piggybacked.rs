@@ -1,7 +1,7 @@
 //! Session renewals piggybacked on commands.
 //!
 //! A command sent under a session proves that its client is alive. A renewal counts once a quorum
-//! has confirmed the leader since its arrival (see [`super::reads`]), and the commit of the
+//! has confirmed the leader since its arrival (see [`crate::replica::reads`]), and the commit of the
 //! command's entry is such a confirmation, at no extra cost.
 //!
 //! These renewals get no reply: if the command found the session alive, it lives for a full TTL
@@ -9,9 +9,8 @@
 
 use std::{collections::VecDeque, mem};
 
-use super::{AnswerBody, Failure, Replica, versions::Submission};
+use super::Leader;
 use crate::{
-    auth::Denied,
     ids::{Index, SessionId},
     machine::Machine,
 };
@@ -32,42 +31,19 @@ struct Renewal {
     arrived_us: u64,
 }
 
-impl<M: Machine> Replica<M> {
-    /// Authorizes a renewing command early: by apply time, the leader has counted the renewal.
-    pub(super) fn permits_piggybacked(&self, command: &Submission) -> Result<(), Denied> {
-        let Some(session) = command.renews else {
-            return Ok(());
-        };
-        let permit = self.state.system().auth().permit(&command.caller)?;
-        self.state.permits_renewing(&permit, &command.body, session)
-    }
-
-    /// Rejects a command that failed that check, now that this member has caught up. If the member
-    /// was only lagging, the client must retry, since a cancellation may have overtaken the
-    /// command.
-    pub(super) fn reject_piggybacked(&mut self, command: &Submission) {
-        let leader = self.consensus.leader();
-        match self.permits_piggybacked(command) {
-            Err(denied) => self.respond(command.number, AnswerBody::Denied(denied)),
-            Ok(()) => self.fail(command.number, Failure::NotLeader { leader }),
-        }
-    }
-
-    /// On the leader, accepts the renewals that came with commands.
+impl<M: Machine> Leader<'_, M> {
+    /// Accepts the renewals that came with commands.
     pub(super) fn take_piggybacked(&mut self, sessions: impl IntoIterator<Item = SessionId>) {
-        let arrived_us = self.clock.micros();
-        let Some(leadership) = &mut self.leadership else {
-            return;
-        };
+        let arrived_us = self.base.clock.micros();
         // Without liveness, the term has just begun and every session will get a full TTL.
-        let Some(liveness) = &mut leadership.liveness else {
+        let Some(liveness) = &mut self.own.liveness else {
             return;
         };
         for session in sessions {
             if liveness.is_expiring(session) || !liveness.renewal_arrived(session) {
                 continue;
             }
-            leadership.piggybacked.fresh.push(Renewal {
+            self.own.piggybacked.fresh.push(Renewal {
                 session,
                 arrived_us,
             });
@@ -76,19 +52,15 @@ impl<M: Machine> Replica<M> {
 
     /// Assigns the renewals to entries proposed after `before`, unless their commands are delayed.
     pub(super) fn note_piggybacked(&mut self, before: Index) {
-        let is_any_proposed = self.consensus.last_index() > before;
-        let Some(leadership) = &mut self.leadership else {
-            return;
-        };
-        let piggybacked = &mut leadership.piggybacked;
-        if is_any_proposed {
+        let piggybacked = &mut self.own.piggybacked;
+        if self.base.consensus.last_index() > before {
             // The commit of the first one confirms all of them.
             let fresh = piggybacked.fresh.drain(..);
             piggybacked
                 .proposed
                 .extend(fresh.map(|renewal| (before + 1, renewal)));
-        } else if leadership.batching.is_empty()
-            && let Some(liveness) = &mut leadership.liveness
+        } else if self.own.batching.is_empty()
+            && let Some(liveness) = &mut self.own.liveness
         {
             // Their commands were rejected.
             for renewal in mem::take(&mut piggybacked.fresh) {
@@ -99,15 +71,12 @@ impl<M: Machine> Replica<M> {
 
     /// Counts the confirmed renewals.
     pub(super) fn count_piggybacked(&mut self) {
-        let committed = self.consensus.committed();
-        let Some(leadership) = &mut self.leadership else {
-            return;
-        };
-        while let Some((entry, renewal)) = leadership.piggybacked.proposed.front().copied()
+        let committed = self.base.consensus.committed();
+        while let Some((entry, renewal)) = self.own.piggybacked.proposed.front().copied()
             && entry <= committed
-            && let Some(liveness) = &mut leadership.liveness
+            && let Some(liveness) = &mut self.own.liveness
         {
-            leadership.piggybacked.proposed.pop_front();
+            self.own.piggybacked.proposed.pop_front();
             liveness.finish_renewal(renewal.session, Some(renewal.arrived_us));
         }
     }

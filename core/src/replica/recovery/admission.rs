@@ -12,11 +12,12 @@ use std::collections::BTreeSet;
 
 use conclave_proto::internal::{Hello, HelloReply, peer_message::Message};
 
-use super::{Fatal, Replica, outbox::addressed};
+use super::Recovery;
 use crate::{
     ids::NodeId,
     log::Membership,
     machine::Machine,
+    replica::{Fatal, base::Base, saving::Saving},
     roster::{Roster, Seat},
 };
 
@@ -50,35 +51,41 @@ impl Admission {
     }
 
     /// The members that have not yet confirmed.
-    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = NodeId> {
+    fn unconfirmed(&self) -> impl Iterator<Item = NodeId> {
         self.others.difference(&self.known_by).copied()
     }
 
-    pub(super) fn known_by(&mut self, member: NodeId) {
+    fn known_by(&mut self, member: NodeId) {
         if self.others.contains(&member) {
             self.known_by.insert(member);
         }
     }
 
-    /// Whether too few founders remain to admit this one. Membership changes only after all
-    /// founders have served, so this is not the member's first directory.
-    pub(super) fn has_too_few_founders(&self, membership: &Roster) -> bool {
-        self.is_founder && self.others.difference(&membership.removed).count() < self.needed
-    }
-
-    pub(super) fn is_complete(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.known_by.len() >= self.needed
     }
 }
 
-impl<M: Machine> Replica<M> {
+impl Recovery {
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.admission.is_none()
+    }
+
+    /// Whether too few founders remain to admit this one. Membership changes only after all
+    /// founders have served, so this is not the member's first directory.
+    pub(crate) fn has_too_few_founders(&self, membership: &Roster) -> bool {
+        self.admission.as_ref().is_some_and(|it| {
+            it.is_founder && it.others.difference(&membership.removed).count() < it.needed
+        })
+    }
+
     /// Contacts the members that have not confirmed this directory, and joins once enough have.
-    pub(super) fn seek_admission(&mut self) {
+    pub(crate) fn seek_admission<M: Machine>(&mut self, base: &mut Base<M>, saving: &mut Saving) {
         let Some(admission) = &self.admission else {
             return;
         };
-        let (node, membership) = (self.config.node, self.consensus.membership());
-        let is_own = |member: &Seat| member.incarnation == self.incarnation;
+        let (node, membership) = (base.config.node, base.roster());
+        let is_own = |member: &Seat| member.incarnation == base.incarnation;
         let (is_admitted, peers): (_, Vec<_>) = match admission.is_founder {
             true => (admission.is_complete(), admission.unconfirmed().collect()),
             false => (
@@ -88,65 +95,65 @@ impl<M: Machine> Replica<M> {
         };
         if is_admitted {
             self.admission = None;
-            self.membership_record.admitted = true;
-            self.saving.has_new_membership = true;
+            saving.change_membership().admitted = true;
             return;
         }
         let hello = Hello {
-            incarnation: self.incarnation,
-            name: self.config.name.clone(),
+            incarnation: base.incarnation,
+            name: base.config.name.clone(),
         };
         for peer in peers {
-            self.outbox.send(peer, Message::Hello(hello.clone()));
+            base.outbox.send(peer, Message::Hello(hello.clone()));
         }
     }
 
-    pub(super) fn receive_hello(&mut self, from: NodeId, hello: &Hello) {
-        let member = self.roster().seats.get(&from);
-        let Some(member) = member.filter(|_| hello.incarnation != 0) else {
-            return;
-        };
-        if member.is_vacant() {
-            return self.assign_vacant_member(from, hello);
-        }
-        if member.incarnation != 0 {
-            let membership = self.roster().to_schema();
-            return self.outbox.send(from, Message::Roster(membership));
-        }
-        let incarnation = hello.incarnation;
-        let known = *self
-            .membership_record
-            .incarnations
-            .entry(from)
-            .or_insert_with(|| {
-                self.saving.has_new_membership = true;
-                incarnation
-            });
-        let reply = HelloReply { incarnation, known };
-        self.saving
-            .messages
-            .push(addressed(from, Message::HelloReply(reply)));
-    }
-
-    pub(super) fn receive_hello_reply(
+    pub(crate) fn receive_hello_reply<M: Machine>(
         &mut self,
+        base: &Base<M>,
         from: NodeId,
         reply: &HelloReply,
     ) -> Result<(), Fatal> {
         let Some(admission) = &mut self.admission else {
             return Ok(());
         };
-        if reply.incarnation != self.incarnation {
+        if reply.incarnation != base.incarnation {
             return Ok(());
         }
-        if reply.known != self.incarnation {
-            return Err(Fatal::Replaced {
-                node: self.config.node,
-            });
+        if reply.known != base.incarnation {
+            let node = base.config.node;
+            return Err(Fatal::Replaced { node });
         }
         admission.known_by(from);
         Ok(())
     }
+}
+
+/// Whether the sender was added and has no directory yet, so that only the leader can admit it.
+pub(crate) fn claims_vacant_seat(roster: &Roster, from: NodeId, hello: &Hello) -> bool {
+    hello.incarnation != 0 && roster.seats.get(&from).is_some_and(Seat::is_vacant)
+}
+
+/// Tells any other member which directory this one knows for it.
+pub(crate) fn receive_hello<M: Machine>(
+    base: &mut Base<M>,
+    saving: &mut Saving,
+    from: NodeId,
+    hello: &Hello,
+) {
+    let incarnation = hello.incarnation;
+    let Some(member) = base.roster().seats.get(&from).filter(|_| incarnation != 0) else {
+        return;
+    };
+    if member.incarnation != 0 {
+        let membership = base.roster().to_schema();
+        return base.outbox.send(from, Message::Roster(membership));
+    }
+    let known = saving.membership().incarnations.get(&from).copied();
+    if known.is_none() {
+        (saving.change_membership().incarnations).insert(from, incarnation);
+    }
+    let known = known.unwrap_or(incarnation);
+    saving.send_when_durable(from, Message::HelloReply(HelloReply { incarnation, known }));
 }
 
 /// How many other members must know a new directory. Any two such sets overlap, so a second

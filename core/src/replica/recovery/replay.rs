@@ -11,15 +11,18 @@
 use bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-use super::{
-    Replica,
-    reads::{PendingRead, PendingReadBody},
-};
+use super::Recovery;
 use crate::{
     ids::{Index, NodeId, Term},
     log::LogEntry,
     machine::Machine,
     planted,
+    replica::{
+        base::Base,
+        leader::Leadership,
+        reads::{Reads, Unconfirmed},
+        saving::Saving,
+    },
 };
 
 /// The field numbers of `Entry.commands` and `Command.change_auth`.
@@ -28,7 +31,7 @@ const CHANGE_AUTH: u32 = 21;
 
 /// How far a member must apply after a start before it serves.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Replay {
+pub(crate) struct Replay {
     committed: Index,
     /// The last change of users after that. An entry of a later term proves that it was dropped.
     undecided: (Term, Index),
@@ -36,7 +39,7 @@ pub(super) struct Replay {
 
 impl Replay {
     /// For a log with this commit index that ends with `entries`.
-    pub(super) fn new(committed: Index, entries: &[LogEntry]) -> Self {
+    pub(crate) fn new(committed: Index, entries: &[LogEntry]) -> Self {
         let mut uncommitted = entries.iter().rev().take_while(|it| it.index > committed);
         let change = uncommitted.find(|entry| changes_users(&entry.data));
         Self {
@@ -58,112 +61,110 @@ pub(super) struct CatchUp {
     has_yielded: bool,
 }
 
-impl<M: Machine> Replica<M> {
-    /// Decides what this member has to do after its start before it serves.
-    pub(super) fn plan_start(&mut self) {
-        self.check_replay();
-        if self.roster().voters().eq([self.config.node]) {
-            return;
-        }
+impl CatchUp {
+    pub(super) fn unless_alone<M: Machine>(base: &Base<M>) -> Option<Self> {
         // An empty member has nothing to reveal yet, and operators ask it why it has no leader.
-        let is_empty = self.consensus.last_index() == 0;
-        let leader_by_us = if is_empty {
-            0
-        } else {
-            self.request_deadline_us()
+        let leader_by_us = match base.consensus.last_index() {
+            0 => 0,
+            _ => base.request_deadline_us(),
         };
-        self.catch_up = Some(CatchUp {
+        (!base.roster().voters().eq([base.config.node])).then(|| Self {
             leader_by_us,
-            ..CatchUp::default()
-        });
+            ..Self::default()
+        })
     }
+}
 
+impl Recovery {
     /// Whether the state may be older than before this process started.
-    pub(super) fn is_replaying(&self) -> bool {
+    pub(crate) fn is_replaying(&self) -> bool {
         self.replay.is_some()
     }
 
-    /// Whether the users and roles in the state are fit to authorize calls. They may still lag
-    /// behind the leader's, like the rest of the state.
-    pub(crate) fn knows_users(&self) -> bool {
-        let removed = &self.state.system().roster().removed;
-        let is_new = self.is_newcomer() && !removed.contains(&self.config.node);
-        !self.is_replaying() && !is_new && !self.is_catching_up()
-    }
-
-    /// Whether the state may lack what happened while this member was down. Of the replica's work,
-    /// that stops only local reads: the rest goes through the leader anyway.
-    pub(super) fn is_catching_up(&self) -> bool {
-        self.catch_up.is_some_and(|it| {
-            self.consensus.leader().is_some() || self.now.boot_us < it.leader_by_us
-        })
-    }
-
-    /// Starts the read that ends the catch-up, once a leader can confirm it.
-    pub(super) fn continue_catch_up(&mut self) {
-        let can_confirm = self.can_confirm();
-        self.catch_up.take_if(|_| planted!(ServeBeforeCatchingUp));
-        let Some(catch_up) = self.catch_up.as_mut().filter(|it| !it.is_reading) else {
-            return;
-        };
-        if self.consensus.leader().is_some() {
-            catch_up.leader_by_us = u64::MAX;
-        }
-        if can_confirm {
-            catch_up.is_reading = true;
-            self.reads.add(PendingRead {
-                deadline_us: u64::MAX,
-                body: PendingReadBody::CatchUp,
-            });
-        }
-    }
-
-    /// Hands over if this member was elected long before the end of its replay, since nobody can
-    /// write meanwhile. Each member does so once, and to the next in a ring, so that leadership
-    /// reaches a member that is ready, or comes to rest if none is.
-    pub(super) fn yield_while_replaying(&mut self) {
-        let patience_us = 2 * self.config.heartbeat_ms * 1_000;
-        let is_stuck = self.leadership.as_ref().is_some_and(|leadership| {
-            leadership.term != self.state.term()
-                && self.consensus.has_committed_in_term()
-                // Its own first entry alone is no reason.
-                && self.state.applied() + 1 < self.consensus.committed()
-                && self.now.boot_us >= leadership.since_us + patience_us
-        });
-        if !is_stuck || self.catch_up.is_none_or(|it| it.has_yielded) {
-            return;
-        }
-        let (own, committed) = (self.config.node, self.consensus.committed());
-        let is_fit = |id: &NodeId| *id != own && self.consensus.matched(*id) >= committed;
-        let fit = self.roster().voters().filter(is_fit);
-        if let Some(next) = fit.min_by_key(|id| (*id < own, *id))
-            && let Some(catch_up) = &mut self.catch_up
-        {
-            tracing::info!(to = %next, "transferring leadership, since this member still replays its log");
-            catch_up.has_yielded = true;
-            self.consensus.hand_over_to(next);
-        }
-    }
-
     /// Ends the replay if the state has come far enough.
-    pub(super) fn check_replay(&mut self) {
-        let (term, applied) = (self.state.term(), self.state.applied());
+    pub(crate) fn check_replay<M: Machine>(&mut self, base: &Base<M>) {
+        let (term, applied) = (base.state.term(), base.state.applied());
         self.replay.take_if(|replay| {
             planted!(ServeWhileReplaying)
                 || applied >= replay.committed && (term, applied) >= replay.undecided
         });
     }
 
-    /// Whether this committed entry must wait until its commit is durable. If so, requests that.
-    pub(super) fn delays_change_of_users(&mut self, entry: &LogEntry) -> bool {
-        let must_wait = !self.has_saved_commit(entry.index)
-            && changes_users(&entry.data)
-            && !planted!(ChangeUsersBeforeSaving);
-        if must_wait {
-            self.save_commit();
-        }
-        must_wait
+    /// Whether the state may lack what happened while this member was down. Of the replica's work,
+    /// that stops only local reads: the rest goes through the leader anyway.
+    pub(crate) fn is_catching_up<M: Machine>(&self, base: &Base<M>) -> bool {
+        self.catch_up.is_some_and(|it| {
+            base.consensus.leader().is_some() || base.now.boot_us < it.leader_by_us
+        })
     }
+
+    /// Whether this process has caught up with a leader, rather than given up waiting for one.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.catch_up.is_none()
+    }
+
+    /// Starts the read that ends the catch-up, once a leader can confirm it.
+    pub(crate) fn continue_catch_up<M: Machine>(&mut self, base: &Base<M>, reads: &mut Reads<M>) {
+        self.catch_up.take_if(|_| planted!(ServeBeforeCatchingUp));
+        let Some(catch_up) = self.catch_up.as_mut().filter(|it| !it.is_reading) else {
+            return;
+        };
+        if base.consensus.leader().is_some() {
+            catch_up.leader_by_us = u64::MAX;
+        }
+        if base.can_confirm() {
+            catch_up.is_reading = true;
+            reads.add(base, Unconfirmed::CatchUp);
+        }
+    }
+
+    /// Handles the end of that read.
+    pub(crate) fn end_catch_up(&mut self) {
+        self.catch_up = None;
+    }
+
+    /// Hands over if this member was elected long before the end of its replay, since nobody can
+    /// write meanwhile. Each member does so once, and to the next in a ring, so that leadership
+    /// reaches a member that is ready, or comes to rest if none is.
+    pub(crate) fn yield_while_replaying<M: Machine>(
+        &mut self,
+        base: &mut Base<M>,
+        leadership: &Leadership,
+    ) {
+        let (own, committed) = (base.config.node, base.consensus.committed());
+        let patience_us = 2 * base.config.heartbeat_ms * 1_000;
+        let is_stuck = leadership.term() != base.state.term()
+            && base.consensus.has_committed_in_term()
+            // Its own first entry alone is no reason.
+            && base.state.applied() + 1 < committed
+            && base.now.boot_us >= leadership.since_us() + patience_us;
+        let Some(catch_up) = (self.catch_up.as_mut()).filter(|it| is_stuck && !it.has_yielded)
+        else {
+            return;
+        };
+        let is_fit = |id: &NodeId| *id != own && base.consensus.matched(*id) >= committed;
+        let fit = base.roster().voters().filter(is_fit);
+        if let Some(next) = fit.min_by_key(|id| (*id < own, *id)) {
+            tracing::info!(to = %next, "transferring leadership, since this member still replays its log");
+            catch_up.has_yielded = true;
+            base.consensus.hand_over_to(next);
+        }
+    }
+}
+
+/// Whether this committed entry must wait until its commit is durable. If so, requests that.
+pub(crate) fn delays_change_of_users<M: Machine>(
+    base: &Base<M>,
+    saving: &mut Saving,
+    entry: &LogEntry,
+) -> bool {
+    let must_wait = !saving.has_commit(entry.index)
+        && changes_users(&entry.data)
+        && !planted!(ChangeUsersBeforeSaving);
+    if must_wait {
+        saving.save_commit(&base.consensus);
+    }
+    must_wait
 }
 
 /// Whether an encoded entry changes users, roles or authentication. Almost every entry is asked, so

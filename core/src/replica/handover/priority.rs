@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, mem, time::Duration};
 
 use conclave_proto::internal::{Fitness, FitnessAck, peer_message::Message};
 
-use super::Replica;
 use crate::{
     ids::{Index, NodeId},
     machine::Machine,
+    replica::{base::Base, leader::Leadership},
 };
 
 /// The interval between reports. The following durations are multiples of it.
@@ -29,7 +29,7 @@ const FAILURES_FOR_PROBATION: u32 = 2;
 
 /// This member's priority, and what it knows of the others that have one.
 #[derive(Debug)]
-pub(super) struct Priorities {
+pub(crate) struct Priorities {
     own: u32,
     interval_us: u64,
     next_report_us: u64,
@@ -79,12 +79,12 @@ impl Priorities {
         }
     }
 
-    pub(super) fn acknowledged(&mut self, by: NodeId, now_us: u64) {
+    pub(crate) fn acknowledged(&mut self, by: NodeId, now_us: u64) {
         self.acknowledged_us.insert(by, now_us);
     }
 
     /// Makes a member prove itself anew, since it may have restarted between two reports.
-    pub(super) fn lost(&mut self, member: NodeId) {
+    pub(crate) fn lost(&mut self, member: NodeId) {
         if let Some(preferred) = self.preferred.get_mut(&member) {
             preferred.fit_us = None;
         }
@@ -132,163 +132,157 @@ impl Priorities {
             tracing::warn!(%member, why, "a preferred member must now be healthy for ten minutes before it leads again");
         }
     }
-}
 
-impl<M: Machine> Replica<M> {
-    /// Sets this member's priority, which is 0 at first. A leader hands over to a member with a
-    /// strictly higher one that has been fit to lead for ten seconds. Elections ignore priorities.
-    pub fn set_leader_priority(&mut self, priority: u32) {
-        self.priorities.own = priority;
+    pub(crate) fn set_own(&mut self, priority: u32) {
+        self.own = priority;
     }
 
-    /// Scales all waits that concern priorities, so that a short simulation has many transfers.
-    #[doc(hidden)]
-    pub fn set_fitness_interval(&mut self, interval: Duration) {
-        self.priorities.interval_us = u64::try_from(interval.as_micros()).unwrap_or(INTERVAL_US);
+    pub(crate) fn set_interval(&mut self, interval: Duration) {
+        self.interval_us = u64::try_from(interval.as_micros()).unwrap_or(INTERVAL_US);
+    }
+
+    pub(crate) fn is_yielding(&self) -> bool {
+        self.asked.is_some()
     }
 
     /// Reports this member's fitness, keeps the others' records, and hands over if that is due.
-    pub(super) fn follow_priorities(&mut self) {
-        self.report_fitness();
-        self.judge_leader_change();
-        self.judge_takeover();
-        self.yield_to_preferred();
-    }
-
-    /// Whether this member has asked a preferred one to take over, and awaits the outcome.
-    #[doc(hidden)]
-    pub fn is_yielding(&self) -> bool {
-        self.priorities.asked.is_some()
+    pub(super) fn tick<M: Machine>(
+        &mut self,
+        base: &mut Base<M>,
+        leadership: Option<&Leadership>,
+        is_healthy: bool,
+    ) {
+        if self.own != 0 && base.now.boot_us >= self.next_report_us {
+            let is_fit = is_healthy && self.is_fit_to_lead(base);
+            self.report(base, is_fit);
+        }
+        self.judge_leader_change(base);
+        self.judge_takeover(base);
+        if let Some(leadership) = leadership {
+            self.yield_to_preferred(base, leadership);
+        }
     }
 
     /// Tells the others that this member does not want to lead for a while.
-    pub(crate) fn abstain(&mut self) {
-        let priorities = &mut self.priorities;
-        priorities.abstains_until_us = self.now.boot_us + PROBATION * priorities.interval_us;
+    pub(crate) fn abstain<M: Machine>(&mut self, base: &mut Base<M>) {
+        self.abstains_until_us = base.now.boot_us + PROBATION * self.interval_us;
         // A member that stops may not reach its next tick.
-        priorities.next_report_us = 0;
-        self.report_fitness();
+        self.next_report_us = 0;
+        if self.own != 0 {
+            self.report(base, false);
+        }
     }
 
     /// If leading, hands over for good: to the fit member with the highest priority, or else to any.
-    pub(super) fn resign(&mut self) {
-        self.abstain();
-        let (priorities, now_us) = (&self.priorities, self.now.boot_us);
+    pub(crate) fn resign<M: Machine>(
+        &mut self,
+        base: &mut Base<M>,
+        leadership: Option<&Leadership>,
+    ) {
+        self.abstain(base);
         let is_fit = |id| {
-            priorities.fit_since_us(id, now_us).is_some()
-                && self.roster().is_voter(id)
-                && self.is_alive(id)
+            self.fit_since_us(id, base.now.boot_us).is_some()
+                && base.roster().is_voter(id)
+                && leadership.is_some_and(|it| it.is_alive(base, id))
         };
-        let trusted = priorities.best(|id| is_fit(id) && !priorities.is_on_probation(id));
-        match trusted.or_else(|| priorities.best(is_fit)) {
-            Some((to, _)) => self.consensus.hand_over_to(to),
-            None => self.consensus.hand_over(),
+        let trusted = self.best(|id| is_fit(id) && !self.is_on_probation(id));
+        match trusted.or_else(|| self.best(is_fit)) {
+            Some((to, _)) => base.consensus.hand_over_to(to),
+            None => base.consensus.hand_over(),
         }
     }
 
     /// If leading, hands over to another voter, and does not take the leadership back for a while.
-    pub(super) fn leave_to(&mut self, to: NodeId) {
-        if self.leadership.is_some() && to != self.config.node && self.roster().is_voter(to) {
-            self.abstain();
+    pub(crate) fn leave_to<M: Machine>(&mut self, base: &mut Base<M>, leads: bool, to: NodeId) {
+        if leads && to != base.config.node && base.roster().is_voter(to) {
+            self.abstain(base);
         }
-        self.consensus.hand_over_to(to);
+        base.consensus.hand_over_to(to);
     }
 
-    fn report_fitness(&mut self) {
-        let (own, now_us) = (self.config.node, self.now.boot_us);
-        if self.priorities.own == 0 || now_us < self.priorities.next_report_us {
-            return;
-        }
-        let report = Fitness {
-            priority: self.priorities.own,
-            is_fit: self.is_fit_to_lead(),
-        };
-        self.priorities.next_report_us = now_us + self.priorities.interval_us;
-        self.priorities.committed = self.consensus.committed();
-        for voter in self.consensus.membership().voters().filter(|it| *it != own) {
-            self.outbox.send(voter, Message::Fitness(report));
-        }
+    fn report<M: Machine>(&mut self, base: &mut Base<M>, is_fit: bool) {
+        self.next_report_us = base.now.boot_us + self.interval_us;
+        self.committed = base.consensus.committed();
+        let priority = self.own;
+        base.send_to_voters(&Message::Fitness(Fitness { priority, is_fit }));
     }
 
-    fn is_fit_to_lead(&self) -> bool {
-        let (priorities, now_us) = (&self.priorities, self.now.boot_us);
+    fn is_fit_to_lead<M: Machine>(&self, base: &Base<M>) -> bool {
+        let (own, now_us) = (base.config.node, base.now.boot_us);
         let is_reached = |voter| {
-            let at_us = priorities.acknowledged_us.get(&voter);
-            voter == self.config.node || at_us.is_some_and(|it| priorities.is_fresh(*it, now_us))
+            let at_us = self.acknowledged_us.get(&voter);
+            voter == own || at_us.is_some_and(|it| self.is_fresh(*it, now_us))
         };
-        now_us >= priorities.abstains_until_us
-            && self.roster().is_voter(self.config.node)
-            && self.roster().has_majority(is_reached)
-            && !self.is_behind()
-            && self.state.applied() >= priorities.committed
-            && !self.is_disk_slow()
+        now_us >= self.abstains_until_us
+            && base.roster().is_voter(own)
+            && base.roster().has_majority(is_reached)
+            && base.state.applied() >= self.committed
     }
 
-    pub(super) fn receive_fitness(&mut self, from: NodeId, report: Fitness) {
-        self.outbox.send(from, Message::FitnessAck(FitnessAck {}));
-        let now_us = self.now.boot_us;
-        let since_us = self.priorities.fit_since_us(from, now_us).unwrap_or(now_us);
-        let preferred = self.priorities.preferred.entry(from).or_default();
-        let committed = mem::replace(&mut preferred.committed, self.consensus.committed());
+    pub(crate) fn receive<M: Machine>(
+        &mut self,
+        base: &mut Base<M>,
+        leads: bool,
+        from: NodeId,
+        report: Fitness,
+    ) {
+        base.outbox.send(from, Message::FitnessAck(FitnessAck {}));
+        let now_us = base.now.boot_us;
+        let since_us = self.fit_since_us(from, now_us).unwrap_or(now_us);
+        let preferred = self.preferred.entry(from).or_default();
+        let committed = mem::replace(&mut preferred.committed, base.consensus.committed());
         // A follower cannot tell how far its log lags.
-        let lags = self.leadership.is_some() && self.consensus.matched(from) < committed;
+        let lags = leads && base.consensus.matched(from) < committed;
         preferred.priority = report.priority;
         preferred.fit_us = (report.is_fit && !lags).then_some((since_us, now_us));
-        if now_us >= since_us + FORGIVEN * self.priorities.interval_us {
+        if now_us >= since_us + FORGIVEN * self.interval_us {
             preferred.failures = 0;
         }
     }
 
     /// Counts it against a member that it no longer leads, unless its successor ranks higher.
-    fn judge_leader_change(&mut self) {
-        let Some(leader) = self.consensus.leader() else {
+    fn judge_leader_change<M: Machine>(&mut self, base: &Base<M>) {
+        let Some(leader) = base.consensus.leader() else {
             return;
         };
-        let before = self.priorities.last_leader.replace(leader);
+        let before = self.last_leader.replace(leader);
+        let priority_of = |member| match member == base.config.node {
+            true => self.own,
+            false => self.preferred.get(&member).map_or(0, |it| it.priority),
+        };
         if let Some(before) = before.filter(|it| *it != leader)
-            && self.priority_of(leader) <= self.priority_of(before)
+            && priority_of(leader) <= priority_of(before)
         {
-            let why = "it has lost the leadership repeatedly";
-            self.priorities.blame(before, 1, why);
+            self.blame(before, 1, "it has lost the leadership repeatedly");
         }
     }
 
     /// A failed transfer has blocked all writes for an election timeout, so it is not repeated soon.
-    fn judge_takeover(&mut self) {
-        if let Some(leader) = self.consensus.leader()
-            && !self.consensus.is_handing_over()
-            && let Some(asked) = self.priorities.asked.take()
+    fn judge_takeover<M: Machine>(&mut self, base: &Base<M>) {
+        if let Some(leader) = base.consensus.leader()
+            && !base.consensus.is_handing_over()
+            && let Some(asked) = self.asked.take()
             && asked != leader
         {
-            let why = "it has failed to take over";
-            self.priorities.blame(asked, FAILURES_FOR_PROBATION, why);
+            self.blame(asked, FAILURES_FOR_PROBATION, "it has failed to take over");
         }
     }
 
-    fn yield_to_preferred(&mut self) {
-        let (priorities, now_us) = (&self.priorities, self.now.boot_us);
-        let settled_us = (self.leadership.as_ref())
-            .map_or(u64::MAX, |it| it.since_us + STABLE * priorities.interval_us);
-        if now_us < settled_us || self.consensus.is_handing_over() {
+    fn yield_to_preferred<M: Machine>(&mut self, base: &mut Base<M>, leadership: &Leadership) {
+        let now_us = base.now.boot_us;
+        let settled_us = leadership.since_us() + STABLE * self.interval_us;
+        if now_us < settled_us || base.consensus.is_handing_over() {
             return;
         }
-        let best =
-            priorities.best(|id| priorities.is_stable(id, now_us) && self.roster().is_voter(id));
+        let best = self.best(|id| self.is_stable(id, now_us) && base.roster().is_voter(id));
         // A transfer blocks all writes until the successor has caught up.
         if let Some((to, priority)) = best
-            && priority > priorities.own
-            && self.is_in_sync(to)
+            && priority > self.own
+            && leadership.is_in_sync(base, to)
         {
             tracing::info!(%to, priority, "transferring leadership to a member with a higher priority");
-            self.priorities.asked = Some(to);
-            self.consensus.hand_over_to(to);
-        }
-    }
-
-    fn priority_of(&self, member: NodeId) -> u32 {
-        match member == self.config.node {
-            true => self.priorities.own,
-            false => (self.priorities.preferred.get(&member)).map_or(0, |it| it.priority),
+            self.asked = Some(to);
+            base.consensus.hand_over_to(to);
         }
     }
 }

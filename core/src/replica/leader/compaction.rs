@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 
 use conclave_proto::internal::{Compact, command};
 
-use super::{Replica, commands::own};
+use super::Leader;
 use crate::{
     ids::{Index, LogTime, Revision},
     keyspace::Keyspace,
     limits,
     machine::Machine,
+    replica::base::own,
 };
 
 /// The history retention policy: whatever `revisions` or `ms` retains, up to `bytes`.
@@ -112,16 +113,13 @@ impl Compactor {
     }
 }
 
-impl<M: Machine> Replica<M> {
+impl<M: Machine> Leader<'_, M> {
     /// Proposes a compaction if the retention policy requires one.
     pub(super) fn compact(&mut self) {
-        let now = self.clock.log_time();
-        let (Some(leadership), Some(retention)) = (&mut self.leadership, &self.config.retention)
-        else {
-            return;
-        };
-        let keyspace = self.state.keyspace();
-        if let Some(revision) = leadership.compactor.due(retention, keyspace, now) {
+        let (keyspace, now) = (self.base.state.keyspace(), self.base.clock.log_time());
+        if let Some(retention) = &self.base.config.retention
+            && let Some(revision) = self.own.compactor.due(retention, keyspace, now)
+        {
             self.propose_compaction(revision);
         }
     }
@@ -129,24 +127,24 @@ impl<M: Machine> Replica<M> {
     /// Drops history when the quota is nearly used up, if the retention policy allows it. Returns
     /// whether a compaction is under way that may bring the state within the quota.
     pub(super) fn compact_for_space(&mut self) -> bool {
-        let (bytes, quota) = (self.state.bytes(), self.config.quota_bytes);
+        let (state, compactor) = (&self.base.state, &mut self.own.compactor);
+        let (bytes, quota) = (state.bytes(), self.base.config.quota_bytes);
         let (free, excess) = (quota.saturating_sub(bytes), bytes.saturating_sub(quota));
-        let keyspace = self.state.keyspace();
+        let keyspace = state.keyspace();
         let history = keyspace.history_bytes();
         // History may take half of what the live data leaves. Beyond the quota, the alarm is due.
         let is_short = free < history.min(quota / limits::QUOTA_PARTS_FREE) && excess <= history;
-        let Some(leadership) = self.leadership.as_mut().filter(|_| is_short) else {
+        if !is_short {
             return false;
-        };
-        let compactor = &mut leadership.compactor;
-        if compactor.entry > self.state.applied() || keyspace.has_superseded() {
+        }
+        if compactor.entry > state.applied() || keyspace.has_superseded() {
             return true;
         }
-        let now = self.clock.log_time();
-        let retention = self.config.retention.as_ref();
+        let now = self.base.clock.log_time();
+        let retention = self.base.config.retention.as_ref();
         // Once the alarm is raised, the policy's own checks will do.
         let retention =
-            retention.filter(|it| it.yields_to_space() || !self.state.system().is_out_of_space());
+            retention.filter(|it| it.yields_to_space() || !state.system().is_out_of_space());
         let revision = retention.and_then(|it| compactor.for_space(it, keyspace, now, excess));
         revision
             .inspect(|at| self.propose_compaction(*at))
@@ -157,10 +155,10 @@ impl<M: Machine> Replica<M> {
     fn propose_compaction(&mut self, revision: Revision) {
         #[cfg(feature = "plants")]
         if crate::planted!(CompactLocally) {
-            return self.state.compact_locally(revision);
+            return self.base.state.compact_locally(revision);
         }
-        let body = Some(command::Body::Compact(Compact { revision }));
-        self.propose_once(vec![own(body)], |it| &mut it.compactor.entry);
+        let compact = own(command::Body::Compact(Compact { revision }));
+        self.propose_once(vec![compact], |it| &mut it.compactor.entry);
     }
 }
 

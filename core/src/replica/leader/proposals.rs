@@ -1,0 +1,181 @@
+//! Stamps and proposes entries: those with clients' commands, and those that the leader initiates.
+
+use std::collections::BTreeSet;
+
+use conclave_proto::internal::{
+    Command, Entry, FinishRestore, RaiseApplyVersion, Stamp, command::Body,
+};
+use prost::Message as _;
+
+use super::{Leader, Leadership, TIMER_RETRY_US, quota, wall_clock::wall_ms};
+use crate::{
+    apply_version::{PAYLOADS_SINCE, QUOTA_IN_ENTRIES_SINCE, SHARED_SPACE_SINCE, WALL_CLOCK_SINCE},
+    ids::{Index, NodeId, SessionId},
+    keyspace::reach,
+    limits,
+    log::EntryKind,
+    machine::Machine,
+    replica::{
+        Failure, Role,
+        base::{Base, own},
+        packing::packed,
+        versions::next_version,
+    },
+    state::State,
+};
+
+/// State machine commands up to this size change few keys.
+const SHORT_BYTES: usize = 1 << 10;
+
+impl Leadership {
+    /// When the next timer is due, by CLOCK_BOOTTIME, unless an entry for timers is under way.
+    pub(super) fn next_timer_us<M: Machine>(&self, base: &Base<M>) -> Option<u64> {
+        let by_log_time = base.state.next_due().map(|due_ms| {
+            let due_us = due_ms.saturating_mul(1_000);
+            due_us.saturating_sub(base.clock.micros())
+        });
+        let by_wall_clock = base.state.next_date().map(|due_ms| {
+            let wait_ms = due_ms.saturating_sub(base.wall_clock.newest_ms());
+            wait_ms.saturating_mul(1_000)
+        });
+        let wait_us = by_log_time.into_iter().chain(by_wall_clock).min()?;
+        let due_us = base.now.boot_us.saturating_add(wait_us.max(TIMER_RETRY_US));
+        (self.timers_entry <= base.state.applied()).then_some(due_us)
+    }
+}
+
+impl<M: Machine> Leader<'_, M> {
+    /// Proposes clients' commands, in as few entries as their reach allows.
+    pub(super) fn propose_packed(&mut self, commands: Vec<Command>) {
+        for (commands, keys) in packed(commands, |it| reach_of(&self.base.state, it)) {
+            if self.propose(commands) && keys > limits::ENTRY_KEYS_MAX {
+                self.mark_slow_entry();
+            }
+        }
+    }
+
+    /// Proposes one entry and returns whether that was possible. If not, rejects its commands.
+    pub(super) fn propose(&mut self, commands: Vec<Command>) -> bool {
+        self.propose_as(EntryKind::Normal, commands)
+    }
+
+    pub(super) fn propose_as(&mut self, kind: EntryKind, commands: Vec<Command>) -> bool {
+        if !self.may_propose() {
+            self.reject(commands);
+            return false;
+        }
+        let stamp = Some(self.stamp());
+        let entry = Entry { stamp, commands };
+        let consensus = &mut self.base.consensus;
+        let is_taken = match kind {
+            EntryKind::Normal => consensus.propose(entry.encode_to_vec()),
+            EntryKind::Membership => consensus.propose_membership(entry.encode_to_vec()),
+        };
+        if !is_taken {
+            self.reject(entry.commands);
+            return false;
+        }
+        let (index, committed) = (consensus.last_index(), consensus.committed());
+        (self.own.batching).proposed(index, entry.commands.len(), committed);
+        let origins = entry.commands.into_iter().filter_map(|it| it.origin);
+        let mut askers: BTreeSet<_> = origins.map(|origin| NodeId(origin.node)).collect();
+        askers.remove(&self.base.config.node);
+        self.own.commits.notify(index, askers);
+        true
+    }
+
+    /// The time and this leader's limits. Older members would ignore a field or stop at it, so each
+    /// stays empty until its apply version is in force.
+    fn stamp(&mut self) -> Stamp {
+        self.base.clock.raise(self.base.state.system().log_time());
+        let agreed_date_ms = wall_ms(self.base);
+        let base = &*self.base;
+        let (version, quota_bytes) = (base.apply_version(), base.config.quota_bytes);
+        let since = |first: u32, value: u64| if version >= first { value } else { 0 };
+        Stamp {
+            log_time_ms: base.clock.log_time(),
+            date_ms: match agreed_date_ms {
+                0 => base.now.date_ms,
+                _ => 0,
+            },
+            lacks_room: version >= WALL_CLOCK_SINCE
+                && base.state.records().bytes() > quota_bytes / 2,
+            agreed_date_ms,
+            quota_bytes: since(QUOTA_IN_ENTRIES_SINCE, quota_bytes),
+            ceiling_bytes: since(SHARED_SPACE_SINCE, quota::ceiling(base)),
+            queue_disk: (self.payloads.queue_disk()).filter(|_| version >= PAYLOADS_SINCE),
+        }
+    }
+
+    /// Rejects commands that were accepted but will not be proposed.
+    pub(super) fn reject(&mut self, commands: Vec<Command>) {
+        let consensus = &self.base.consensus;
+        let is_over = consensus.role() != Role::Leader || consensus.is_handing_over();
+        let failure = match is_over || !self.may_propose() {
+            true => Failure::NotLeader { leader: None },
+            false => Failure::Overloaded,
+        };
+        self.clients.reject(self.base, commands, failure);
+    }
+
+    /// Proposes a leader-initiated entry once the previous one of its kind is applied. Returns
+    /// whether it did.
+    pub(super) fn propose_once(
+        &mut self,
+        commands: Vec<Command>,
+        latest: fn(&mut Leadership) -> &mut Index,
+    ) -> bool {
+        if *latest(self.own) > self.base.state.applied() || !self.propose(commands) {
+            return false;
+        }
+        *latest(self.own) = self.base.consensus.last_index();
+        true
+    }
+
+    /// Proposes an empty entry when timers are due or compacted versions remain; applying it does
+    /// the work. While a timer runs, also persists the log time periodically, since a restart
+    /// continues from the last entry's.
+    pub(super) fn propose_due_timers(&mut self) {
+        let (state, now) = (&self.base.state, self.base.clock.log_time());
+        let saved_by = state.system().log_time() + limits::LOG_TIME_SAVED_EVERY_MS;
+        let is_due = state.next_due().is_some_and(|due| due.min(saved_by) <= now);
+        let timer_ms = state.next_date();
+        if is_due || timer_ms.is_some_and(|due| due <= wall_ms(self.base)) {
+            self.propose_once(Vec::new(), |it| &mut it.timers_entry);
+        }
+    }
+
+    /// Proposes raising the apply version, if possible and not already proposed.
+    pub(super) fn raise_apply_version(&mut self) {
+        if let Some(version) = next_version(self.base, self.base.roster()) {
+            let raise = own(Body::RaiseApplyVersion(RaiseApplyVersion { version }));
+            self.propose_once(vec![raise], |it| &mut it.version_entry);
+        }
+    }
+
+    /// Proposes the entry after which a restored cluster serves, once this leader knows a majority
+    /// of the clocks. See `state/restored.rs` for its effects.
+    pub(crate) fn finish_restore(&mut self) {
+        let voters = self.base.roster().voters().count();
+        if self.base.wall_clock.has_majority(self.base.now, voters) {
+            let login_key = self.base.config.login_key.clone();
+            let finish = own(Body::FinishRestore(FinishRestore { login_key }));
+            self.propose_once(vec![finish], |it| &mut it.restore_entry);
+        }
+    }
+}
+
+/// An estimate of the keys that a command scans or changes.
+fn reach_of<M: Machine>(state: &State<M>, command: &Command) -> usize {
+    let session = match &command.body {
+        Some(Body::CloseSession(close)) => close.session_id,
+        Some(Body::RevokeLease(revoke)) => revoke.session_id,
+        Some(Body::AttachSession(attach)) => attach.session_id,
+        Some(Body::Machine(bytes)) if bytes.len() > SHORT_BYTES || M::may_reach_far(bytes) => {
+            return M::decode(bytes.clone()).map_or(0, |command| M::reach(&command));
+        }
+        Some(body) => return reach::of_command(state.keyspace(), body),
+        None => return 0,
+    };
+    state.bound_to(SessionId(session))
+}

@@ -1,0 +1,56 @@
+//! Quota enforcement: the leader raises an alarm when the state is too large.
+//!
+//! The quota setting may differ between members, so applying must not depend on it. Only the leader
+//! checks it, and proposes the alarm as an entry. Entries already in flight are still applied.
+
+use conclave_proto::internal::{NoSpace, command};
+
+use super::Leader;
+use crate::{
+    machine::Machine,
+    replica::base::{Base, own},
+    space::Space,
+};
+
+/// The ceiling for queues, counters and sequences, by this member's settings.
+pub(super) fn ceiling<M: Machine>(base: &Base<M>) -> u64 {
+    let kept = match base.config.retention.is_some_and(|it| it.yields_to_space()) {
+        true => 0,
+        false => base.state.keyspace().history_bytes(),
+    };
+    Space::ceiling(base.config.quota_bytes, kept)
+}
+
+/// The use of the quota, by this member's settings.
+pub(crate) fn space<M: Machine>(base: &Base<M>) -> Space {
+    let (state, footprint) = (base.state.view(), base.state.machine().footprint());
+    Space::new(state, footprint, base.config.quota_bytes, ceiling(base))
+}
+
+impl<M: Machine> Leader<'_, M> {
+    /// Proposes the alarm if needed, unless dropping history will do. A cleared alarm is raised
+    /// again while the state is too large.
+    pub(super) fn guard_quota(&mut self) {
+        let is_raised = self.base.state.system().is_out_of_space();
+        // Commands keep arriving while the compaction commits.
+        let tolerated = match self.compact_for_space() {
+            true => self.base.consensus.allowance().uncommitted_bytes(),
+            false => 0,
+        };
+        let (bytes, quota) = (self.base.state.bytes(), self.base.config.quota_bytes);
+        if is_raised || bytes.saturating_sub(tolerated) <= quota {
+            return;
+        }
+        let alarm = own(command::Body::NoSpace(NoSpace {
+            raised: true,
+            member: self.base.config.node.0,
+        }));
+        if self.propose_once(vec![alarm], |it| &mut it.alarm_entry) {
+            tracing::warn!(
+                bytes,
+                quota,
+                "storage quota reached; raising the NOSPACE alarm"
+            );
+        }
+    }
+}
