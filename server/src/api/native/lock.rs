@@ -47,33 +47,29 @@ pub(crate) async fn acquire(
     request: v1::AcquireRequest,
 ) -> Result<v1::AcquireResponse, ApiError> {
     validate::contender(&request.name, request.session_id, &request.owner)?;
-    if !party(context, &request.party)?.is_empty() {
-        // Only a set has a record in which to store it.
-        return Box::pin(acquire_set(context, set_of_one(request))).await;
-    }
+    let party = party(context, request.party)?;
     validate::lock_delay(request.lock_delay_ms)?;
     let number = validate::number(request.number)?;
-    let has_request_id = number.number != 0;
-    let command = LockAcquire {
-        name: request.name,
-        session_id: request.session_id,
-        owner: request.owner,
-        request: Some(number),
-        tag: 0,
-        wait_ms: request.wait_ms,
-        delay_ms: request.lock_delay_ms,
-        reentrant: request.reentrant,
-        plain: false,
+    let acquirer = Acquirer::new(&request.name, request.session_id, &request.owner, &number)?;
+    let command = |tag| {
+        let command = LockAcquire {
+            name: request.name,
+            session_id: request.session_id,
+            owner: request.owner,
+            request: Some(number),
+            tag,
+            wait_ms: request.wait_ms,
+            delay_ms: request.lock_delay_ms,
+            reentrant: request.reentrant,
+            plain: false,
+        };
+        match party.is_empty() {
+            true => Command::LockAcquire(command),
+            // Only a set has a record in which to store a party.
+            false => Command::LockAcquireSet(set_of_one(command, party)),
+        }
     };
-    if has_request_id {
-        let key = key_of(&command.name, command.session_id, &command.owner)?;
-        return granted_as(&key, run(context, Command::LockAcquire(command)).await?);
-    }
-    let (name, owner) = (command.name.clone(), command.owner.clone());
-    let contender = (name, command.session_id, owner);
-    let tagged = |tag| Command::LockAcquire(LockAcquire { tag, ..command });
-    let ran = run_without_request_id(context, contender, None, tagged).await?;
-    granted(of_contention(ran)?)
+    acquirer.run(context, command).await
 }
 
 pub(crate) async fn acquire_set(
@@ -84,61 +80,89 @@ pub(crate) async fn acquire_set(
     validate::contender(&locks[0].name, request.session_id, &request.owner)?;
     validate::lock_delay(request.lock_delay_ms)?;
     let number = validate::number(request.number)?;
-    let has_request_id = number.number != 0;
-    let command = LockAcquireSet {
-        locks,
-        session_id: request.session_id,
-        owner: request.owner,
-        request: Some(number),
-        tag: 0,
-        wait_ms: request.wait_ms,
-        delay_ms: request.lock_delay_ms,
-        reentrant: request.reentrant,
-        party: party(context, &request.party)?.to_owned(),
+    let party = party(context, request.party)?;
+    let acquirer = Acquirer::new(&locks[0].name, request.session_id, &request.owner, &number)?;
+    let command = |tag| {
+        Command::LockAcquireSet(LockAcquireSet {
+            locks,
+            session_id: request.session_id,
+            owner: request.owner,
+            request: Some(number),
+            tag,
+            wait_ms: request.wait_ms,
+            delay_ms: request.lock_delay_ms,
+            reentrant: request.reentrant,
+            party,
+        })
     };
-    if has_request_id {
-        let key = key_of(&command.locks[0].name, command.session_id, &command.owner)?;
-        return granted_as(&key, run(context, Command::LockAcquireSet(command)).await?);
-    }
-    let (name, owner) = (command.locks[0].name.clone(), command.owner.clone());
-    let contender = (name, command.session_id, owner);
-    let tagged = |tag| Command::LockAcquireSet(LockAcquireSet { tag, ..command });
-    let ran = run_without_request_id(context, contender, None, tagged).await?;
-    granted(of_contention(ran)?)
+    acquirer.run(context, command).await
 }
 
 /// The party to store. It only serves the deadlock report, so an unfinished upgrade drops it.
-fn party<'a>(context: &ServiceContext, party: &'a str) -> Result<&'a str, Invalid> {
-    validate::party(party)?;
+fn party(context: &ServiceContext, party: String) -> Result<String, Invalid> {
+    validate::party(&party)?;
     let is_stored = !party.is_empty() && context.handle.status().apply_version >= PARTIES_SINCE;
-    Ok(if is_stored { party } else { "" })
+    Ok(if is_stored { party } else { String::new() })
 }
 
-fn set_of_one(request: v1::AcquireRequest) -> v1::AcquireSetRequest {
-    let lock = v1::LockSpec {
-        name: request.name,
-        ..v1::LockSpec::default()
+fn set_of_one(command: LockAcquire, party: String) -> LockAcquireSet {
+    let lock = internal::LockSpec {
+        name: command.name,
+        ..internal::LockSpec::default()
     };
-    v1::AcquireSetRequest {
+    LockAcquireSet {
         locks: vec![lock],
-        session_id: request.session_id,
-        owner: request.owner,
-        number: request.number,
-        wait_ms: request.wait_ms,
-        lock_delay_ms: request.lock_delay_ms,
-        reentrant: request.reentrant,
-        party: request.party,
+        session_id: command.session_id,
+        owner: command.owner,
+        request: command.request,
+        tag: command.tag,
+        wait_ms: command.wait_ms,
+        delay_ms: command.delay_ms,
+        reentrant: command.reentrant,
+        party,
     }
 }
 
-fn key_of(name: &str, session_id: i64, owner: &str) -> Result<Bytes, Invalid> {
-    Ok(contender_key(name, SessionId(session_id), owner)?)
+/// The contender for a lock, or for the first lock of a set.
+enum Acquirer {
+    /// Its key. Its client can retry or cancel the request.
+    WithRequestId(Bytes),
+    /// Its lock, session and owner, with which the server withdraws a call that is abandoned.
+    WithoutRequestId((String, i64, String)),
 }
 
-/// Rejects the stored response to another acquire, whose request ID the client has reused.
-fn granted_as(key: &Bytes, outcome: (Header, Reply)) -> Result<v1::AcquireResponse, ApiError> {
-    let response = Some(granted(outcome)?).filter(|it| it.key == key);
-    response.ok_or_else(|| REQUEST_ID_REUSED.into())
+impl Acquirer {
+    fn new(
+        name: &str,
+        session_id: i64,
+        owner: &str,
+        request: &internal::Request,
+    ) -> Result<Self, Invalid> {
+        Ok(match request.number {
+            0 => Self::WithoutRequestId((name.to_owned(), session_id, owner.to_owned())),
+            _ => Self::WithRequestId(contender_key(name, SessionId(session_id), owner)?),
+        })
+    }
+
+    /// Runs the command, which gets a tag in place of a request ID, and waits for the grant.
+    async fn run(
+        self,
+        context: &Arc<ServiceContext>,
+        tagged: impl FnOnce(u64) -> Command,
+    ) -> Result<v1::AcquireResponse, ApiError> {
+        match self {
+            Self::WithRequestId(key) => {
+                let response = granted(run(context, tagged(0)).await?)?;
+                // Otherwise it is the stored response to another acquire.
+                let response = Some(response).filter(|it| it.key == key);
+                response.ok_or_else(|| REQUEST_ID_REUSED.into())
+            }
+            Self::WithoutRequestId(contender) => {
+                let ran = run_without_request_id(context, contender, None, tagged).await?;
+                granted(of_contention(ran)?)
+            }
+        }
+    }
 }
 
 fn granted((header, reply): (Header, Reply)) -> Result<v1::AcquireResponse, ApiError> {
