@@ -148,17 +148,22 @@ impl Store {
     /// Fails only if the process lacks memory or file descriptors.
     pub fn read(&self, wanted: &[PayloadRef]) -> io::Result<Vec<Option<Bytes>>> {
         let found = self.find(wanted.iter().map(|it| it.id))?;
+        let mut has_foreign = false;
         let data = |wanted: &PayloadRef| {
             let payload = found.get(&wanted.id)?;
             if payload.reference() != *wanted {
                 // Not as corrupt, since the next verification would find the frame intact.
                 self.catalog().disown(wanted.id);
-                self.publish_usage();
+                has_foreign = true;
                 return None;
             }
             Some(payload.data.clone())
         };
-        Ok(wanted.iter().map(data).collect())
+        let contents = wanted.iter().map(data).collect();
+        if has_foreign {
+            self.publish_usage();
+        }
+        Ok(contents)
     }
 
     /// Reads the first of these payloads, about `bytes_max` of them, and removes their IDs. Omits
