@@ -353,6 +353,13 @@ pub struct View<'a> {
 }
 
 impl View<'_> {
+    /// The size of the state, as the quota counts it.
+    #[doc(hidden)]
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.keyspace.bytes() + self.records.bytes() + self.sessions.bytes()
+    }
+
     /// The cluster's wall-clock time at `now`.
     pub fn date_ms(&self) -> u64 {
         self.system.date_ms() + self.now.saturating_sub(self.system.log_time())

@@ -335,7 +335,7 @@ impl<M: Machine> State<M> {
 
     /// The size of all keys, values, history and sessions, plus fixed overhead. Equal on all nodes.
     pub fn bytes(&self) -> u64 {
-        self.keyspace.bytes() + self.records.bytes() + self.sessions.bytes()
+        self.view().bytes()
     }
 
     /// The keys.

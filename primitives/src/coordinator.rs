@@ -69,8 +69,8 @@ impl Coordinator {
         limit: usize,
     ) -> Result<Vec<history::Event>, Denied> {
         read_keys(&view.reader, name)?;
-        let name = Bytes::copy_from_slice(name.as_bytes());
-        Ok(self.contenders.held(view, &name).take(limit).collect())
+        let scope = GrantScope::Lock(Bytes::copy_from_slice(name.as_bytes()));
+        Ok(self.grants(view, &scope).flatten().take(limit).collect())
     }
 
     /// The same for a scope, without checking permissions. Each item takes bounded work; it is

@@ -299,7 +299,7 @@ impl Contenders {
     }
 
     /// All contenders for this name, in queue order.
-    pub(crate) fn queue(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
+    pub(crate) fn queue<'a>(&'a self, lock: &Bytes) -> impl Iterator<Item = &'a Ticket> + use<'a> {
         self.lines.of(lock)
     }
 
@@ -347,48 +347,69 @@ impl Contenders {
         shift: &mut QueueChanges,
     ) {
         let ticket = |record: &Record| Ticket::new(key.clone(), lock, record.create_revision);
-        let mut was_asked = None;
+        let mut replaced = None;
         if let Some(before) = &change.before
             && let Some(campaign) = value::campaign(before)
         {
-            let ticket = ticket(before);
-            was_asked = Some((campaign.step_down_ms, campaign.force_out_ms));
-            if let Some(end) = candidates::deadline(&campaign) {
-                self.timers.remove(&(end, ticket.clone()));
-            }
-            self.candidates.remove(&ticket, &campaign);
-            let is_of_note =
-                campaign.slot || campaign.original_revision != 0 || campaign.force_out_ms != 0;
-            if is_of_note && change.after.is_none() {
-                let held = front == Some(&ticket);
-                let removed = RemovedCampaign {
-                    ticket,
-                    campaign,
-                    held,
-                };
-                shift.succession().removed.insert(key.clone(), removed);
-            }
+            replaced = Some(campaign);
+            let is_gone = change.after.is_none();
+            self.remove_campaign((ticket(before), campaign), is_gone, front, shift);
         }
         if let Some(after) = &change.after
             && let Some(campaign) = value::campaign(after)
         {
-            let ticket = ticket(after);
-            if let Some(end) = candidates::deadline(&campaign) {
-                self.timers.insert((end, ticket.clone()));
-            }
-            self.candidates.insert(&ticket, campaign);
-            if was_asked.is_none() && campaign.original_revision != 0 {
-                shift.succession().is_move = true;
-            }
-            let is_asked = (campaign.step_down_ms, campaign.force_out_ms);
-            let is_news = was_asked.map_or(campaign.slot, |it| it != is_asked);
-            if let Some(session) = after.lease.filter(|_| is_news) {
-                shift.succession().announcements.push(Announcement {
-                    session,
-                    ticket,
-                    campaign,
-                });
-            }
+            self.insert_campaign((ticket(after), campaign), replaced, after.lease, shift);
+        }
+    }
+
+    /// Removes a campaign from the index. Unless it `is_gone`, a new version of it follows.
+    fn remove_campaign(
+        &mut self,
+        (ticket, campaign): (Ticket, Campaign),
+        is_gone: bool,
+        front: Option<&Ticket>,
+        shift: &mut QueueChanges,
+    ) {
+        if let Some(end) = candidates::deadline(&campaign) {
+            self.timers.remove(&(end, ticket.clone()));
+        }
+        self.candidates.remove(&ticket, &campaign);
+        let is_of_note =
+            campaign.slot || campaign.original_revision != 0 || campaign.force_out_ms != 0;
+        if is_of_note && is_gone {
+            let (key, held) = (ticket.waiter.key.clone(), front == Some(&ticket));
+            let removed = RemovedCampaign {
+                ticket,
+                campaign,
+                held,
+            };
+            shift.succession().removed.insert(key, removed);
+        }
+    }
+
+    /// Adds a campaign to the index, and tells its session if it is a new slot or is asked to step down.
+    fn insert_campaign(
+        &mut self,
+        (ticket, campaign): (Ticket, Campaign),
+        replaced: Option<Campaign>,
+        session: Option<SessionId>,
+        shift: &mut QueueChanges,
+    ) {
+        if let Some(end) = candidates::deadline(&campaign) {
+            self.timers.insert((end, ticket.clone()));
+        }
+        self.candidates.insert(&ticket, campaign);
+        if replaced.is_none() && campaign.original_revision != 0 {
+            shift.succession().is_move = true;
+        }
+        let asked = |it: Campaign| (it.step_down_ms, it.force_out_ms);
+        let is_news = replaced.map_or(campaign.slot, |it| asked(it) != asked(campaign));
+        if let Some(session) = session.filter(|_| is_news) {
+            shift.succession().announcements.push(Announcement {
+                session,
+                ticket,
+                campaign,
+            });
         }
     }
 

@@ -118,11 +118,9 @@ pub(crate) fn campaign(
     } = command;
     let lock = Bytes::from(name);
     remove_if_restored(contenders, context, &key);
-    let mut existing = context.overlay.get(&key).cloned();
-    if existing.take_if(|it| is_forced_out(context, it)).is_some() {
-        remove_key(contenders, context, &key);
-    }
-    if let Some(record) = existing {
+    if let Some(record) = context.overlay.get(&key).cloned()
+        && !remove_if_forced_out(contenders, context, &record)
+    {
         if plain && leads(&record) {
             return Ok(campaign_again(
                 contenders, context, &lock, &record, value, request,
@@ -166,9 +164,18 @@ fn has_room(contenders: &Contenders, name: &[u8], campaign: &Campaign) -> bool {
     !is_ranked || !is_movable(campaign) || counts.movable < limits::RANKED_CANDIDATES_MAX
 }
 
-/// Whether this key is the lock-delay of a leader that was forced out.
-fn is_forced_out(context: &Context<'_>, record: &Record) -> bool {
-    context.view().system.apply_version() >= SUCCESSION_SINCE && value::is_leader_delay(record)
+/// Removes this key if it is the lock-delay of a leader that was forced out. Returns whether it was.
+fn remove_if_forced_out(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    record: &Record,
+) -> bool {
+    let is_forced_out =
+        context.view().system.apply_version() >= SUCCESSION_SINCE && value::is_leader_delay(record);
+    if is_forced_out {
+        remove_key(contenders, context, &record.key);
+    }
+    is_forced_out
 }
 
 /// Handles a campaign whose candidate (or etcd lock contender) already exists. As in etcd's
@@ -226,11 +233,13 @@ pub(crate) fn resign(
     match leading(contenders, context, &lock, &key, token) {
         Ok(leader) => remove(contenders, context, &leader),
         Err(rejection) => {
-            let record = context.overlay.get(&key);
-            if !record.is_some_and(|it| it.create_revision == token && is_forced_out(context, it)) {
+            let record = context
+                .overlay
+                .get(&key)
+                .filter(|it| it.create_revision == token);
+            if !(record.cloned()).is_some_and(|it| remove_if_forced_out(contenders, context, &it)) {
                 return Err(rejection);
             }
-            remove_key(contenders, context, &key);
         }
     }
     Ok(done(Reply::Resigned, Note::Released))

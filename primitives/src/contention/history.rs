@@ -8,7 +8,6 @@ use conclave_core::{
     apply_version::HISTORY_GAPS_SINCE,
     history::{Category, Event, Holder, Recorder, Subject, event, holder},
     ids::SessionId,
-    limits,
     machine::{Cause, Context, View},
     session::{EndReason, Session, Sessions},
 };
@@ -143,11 +142,6 @@ impl Contenders {
         }
     }
 
-    /// The current grants of a lock or election, as events without a number or an end.
-    pub(crate) fn held(&self, view: View<'_>, lock: &Bytes) -> impl Iterator<Item = Event> {
-        (self.admitted(lock)).filter_map(move |ticket| self.current_grant(view, ticket))
-    }
-
     /// One item for each key that may be a grant in `scope`, so that the caller can bound its work.
     pub(crate) fn grants<'a>(
         &'a self,
@@ -155,9 +149,7 @@ impl Contenders {
         scope: &GrantScope,
     ) -> Box<dyn Iterator<Item = Option<Event>> + 'a> {
         let of_lock = move |lock: Bytes| {
-            let holders = self.admitted(&lock).take(limits::LIST_NAMES_MAX + 1);
-            Vec::from_iter(holders)
-                .into_iter()
+            self.admitted(&lock)
                 .map(move |it| self.current_grant(view, it))
         };
         let of_key = move |key: &Bytes| {

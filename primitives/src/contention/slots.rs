@@ -159,9 +159,7 @@ fn slot_bytes(key: &[u8], value: &[u8]) -> u64 {
 }
 
 fn fits(context: &Context<'_>, bytes: u64) -> bool {
-    let view = context.view();
-    let used = view.keyspace.bytes() + view.records.bytes() + view.sessions.bytes();
-    used + bytes <= context.quota_bytes()
+    context.view().bytes() + bytes <= context.quota_bytes()
 }
 
 pub(super) fn leave(

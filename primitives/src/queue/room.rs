@@ -167,9 +167,7 @@ impl Commands<'_, '_> {
             return Ok(());
         } else if exceeds_limits(index, gained) {
             Shortage::OwnLimit
-        } else if gain.payload > 0 && !self.context.disk_room().admits_move(payload_bytes(index)) {
-            Shortage::FreeSpace
-        } else if let Some(shortage) = self.disk_shortage(index, gained, growth) {
+        } else if let Some(shortage) = self.disk_shortage(index, gain, gained, growth) {
             shortage
         } else if !self.has_space(index, gained, growth) {
             Shortage::SharedSpace
@@ -182,15 +180,19 @@ impl Commands<'_, '_> {
         })
     }
 
-    /// Why the disk has no room for a gain. As with the quota, jobs may move to a queue that is no
-    /// larger than the one that they leave.
+    /// Why the disk has no room for a gain, with which the queue has `gained` this much in all. As
+    /// with the quota, jobs may move to a queue that is no larger than the one that they leave.
     fn disk_shortage(
         &self,
         index: Option<&QueueIndex>,
+        gain: Gain,
         gained: Gain,
         growth: &Growth,
     ) -> Option<Shortage> {
         let room = self.context.disk_room();
+        if gain.payload > 0 && !room.admits_move(payload_bytes(index)) {
+            return Some(Shortage::FreeSpace);
+        }
         // Records reach the disk too, with each checkpoint, but a pipeline must still drain.
         let counts_records = room.is_full() && growth.sum(|_| true, |it| it.jobs) > 0;
         let on_disk = |it: &Gain| it.payload + if counts_records { it.bytes } else { 0 };

@@ -241,7 +241,8 @@ pub(crate) fn is_one(path: &Path) -> bool {
     path.is_file() && File::open(path).is_ok_and(begins_so)
 }
 
-/// Whether a snapshot is marked as possibly stale, and how many job bodies it lacks. It is not verified.
+/// Whether a snapshot is marked as possibly stale, and how many job bodies it lacks. Reads only a
+/// few pages.
 fn marks(file: &File) -> io::Result<(bool, u64)> {
     if first_format::is_one(file) {
         return Ok((false, 0));

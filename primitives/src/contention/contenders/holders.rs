@@ -57,7 +57,10 @@ impl Contenders {
     }
 
     /// The admitted contenders for a lock, in order.
-    pub(crate) fn admitted(&self, lock: &Bytes) -> impl Iterator<Item = &Ticket> {
+    pub(crate) fn admitted<'a>(
+        &'a self,
+        lock: &Bytes,
+    ) -> impl Iterator<Item = &'a Ticket> + use<'a> {
         let last = self.last_admitted(lock);
         self.queue(lock)
             .take_while(move |ticket| Some(*ticket) <= last)

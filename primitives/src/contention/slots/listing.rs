@@ -127,7 +127,11 @@ fn summary((name, group): (&Bytes, &Group)) -> Summary {
         name: String::from_utf8_lossy(name).into_owned(),
         count: group.count,
         owned: group.owners.len() as u32,
-        stepping_down: group.stepping_down,
+        stepping_down: group
+            .members
+            .values()
+            .map(|it| it.stepping_down.len() as u32)
+            .sum(),
         members: group.members.len() as u32,
     }
 }
