@@ -1,4 +1,4 @@
-"""Times the small calls of isolation.py while a command runs, for .ci/bench-backlog.
+"""Times the small calls of isolation.py while a command runs, for the test of a large backlog.
 
 Usage: beside.py LABEL LEADER FOLLOWER COMMAND...
 

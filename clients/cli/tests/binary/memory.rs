@@ -2,10 +2,12 @@
 
 mod backlogs;
 mod cap;
+mod large_backlog;
 mod loads;
 
 use std::{
     env, fs,
+    path::PathBuf,
     process::Command,
     sync::atomic::Ordering,
     time::{Duration, Instant},
@@ -32,6 +34,12 @@ fn formula(quota: u64, connections: u64) -> u64 {
     2 * quota + 256 * MIB + connections * (256 << 10)
 }
 
+/// The server to test. A benchmark names an optimized one.
+fn server() -> PathBuf {
+    env::var_os("CONCLAVE_BINARY")
+        .map_or_else(|| env!("CARGO_BIN_EXE_conclave").into(), PathBuf::from)
+}
+
 /// Starts servers under a hard limit. Where the user may not set one, they run without.
 fn start(name: &str, size: usize, limit: u64, flags: Vec<String>) -> (Cluster, bool) {
     start_with(name, size, limit, flags, &[])
@@ -49,20 +57,21 @@ fn start_with(
     let is_capped = !caps.is_empty();
     let program = match is_capped {
         true => Cap::program(),
-        false => env!("CARGO_BIN_EXE_conclave").into(),
+        false => server(),
     };
     let environment = move |node: usize, command: &mut Command| {
         command.args(&flags).envs(variables.iter().copied());
-        caps.get(node).inspect(|cap| cap.apply(command));
+        caps.get(node).inspect(|cap| cap.apply(command, &server()));
     };
     let programs = vec![program.as_path(); size];
     let cluster = Cluster::start_programs(Directory::new(name), &programs, Box::new(environment));
     (cluster, is_capped)
 }
 
-/// Checks that a server runs, and that its resident memory has never exceeded the limit.
+/// Checks that a server runs, and that its resident memory has never exceeded the limit. Returns
+/// its peak.
 #[expect(clippy::print_stdout, reason = "the soak shows the margins")]
-fn check_peak(cluster: &mut Cluster, node: usize, limit: u64) {
+fn check_peak(cluster: &mut Cluster, node: usize, limit: u64) -> u64 {
     assert!(cluster.is_running(node), "{}", cluster.log(node));
     let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(node))).unwrap();
     let line = status.lines().find(|it| it.starts_with("VmHWM:")).unwrap();
@@ -76,6 +85,7 @@ fn check_peak(cluster: &mut Cluster, node: usize, limit: u64) {
     let report = format!("n{node} peaked at {} of {} MiB", peak / MIB, limit / MIB);
     println!("{report}");
     assert!(peak <= limit, "{report}");
+    peak
 }
 
 /// Waits for a condition, while no server that should run ends.

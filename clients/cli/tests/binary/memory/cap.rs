@@ -15,9 +15,11 @@ impl Cap {
         let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
         let name = format!("conclave-{}-{name}", std::process::id());
         groups.lines().find_map(|line| {
-            let (mount, file, own) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-                [_, "memory", own] => ("/memory", "memory.limit_in_bytes", own),
-                [_, "", own] => ("", "memory.max", own),
+            let (mount, file, swap, own) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+                [_, "memory", own] => {
+                    ("/memory", "memory.limit_in_bytes", "memory.swappiness", own)
+                }
+                [_, "", own] => ("", "memory.max", "memory.swap.max", own),
                 _ => return None,
             };
             let own = PathBuf::from(format!("/sys/fs/cgroup{mount}{own}"));
@@ -25,6 +27,8 @@ impl Cap {
             fs::create_dir(own.join(&name)).ok()?;
             let cap = Self(own.join(&name));
             fs::write(cap.0.join(file), bytes.to_string()).ok()?;
+            // The file is missing if the kernel has no swap.
+            fs::write(cap.0.join(swap), "0").ok();
             Some(cap)
         })
     }
@@ -34,9 +38,9 @@ impl Cap {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/in_cgroup")
     }
 
-    pub fn apply(&self, command: &mut Command) {
+    pub fn apply(&self, command: &mut Command, server: &Path) {
         command.env("CGROUP", &self.0);
-        command.env("CGROUP_PROGRAM", env!("CARGO_BIN_EXE_conclave"));
+        command.env("CGROUP_PROGRAM", server);
     }
 }
 
