@@ -114,7 +114,16 @@ impl Snapshot {
         file.rewind()?;
         let bytes = file.metadata()?.len();
         // This also rejects other file types before reading them in full.
-        let (is_possibly_stale, lost_bodies) = marks(&file)?;
+        let (is_possibly_stale, lost_bodies) = match first_format::is_one(&file) {
+            true => (false, 0),
+            false => {
+                let database = bolt::Reader::open(&file)?;
+                (
+                    is_marked_stale(&database)?,
+                    import::lost_payloads(&database)?,
+                )
+            }
+        };
         let has_hash = bytes % BLOCK_BYTES == HASH_BYTES;
         let covered = bytes - if has_hash { HASH_BYTES } else { 0 };
         let mut sum = Context::new(&SHA256);
@@ -241,17 +250,17 @@ pub(crate) fn is_one(path: &Path) -> bool {
     path.is_file() && File::open(path).is_ok_and(begins_so)
 }
 
-/// Whether a snapshot is marked as possibly stale, and how many job bodies it lacks. Reads only a
-/// few pages.
-fn marks(file: &File) -> io::Result<(bool, u64)> {
-    if first_format::is_one(file) {
-        return Ok((false, 0));
+/// Reads only a few pages.
+fn lost_bodies(file: &File) -> io::Result<u64> {
+    match first_format::is_one(file) {
+        true => Ok(0),
+        false => import::lost_payloads(&bolt::Reader::open(file)?),
     }
-    let database = bolt::Reader::open(file)?;
-    // etcd copies the stale marker into its own snapshots, where it is meaningless.
-    let is_stale = database.get(schema::OWN_META, schema::STALE)?.is_some()
-        && !import::has_been_in_etcd(&database)?;
-    Ok((is_stale, import::lost_payloads(&database)?))
+}
+
+/// etcd copies the stale marker into its own snapshots, where it is meaningless.
+fn is_marked_stale(file: &bolt::Reader<'_>) -> io::Result<bool> {
+    Ok(file.get(schema::OWN_META, schema::STALE)?.is_some() && !import::has_been_in_etcd(file)?)
 }
 
 /// A snapshot being written as `NAME.part`, readable only by its owner. It is removed if dropped

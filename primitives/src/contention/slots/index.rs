@@ -42,6 +42,8 @@ pub(super) struct Group {
     /// By ID; never empty.
     pub(super) members: BTreeMap<Bytes, Member>,
     pub(super) owners: BTreeMap<u32, Bytes>,
+    /// How many of the owned slots are stepping down, so that a list need not visit the members.
+    pub(super) stepping_down: u32,
     free: BTreeSet<u32>,
     /// Its part of [`Slots::ungranted_bytes`].
     ungranted_bytes: u64,
@@ -237,9 +239,9 @@ impl Group {
             && let Some(member) = self.members.get_mut(&id)
         {
             match campaign.step_down_ms {
-                Some(_) => member.stepping_down.insert(index),
-                None => member.kept.insert(index),
-            };
+                Some(_) => self.stepping_down += u32::from(member.stepping_down.insert(index)),
+                None => drop(member.kept.insert(index)),
+            }
             self.owners.insert(index, id);
         }
     }
@@ -248,7 +250,7 @@ impl Group {
         let owner = self.owners.remove(&index);
         if let Some(member) = owner.and_then(|id| self.members.get_mut(&id)) {
             member.kept.remove(&index);
-            member.stepping_down.remove(&index);
+            self.stepping_down -= u32::from(member.stepping_down.remove(&index));
         }
     }
 

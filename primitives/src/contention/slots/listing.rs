@@ -127,11 +127,7 @@ fn summary((name, group): (&Bytes, &Group)) -> Summary {
         name: String::from_utf8_lossy(name).into_owned(),
         count: group.count,
         owned: group.owners.len() as u32,
-        stepping_down: group
-            .members
-            .values()
-            .map(|it| it.stepping_down.len() as u32)
-            .sum(),
+        stepping_down: group.stepping_down,
         members: group.members.len() as u32,
     }
 }

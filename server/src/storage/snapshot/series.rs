@@ -9,7 +9,7 @@ use std::{
 
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
 
-use super::marks;
+use super::lost_bodies;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const COMPLETE: &str = ".db";
@@ -78,7 +78,7 @@ impl Excess {
         let mut kept = vec![saved.to_owned()];
         kept.extend(others);
         let mut files = kept.split_off(keep.get().min(kept.len()));
-        let lost = |path: &PathBuf| Some(marks(&File::open(path).ok()?).ok()?.1);
+        let lost = |path: &PathBuf| File::open(path).and_then(|file| lost_bodies(&file)).ok();
         let mut fewest = kept.iter().filter_map(lost).min().unwrap_or(u64::MAX);
         let lacks_fewer = |path: &mut PathBuf| {
             let fewer = lost(path).filter(|count| *count < fewest);
