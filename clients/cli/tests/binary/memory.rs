@@ -2,6 +2,7 @@
 
 mod backlogs;
 mod cap;
+#[cfg(target_os = "linux")]
 mod large_backlog;
 mod loads;
 
@@ -36,7 +37,7 @@ fn formula(quota: u64, connections: u64) -> u64 {
 
 /// The server to test. A benchmark names an optimized one.
 fn server() -> PathBuf {
-    env::var_os("CONCLAVE_BINARY")
+    env::var_os("CONCLAVE_MEMORY_SERVER")
         .map_or_else(|| env!("CARGO_BIN_EXE_conclave").into(), PathBuf::from)
 }
 

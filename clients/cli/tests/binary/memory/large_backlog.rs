@@ -9,12 +9,13 @@ use std::{
     fs::{self, File},
     io::Write as _,
     process::Command,
+    thread,
     time::{Duration, Instant},
 };
 
 use super::{MIB, check_peak, server, start, until};
 use crate::{
-    support::{Cluster, Process, QUICK_ELECTIONS, conclave_at, http_get, within},
+    support::{Cluster, Process, conclave_at, http_get, within},
     upgrade::make_leader,
 };
 
@@ -24,8 +25,8 @@ const JOB_BYTES: u64 = 50_000;
 const DEAD_EVERY: u64 = 1_000;
 const CAP: u64 = 1_024 * MIB;
 const ALL: [usize; 3] = [0, 1, 2];
-/// For a step that takes longer with more jobs.
-const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The driver itself fails after two minutes without progress.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 struct Backlog {
     cluster: Cluster,
@@ -62,7 +63,8 @@ impl Backlog {
             format!("--queue-disk-bytes={}", 2 * jobs * JOB_BYTES + 1_024 * MIB),
             format!("--snapshot-count={}", jobs / 10),
             format!("--log-retention-bytes={}", 128 * MIB),
-            QUICK_ELECTIONS[0].to_owned(),
+            // The default, with which the benchmark is measured.
+            "--election-timeout=500".to_owned(),
         ];
         let (cluster, is_capped) = start("large-backlog", 3, CAP, flags);
         record(&format!("has-hard-cap {}", u8::from(is_capped)));
@@ -77,7 +79,7 @@ impl Backlog {
     /// A member is ready once it has applied all that was committed when it was asked.
     async fn await_ready(&mut self, node: usize) {
         let port = self.cluster.ports(node).0;
-        within(STEP_TIMEOUT, "a member that is ready", || {
+        within(Duration::from_secs(300), "a member that is ready", || {
             assert!(self.cluster.is_running(node), "{}", self.cluster.log(node));
             async move { http_get(port, "/readyz") }
         })
@@ -97,7 +99,7 @@ impl Backlog {
     async fn run(&self, line: &[String]) -> String {
         let mut command = Command::new(&line[0]);
         let process = Process::start(self.cluster.directory(), command.args(&line[1..]));
-        let ended = process.ended_within(STEP_TIMEOUT).await;
+        let ended = process.ended_within(DRIVER_TIMEOUT).await;
         assert_eq!(ended.code, 0, "{line:?}: {ended:?}");
         ended.stdout
     }
@@ -155,7 +157,7 @@ impl Backlog {
             locks.args(["bench", "lock", "--seconds=3", "--output=json"]);
             locks.args(["--endpoints", &cluster.endpoints().join(",")]);
             let process = Process::start(cluster.directory(), &mut locks);
-            let result = process.ended_within(STEP_TIMEOUT).await.json();
+            let result = process.ended_within(Duration::from_secs(120)).await.json();
             assert!(
                 result["errors"] == 0 && result["violations"] == 0,
                 "{result}"
@@ -186,6 +188,7 @@ impl Backlog {
     /// another queue until it needs a checkpoint.
     async fn catch_up(&mut self, leader: usize, follower: usize, first: u64) {
         self.crash(follower);
+        let logged = ALL.map(|node| self.cluster.log(node).len());
         // The follower has no later entry.
         let last = self.cluster.metric(leader, "conclave_last_index").await;
         let missed = format!("-from {first} -to {}", self.jobs);
@@ -200,7 +203,9 @@ impl Backlog {
         }
         self.restart(follower, "catch-up-ms").await;
 
-        let log = self.cluster.log(follower);
+        let since_crash = |node: usize| self.cluster.log(node).split_off(logged[node]);
+        assert!(since_crash(leader).contains("a member will need a checkpoint"));
+        let log = since_crash(follower);
         let received = Vec::from_iter(log.split("received a checkpoint").skip(1));
         assert!(!received.is_empty(), "{log}");
         let fetched: u64 = received
@@ -220,14 +225,16 @@ impl Backlog {
     /// Drains the queue through this member, which must deliver every body from its own files.
     async fn drain(&mut self, node: usize) {
         // Jobs that finished after the checkpoint are not fetched, and count as missing for a moment.
-        until(&mut self.cluster, &ALL, "all bodies", async |cluster| {
-            cluster.metric(node, "conclave_job_bodies_missing").await == 0
+        within(Duration::from_secs(60), "all bodies", || async {
+            let missing = self.cluster.metric(node, "conclave_job_bodies_missing");
+            (missing.await == 0).then_some(())
         })
         .await;
         make_leader(&self.cluster, node).await;
         let options = format!("-to {} -dead-every {DEAD_EVERY}", self.jobs);
         self.timed("drain", node, self.step(node, "drain", &options))
             .await;
+        self.roles().await;
         self.await_space().await;
         self.run(&self.step(node, "dead", &options)).await;
     }
@@ -247,6 +254,23 @@ impl Backlog {
     }
 }
 
+/// After a failure, the directory stays for its logs. The data is too large to keep.
+impl Drop for Backlog {
+    #[expect(clippy::print_stdout, reason = "the benchmark deletes the logs")]
+    fn drop(&mut self) {
+        for node in ALL.into_iter().filter(|_| thread::panicking()) {
+            let (log, runs) = (self.cluster.log(node), self.cluster.is_running(node));
+            let lines = Vec::from_iter(log.lines());
+            let last = lines[lines.len().saturating_sub(8)..].join("\n");
+            println!("n{node} (still running: {runs}) last logged:\n{last}");
+            if runs {
+                self.cluster.kill(node);
+            }
+            fs::remove_dir_all(self.cluster.data_dir(node)).ok();
+        }
+    }
+}
+
 fn number_after(text: &str, label: &str) -> u64 {
     let (_, rest) = text.split_once(label).expect(label);
     rest.split_whitespace().next().unwrap().parse().unwrap()
@@ -256,8 +280,8 @@ fn number_after(text: &str, label: &str) -> u64 {
 #[tokio::test]
 #[ignore = ".ci/run backlog"]
 async fn a_backlog_far_larger_than_memory_survives_restarts_and_drains_in_order() {
-    if !conclave_testkit::has_program(DRIVER) {
-        return conclave_testkit::skip("go-client, which .ci/tools builds");
+    if conclave_testkit::lacks(DRIVER) {
+        return;
     }
     let jobs = env::var("CONCLAVE_BACKLOG_JOBS").map_or(20_000, |it| it.parse().unwrap());
     let mut backlog = Backlog::start(jobs);
