@@ -13,9 +13,19 @@ from typing import Any
 # Patterns for the paths of items that may be new, each with its reason. They must stay for ever.
 ALLOWED = {
     "conclave_core::plant::Bug::*": "Each checker needs its own, and a macro declares them.",
+    **{
+        f"conclave_primitives::coordinator::{enum}::*": "A macro adds a variant for each primitive."
+        for enum in ("Command", "Reply", "Rejection", "Note", "Event", "Query", "QueryResult")
+    },
 }
 
 Item = dict[str, Any]
+# A path, and the kind of its item, since a method may have the name of a field.
+Name = tuple[str, str]
+
+
+def kind_of(item: Item) -> str:
+    return str(next(iter(item["inner"])))
 
 
 def is_hidden(item: Item) -> bool:
@@ -27,40 +37,50 @@ class Crate:
         described = json.loads(Path(file).read_text(encoding="utf-8"))
         self._index: dict[str, Item] = described["index"]
         self._root = self._index[str(described["root"])]
+        self._reached: set[int] = set()
 
-    def paths(self) -> set[str]:
-        """Every path by which another crate can name an item that is not hidden."""
-        return set(self._paths(self._root, self._root["name"]))
+    def names(self) -> set[Name]:
+        """Everything that another crate can use, unless it is hidden."""
+        names = set(self._names(self._root, self._root["name"]))
+        # Since `unreachable_pub` is denied, a public type without a path occurs in some signature.
+        for item in self._index.values():
+            is_type = kind_of(item) in ("struct", "enum", "trait") and item["crate_id"] == 0
+            if is_type and item["visibility"] == "public" and item["id"] not in self._reached:
+                names.update(self._names(item, f"{self._root['name']}::_::{item['name']}"))
+        return names
 
-    def _paths(self, item: Item, path: str) -> Iterator[str]:
-        yield path
-        for name, member in self._members(item):
-            # An item that is re-exported from another crate is not described.
-            yield from self._paths(member, f"{path}::{name}") if member else [f"{path}::{name}"]
+    def _names(self, item: Item, path: str) -> list[Name]:
+        self._reached.add(item["id"])
+        names = [(path, kind_of(item))]
+        for member in self._public_members(item):
+            names += self._names_of_member(member, path)
+        return [] if is_hidden(item) else names
 
-    def _members(self, item: Item) -> Iterator[tuple[str, Item | None]]:
-        for member in self._visible(item):
-            use = member["inner"].get("use")
-            if not use:
-                yield member["name"], member
-                continue
-            target = self._index.get(str(use["id"]))
-            if target and use["is_glob"]:
-                yield from self._members(target)
-            elif not (target and is_hidden(target)):
-                yield use["name"], target
+    def _names_of_member(self, member: Item, parent: str) -> list[Name]:
+        if kind_of(member) == "impl":
+            return self._names(member, parent)[1:]
+        if kind_of(member) != "use":
+            return self._names(member, f"{parent}::{member['name']}")
+        use = member["inner"]["use"]
+        path = f"{parent}::{use['name']}"
+        target = self._index.get(str(use["id"]))
+        if not target:
+            # It is from another crate, and so not described.
+            names = [(path, "use")]
+        else:
+            names = self._names(target, parent)[1:] if use["is_glob"] else self._names(target, path)
+        return [] if is_hidden(member) else names
 
-    def _visible(self, item: Item) -> Iterator[Item]:
-        ((kind, inner),) = item["inner"].items()
+    def _public_members(self, item: Item) -> Iterator[Item]:
+        kind = kind_of(item)
         # Variants, their fields and the items of traits have no visibility of their own.
         is_inherited = kind in ("enum", "variant", "trait")
-        for member in (self._index[str(it)] for it in children(kind, inner) if it is not None):
-            if is_hidden(member):
-                continue
-            if "impl" in member["inner"]:
+        ids = children(kind, item["inner"][kind])
+        for member in (self._index[str(it)] for it in ids if it is not None):
+            if kind_of(member) == "impl":
                 # A trait's implementation adds no names.
                 if not member["inner"]["impl"]["trait"]:
-                    yield from self._visible(member)
+                    yield member
             elif is_inherited or member["visibility"] == "public":
                 yield member
 
@@ -79,8 +99,8 @@ def children(kind: str, inner: Any) -> list[int | None]:
 
 
 def main(released: str, current: str) -> str | None:
-    added = Crate(current).paths() - Crate(released).paths()
-    stray = {path for path in added if not any(fnmatchcase(path, it) for it in ALLOWED)}
+    added = Crate(current).names() - Crate(released).names()
+    stray = {path for path, _ in added if not any(fnmatchcase(path, it) for it in ALLOWED)}
     outermost = sorted(path for path in stray if path.rpartition("::")[0] not in stray)
     if not outermost:
         return None
