@@ -177,7 +177,7 @@ impl<M: Machine> Replica<M> {
                 next_us: now.boot_us,
                 has_ticked: false,
             },
-            recovery: Recovery::new(&base, saving.membership(), replay),
+            recovery: Recovery::new(&base, saving.record(), replay),
             arrivals: Arrivals::default(),
             clients: Clients::default(),
             leading: Leading::default(),

@@ -1,4 +1,4 @@
-//! What every part of a replica works on. State that only one part needs belongs to that part.
+//! What every part of a replica works on. State that only one part needs does not belong here.
 
 use std::sync::Arc;
 

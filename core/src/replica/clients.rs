@@ -168,6 +168,7 @@ impl Clients {
         self.waiters.resume(base);
     }
 
+    /// Fails timed-out timestamp requests, which are safe to retry.
     pub(super) fn fail_timed_out_timestamps<M: Machine>(&mut self, base: &mut Base<M>) {
         let now_us = base.now.boot_us;
         self.fail_timestamps(base, |pending| pending.deadline_us <= now_us);

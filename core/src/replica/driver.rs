@@ -1,4 +1,4 @@
-//! What the driver asks and reports between iterations. Each method delegates to a part.
+//! What the driver asks and reports between iterations.
 
 use std::{sync::Arc, time::Duration};
 

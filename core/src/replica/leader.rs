@@ -1,5 +1,8 @@
-//! What a member does while it leads. The state for that lasts for one term, and is never carried
-//! over or reset in place.
+//! What a member does while it leads.
+//!
+//! The part is [`Leading`]. While the member leads, it holds a [`Leadership`], the state for one
+//! term, which is never carried over or reset in place. A [`Leader`] borrows that state together
+//! with the other parts that the leader's duties need.
 //!
 //! [`Leader::lead`] has the order of its decisions in one iteration. In reading order:
 //! - `forwarded`, `batching`, `proposals`: getting commands into entries; `commits`: announcing them;

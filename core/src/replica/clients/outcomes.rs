@@ -88,8 +88,8 @@ impl Waiters {
 }
 
 impl Clients {
-    /// Passes on the results of an applied entry of this term. If this node `leads`, returns whether
-    /// the entry ended a wait that another member's client may have.
+    /// Passes on the results of an applied entry, whose term is `term`. If this node `leads`, returns
+    /// whether the entry ended a wait that another member's client may have.
     pub(crate) fn settle<M: Machine>(
         &mut self,
         base: &mut Base<M>,

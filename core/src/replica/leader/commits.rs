@@ -31,7 +31,7 @@ pub(super) struct Commits {
 
 impl Commits {
     /// Notes that these members await the commit of a new entry.
-    pub(super) fn notify(&mut self, entry: Index, members: BTreeSet<NodeId>) {
+    pub(super) fn note_awaited(&mut self, entry: Index, members: BTreeSet<NodeId>) {
         (self.awaited).extend(members.into_iter().map(|member| (entry, member)));
     }
 

@@ -80,7 +80,7 @@ impl<M: Machine> Leader<'_, M> {
         let origins = entry.commands.into_iter().filter_map(|it| it.origin);
         let mut askers: BTreeSet<_> = origins.map(|origin| NodeId(origin.node)).collect();
         askers.remove(&self.base.config.node);
-        self.own.commits.notify(index, askers);
+        self.own.commits.note_awaited(index, askers);
         true
     }
 

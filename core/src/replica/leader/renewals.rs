@@ -97,7 +97,7 @@ impl<M: Machine> Leader<'_, M> {
         }
     }
 
-    /// Updates the deadlines after an entry of this term has opened and ended sessions.
+    /// Updates the deadlines after an applied entry, whose term is `term`, has opened and ended sessions.
     pub(crate) fn track_sessions(&mut self, term: Term, lives: &[Life]) {
         let now_us = self.base.clock.micros();
         let Some(liveness) = &mut self.own.liveness else {

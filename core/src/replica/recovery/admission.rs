@@ -95,7 +95,7 @@ impl Recovery {
         };
         if is_admitted {
             self.admission = None;
-            saving.change_membership().admitted = true;
+            saving.edit_record().admitted = true;
             return;
         }
         let hello = Hello {
@@ -133,7 +133,7 @@ pub(crate) fn claims_vacant_seat(roster: &Roster, from: NodeId, hello: &Hello) -
     hello.incarnation != 0 && roster.seats.get(&from).is_some_and(Seat::is_vacant)
 }
 
-/// Tells any other member which directory this one knows for it.
+/// Tells the sender which directory this member knows for it. It must not claim a vacant seat.
 pub(crate) fn receive_hello<M: Machine>(
     base: &mut Base<M>,
     saving: &mut Saving,
@@ -148,9 +148,9 @@ pub(crate) fn receive_hello<M: Machine>(
         let membership = base.roster().to_schema();
         return base.outbox.send(from, Message::Roster(membership));
     }
-    let known = saving.membership().incarnations.get(&from).copied();
+    let known = saving.record().incarnations.get(&from).copied();
     if known.is_none() {
-        (saving.change_membership().incarnations).insert(from, incarnation);
+        (saving.edit_record().incarnations).insert(from, incarnation);
     }
     let known = known.unwrap_or(incarnation);
     saving.send_when_durable(from, Message::HelloReply(HelloReply { incarnation, known }));
