@@ -120,6 +120,7 @@ async fn a_client_may_send_any_authority_header() {
 }
 
 #[tokio::test]
+#[ignore = ".ci/run loads"]
 async fn an_idle_connection_is_still_served() {
     let mut http_2 = Http2::connect(Keepalive::default()).await;
     assert_eq!(http_2.get(b"").await.unwrap(), HEADERS);
