@@ -36,6 +36,8 @@ Example:
   conclave gateway --listen-addr 127.0.0.1:23790 --endpoints 10.0.0.1:2379,10.0.0.2:2379";
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// For the handshake with a discovered server. It is generous, since one that fails is never used.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff after a failed accept.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const BACKLOG: u32 = 1_024;
@@ -140,11 +142,9 @@ async fn verify(connector: &Connector, target: &Target, name: &str) -> io::Resul
     if target.scheme != "https" {
         return Err(io::Error::other("its SRV record is not a TLS record"));
     }
-    let handshake = async {
-        let stream = TcpStream::connect(&target.address).await?;
-        connector.connect(name, stream, "h2").await.map(drop)
-    };
-    timeout(CONNECT_TIMEOUT, handshake).await?
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(&target.address)).await??;
+    let handshake = connector.connect(name, stream, "h2");
+    timeout(VERIFY_TIMEOUT, handshake).await?.map(drop)
 }
 
 fn given(endpoints: &[String]) -> Result<Vec<Target>, Failure> {
