@@ -377,7 +377,11 @@ fn changes_per_iteration_are_limited_and_the_rest_follow_immediately() {
     let (respond, received) = responders();
     let mut sessions = Vec::new();
     for _ in 0..3 {
-        let open = command::Body::OpenSession(OpenSession::default());
+        // They must not expire while a slow machine binds their keys.
+        let open = command::Body::OpenSession(OpenSession {
+            ttl_ms: 600_000,
+            ..OpenSession::default()
+        });
         handle
             .ask(node::Request::Command(open.into()), respond())
             .unwrap();
