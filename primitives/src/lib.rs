@@ -36,7 +36,7 @@ pub mod sequence;
 mod visibility;
 mod waits;
 
-use conclave_core::keyspace::Record;
+use conclave_core::{keyspace::Record, records::Records};
 pub use coordinator::Coordinator;
 pub use invariant::invariant_failures;
 pub use name::Invalid;
@@ -54,4 +54,11 @@ pub fn is_well_formed(record: &Record) -> bool {
         || barrier::is_well_formed(record)
         || queue::is_well_formed(record)
         || sequence::is_well_formed(record)
+}
+
+/// Whether [well-formed](is_well_formed) records agree with each other, as far as applying relies
+/// on that.
+#[doc(hidden)]
+pub fn are_consistent(records: &Records) -> bool {
+    queue::are_consistent(records)
 }

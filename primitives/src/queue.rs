@@ -90,7 +90,7 @@ use conclave_proto::internal::{
     queue_answer::Kind as Kept, queue_command::Command,
 };
 
-pub(crate) use self::stored::is_well_formed;
+pub(crate) use self::stored::{are_consistent, is_well_formed};
 pub use self::{
     calendar::{Calendar, Interval, more_dates, upcoming},
     commands::Numbers,

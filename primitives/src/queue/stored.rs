@@ -20,8 +20,9 @@
 use bytes::Bytes;
 use conclave_core::{
     ids::{LogTime, Revision},
-    keyspace::Record,
+    keyspace::{KeyRange, Record},
     limits,
+    records::Records,
 };
 use conclave_proto::internal::{
     BatchEnd, FinishedJob, Job, JobBatch, JobNumber, JobSchedule, JobState, JobWaiter, Queue,
@@ -203,6 +204,13 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
     } else {
         key == NEWEST && JobNumber::decode(value).is_ok()
     }
+}
+
+/// See [`crate::are_consistent`]. A job above the highest number would be overwritten, and no end
+/// of a batch would cover it, so that ending one would never finish.
+pub(crate) fn are_consistent(records: &Records) -> bool {
+    let last = records.range(&KeyRange::prefix(JOBS)).last();
+    last.is_none_or(|job| number(&job.key) <= newest(records.get(NEWEST)))
 }
 
 /// Faster than [`shared`] for a message without a body.

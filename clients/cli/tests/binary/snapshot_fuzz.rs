@@ -49,3 +49,20 @@ fn a_corrupt_snapshot_is_rejected_or_loads_completely() {
         assert_eq!(read().unwrap(), intact, "without its hash");
     }
 }
+
+/// Applying never ended with such a file, if a job awaited a failed batch.
+#[test]
+fn a_snapshot_whose_highest_job_number_is_too_low_is_rejected() {
+    let directory = unpacked(fixtures().last().unwrap());
+    let path = directory.path().join("snapshot");
+    let mut bytes = fs::read(&path).unwrap();
+    let key = b"job-number";
+    let at = bytes.windows(key.len()).position(|it| it == key).unwrap() + key.len();
+    // The record's value follows: its tag, its length, and the tag of the number.
+    let (length, number) = (usize::from(bytes[at + 1]), at + 3);
+    bytes[number..number + length - 1].fill(0x80);
+    bytes[number + length - 2] = 0;
+    fs::write(&path, bytes).unwrap();
+    let error = Snapshot::open(&path).unwrap().contents().unwrap_err();
+    assert!(error.to_string().contains("corrupt"), "{error}");
+}

@@ -86,6 +86,7 @@ pub(super) fn simulate_restore(snapshot: &Snapshot) -> io::Result<Contents> {
     let mut state = State::<Coordinator>::restore(reader.finish().map_err(invalid)?);
     // There are fewer if corruption has made two names equal.
     ensure(state.keyspace().len() + state.records().len() == keys)?;
+    ensure(conclave_primitives::are_consistent(state.records()))?;
     let (index, term) = FirstCheckpoint::AT;
     let entry = first_entry().encode_to_vec().into();
     state
