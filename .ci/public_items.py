@@ -10,7 +10,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
-# Patterns for the paths of items that may be new, each with its reason. They must stay for ever.
+# Patterns for the paths of variants that may be new, each with its reason. They must stay for ever.
 ALLOWED = {
     "conclave_core::plant::Bug::*": "Each checker needs its own, and a macro declares them.",
     **{
@@ -67,8 +67,12 @@ class Crate:
         if not target:
             # It is from another crate, and so not described.
             names = [(path, "use")]
+        elif use["is_glob"]:
+            # Its items get visible paths even if the module is hidden.
+            members = self._public_members(target)
+            names = [name for it in members for name in self._names_of_member(it, parent)]
         else:
-            names = self._names(target, parent)[1:] if use["is_glob"] else self._names(target, path)
+            names = self._names(target, path)
         return [] if is_hidden(member) else names
 
     def _public_members(self, item: Item) -> Iterator[Item]:
@@ -98,9 +102,13 @@ def children(kind: str, inner: Any) -> list[int | None]:
     return [*named.get("fields", []), *shape.get("tuple", []), *inner.get("impls", [])]
 
 
+def is_allowed(path: str, kind: str) -> bool:
+    return kind in ("variant", "struct_field") and any(fnmatchcase(path, it) for it in ALLOWED)
+
+
 def main(released: str, current: str) -> str | None:
     added = Crate(current).names() - Crate(released).names()
-    stray = {path for path, _ in added if not any(fnmatchcase(path, it) for it in ALLOWED)}
+    stray = {path for path, kind in added if not is_allowed(path, kind)}
     outermost = sorted(path for path in stray if path.rpartition("::")[0] not in stray)
     if not outermost:
         return None
