@@ -117,11 +117,16 @@ async fn discover(args: &GatewayArgs, domain: &str) -> Result<Vec<Target>, Failu
     });
     let connector = Connector::new(None, trusted, Protocol::default())
         .map_err(|error| Failure::new(USAGE, format!("--trusted-ca-file: {error}")))?;
-    let mut verified = Vec::new();
-    for target in targets {
+    let check = async |target: Target| {
         // An attacker who forges a record can get a public certificate for the host it names.
         let host = target.address.rsplit_once(':').filter(|_| ca.is_some());
-        match verify(&connector, &target, host.map_or(domain, |it| it.0)).await {
+        let result = verify(&connector, &target, host.map_or(domain, |it| it.0)).await;
+        (target, result)
+    };
+    let mut verified = Vec::new();
+    // All at once, since each server that hangs takes the whole timeout.
+    for (target, result) in futures_util::future::join_all(targets.into_iter().map(check)).await {
+        match result {
             Ok(()) => verified.push(target),
             Err(error) => {
                 let reason = conclave_tls::explain(&error).unwrap_or_else(|| error.to_string());
