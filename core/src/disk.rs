@@ -5,6 +5,7 @@
 
 mod blocks;
 mod file;
+mod reservation;
 mod sim;
 
 use std::{io, ops::Range, panic::RefUnwindSafe, sync::Arc};
@@ -31,6 +32,20 @@ pub(crate) fn is_transient(error: &io::Error) -> bool {
     )
 }
 
+/// Whether a failed read shows that the data is gone, because the file is absent or short. No other
+/// error does: a bad sector may be `EIO` or `ENODATA`, and so may an outage of network storage.
+pub(crate) fn proves_loss(error: &io::Error) -> bool {
+    use io::ErrorKind::{NotFound, UnexpectedEof};
+    matches!(error.kind(), NotFound | UnexpectedEof)
+}
+
+/// Whether a write failed for lack of space or inodes.
+#[doc(hidden)]
+pub fn is_full(error: &io::Error) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded)
+}
+
 /// A directory of files.
 ///
 /// Nothing is durable until a sync returns `Ok`: [`Disk::sync`] for a file's contents,
@@ -50,4 +65,11 @@ pub trait Disk {
     fn sync_directory(&mut self) -> io::Result<()>;
     /// Removes a file.
     fn remove(&mut self, name: &str) -> io::Result<()>;
+    /// Sets aside the space for a file to grow to this size, and for the next such file, as far as
+    /// that is possible. A missing file may be created empty. No length or content changes.
+    #[doc(hidden)]
+    fn reserve(&mut self, _name: &str, _bytes: u64) {}
+    /// Frees the space that was reserved for a synced file and that it does not use.
+    #[doc(hidden)]
+    fn release(&mut self, _name: &str) {}
 }

@@ -25,8 +25,11 @@ const SMALL_BYTES: usize = 1 << 10;
 pub enum Flow {
     /// Jobs for the queue whose name has this hash.
     Queue(u64),
-    /// A worker's results, errors and follow-up jobs, by the number of its first job.
+    /// Results, errors and follow-up jobs from the workers of the queue whose name has this hash.
     Report(u64),
+    /// A report by the number of its first job, until [the state has named its
+    /// queue](crate::machine::Machine::resolve_flow).
+    OnJob(u64),
     /// Large writes to keys.
     Keys,
     /// Any other large command, and the member's own commands that must not overtake one.
@@ -37,6 +40,11 @@ impl Flow {
     /// The flow of the jobs for a queue.
     pub fn queue(name: &str) -> Self {
         Self::Queue(xxh3_64(name.as_bytes()))
+    }
+
+    /// The flow of the reports on a queue's jobs.
+    pub fn report(queue: &str) -> Self {
+        Self::Report(xxh3_64(queue.as_bytes()))
     }
 
     /// The flow of a sequence, which is like a queue.

@@ -213,6 +213,11 @@ impl Keyspace {
         self.live_bytes + self.history_bytes()
     }
 
+    /// The number of live keys and past versions.
+    pub(crate) fn version_count(&self) -> usize {
+        self.len() + self.past.len()
+    }
+
     /// The size of replaced and deleted versions, by [`Record::bytes`].
     pub fn history_bytes(&self) -> u64 {
         self.past.bytes()

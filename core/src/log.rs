@@ -95,6 +95,9 @@
 //! Files are zero-filled one step ahead, by the write that reaches the end of a step, since an
 //! overwrite is cheaper to sync than growth. Segments are not recycled, since a new one is no more
 //! expensive to sync. A segment shorter than its header and attested records imply was truncated.
+//!
+//! The space for the current segment and the next one is also reserved, without changing any file's
+//! length. So the log goes on for at least one segment after something else has filled the disk.
 
 mod batch;
 mod body;
@@ -191,6 +194,8 @@ pub struct Log<D> {
     /// Bytes of records written since the log was opened.
     written_bytes: u64,
     buffer: Vec<u8>,
+    /// Whether the next record begins a new segment, even if this one has room.
+    ends_segment: bool,
     is_poisoned: bool,
 }
 
@@ -247,6 +252,7 @@ impl<D: Disk> Log<D> {
             spans: Spans::default(),
             written_bytes: 0,
             buffer: Vec::new(),
+            ends_segment: false,
             is_poisoned: false,
         };
         // After this mark, header corruption cannot be mistaken for an interrupted `create`.
@@ -308,6 +314,7 @@ impl<D: Disk> Log<D> {
             written_bytes: 0,
             state: found.state,
             buffer: Vec::new(),
+            ends_segment: false,
             is_poisoned: false,
         };
         Ok(Some((log, recovered, evicted)))
@@ -395,6 +402,16 @@ impl<D: Disk> Log<D> {
         self.state.last_included.0
     }
 
+    /// Reserves the space for the current segment and the next one, as far as the disk has it.
+    pub(crate) fn reserve(&mut self) {
+        (self.disk).reserve(&self.tail.name, self.layout.reserved_bytes());
+    }
+
+    /// Begins a new segment with the next record, so that all entries so far can be compacted.
+    pub(crate) fn end_segment(&mut self) {
+        self.ends_segment = true;
+    }
+
     /// Removes the oldest segment if it has no entries after `upto`, which a durable checkpoint
     /// must include. The newest segment is never removed.
     ///
@@ -411,6 +428,8 @@ impl<D: Disk> Log<D> {
             self.spans.remove(oldest.number);
             self.attempt(|log| remove(&mut log.disk, &name))?;
             self.older.pop_front();
+            // The disk may have been too full until now.
+            self.reserve();
         }
         Ok(is_attested)
     }
@@ -434,7 +453,7 @@ impl<D: Disk> Log<D> {
     fn write_record(&mut self) -> Result<Position, LogError> {
         let bytes = record::sealed_bytes(&self.buffer);
         let is_full = self.tail.end.offset + bytes > self.tail.layout.segment_bytes;
-        if is_full && !self.tail.is_fresh {
+        if (mem::take(&mut self.ends_segment) || is_full) && !self.tail.is_fresh {
             self.roll()?;
         }
         let at = self.tail.end;
@@ -455,6 +474,7 @@ impl<D: Disk> Log<D> {
             previous: self.tail.previous,
             attested: self.synced,
         };
+        (self.disk).reserve(&segment_name(link.at.segment), self.layout.reserved_bytes());
         let tail = Tail::begin(&mut self.disk, self.layout, &link, &self.state)?;
         let closing = Link {
             at: self.tail.end,
@@ -462,6 +482,7 @@ impl<D: Disk> Log<D> {
             attested: tail.end,
         };
         close(&mut self.disk, &closing)?;
+        self.disk.release(&self.tail.name);
         self.older.push_back(Older {
             number: self.tail.end.segment,
             length: self.tail.length,

@@ -19,6 +19,7 @@ use conclave_proto::internal::{Guard, Request};
 use crate::{
     apply_version::{APPLY_VERSION, HISTORY_SINCE, RESTORE_NUMBERING_SINCE},
     auth::{Denied, Permit},
+    flow::Flow,
     history::{self, Category, Recorder},
     ids::{LogTime, Revision, SessionId},
     keyspace::{Change, Keyspace, Overlay, Record, Writes},
@@ -67,6 +68,12 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     #[doc(hidden)]
     fn payloads(&self, _records: &Records) -> Live {
         Live::default()
+    }
+
+    /// The flow in which a command waits, given the one that follows from the command alone.
+    #[doc(hidden)]
+    fn resolve_flow(&self, flow: Flow) -> Flow {
+        flow
     }
 
     /// Builds the index from keys and records. Must equal the incrementally maintained index.

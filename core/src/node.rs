@@ -12,6 +12,7 @@
 mod backlog;
 mod checkpoints;
 mod copies;
+mod gauge;
 mod handle;
 mod inbox;
 mod log_reader;
@@ -35,6 +36,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 use self::{
     backlog::Decision,
+    checkpoints::Attempts,
+    gauge::Gauge,
     inbox::{Inbox, Queued, Taken},
     log_reader::LogReader,
     packer::Packer,
@@ -58,6 +61,7 @@ use crate::{
     machine::Machine,
     replica::{
         Answer, Config, Failure, Fatal, Fetch, Finished, Input, Now, Replica, Role, SessionEvent,
+        Tightness,
     },
     roster::Roster,
     state::State,
@@ -158,7 +162,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
     outlets: Outlets<M>,
 ) -> (Handle<M>, Node<M, D>) {
     let Stores {
-        log,
+        mut log,
         recovered,
         state,
         checkpoints,
@@ -175,6 +179,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         fetch,
         roster: persist_membership,
     } = outlets;
+    log.reserve();
     let newest = state.as_ref().map_or(0, State::applied);
     let shared = Arc::new(Shared::new(allowance, wake.into(), log.bytes(), newest));
     let handle = Handle {
@@ -189,6 +194,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         replica: Replica::bounded(config, allowance, evicted, recovered, state, now),
         written_bytes: log.written_bytes(),
         packer: None,
+        gauge: None,
         log: Some(log),
         log_reader: None,
         window: Window::new(allowance),
@@ -197,6 +203,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         handed: 0,
         received: None,
         checkpoints,
+        attempts: Attempts::default(),
         copy: None,
         wanted_copies: VecDeque::new(),
         is_warned: false,
@@ -225,6 +232,7 @@ pub struct Node<M: Machine, D: Disk> {
     replica: Replica<M>,
     /// Dropped before the log, whose lock keeps other processes out of the data directory.
     packer: Option<Packer>,
+    gauge: Option<Gauge>,
     /// `None` while a [`Save`] has it.
     log: Option<Log<D>>,
     /// `None` if the whole log stays in memory.
@@ -241,6 +249,7 @@ pub struct Node<M: Machine, D: Disk> {
     written_bytes: u64,
     checkpoints: Writer<M>,
     schedule: Schedule,
+    attempts: Attempts,
     /// Receives the frozen view in progress, unless that is for a checkpoint.
     copy: Option<copies::StateCopy>,
     /// See [`Handle::copy_state`].
@@ -258,7 +267,8 @@ pub struct Node<M: Machine, D: Disk> {
     persist_membership: RosterOutlet,
     /// The version of the newest durable cluster configuration.
     persisted_membership_version: u64,
-    /// A fetch was rejected because a local checkpoint is being written. The replica must retry.
+    /// A fetch was rejected because a checkpoint is being written or has just failed. The replica
+    /// must retry.
     is_fetch_rejected: bool,
     shared: Arc<Shared<M>>,
     responders: Responders<M>,
@@ -358,7 +368,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 
     fn start_save(&mut self) -> Option<Save<D>> {
-        let log = self.log.take()?;
+        let mut log = self.log.take()?;
+        if self.shared.ends_segment.swap(false, Ordering::Relaxed)
+            && self.replica.disk_tightness().log == Tightness::Ample
+        {
+            log.end_segment();
+        }
         let batches = mem::take(&mut self.unsaved);
         self.handed += batches.len() as u64;
         Some(Save { log, batches })
@@ -386,7 +401,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             took_us,
         } = saved;
         if outcome.map_err(storage)? {
-            self.replica.sync_took(took_us);
+            (self.replica).save_took(took_us, log.written_bytes() - self.written_bytes);
             self.last_append_us = now().boot_us;
         }
         self.written_bytes = log.written_bytes();
@@ -435,18 +450,21 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         if !notices.is_empty() {
             (self.notify)(notices);
         }
+        let may_fetch = !self.schedule.is_busy() && self.attempts.may_begin(self.iteration_us);
         match fetch {
-            Some(_) if self.schedule.is_busy() => self.is_fetch_rejected = true,
+            Some(_) if !may_fetch => self.is_fetch_rejected = true,
             Some(fetch) => {
                 self.schedule.receive();
                 (self.fetch)(fetch, self.checkpoints.receive_unloaded());
             }
             None => {}
         }
+        self.read_gauge();
         self.drive_checkpoints();
         self.drive_packer()?;
         self.start_log_reads();
         let is_pending = |number| self.replica.is_pending(number);
+        self.window.allow_for_syncs(self.replica.sync_latency_us());
         self.window.release(self.iteration_us, is_pending);
         self.scans.release(is_pending);
         self.window.follow(self.replica.status().leader);
@@ -503,7 +521,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 
     /// Starts a request, unless it has to wait or is rejected.
-    fn admit(&mut self, request: Queued<M>) -> Option<Input<M>> {
+    fn admit(&mut self, mut request: Queued<M>) -> Option<Input<M>> {
+        let machine = self.replica.state().machine();
+        request.flow = request.flow.map(|flow| machine.resolve_flow(flow));
         let decision = match self.scans.admit(request, self.replica.state().keyspace()) {
             Decision::Start(request) => window::admit(&mut self.window, request, self.iteration_us),
             decision => decision,
@@ -568,6 +588,11 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let (shared, replica) = (&self.shared, &self.replica);
         (shared.log_cache_bytes).store(replica.log_cache_bytes(), Ordering::Relaxed);
         (shared.is_disk_slow).store(replica.is_disk_slow(), Ordering::Relaxed);
+        (shared.is_stalled).store(replica.is_stalled(), Ordering::Relaxed);
+        (shared.sync_latency_us).store(replica.sync_latency_us(), Ordering::Relaxed);
+        let postpones =
+            self.attempts.has_failed() || self.packer.as_ref().is_some_and(Packer::lacks_space);
+        shared.postpones_writes.store(postpones, Ordering::Relaxed);
         let space = replica.space();
         (shared.projected_bytes).store(space.projected_bytes(), Ordering::Relaxed);
         (shared.is_short_of_space).store(space.is_short(), Ordering::Relaxed);

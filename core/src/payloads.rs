@@ -15,18 +15,19 @@
 //! 3. Packs are written in the order of their IDs, each durable before the next begins. So a member
 //!    that installs a checkpoint needs only the payloads above its highest ID.
 //!
-//! A live payload that a member still cannot read is *missing*, and is fetched from another one.
+//! A live payload that a member still cannot read is [`Missing`], and is fetched from another one.
 //!
 //! In reading order:
 //! - `room`: how the queues share the disk, as part of applying;
 //! - `intake`: decides on the event loop when to seal, and sends [`Cut`]s to the store;
-//! - `store`: what all threads read from; `fresh` and `catalog` are its two tables;
+//! - `store`: what all threads use; `fresh` and `catalog` are its two tables; `reads`: its reads;
 //! - `upkeep`: writes, merges, verifies and deletes packs; `pack`: their format.
 
 mod catalog;
 mod fresh;
 mod intake;
 mod pack;
+mod reads;
 mod room;
 mod store;
 #[cfg(test)]
@@ -39,7 +40,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub(crate) use self::intake::{Intake, Urge};
 pub use self::{
     intake::Cut,
-    pack::is_pack,
+    pack::{name as pack_name, number as pack_number},
+    reads::{Found, Missing},
     room::DiskRoom,
     store::{Pin, Store, Usage},
     upkeep::{Importer, Tolerance},

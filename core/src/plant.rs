@@ -197,6 +197,9 @@ plants! {
     ForgetThePackDirectory "forget-the-pack-directory" 1,
     TrustAPack "trust-a-pack" 5,
     OutrunThePacks "outrun-the-packs" 1,
+    BlameTheLinks "blame-the-links" 1,
+    IgnoreAStall "ignore-a-stall" 1,
+    TakeAnErrorForALoss "take-an-error-for-a-loss" 1,
 }
 
 /// The planted bugs of payloads.

@@ -55,7 +55,7 @@ mod versions;
 
 use std::{mem, sync::Arc};
 
-pub(crate) use self::payloads::Tightness;
+pub(crate) use self::payloads::{Tightness, Volume, Volumes};
 pub use self::{
     api::{Begun, Config, Failure, Finished, Input},
     leader::Retention,
@@ -79,7 +79,7 @@ use self::{
 pub use crate::state::query::Query;
 use crate::{
     allowance::Allowance,
-    consensus::{Consensus, ConsensusConfig, ticks_per_heartbeat},
+    consensus::{Consensus, ConsensusConfig},
     log::{Evicted, Recovered},
     machine::Machine,
     planted,
@@ -177,7 +177,7 @@ impl<M: Machine> Replica<M> {
                 next_us: now.boot_us,
                 has_ticked: false,
             },
-            recovery: Recovery::new(&base, saving.record(), replay),
+            recovery: Recovery::new(&base, saving.membership(), replay),
             arrivals: Arrivals::default(),
             clients: Clients::default(),
             leading: Leading::default(),
@@ -261,7 +261,7 @@ impl<M: Machine> Replica<M> {
             return;
         }
         self.ticks = Ticks {
-            next_us: now_us + base.config.heartbeat_ms * 1_000 / ticks_per_heartbeat(),
+            next_us: now_us + base.tick_us(),
             has_ticked: true,
         };
         (self.gossip).follow_membership(base, &self.recovery, &mut self.saving);
@@ -277,7 +277,7 @@ impl<M: Machine> Replica<M> {
         }
         self.payloads.expire_reports(now_us);
         let is_behind = self.recovery.is_behind(base);
-        self.handover.tick(base, leadership, is_behind);
+        (self.handover).tick(base, leadership, &self.payloads, is_behind);
         if let Some(leadership) = leadership {
             self.recovery.yield_while_replaying(base, leadership);
         }
@@ -295,7 +295,10 @@ impl<M: Machine> Replica<M> {
                 (self.leading).reject_forwarded(&mut self.base, mem::take(&mut arrived.forwarded))
             }
         }
-        // A member that is behind would miss the outcome.
+        // A member that is stalled or behind would miss the outcome. A renewal needs no applying here.
+        if self.is_stalled() {
+            (arrived.commands.drain(..)).for_each(|(number, _)| self.base.redirect(number));
+        }
         let is_usable = |leader: &_| *leader != self.base.config.node && !self.is_behind();
         let leader = self.base.consensus.leader().filter(is_usable);
         self.clients.forward(&mut self.base, leader, arrived);

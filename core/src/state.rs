@@ -338,6 +338,15 @@ impl<M: Machine> State<M> {
         self.view().bytes()
     }
 
+    /// About the size of a checkpoint, which has none of the overhead in memory.
+    pub(crate) fn encoded_bytes(&self) -> u64 {
+        /// What a key or record takes there, beyond its name and value.
+        const ENCODED_OVERHEAD_BYTES: u64 = 48;
+        let count = (self.keyspace.version_count() + self.records.len()) as u64;
+        let saved = limits::RECORD_OVERHEAD_BYTES - ENCODED_OVERHEAD_BYTES;
+        self.bytes().saturating_sub(count * saved)
+    }
+
     /// The keys.
     pub fn keyspace(&self) -> &Keyspace {
         &self.keyspace

@@ -39,6 +39,7 @@ pub(crate) mod retention;
 pub(crate) mod scheduled;
 pub(crate) mod serializable;
 pub(crate) mod shared_locks;
+pub(crate) mod sick_disks;
 pub(crate) mod slots;
 pub(crate) mod succession;
 pub(crate) mod timestamps;

@@ -120,6 +120,14 @@ const NEEDED: &[(&str, &[&str])] = &[
             "force-out-early",
         ],
     ),
+    (
+        "disks",
+        &[
+            "blame-the-links",
+            "ignore-a-stall",
+            "take-an-error-for-a-loss",
+        ],
+    ),
     ("slots", &["take-a-slot-away", "ignore-the-remainder"]),
     (
         "isolation",

@@ -18,6 +18,7 @@ mod node;
 mod queue;
 mod replay;
 mod settings;
+mod sickness;
 mod slow_leader;
 mod stream;
 mod tally;

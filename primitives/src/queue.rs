@@ -212,6 +212,15 @@ impl Queues {
         self.0.footprint()
     }
 
+    /// Reports take turns by queue, or many workers would outweigh another queue's one producer.
+    /// Those on unknown jobs share a flow.
+    pub(crate) fn resolve_flow(&self, flow: Flow) -> Flow {
+        match flow {
+            Flow::OnJob(number) => Flow::report(self.0.entry(number).map_or("", |it| &it.queue)),
+            flow => flow,
+        }
+    }
+
     pub(crate) fn payloads(&self, records: &Records) -> Live {
         Live {
             ids: self.0.payloads.clone(),

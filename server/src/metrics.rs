@@ -260,6 +260,10 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) log_bytes: u64,
     pub(crate) log_cache_bytes: u64,
     pub(crate) is_disk_slow: bool,
+    pub(crate) sync_latency: Duration,
+    pub(crate) is_stalled: bool,
+    pub(crate) failed_reads: u64,
+    pub(crate) postpones_writes: bool,
     pub(crate) is_checkpoint_overdue: bool,
     pub(crate) allowance_bytes: u64,
     pub(crate) installs: u64,
@@ -392,6 +396,10 @@ fn render_status(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.one(LOG_BYTES, snapshot.log_bytes);
     page.one(LOG_CACHE_BYTES, snapshot.log_cache_bytes);
     page.one(SLOW_DISK, u8::from(snapshot.is_disk_slow));
+    page.one(SYNC_LATENCY, snapshot.sync_latency.as_secs_f64());
+    page.one(STALLED, u8::from(snapshot.is_stalled));
+    page.one(FAILED_READS, snapshot.failed_reads);
+    page.one(WRITES_POSTPONED, u8::from(snapshot.postpones_writes));
     page.one(CHECKPOINT_OVERDUE, u8::from(snapshot.is_checkpoint_overdue));
     page.one(MEMORY_NEEDED, snapshot.allowance_bytes);
     page.one(INSTALLS, snapshot.installs);
@@ -562,6 +570,10 @@ mod tests {
             log_bytes: 4,
             log_cache_bytes: 2,
             is_disk_slow: false,
+            sync_latency: Duration::ZERO,
+            is_stalled: false,
+            failed_reads: 0,
+            postpones_writes: false,
             is_checkpoint_overdue: false,
             allowance_bytes: 5,
             installs: 0,

@@ -30,3 +30,4 @@ pub(crate) mod target;
 mod trickle;
 pub(crate) mod wal_writer;
 pub(crate) mod watch_streams;
+mod watchdog;

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! NAME.conclave/
-//!     log/            the write-ahead log, locked
+//!     log/            the write-ahead log and the space for its next segment, locked
 //!     checkpoints/    two states from which the log continues; created after
 //!                     the log, so if this directory exists, there was a log
-//!     payloads/       the bodies of jobs, see `payloads`
+//!     payloads/       the bodies of jobs, perhaps on a volume of their own, see `payloads`
 //!     members.json    the cluster's members, see `members`
 //!     lineage         the data directories of all members, see `peers::lineage`
 //!     replaced        marks a directory that replaced a lost one and must not start

@@ -155,18 +155,12 @@ impl CheckpointStore for FjallCheckpoints {
         let directory = self.path.join(UNFINISHED);
         remove_directory(&directory)?;
         DirBuilder::new().mode(0o700).create(&directory)?;
-        let write = || {
-            let (database, records) = open(&directory)?;
-            let mut ingestion = records.start_ingestion()?;
-            for (place, record) in (0u64..).zip(rows) {
-                ingestion.write(place.to_be_bytes(), &record[..])?;
-            }
-            ingestion.finish()?;
-            database.persist(PersistMode::SyncAll)
-        };
-        write().map_err(plain)?;
-        sync_directories(&directory)?;
-        fs::rename(&directory, self.directory(slot))?;
+        let written = ingest(&directory, rows).map_err(plain);
+        let written = written
+            .and_then(|()| sync_directories(&directory))
+            .and_then(|()| fs::rename(&directory, self.directory(slot)));
+        // It may have filled the disk. The first error is the one to report.
+        written.inspect_err(|_| drop(remove_directory(&directory)))?;
         sync_directory(&self.path)
     }
 
@@ -183,6 +177,16 @@ impl CheckpointStore for FjallCheckpoints {
             false => remove_directory(&self.directory(slot)),
         }
     }
+}
+
+fn ingest(directory: &Path, rows: &mut dyn Iterator<Item = Bytes>) -> ::fjall::Result<()> {
+    let (database, records) = open(directory)?;
+    let mut ingestion = records.start_ingestion()?;
+    for (place, record) in (0u64..).zip(rows) {
+        ingestion.write(place.to_be_bytes(), &record[..])?;
+    }
+    ingestion.finish()?;
+    database.persist(PersistMode::SyncAll)
 }
 
 fn remove_directory(path: &Path) -> io::Result<()> {

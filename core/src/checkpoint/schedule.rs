@@ -99,6 +99,12 @@ impl Schedule {
         self.is_writing = false;
     }
 
+    /// Records that the checkpoint in progress has failed.
+    #[doc(hidden)]
+    pub fn abandon(&mut self) {
+        self.is_writing = false;
+    }
+
     /// Replaces all checkpoints with one received from another member.
     ///
     /// Panics if one is being written: its state is being replaced, so it would never complete.

@@ -19,7 +19,7 @@ use conclave_proto::internal::CheckpointManifest;
 use super::{
     CheckpointStore, Invalid, Part, ReadError, Slot, manifest, records, start::read_for, verify,
 };
-use crate::{ids::Index, limits, machine::Machine, state::State};
+use crate::{disk::is_full, ids::Index, limits, machine::Machine, state::State};
 
 /// How often the thread checks for shutdown while waiting for records.
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -172,7 +172,8 @@ impl<M: Machine + Send + 'static> Writer<M> {
         }
     }
 
-    /// Returns the thread's next result, if any. An error is final.
+    /// Returns the thread's next result, if any. A full disk or a failed read ends only that task,
+    /// and its checkpoint is removed. Any other error is final.
     pub fn poll(&self) -> Option<Result<Done<M>, WriteError>> {
         match self.results.try_recv() {
             Ok(result) => Some(result),
@@ -201,14 +202,15 @@ fn run<M: Machine>(
 ) {
     // Startup did not use this checkpoint, so it is obsolete.
     if let Err(error) = store.remove(Slot::Incoming) {
-        done.send(Err(error.into())).ok();
+        done.send(Err(WriteError::Io(error))).ok();
         return;
     }
     while let Ok(order) = orders.recv() {
         let result = match order {
             Task::Write { at, newest, parts } => {
                 let parts = std::iter::from_fn(|| parts.next(is_aborted));
-                write(&mut store, at, parts, newest, is_aborted)
+                let written = write(&mut store, at, parts, newest, is_aborted);
+                written.map_err(|error| discard(&mut store, at.into(), error))
             }
             Task::Receive(records, None) => {
                 receive(&mut store, &records, is_aborted).and_then(|()| load(&mut store))
@@ -231,9 +233,9 @@ fn run<M: Machine>(
             }
             Task::Adopt(at) => adopt(&mut store, at)
                 .map(|()| Done::Adopted(at))
-                .map_err(WriteError::from),
+                .map_err(WriteError::Io),
         };
-        let is_over = result.is_err();
+        let is_over = result.as_ref().is_err_and(|error| !error.may_pass());
         // The receiver may be gone.
         done.send(result).ok();
         if is_over {
@@ -296,7 +298,19 @@ fn reject<M: Machine>(
             store.remove(Slot::Incoming)?;
             Ok(Done::Received(Err(invalid)))
         }
-        ReadError::Io(error) => Err(error.into()),
+        error => Err(discard(
+            store,
+            Slot::Incoming,
+            WriteError::NotReadBack(error),
+        )),
+    }
+}
+
+/// Removes a checkpoint that has failed, and returns the error to report.
+fn discard(store: &mut impl CheckpointStore, slot: Slot, error: WriteError) -> WriteError {
+    match error.may_pass().then(|| store.remove(slot)) {
+        Some(Err(worse)) => WriteError::Io(worse),
+        _ => error,
     }
 }
 
@@ -345,14 +359,14 @@ pub fn keep_two(store: &mut impl CheckpointStore, newest: Index) -> io::Result<(
     Ok(())
 }
 
-/// Why the writer thread stopped.
+/// Why a task of the writer thread failed.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// The disk failed.
     #[error("cannot write a checkpoint: {0}")]
     Io(#[source] io::Error),
-    /// The disk is full. Once space is freed, a restart recovers from the earlier checkpoints.
-    #[error("cannot write a checkpoint: the disk is full; free up space and restart")]
+    /// The disk is full. The earlier checkpoints remain.
+    #[error("cannot write a checkpoint: the disk is full")]
     Full(#[source] io::Error),
     /// The newly written checkpoint failed verification.
     #[error("a newly written checkpoint failed verification: {0}")]
@@ -362,11 +376,18 @@ pub enum WriteError {
     Ended,
 }
 
+impl WriteError {
+    /// Whether the thread goes on, since a later attempt may succeed.
+    pub(crate) fn may_pass(&self) -> bool {
+        matches!(self, Self::Full(_) | Self::NotReadBack(ReadError::Io(_)))
+    }
+}
+
 impl From<io::Error> for WriteError {
     fn from(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full(error),
-            _ => Self::Io(error),
+        match is_full(&error) {
+            true => Self::Full(error),
+            false => Self::Io(error),
         }
     }
 }

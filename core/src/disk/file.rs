@@ -9,7 +9,11 @@ use std::{
     sync::Arc,
 };
 
-use super::{Disk, RangeReader, SharedReader, blocks::BlockFile};
+use super::{
+    Disk, RangeReader, SharedReader,
+    blocks::BlockFile,
+    reservation::{self, SPARE},
+};
 
 /// The lock file, held while a process uses the directory.
 const LOCK: &str = "LOCK";
@@ -113,7 +117,7 @@ impl Disk for FileDisk {
             let entry = entry?;
             if entry.file_type()?.is_file()
                 && let Ok(name) = entry.file_name().into_string()
-                && name != LOCK
+                && ![LOCK, SPARE].contains(&name.as_str())
             {
                 names.push(name);
             }
@@ -145,6 +149,18 @@ impl Disk for FileDisk {
     fn remove(&mut self, name: &str) -> io::Result<()> {
         self.current.take_if(|open| open.name == name);
         fs::remove_file(self.path.join(name))
+    }
+
+    fn reserve(&mut self, name: &str, bytes: u64) {
+        if let Err(error) = reservation::reserve(&self.path, name, bytes) {
+            tracing::debug!(file = name, %error, "cannot allocate space ahead");
+        }
+    }
+
+    fn release(&mut self, name: &str) {
+        if let Err(error) = reservation::release(&self.path.join(name)) {
+            tracing::debug!(file = name, %error, "cannot free unused space");
+        }
     }
 }
 

@@ -31,6 +31,7 @@ struct State {
     capacity: Option<u64>,
     syncs_to_fail: u32,
     lies: bool,
+    fails_reads: bool,
     power: Power,
 }
 
@@ -79,6 +80,9 @@ impl SimDisk {
         Arc::new(move |name, range| {
             let mut state = disk.state();
             state.check_power()?;
+            if state.fails_reads {
+                return Err(rustix::io::Errno::TIMEDOUT.into());
+            }
             let bytes = &state.named(name)?.bytes;
             let within = |offset: u64| offset.min(bytes.len() as u64) as usize;
             Ok(bytes[within(range.start)..within(range.end)].to_vec())
@@ -115,6 +119,12 @@ impl SimDisk {
     /// unless it is rewritten, a crash may lose it even after a later successful sync.
     pub fn fail_syncs(&mut self, count: u32) {
         self.state().syncs_to_fail = count;
+    }
+
+    /// Lets the disk's readers time out, or work again.
+    #[doc(hidden)]
+    pub fn fail_reads(&mut self, fails: bool) {
+        self.state().fails_reads = fails;
     }
 
     /// Makes all further syncs succeed without effect, to prove that a test detects data loss.

@@ -16,6 +16,9 @@ const SHRINKS_BY: u64 = 4;
 const GROWS_BY: u64 = 4;
 /// A higher latency is never normal, even if every recent command had it.
 const LOWEST_US_MAX: u64 = 500_000;
+/// A command may wait for this many syncs beyond the fastest: the one in progress and its own, on
+/// the slower of two members. A smaller window would not shorten that.
+const SYNCS_ALLOWED: u64 = 3;
 /// The lowest latency is remembered for one to two such periods, since disks and routes change.
 const PERIOD_US: u64 = 5_000_000;
 
@@ -49,9 +52,17 @@ impl Limit {
     }
 
     /// Adapts to a command that has ended. `pending` includes it, and `growth` is its size if the
-    /// window was full.
-    pub(super) fn ended(&mut self, started_us: u64, now_us: u64, pending: u64, growth: u64) {
+    /// window was full. A sync takes `sync_us`, however little is written.
+    pub(super) fn ended(
+        &mut self,
+        (started_us, now_us): (u64, u64),
+        sync_us: u64,
+        pending: u64,
+        growth: u64,
+    ) {
+        let allowed_us = planted!(BlameTheLinks, 0, sync_us.saturating_mul(SYNCS_ALLOWED));
         let delay_us = self.observe(now_us.saturating_sub(started_us), now_us);
+        let delay_us = delay_us.saturating_sub(allowed_us);
         if delay_us <= DELAY_US_MAX || planted!(FixTheWindow) {
             self.late_since_us = None;
             self.bytes = (self.bytes + growth / GROWS_BY).min(self.bytes_max);
@@ -86,7 +97,7 @@ mod tests {
     fn only_a_lasting_or_long_delay_shrinks_the_window() {
         let mut limit = Limit::new(u64::MAX);
         let mut after = |started_ms: u64, now_ms: u64, growth| {
-            limit.ended(started_ms * 1_000, now_ms * 1_000, u64::MAX, growth);
+            limit.ended((started_ms * 1_000, now_ms * 1_000), 0, u64::MAX, growth);
             limit.bytes() >> 10
         };
         assert_eq!(after(0, 10, 3_840 << 10), 1_024);
@@ -94,5 +105,16 @@ mod tests {
         assert_eq!([after(100, 110, 0), after(110, 200, 0)], [1_024; 2]);
         assert_eq!([after(200, 290, 0), after(210, 600, 0)], [256; 2]);
         assert_eq!(after(290, 600, 0), 64);
+    }
+
+    #[test]
+    fn the_time_of_three_syncs_is_no_delay() {
+        let mut limit = Limit::new(u64::MAX);
+        let mut after = |started_ms: u64, now_ms: u64| {
+            limit.ended((started_ms * 1_000, now_ms * 1_000), 100_000, u64::MAX, 0);
+            limit.bytes() >> 10
+        };
+        assert_eq!([after(0, 10), after(10, 370), after(370, 730)], [64; 3]);
+        assert_eq!([after(730, 1_100), after(1_100, 1_470)], [64, 32]);
     }
 }

@@ -15,8 +15,8 @@ use crate::{
 
 /// How often a full window checks all of its commands.
 const CHECK_EVERY_US: u64 = 20_000;
-/// The jobs that wait for one queue may take 1/n of the bytes in flight, which leaves some for
-/// the requests to other queues.
+/// The jobs that wait for one queue may take 1/n of the bytes in flight, and so may its workers'
+/// reports. That leaves some for the requests to other queues.
 const PARTS_QUEUE: u64 = 3;
 const QUEUE_COMMANDS_MAX: usize = limits::QUEUED_REQUESTS_MAX / 4 * 3;
 /// Clients repeat a call after a little longer, which would fill the links with copies.
@@ -40,6 +40,8 @@ pub struct Window<T> {
     /// The leader for which the limit has adapted.
     leader: Option<NodeId>,
     limit: Limit,
+    /// See [`Window::allow_for_syncs`].
+    sync_us: u64,
     pending: VecDeque<Pending>,
     pending_bytes: u64,
     /// Each with the time at which it is rejected instead.
@@ -63,6 +65,7 @@ impl<T> Window<T> {
             allowance,
             leader: None,
             limit: Limit::new(allowance.pending_bytes()),
+            sync_us: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
             waiting: Turns::new(),
@@ -98,7 +101,8 @@ impl<T> Window<T> {
         };
         self.waiting.len() >= limits::QUEUED_REQUESTS_MAX
             || self.waiting.bytes() + bytes > bytes_max
-            || matches!(flow, Flow::Queue(_)) && self.waiting.of(flow).is_some_and(is_over_share)
+            || matches!(flow, Flow::Queue(_) | Flow::Report(_))
+                && self.waiting.of(flow).is_some_and(is_over_share)
     }
 
     /// Starts or rejects the waiting command whose turn it is, if there is room.
@@ -115,6 +119,12 @@ impl<T> Window<T> {
         if mem::replace(&mut self.leader, leader) != leader {
             self.reset();
         }
+    }
+
+    /// Sets how long a majority takes to sync even a small write. Waiting for that is no sign of a
+    /// saturated link.
+    pub fn allow_for_syncs(&mut self, latency_us: u64) {
+        self.sync_us = latency_us;
     }
 
     /// Starts anew if this peer is the leader, since the commands under way may be lost too.
@@ -158,7 +168,8 @@ impl<T> Window<T> {
             && !counts(&ended)
         {
             let growth = if was_full { ended.bytes } else { 0 };
-            (self.limit).ended(ended.started_us, now_us, self.pending_bytes, growth);
+            let span_us = (ended.started_us, now_us);
+            (self.limit).ended(span_us, self.sync_us, self.pending_bytes, growth);
             self.pending.pop_front();
             self.pending_bytes -= ended.bytes;
         }
@@ -289,10 +300,12 @@ mod tests {
     #[test]
     fn one_queue_cannot_fill_the_backlog() {
         let mut window = full();
-        let (bulk, other) = (Flow::queue("bulk"), Flow::queue("other"));
-        let queued = (0..).take_while(|_| window.admit(bulk, 1 << 20, "", 0) == Admission::Queued);
-        assert_eq!(queued.count(), 21);
-        assert_eq!(window.force(bulk, 1 << 20, ""), Admission::Queued);
+        for bulk in [Flow::queue("bulk"), Flow::report("bulk")] {
+            let is_queued = |_: &u32| window.admit(bulk, 1 << 20, "", 0) == Admission::Queued;
+            assert_eq!((0..).take_while(is_queued).count(), 21);
+            assert_eq!(window.force(bulk, 1 << 20, ""), Admission::Queued);
+        }
+        let other = Flow::queue("other");
         assert_eq!(window.admit(other, 1 << 20, "", 0), Admission::Queued);
     }
 

@@ -88,13 +88,13 @@ impl LogError {
     pub(super) fn io(doing: &'static str, file: &str) -> impl FnOnce(io::Error) -> Self {
         move |source| {
             let file = file.to_owned();
-            match source.kind() {
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full {
+            match crate::disk::is_full(&source) {
+                true => Self::Full {
                     doing,
                     file,
                     source,
                 },
-                _ => Self::Io {
+                false => Self::Io {
                     doing,
                     file,
                     source,

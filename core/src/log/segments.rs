@@ -7,6 +7,9 @@ use super::{
 };
 use crate::{disk::Disk, ids::Index};
 
+/// A block for the record that closes a full segment.
+const CLOSING_BYTES: u64 = 4_096;
+
 /// How segments grow. May change between runs; each segment retains its original layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
@@ -27,6 +30,11 @@ impl Default for Layout {
 }
 
 impl Layout {
+    /// The most space that a segment takes, unless it has a single larger batch.
+    pub(super) fn reserved_bytes(self) -> u64 {
+        self.segment_bytes.saturating_add(CLOSING_BYTES)
+    }
+
     /// The length of the file if its records end at `end`.
     pub(super) fn length(self, end: u64) -> u64 {
         let steps = end.checked_next_multiple_of(self.step_bytes);

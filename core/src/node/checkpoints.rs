@@ -4,9 +4,9 @@ use std::{mem, sync::atomic::Ordering};
 
 use conclave_proto::internal::CheckpointManifest;
 
-use super::{Node, storage, unpoisoned};
+use super::{Node, gauge::Gauge, storage, unpoisoned};
 use crate::{
-    checkpoint::Done,
+    checkpoint::{Done, WriteError},
     disk::Disk,
     ids::Index,
     limits,
@@ -17,6 +17,29 @@ use crate::{
 /// See [`Node::shrink_log_if_needed`].
 const SHRUNK_LOG_BYTES: u64 = limits::CHECKPOINT_LOG_BYTES / 2;
 const SHRINK_EVERY_US: u64 = 2_000_000;
+/// The pause after a checkpoint has failed, since each attempt may fill the disk for a moment.
+const RETRY_AFTER_US: u64 = 10_000_000;
+const WARN_EVERY_US: u64 = 60_000_000;
+
+/// The node's attempts to write a checkpoint or receive one.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    /// The entry of the node's own checkpoint, while that is being written.
+    writing: Option<Index>,
+    /// When the next one may begin, if the last one has failed.
+    retry_us: Option<u64>,
+    next_warning_us: u64,
+}
+
+impl Attempts {
+    pub(super) fn has_failed(&self) -> bool {
+        self.retry_us.is_some()
+    }
+
+    pub(super) fn may_begin(&self, now_us: u64) -> bool {
+        self.retry_us.is_none_or(|it| now_us >= it)
+    }
+}
 
 impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     pub(super) fn checkpoints_done(&mut self) -> Result<Vec<Input<M>>, Fatal> {
@@ -25,18 +48,21 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             inputs.push(Input::Fetched(None));
         }
         while let Some(done) = self.checkpoints.poll() {
-            match done.map_err(|error| Fatal::Storage(error.to_string()))? {
-                Done::Written(at) => {
+            match done {
+                Err(error) if error.may_pass() => self.postpone_checkpoint(&error),
+                Err(error) => return Err(Fatal::Storage(error.to_string())),
+                Ok(Done::Written(at)) => {
+                    self.attempts.writing = None;
                     self.schedule.complete(at);
                     self.checkpointed(at);
                 }
-                Done::Received(received) => {
+                Ok(Done::Received(received)) => {
                     if let Err(reason) = &received {
                         tracing::warn!(%reason, "cannot receive a checkpoint from another member");
                     }
                     self.received = Some(received.ok());
                 }
-                Done::Adopted(at) => self.checkpointed(at),
+                Ok(Done::Adopted(at)) => self.checkpointed(at),
             }
         }
         if self.log.is_some()
@@ -57,6 +83,28 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         Ok(inputs)
     }
 
+    /// The earlier checkpoints and the log still have everything, so the member goes on.
+    fn postpone_checkpoint(&mut self, error: &WriteError) {
+        let (attempts, now_us) = (&mut self.attempts, self.iteration_us);
+        attempts.retry_us = Some(now_us + RETRY_AFTER_US);
+        if now_us >= attempts.next_warning_us {
+            attempts.next_warning_us = now_us + WARN_EVERY_US;
+            tracing::warn!("{error}; retrying every ten seconds");
+        }
+        let Some(at) = attempts.writing.take() else {
+            self.received = Some(None);
+            // If the log supplies the entries after all, only a checkpoint of its own ends the failure.
+            (self.shared.wanted).fetch_max(self.replica.state().applied() + 1, Ordering::Relaxed);
+            return;
+        };
+        self.schedule.abandon();
+        self.shared.wanted.fetch_max(at, Ordering::Relaxed);
+        // Otherwise the frozen view is already that of a copy.
+        if self.copy.is_none() {
+            self.replica.thaw();
+        }
+    }
+
     fn load_if_needed(&mut self, manifest: &CheckpointManifest) {
         match self.replica.discard_state(manifest) {
             Some(old) => {
@@ -69,6 +117,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 
     fn checkpointed(&mut self, at: Index) {
+        self.attempts.retry_us = None;
         self.replica.checkpointed(at);
         self.shared.checkpoint.store(at, Ordering::Relaxed);
     }
@@ -120,11 +169,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 
     /// Requests checkpoints while the disk is nearly full and the log takes much of it. With jobs
-    /// rejected, too little may be logged for one ever to become due.
+    /// rejected, too little may be logged for one ever to become due. It must fit, though.
     fn shrink_log_if_needed(&mut self) {
         let state = self.replica.state();
-        let is_large = |bytes| bytes > state.bytes().max(SHRUNK_LOG_BYTES);
-        let is_needed = match self.replica.disk_tightness() {
+        let is_large = |bytes| bytes > state.encoded_bytes().max(SHRUNK_LOG_BYTES);
+        let fits = |gauge: &Gauge| state.encoded_bytes() < gauge.free_bytes;
+        let is_needed = match self.replica.disk_tightness().log {
             Tightness::Ample => false,
             // A receiver would keep the log anyway.
             Tightness::InReserve => unpoisoned(self.shared.sent.lock()).is_empty(),
@@ -133,6 +183,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         if is_needed
             && self.iteration_us >= self.next_shrink_us
             && is_large(self.shared.log_bytes.load(Ordering::Relaxed))
+            && self.gauge.as_ref().is_some_and(fits)
         {
             self.next_shrink_us = self.iteration_us + SHRINK_EVERY_US;
             (self.shared.wanted).fetch_max(state.applied(), Ordering::Relaxed);
@@ -146,8 +197,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let written_bytes = self.written_bytes;
         let state = self.replica.state();
         let (applied, state_bytes) = (state.applied(), state.bytes());
+        // A member that is behind may need the next attempt for a fetch.
+        let yields = self.attempts.has_failed() && self.replica.status().is_behind;
+        let may_begin = self.attempts.may_begin(self.iteration_us) && !yields;
         // A checkpoint goes first. Writing it takes longer than reading, which leaves copies a turn.
-        if self.schedule.is_due(applied, written_bytes, state_bytes) {
+        if may_begin && self.schedule.is_due(applied, written_bytes, state_bytes) {
+            self.attempts.writing = Some(applied);
             self.schedule.begin(applied, written_bytes);
             self.replica.freeze();
             self.checkpoints.begin(applied, self.schedule.newest());
@@ -167,7 +222,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let needed = (sent.iter()).filter_map(|(to, at)| self.replica.log_needed_after(*to, *at));
         let state_bytes = self.replica.state().bytes();
         // Even rejected commands are logged, so nothing else would stop the log from filling the disk.
-        let tightness = self.replica.disk_tightness();
+        let tightness = self.replica.disk_tightness().log;
         let needed = needed.filter(|_| tightness < Tightness::Full);
         let retained = match tightness {
             Tightness::Ample => held,

@@ -4,6 +4,7 @@
 use std::{
     fmt,
     sync::{Arc, Mutex, atomic::Ordering, mpsc},
+    time::Duration,
 };
 
 use conclave_proto::internal::PeerMessage;
@@ -202,7 +203,7 @@ impl<M: Machine> Handle<M> {
         *unpoisoned(self.shared.disk_room.lock())
     }
 
-    /// The free space of this member's disk.
+    /// The free space of this member's disk, or of the fuller one if the packs have their own.
     #[doc(hidden)]
     pub fn free_bytes(&self) -> u64 {
         self.shared.free_bytes.load(Ordering::Relaxed)
@@ -217,6 +218,37 @@ impl<M: Machine> Handle<M> {
     /// Whether log syncs have been slow for several seconds of writing.
     pub fn is_disk_slow(&self) -> bool {
         self.shared.is_disk_slow.load(Ordering::Relaxed)
+    }
+
+    /// How long a majority takes to sync even a small write.
+    #[doc(hidden)]
+    pub fn sync_latency(&self) -> Duration {
+        Duration::from_micros(self.shared.sync_latency_us.load(Ordering::Relaxed))
+    }
+
+    /// Whether this member has applied none of its committed entries for two election timeouts.
+    #[doc(hidden)]
+    pub fn is_stalled(&self) -> bool {
+        self.shared.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// The number of reads of the log that have failed and were retried.
+    #[doc(hidden)]
+    pub fn failed_log_reads(&self) -> u64 {
+        self.shared.failed_reads.load(Ordering::Relaxed)
+    }
+
+    /// Whether the last checkpoint or pack has failed, and awaits another attempt.
+    #[doc(hidden)]
+    pub fn postpones_writes(&self) -> bool {
+        self.shared.postpones_writes.load(Ordering::Relaxed)
+    }
+
+    /// Lets the log's next write begin a new segment, so that two more checkpoints remove all entries
+    /// so far from the disk. Not if that is nearly full, since it uses up the spare.
+    #[doc(hidden)]
+    pub fn end_log_segment(&self) {
+        self.shared.ends_segment.store(true, Ordering::Relaxed);
     }
 
     /// Whether the checkpoint in progress is much slower than the log grows.

@@ -2,18 +2,26 @@
 
 use std::{
     io,
-    sync::mpsc::{Receiver, Sender, channel},
+    sync::{
+        atomic::Ordering,
+        mpsc::{Receiver, Sender, channel},
+    },
     thread::Builder,
 };
 
 use super::{Node, storage};
 use crate::{
-    disk::{Disk, RangeReader, is_transient},
+    disk::{Disk, RangeReader, is_transient, proves_loss},
     limits,
     log::{Location, LogEntry, LogError},
     machine::Machine,
     replica::{Fatal, LogRead},
 };
+
+/// For how long reads are retried, as while network storage fails over.
+const PATIENCE_US: u64 = 30_000_000;
+/// Failures that are further apart are unrelated.
+const FORGET_AFTER_US: u64 = 5_000_000;
 
 type Outcome = (LogRead, Result<Vec<LogEntry>, LogError>);
 
@@ -22,6 +30,8 @@ type Outcome = (LogRead, Result<Vec<LogEntry>, LogError>);
 pub(super) struct LogReader {
     reads: Sender<(LogRead, Location)>,
     outcomes: Receiver<Outcome>,
+    /// When the first and the last of the latest failures happened.
+    failed_us: Option<(u64, u64)>,
 }
 
 impl LogReader {
@@ -38,7 +48,22 @@ impl LogReader {
         };
         let thread = Builder::new().name("conclave-read".to_owned());
         thread.spawn(read_all)?;
-        Ok(Self { reads, outcomes })
+        Ok(Self {
+            reads,
+            outcomes,
+            failed_us: None,
+        })
+    }
+
+    /// Notes a failed read, and returns whether to try again.
+    fn retries(&mut self, error: &io::Error, now_us: u64) -> bool {
+        let is_recent = |(_, last_us): &(u64, u64)| now_us < last_us + FORGET_AFTER_US;
+        let (first_us, _) = self.failed_us.filter(is_recent).unwrap_or_else(|| {
+            tracing::warn!(%error, "cannot read the log; retrying");
+            (now_us, now_us)
+        });
+        self.failed_us = Some((first_us, now_us));
+        is_transient(error) || now_us < first_us + PATIENCE_US
     }
 }
 
@@ -55,17 +80,22 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
     }
 
-    /// Passes finished reads to the replica. A log that cannot be read stops the member, as it
+    /// Passes finished reads to the replica. A log that stays unreadable stops the member, as it
     /// would at the next start, so that another leader serves the followers.
     pub(super) fn finish_log_reads(&mut self) -> Result<(), Fatal> {
-        let Some(reader) = &self.log_reader else {
+        let Some(reader) = &mut self.log_reader else {
             return Ok(());
         };
-        for (read, outcome) in reader.outcomes.try_iter() {
+        while let Ok((read, outcome)) = reader.outcomes.try_recv() {
             let entries = match outcome {
-                Err(LogError::Io { source, .. }) if is_transient(&source) => Vec::new(),
                 // A follower's entries may be compacted during the read.
                 Err(_) if read.indexes.start <= self.replica.log_begins_behind() => Vec::new(),
+                Err(LogError::Io { source, .. })
+                    if !proves_loss(&source) && reader.retries(&source, self.iteration_us) =>
+                {
+                    self.shared.failed_reads.fetch_add(1, Ordering::Relaxed);
+                    Vec::new()
+                }
                 outcome => outcome.map_err(storage)?,
             };
             self.replica.entries_read(&read, entries);

@@ -1,4 +1,4 @@
-//! The thread that writes, merges and verifies the packs, and measures the free space.
+//! The thread that writes, merges and verifies the packs.
 
 use std::{
     io,
@@ -12,61 +12,91 @@ use std::{
     time::Duration,
 };
 
-use super::{Node, boot_us};
+use super::{Node, boot_us, gauge::Gauge};
 use crate::{
-    disk::{Disk, is_transient},
+    disk::{Disk, is_full, is_transient},
     limits,
     machine::Machine,
     payloads::{Cut, Store, Tolerance},
     replica::{Fatal, Tightness},
 };
 
-/// How often the thread measures the disk, looks for lost files, and verifies some packs.
+/// How often the thread looks for lost files, and verifies some packs.
 const TICK_US: u64 = 1_000_000;
 const VERIFIED_BYTES_PER_TICK: u64 = 32 << 20;
 const VERIFIED_PACKS_PER_TICK: usize = 64;
-/// All packs are verified after each start, and again after this long.
-const VERIFY_EVERY_US: u64 = 24 * 3_600_000_000;
+/// A pass over all packs begins after each start, and again after this long. A dead payload is thus
+/// erased within a day, unless a pass takes longer than this.
+const PASS_EVERY_US: u64 = 12 * 3_600_000_000;
+/// The pause after a merge has found no room, since each attempt fills the disk for a moment.
+const MERGE_RETRY_AFTER_US: u64 = 10_000_000;
 /// The store is idle once no payload in a pack has died for this long.
 const IDLE_AFTER_US: u64 = 3_000_000;
-/// The size of a disk that reports none.
-const AMPLE_BYTES: u64 = 1 << 60;
 
 /// A handle to the thread. Dropping it waits for the pack in progress, and closes the store.
 #[derive(Debug)]
 pub(super) struct Packer {
     /// `None` once shutdown has begun.
     cuts: Option<Sender<Cut>>,
-    reports: Receiver<Report>,
-    /// Whether the disk is down to its reserve.
-    is_tight: Arc<AtomicBool>,
+    failure: Receiver<String>,
+    space: Arc<Space>,
     thread: Option<JoinHandle<()>>,
 }
 
-#[derive(Debug)]
-enum Report {
-    Measured {
-        free_bytes: u64,
-        total_bytes: u64,
-    },
-    /// Some file systems report no size.
-    Unmeasured,
-    Failed(String),
+/// What the thread and the event loop tell each other about the disk.
+#[derive(Debug, Default)]
+struct Space {
+    /// It is down to its reserve.
+    is_tight: AtomicBool,
+    /// It had no room for the last new pack, or for the last merge.
+    refuses_packs: AtomicBool,
+    refuses_merges: AtomicBool,
 }
 
 struct Worker {
     store: Arc<Store>,
-    directory: PathBuf,
-    reports: Sender<Report>,
-    is_tight: Arc<AtomicBool>,
+    space: Arc<Space>,
     wake: Arc<dyn Fn() + Send + Sync>,
-    /// The newest cut. It is repeated on each tick, since an ended export may release payloads.
+    /// The newest cut. It is repeated on each tick, since an ended export may release payloads, and
+    /// a full disk may have room again.
     cut: Option<Cut>,
     next_tick_us: u64,
+    next_merge_us: u64,
     last_death_us: u64,
-    /// The last pack that this pass has verified, and when to go on.
-    verified: u64,
-    next_verify_us: u64,
+    pass: Pass,
+}
+
+/// Verifies each pack, and has those with dead payloads rewritten.
+#[derive(Debug, Default)]
+struct Pass {
+    /// The last pack that it has verified, and the last that it will.
+    done: u64,
+    last: u64,
+    next_us: u64,
+}
+
+impl Pass {
+    /// Takes the next pack, if one is due, and returns the bytes read.
+    fn step(&mut self, store: &Store, now_us: u64) -> Option<u64> {
+        // Until the member has caught up, it does not know which payloads are dead.
+        if self.done >= self.last && now_us >= self.next_us && store.usage().knows_absent {
+            (self.done, self.last) = (0, store.newest_pack());
+            self.next_us = now_us + PASS_EVERY_US;
+        }
+        let verified = (self.done < self.last).then(|| store.verify_after(self.done))?;
+        let (pack, bytes) = verified.unwrap_or((self.last, 0));
+        store.condemn(pack..=pack);
+        self.done = pack;
+        Some(bytes)
+    }
+}
+
+impl Packer {
+    /// Whether a new pack or a merge waits because the disk has no room for it.
+    pub(super) fn lacks_space(&self) -> bool {
+        let flags = [&self.space.refuses_packs, &self.space.refuses_merges];
+        flags.iter().any(|it| it.load(Ordering::Relaxed))
+    }
 }
 
 impl Drop for Packer {
@@ -80,16 +110,6 @@ impl Drop for Packer {
 }
 
 impl Worker {
-    fn run(mut self, cuts: &Receiver<Cut>) {
-        if let Err(error) = self.work(cuts) {
-            let directory = self.directory.display();
-            self.report(Report::Failed(format!(
-                "cannot store job bodies in {directory}: {error}"
-            )));
-        }
-        self.store.close();
-    }
-
     fn work(&mut self, cuts: &Receiver<Cut>) -> io::Result<()> {
         let mut wait_us = 0;
         loop {
@@ -103,17 +123,28 @@ impl Worker {
                 self.next_tick_us = boot_us() + TICK_US;
                 self.tick()?;
             }
-            let merge = || unless_full_or_transient(self.store.merge(self.tolerance()));
-            wait_us = match !self.is_busy() && merge()? {
+            wait_us = match !self.is_busy() && self.merge()? {
                 true => 0,
                 false => self.next_tick_us.saturating_sub(boot_us()),
             };
         }
     }
 
+    /// Returns whether it has merged some packs.
+    fn merge(&mut self) -> io::Result<bool> {
+        if boot_us() < self.next_merge_us {
+            return Ok(false);
+        }
+        let merged = self.store.merge(self.tolerance());
+        if note_space(&self.space.refuses_merges, &merged, "rewrite job bodies") {
+            self.next_merge_us = boot_us() + MERGE_RETRY_AFTER_US;
+        }
+        unless_passing(merged)
+    }
+
     fn tolerance(&self) -> Tolerance {
         match boot_us() >= self.last_death_us + IDLE_AFTER_US {
-            _ if self.is_tight.load(Ordering::Relaxed) => Tolerance::Low,
+            _ if self.space.is_tight.load(Ordering::Relaxed) => Tolerance::Low,
             true => Tolerance::Normal,
             false => Tolerance::High,
         }
@@ -125,7 +156,9 @@ impl Worker {
     }
 
     fn settle(&mut self, cut: Cut) -> io::Result<()> {
-        if unless_transient(self.store.settle(&cut))? {
+        let settled = self.store.settle(&cut);
+        note_space(&self.space.refuses_packs, &settled, "store job bodies");
+        if unless_passing(settled)? {
             self.last_death_us = boot_us();
         }
         self.cut = Some(cut);
@@ -134,60 +167,35 @@ impl Worker {
     }
 
     fn tick(&mut self) -> io::Result<()> {
-        // First, since the space of deleted files is needed again.
-        if self.store.usage().packs > 0 {
-            unless_transient(self.store.check_files())?;
-        }
-        if let Ok(stats) = rustix::fs::statvfs(&self.directory) {
-            self.report(match stats.f_blocks {
-                0 => Report::Unmeasured,
-                _ => Report::Measured {
-                    free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
-                    total_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
-                },
-            });
-        }
+        unless_passing(self.store.check_files())?;
         self.cut.take().map_or(Ok(()), |cut| self.settle(cut))?;
-        unless_transient(self.verify_some())
-    }
-
-    fn verify_some(&mut self) -> io::Result<()> {
-        self.store.verify_suspect()?;
-        let mut bytes = 0;
-        for _ in 0..VERIFIED_PACKS_PER_TICK {
-            if bytes >= VERIFIED_BYTES_PER_TICK || self.is_busy() || boot_us() < self.next_verify_us
-            {
-                break;
-            }
-            match self.store.verify_after(self.verified)? {
-                Some((pack, more)) => (self.verified, bytes) = (pack, bytes + more),
-                None => (self.verified, self.next_verify_us) = (0, boot_us() + VERIFY_EVERY_US),
-            }
+        self.store.verify_suspect();
+        let (mut packs, mut bytes) = (0, 0);
+        while packs < VERIFIED_PACKS_PER_TICK
+            && bytes < VERIFIED_BYTES_PER_TICK
+            && !self.is_busy()
+            && let Some(more) = self.pass.step(&self.store, boot_us())
+        {
+            (packs, bytes) = (packs + 1, bytes + more);
         }
         Ok(())
     }
-
-    fn report(&self, report: Report) {
-        // An error means that the node was dropped.
-        self.reports.send(report).ok();
-        (self.wake)();
-    }
 }
 
-/// Tolerates a lack of memory or file descriptors. The next tick tries again.
-fn unless_transient<T: Default>(result: io::Result<T>) -> io::Result<T> {
+/// Records and returns whether some work has failed for lack of space. Logs the first such failure.
+fn note_space<T>(flag: &AtomicBool, result: &io::Result<T>, work: &str) -> bool {
+    let lacks_space = result.as_ref().is_err_and(is_full);
+    if !flag.swap(lacks_space, Ordering::Relaxed) && lacks_space {
+        tracing::warn!("cannot {work}: the disk is full; retrying");
+    }
+    lacks_space
+}
+
+/// Tolerates a lack of space, memory or file descriptors. The next tick tries again.
+fn unless_passing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
-        Err(error) if is_transient(&error) => Ok(T::default()),
+        Err(error) if is_full(&error) || is_transient(&error) => Ok(T::default()),
         result => result,
-    }
-}
-
-/// Also tolerates a full disk, for work that can wait.
-fn unless_full_or_transient<T: Default>(result: io::Result<T>) -> io::Result<T> {
-    use io::ErrorKind::{QuotaExceeded, StorageFull};
-    match result {
-        Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => Ok(T::default()),
-        result => unless_transient(result),
     }
 }
 
@@ -202,56 +210,91 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         directory: PathBuf,
         limit_bytes: u64,
     ) -> io::Result<()> {
-        let ((cuts, received), (reporter, reports)) = (channel(), channel());
-        let is_tight = Arc::default();
-        let worker = Worker {
+        self.gauge = Some(Gauge::start(
+            directory.clone(),
+            Arc::clone(&self.shared.wake),
+        )?);
+        let ((cuts, received), (failed, failure)) = (channel(), channel());
+        let space = Arc::default();
+        let mut worker = Worker {
             store: Arc::clone(&store),
-            directory,
-            reports: reporter,
-            is_tight: Arc::clone(&is_tight),
+            space: Arc::clone(&space),
             wake: Arc::clone(&self.shared.wake),
             cut: None,
             next_tick_us: 0,
+            next_merge_us: 0,
             last_death_us: boot_us(),
-            verified: 0,
-            next_verify_us: 0,
+            pass: Pass::default(),
+        };
+        let run = move || {
+            if let Err(error) = worker.work(&received) {
+                let why = format!(
+                    "cannot store job bodies in {}: {error}",
+                    directory.display()
+                );
+                // An error means that the node was dropped.
+                failed.send(why).ok();
+                (worker.wake)();
+            }
+            worker.store.close();
         };
         let thread = Builder::new().name("conclave-packs".to_owned());
         self.packer = Some(Packer {
             cuts: Some(cuts),
-            reports,
-            is_tight,
-            thread: Some(thread.spawn(move || worker.run(&received))?),
+            failure,
+            space,
+            thread: Some(thread.spawn(run)?),
         });
         (self.replica).keep_payloads(store, limit_bytes, limits::INLINE_BYTES_MAX);
         Ok(())
     }
 
-    /// Passes the next cut to the thread, and its reports to the replica.
+    /// Passes the next cut to the thread, and fails if that has.
     pub(super) fn drive_packer(&mut self) -> Result<(), Fatal> {
         let Some(packer) = &self.packer else {
             return Ok(());
         };
         if let Some((cuts, cut)) = packer.cuts.as_ref().zip(self.replica.take_cut()) {
-            // If the thread has ended, its report says why.
+            // If the thread has ended, its failure says why.
             cuts.send(cut).ok();
         }
-        for report in packer.reports.try_iter() {
-            match report {
-                Report::Measured {
-                    free_bytes,
-                    total_bytes,
-                } => {
-                    self.replica.disk_measured(free_bytes, total_bytes);
-                    let is_tight = self.replica.disk_tightness() > Tightness::Ample;
-                    packer.is_tight.store(is_tight, Ordering::Relaxed);
-                    self.shared.free_bytes.store(free_bytes, Ordering::Relaxed);
-                }
-                // The others still need to know what this member lacks.
-                Report::Unmeasured => self.replica.disk_measured(AMPLE_BYTES, AMPLE_BYTES),
-                Report::Failed(why) => return Err(Fatal::Storage(why)),
-            }
+        let is_tight = self.replica.disk_tightness().packs > Tightness::Ample;
+        packer.space.is_tight.store(is_tight, Ordering::Relaxed);
+        (packer.failure.try_recv()).map_or(Ok(()), |why| Err(Fatal::Storage(why)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        disk::SimDisk,
+        payloads::{Intake, Live, Payload, Urge},
+    };
+
+    #[test]
+    fn each_pass_erases_the_dead_payloads_but_none_begins_before_the_member_is_current() {
+        let disk = SimDisk::new();
+        let store = Store::open(disk.clone(), disk.shared_reader(), 1 << 20).unwrap();
+        let (mut intake, mut live) = (Intake::new(Arc::clone(&store)), Live::default());
+        for id in 1..=20 {
+            intake.keep(vec![Payload::new(id, "body".into())]);
+            live.ids.insert(id);
         }
-        Ok(())
+        live.newest = 20;
+        let mut pass = Pass::default();
+        let mut dead_bytes_after = |dead, is_current, now_us| {
+            live.ids.remove(dead);
+            intake.cut((1, live.clone()), is_current, Urge::All);
+            store.settle(&intake.take_cut(|_| true).unwrap()).unwrap();
+            while pass.step(&store, now_us).is_some() {}
+            while store.merge(Tolerance::Normal).unwrap() {}
+            store.usage().dead_bytes
+        };
+        assert_eq!(dead_bytes_after(1, false, 0), 0);
+        assert_eq!(dead_bytes_after(2, false, 0), 4);
+        assert_eq!(dead_bytes_after(3, true, 0), 0);
+        assert_eq!(dead_bytes_after(4, true, PASS_EVERY_US - 1), 4);
+        assert_eq!(dead_bytes_after(5, true, PASS_EVERY_US), 0);
     }
 }

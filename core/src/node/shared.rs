@@ -36,7 +36,13 @@ pub(super) struct Shared<M: Machine> {
     pub(super) free_bytes: AtomicU64,
     pub(super) holds_back_jobs: AtomicBool,
     pub(super) is_disk_slow: AtomicBool,
+    pub(super) is_stalled: AtomicBool,
+    pub(super) failed_reads: AtomicU64,
+    pub(super) postpones_writes: AtomicBool,
+    pub(super) sync_latency_us: AtomicU64,
     pub(super) is_checkpoint_overdue: AtomicBool,
+    /// See [`Handle::end_log_segment`](super::Handle::end_log_segment).
+    pub(super) ends_segment: AtomicBool,
     /// The last entry in the newest durable checkpoint.
     pub(super) checkpoint: AtomicU64,
     /// Another member needs a checkpoint that includes this entry.
@@ -69,7 +75,12 @@ impl<M: Machine> Shared<M> {
             free_bytes: AtomicU64::new(0),
             holds_back_jobs: AtomicBool::new(false),
             is_disk_slow: AtomicBool::new(false),
+            is_stalled: AtomicBool::new(false),
+            failed_reads: AtomicU64::new(0),
+            postpones_writes: AtomicBool::new(false),
+            sync_latency_us: AtomicU64::new(0),
             is_checkpoint_overdue: AtomicBool::new(false),
+            ends_segment: AtomicBool::new(false),
             checkpoint: AtomicU64::new(checkpoint),
             wanted: AtomicU64::new(0),
             installs: AtomicU64::new(0),

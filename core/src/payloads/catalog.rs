@@ -18,6 +18,8 @@ pub(super) struct Catalog {
     absent: NumberSet,
     /// Whether the last cut was current. Otherwise more may be absent.
     pub(super) knows_absent: bool,
+    /// Packs whose index could not be read yet. They may have any payload that has no place.
+    pub(super) unread: Vec<PackNumber>,
 }
 
 #[derive(Debug)]
@@ -29,8 +31,8 @@ pub(super) struct Pack {
     /// The contents of those that have their place here, and their number.
     pub(super) live_bytes: u64,
     pub(super) live: usize,
-    /// A copy of its index is corrupt, so it is to be rewritten.
-    pub(super) has_corrupt_index: bool,
+    /// It is to be rewritten, to replace a corrupt copy of its index or to erase dead payloads.
+    pub(super) is_condemned: bool,
     /// A read has found new damage in it, so there may be more.
     pub(super) is_suspect: bool,
 }
@@ -67,24 +69,42 @@ impl Catalog {
 
     /// Adds a durable pack, whose payloads supersede their older copies.
     pub(super) fn add(&mut self, number: PackNumber, index: &Index) {
+        self.add_with(number, index, |_, _| true);
+    }
+
+    /// Adds an older pack, and takes from it only the payloads that have no place.
+    pub(super) fn add_late(&mut self, number: PackNumber, index: &Index) {
+        self.add_with(number, index, |catalog, id| catalog.place(id).is_none());
+    }
+
+    fn add_with(
+        &mut self,
+        number: PackNumber,
+        index: &Index,
+        takes: impl Fn(&Self, PayloadId) -> bool,
+    ) {
         let (Some((first, _)), Some((last, end))) = (index.first(), index.last()) else {
             return;
         };
         let bytes = index.iter().map(|(_, it)| u64::from(it.bytes)).sum();
-        let pack = Pack {
+        let mut pack = Pack {
             ids: *first..=*last,
             file_bytes: end.range().end,
             bytes,
-            live_bytes: bytes,
-            live: index.len(),
-            has_corrupt_index: false,
+            live_bytes: 0,
+            live: 0,
+            is_condemned: false,
             is_suspect: false,
         };
-        self.packs.insert(number, pack);
         for (id, place) in index {
-            self.remove(*id);
-            self.places.insert(*id, *place);
+            if takes(self, *id) {
+                self.remove(*id);
+                self.places.insert(*id, *place);
+                pack.live_bytes += u64::from(place.bytes);
+                pack.live += 1;
+            }
         }
+        self.packs.insert(number, pack);
     }
 
     fn remove(&mut self, id: PayloadId) {

@@ -32,6 +32,10 @@ impl Fresh {
         self.payloads.last_key_value().map_or(0, |(id, _)| *id)
     }
 
+    pub(super) fn oldest(&self) -> Option<PayloadId> {
+        self.payloads.keys().next().copied()
+    }
+
     pub(super) fn after(&self, id: PayloadId) -> impl Iterator<Item = &Payload> {
         let rest = self.payloads.range(id.saturating_add(1)..);
         rest.map(|(_, payload)| payload)

@@ -8,7 +8,7 @@ use crate::{ids::Index, planted};
 /// The state's payloads after one entry, for [`Store::settle`].
 #[derive(Debug)]
 pub struct Cut {
-    at: Index,
+    pub(super) at: Index,
     pub(super) live: Live,
     /// The fresh payloads up to this ID go to disk.
     pub(super) sealed: PayloadId,
@@ -83,6 +83,11 @@ impl Intake {
     /// Whether puts should wait for the disk.
     pub(crate) fn lags(&self) -> bool {
         self.store.fresh_bytes() > self.store.fresh_bytes_max() / 4 * 3
+    }
+
+    /// The first payload that awaits a pack, if puts should wait.
+    pub(crate) fn lagging_from(&self) -> Option<PayloadId> {
+        self.lags().then(|| self.store.fresh().oldest())?
     }
 
     /// Whether applying must wait for the disk.

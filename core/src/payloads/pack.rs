@@ -14,12 +14,11 @@
 use std::{io, ops::Range};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Payload, PayloadId};
 use crate::{
-    disk::{Disk, SharedReader},
+    disk::{Disk, SharedReader, proves_loss},
     planted,
 };
 
@@ -57,18 +56,15 @@ impl Place {
     }
 }
 
-pub(super) fn name(pack: PackNumber) -> String {
+/// The file name of the pack with this number.
+pub fn name(pack: u64) -> String {
     format!("{PREFIX}{pack:020}")
 }
 
-pub(super) fn number(file: &str) -> Option<PackNumber> {
+/// The number of the pack with this file name, if it is one.
+pub fn number(file: &str) -> Option<u64> {
     let pack = file.strip_prefix(PREFIX)?.parse().ok()?;
     (name(pack) == file).then_some(pack)
-}
-
-/// Whether this is the file name of a pack.
-pub fn is_pack(file: &str) -> bool {
-    number(file).is_some()
 }
 
 /// Writes a pack durably. The payloads are in order, and take less than 4 GiB.
@@ -148,46 +144,52 @@ fn encode_index(index: &Index) -> Vec<u8> {
     blocks.collect::<Vec<_>>().concat()
 }
 
-/// Reads both copies of a pack's index. A copy is `None` if it is corrupt or the pack is unfinished.
+/// Reads both copies of a pack's index. A copy is `None` if it is corrupt or unreadable, or if the
+/// pack is unfinished. Fails if a read error may be why there is no copy at all.
 pub(super) fn read_index(
     reader: &SharedReader,
     pack: PackNumber,
 ) -> io::Result<[Option<Index>; 2]> {
     let file = name(pack);
-    let mut bytes = read_blocks(reader, &file, frames_start(0))?;
+    let (mut bytes, mut error) = read_blocks(reader, &file, frames_start(0));
     let counts = [0, ALIGNMENT].map(|at| {
         let count = bytes.get(at..)?.strip_prefix(MAGIC)?.try_get_u32_le();
         Some(count.ok()? as usize)
     });
     let length = counts.into_iter().flatten().map(frames_start).max();
     if let Some(length) = length.filter(|it| *it > bytes.len()) {
-        bytes = read_blocks(reader, &file, length)?;
+        let (all, later) = read_blocks(reader, &file, length);
+        (bytes, error) = (all, error.or(later));
     }
-    Ok([0, 1].map(|copy| {
+    let copies = [0, 1].map(|copy| {
         let length = index_bytes(counts[copy]?);
         let blocks = bytes.chunks(ALIGNMENT).skip(copy).step_by(2);
         let index = Vec::from_iter(blocks.take(length.div_ceil(ALIGNMENT))).concat();
         decode_index(pack, index.get(..length)?)
-    }))
+    });
+    match (copies, error) {
+        ([None, None], Some(error)) if !proves_loss(&error) => Err(error),
+        (copies, _) => Ok(copies),
+    }
 }
 
-/// Reads the start of a file. A block with a bad sector reads as zeros.
-fn read_blocks(reader: &SharedReader, file: &str, length: usize) -> io::Result<Vec<u8>> {
-    let read = |range: Range<usize>| match reader(file, range.start as u64..range.end as u64) {
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Ok(None),
-        bytes => bytes.map(Some),
-    };
-    if let Some(bytes) = read(0..length)? {
-        return Ok(bytes);
+/// Reads the start of a file. A block that fails reads as zeros, and the last error is returned.
+fn read_blocks(reader: &SharedReader, file: &str, length: usize) -> (Vec<u8>, Option<io::Error>) {
+    let read = |range: Range<usize>| reader(file, range.start as u64..range.end as u64);
+    if let Ok(bytes) = read(0..length) {
+        return (bytes, None);
     }
-    let mut bytes = Vec::new();
+    let (mut bytes, mut failure) = (Vec::new(), None);
     for start in (0..length).step_by(ALIGNMENT) {
-        bytes.extend(read(start..start + ALIGNMENT)?.unwrap_or_else(|| vec![0; ALIGNMENT]));
+        bytes.extend(read(start..start + ALIGNMENT).unwrap_or_else(|error| {
+            failure = Some(error);
+            vec![0; ALIGNMENT]
+        }));
         if bytes.len() < start + ALIGNMENT {
             break;
         }
     }
-    Ok(bytes)
+    (bytes, failure)
 }
 
 fn decode_index(pack: PackNumber, bytes: &[u8]) -> Option<Index> {

@@ -1,32 +1,18 @@
 //! A member's payloads, for readers on any thread.
 
 use std::{
-    collections::BTreeMap,
-    fmt, io,
+    fmt,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use bytes::Bytes;
-
-use super::{
-    Live, Payload, PayloadId, PayloadRef,
-    catalog::Catalog,
-    fresh::Fresh,
-    pack::{self, Place},
-    take_step,
-    upkeep::Directory,
-};
-use crate::disk::{SharedReader, is_transient};
+use super::{Live, Payload, PayloadId, catalog::Catalog, fresh::Fresh, upkeep::Directory};
+use crate::{disk::SharedReader, ids::Index};
 
 /// Fresh payloads may take as much memory as this many packs.
 pub(super) const PACKS_IN_MEMORY: u64 = 4;
-/// One read covers the frames of a pack that are at most this far apart.
-const GAP_BYTES_MAX: u64 = 4 << 10;
-/// It ends at this size, since its payloads share one buffer.
-const READ_BYTES: u64 = 1 << 20;
 /// The most IDs that [`Store::ids_after`] or [`Store::missing_after`] returns.
 const STEP_PAYLOADS_MAX: usize = 4_096;
 
@@ -43,7 +29,8 @@ pub struct Store {
     pub(super) directory: Mutex<Directory>,
     pub(super) pack_bytes: u64,
     pins: Mutex<Vec<Weak<AtomicU64>>>,
-    usage: Mutex<Usage>,
+    pub(super) usage: Mutex<Usage>,
+    pub(super) deaths_known: AtomicU64,
 }
 
 /// The state of the packs.
@@ -57,7 +44,7 @@ pub struct Usage {
     pub dead_bytes: u64,
     /// The size of those that are neither dead nor known to be corrupt.
     pub intact_bytes: u64,
-    /// The number of live payloads that are absent or corrupt.
+    /// The number of live payloads that are absent, corrupt or unreadable.
     pub missing: usize,
     /// Whether that includes all absent ones, which it does once the member has caught up.
     pub knows_absent: bool,
@@ -96,6 +83,7 @@ impl Store {
             pack_bytes: (fresh_bytes_max / PACKS_IN_MEMORY).max(1),
             pins: Mutex::default(),
             usage: Mutex::default(),
+            deaths_known: AtomicU64::new(0),
         }
     }
 
@@ -131,48 +119,6 @@ impl Store {
         Pin(up_to)
     }
 
-    /// The contents of these payloads, if all are in memory. Does not block.
-    pub fn read_fresh(&self, wanted: &[PayloadRef]) -> Option<Vec<Bytes>> {
-        let fresh = locked(&self.fresh);
-        let data = |it: &PayloadRef| {
-            let found = fresh.get(it.id).filter(|found| found.reference() == *it);
-            Some(found?.data.clone())
-        };
-        wanted.iter().map(data).collect()
-    }
-
-    /// The verified contents of each payload; `None` if it is missing or dead. Blocks.
-    ///
-    /// # Errors
-    ///
-    /// Fails only if the process lacks memory or file descriptors.
-    pub fn read(&self, wanted: &[PayloadRef]) -> io::Result<Vec<Option<Bytes>>> {
-        let found = self.find(wanted.iter().map(|it| it.id))?;
-        let mut has_foreign = false;
-        let data = |wanted: &PayloadRef| {
-            let payload = found.get(&wanted.id)?;
-            if payload.reference() != *wanted {
-                // Not as corrupt, since the next verification would find the frame intact.
-                self.catalog().disown(wanted.id);
-                has_foreign = true;
-                return None;
-            }
-            Some(payload.data.clone())
-        };
-        let contents = wanted.iter().map(data).collect();
-        if has_foreign {
-            self.publish_usage();
-        }
-        Ok(contents)
-    }
-
-    /// Reads the first of these payloads, about `bytes_max` of them, and removes their IDs. Omits
-    /// those that it lacks. Blocks, and fails like [`Store::read`].
-    pub fn read_some(&self, ids: &mut &[PayloadId], bytes_max: u64) -> io::Result<Vec<Payload>> {
-        let first = take_step(ids, bytes_max, |id| self.bytes_of(*id).unwrap_or(0));
-        Ok(self.find(first.iter().copied())?.into_values().collect())
-    }
-
     /// The next IDs above this one, of payloads in memory or in a pack.
     pub fn ids_after(&self, id: PayloadId) -> Vec<PayloadId> {
         // Memory first, since a payload leaves it only once a pack has it.
@@ -203,114 +149,13 @@ impl Store {
         self.catalog().missing_after(id, STEP_PAYLOADS_MAX)
     }
 
-    /// Reads the missing payloads that have a place again, and so finds those that are intact after
-    /// all. Blocks, and fails like [`Store::read`].
-    pub fn reread_corrupt(&self) -> io::Result<()> {
-        let mut after = 0;
-        while let ids @ [.., last] = &self.missing_after(after)[..] {
-            let mut unread = ids;
-            while !unread.is_empty() {
-                self.read_some(&mut unread, READ_BYTES)?;
-            }
-            after = *last;
-        }
-        Ok(())
+    /// The entry up to which all payloads that have died are known to be dead in the packs.
+    pub fn deaths_known(&self) -> Index {
+        self.deaths_known.load(Ordering::Relaxed)
     }
 
-    fn bytes_of(&self, id: PayloadId) -> Option<u64> {
-        let fresh = locked(&self.fresh).get(id).map(Payload::bytes);
-        fresh.or_else(|| Some(self.catalog().place(id)?.bytes.into()))
-    }
-
-    fn find(
-        &self,
-        ids: impl Iterator<Item = PayloadId>,
-    ) -> io::Result<BTreeMap<PayloadId, Payload>> {
-        let (mut found, mut others) = (BTreeMap::new(), Vec::new());
-        let fresh = locked(&self.fresh);
-        for id in ids {
-            match fresh.get(id) {
-                Some(payload) => drop(found.insert(id, payload.clone())),
-                None => others.push(id),
-            }
-        }
-        drop(fresh);
-        let packed = self.read_packed(others)?.into_iter();
-        found.extend(packed.map(|payload| (payload.id, payload)));
-        Ok(found)
-    }
-
-    /// Reads payloads from the packs, in any order, and notes which are corrupt.
-    pub(super) fn read_packed(&self, mut ids: Vec<PayloadId>) -> io::Result<Vec<Payload>> {
-        let mut found = Vec::with_capacity(ids.len());
-        // A merge may move a payload during the read.
-        while !ids.is_empty() {
-            let catalog = self.catalog();
-            let placed = ids
-                .drain(..)
-                .filter_map(|id| Some((id, catalog.place(id)?)));
-            let mut places = Vec::from_iter(placed);
-            drop(catalog);
-            places.sort_unstable_by_key(|(_, place)| *place);
-            places.dedup();
-            let is_near = |(_, a): &(_, Place), (_, b): &(_, Place)| {
-                let (a_range, b_range) = (a.range(), b.range());
-                a.pack == b.pack
-                    && b_range.start - a_range.end <= GAP_BYTES_MAX
-                    && a_range.start / READ_BYTES == b_range.start / READ_BYTES
-            };
-            for run in places.chunk_by(is_near) {
-                ids.extend(self.read_run(run, &mut found)?);
-            }
-        }
-        Ok(found)
-    }
-
-    /// Reads neighboring frames. Returns the IDs that have moved.
-    fn read_run(
-        &self,
-        run: &[(PayloadId, Place)],
-        found: &mut Vec<Payload>,
-    ) -> io::Result<Vec<PayloadId>> {
-        let (first, last) = (run[0].1, run[run.len() - 1].1);
-        let (file, start) = (pack::name(first.pack), first.range().start);
-        let (bytes, error) = match (self.reader)(&file, start..last.range().end) {
-            Err(error) if is_transient(&error) => return Err(error),
-            // A bad sector must not take its neighbors along.
-            Err(_) if run.len() > 1 => {
-                let moved = run.chunks(1).map(|one| self.read_run(one, found));
-                return Ok(moved.collect::<io::Result<Vec<_>>>()?.concat());
-            }
-            Err(error) => (Bytes::new(), Some(error)),
-            Ok(bytes) => (bytes.into(), None),
-        };
-        let mut frames =
-            Vec::from_iter(run.iter().map(|it| pack::decode_frame(*it, &bytes, start)));
-        // Or a few small payloads would keep a large buffer alive.
-        let is_sparse =
-            2 * run.iter().map(|(_, it)| it.bytes as usize).sum::<usize>() < bytes.len();
-        for payload in frames.iter_mut().flatten().filter(|_| is_sparse) {
-            payload.data = Bytes::copy_from_slice(&payload.data);
-        }
-        let (mut catalog, mut moved) = (self.catalog(), Vec::new());
-        let missing = catalog.missing_count();
-        for ((id, place), payload) in run.iter().zip(frames) {
-            let is_there = catalog.note_read(*id, *place, payload.is_some());
-            match payload {
-                Some(payload) => found.push(payload),
-                None => moved.extend((!is_there).then_some(*id)),
-            }
-        }
-        if missing == 0 && catalog.missing_count() > 0 {
-            let error = error.map(tracing::field::display);
-            tracing::warn!(
-                file,
-                error,
-                "a file with job bodies is corrupt or unreadable"
-            );
-        }
-        locked(&self.usage).missing = catalog.missing_count();
-        Ok(moved)
+    pub(super) fn fresh(&self) -> MutexGuard<'_, Fresh> {
+        locked(&self.fresh)
     }
 
     pub(super) fn catalog(&self) -> MutexGuard<'_, Catalog> {

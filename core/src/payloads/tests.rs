@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use rustix::io::Errno;
 
 use super::*;
 use crate::disk::{Disk as _, SimDisk};
@@ -72,13 +73,10 @@ impl Member {
     /// Those of these payloads that cannot be read. The others must be intact.
     fn lacks(&self, ids: impl Iterator<Item = PayloadId>) -> Vec<PayloadId> {
         let wanted = Vec::from_iter(ids.map(|id| payload(id).reference()));
-        let found = wanted.iter().zip(self.store.read(&wanted).unwrap());
+        let found = wanted.iter().zip(self.store.read(&wanted));
         let lacking = found.filter(|(it, data)| {
-            assert!(
-                data.as_ref()
-                    .is_none_or(|data| *data == payload(it.id).data)
-            );
-            data.is_none()
+            assert!(data.iter().all(|data| *data == payload(it.id).data));
+            data.is_err()
         });
         lacking.map(|(it, _)| it.id).collect()
     }
@@ -175,7 +173,7 @@ fn one_failed_read_reveals_the_other_damage_in_its_pack() {
         .disk
         .damage(&pack::name(2), |it| it.truncate(8_192 + 5 * 880));
     assert_eq!(member.lacks(15..=16), [16]);
-    member.store.verify_suspect().unwrap();
+    member.store.verify_suspect();
     assert_eq!(member.store.missing_after(0), [16, 17, 18, 19, 20]);
 }
 
@@ -255,7 +253,7 @@ fn a_corrupt_index_is_rewritten_in_time_or_its_file_is_kept_until_the_repair() {
     restarted.settle(Urge::All).unwrap();
     assert_eq!((restarted.lacks_live(), restarted.files()), (vec![], 1));
 
-    member.store.verify_after(0).unwrap();
+    member.store.verify_after(0);
     assert!(member.store.merge(Tolerance::High).unwrap());
     assert_eq!(member.restart(&mut || false).lacks_live(), []);
 }
@@ -264,25 +262,101 @@ fn a_corrupt_index_is_rewritten_in_time_or_its_file_is_kept_until_the_repair() {
 fn a_payload_of_another_cluster_is_not_returned_and_stays_missing() {
     let mut member = Member::with_packs(1);
     let own = Payload::new(3, vec![9; BYTES].into()).reference();
-    assert_eq!(member.store.read(&[own]).unwrap(), [None]);
-    member.store.verify_after(0).unwrap();
+    assert_eq!(member.store.read(&[own]), [Err(Missing::Lost)]);
+    member.store.verify_after(0);
     member.settle(Urge::All).unwrap();
     assert_eq!(member.store.missing_after(0), [3]);
 }
 
 #[test]
 fn a_bad_sector_in_one_copy_of_an_index_loses_nothing() {
-    let member = Member::with_packs(1);
-    let intact = member.disk.shared_reader();
-    let reader =
-        Arc::new(
-            move |file: &str, range: std::ops::Range<u64>| match range.contains(&600) {
-                true => Err(rustix::io::Errno::IO.into()),
-                false => intact(file, range),
-            },
-        );
-    let store = Store::open(member.disk.fork(), reader, MEMORY).unwrap();
-    assert_eq!(Member { store, ..member }.lacks_live(), []);
+    for errno in [Errno::IO, Errno::NODATA, Errno::ILSEQ] {
+        let member = Member::with_packs(1);
+        let intact = member.disk.shared_reader();
+        let reader = move |file: &str, range: std::ops::Range<u64>| match range.contains(&600) {
+            true => Err(errno.into()),
+            false => intact(file, range),
+        };
+        let store = Store::open(member.disk.fork(), Arc::new(reader), MEMORY).unwrap();
+        assert_eq!(Member { store, ..member }.lacks_live(), []);
+    }
+}
+
+#[test]
+fn only_a_wrong_hash_or_a_short_or_absent_file_proves_a_loss() {
+    let mut member = Member::with_packs(4);
+    let wanted = [1, 11, 21, 31].map(|id| payload(id).reference());
+    member.disk.damage(&pack::name(1), |it| it[9_000] ^= 1);
+    member.disk.damage(&pack::name(2), |it| it.truncate(9_000));
+    member.disk.remove(&pack::name(3)).unwrap();
+    member.disk.fail_reads(true);
+    assert_eq!(
+        member.store.read(&wanted),
+        [const { Err(Missing::Unreadable) }; 4]
+    );
+    assert_eq!(member.store.usage().missing, 4);
+    member.disk.fail_reads(false);
+    let found = member.store.read(&wanted);
+    assert_eq!(found[..3], [const { Err(Missing::Lost) }; 3]);
+    assert_eq!(found[3], Ok(payload(31).data));
+    assert_eq!(member.store.usage().missing, 3);
+}
+
+#[test]
+fn packs_that_are_unreadable_at_the_start_are_kept_and_found_later() {
+    let mut member = Member::with_packs(2);
+    member.disk.fail_reads(true);
+    let mut member = member.restart(&mut || true);
+    member.settle(Urge::All).unwrap();
+    member.store.check_files().unwrap();
+    let wanted = [payload(1).reference()];
+    assert_eq!(member.store.read(&wanted), [Err(Missing::Unreadable)]);
+    assert_eq!((member.store.usage().missing, member.files()), (20, 2));
+    member.disk.fail_reads(false);
+    member.store.check_files().unwrap();
+    assert_eq!(
+        (member.store.usage().missing, member.lacks_live()),
+        (0, vec![])
+    );
+}
+
+#[test]
+fn a_merge_keeps_what_it_cannot_read() {
+    let mut member = Member::with_packs(2);
+    member.finish(|id| id % 10 != 0);
+    member.settle(Urge::IfMany).unwrap();
+    member.disk.fail_reads(true);
+    assert!(!member.store.merge(Tolerance::Normal).unwrap());
+    member.disk.fail_reads(false);
+    member.store.reread_corrupt();
+    while member.store.merge(Tolerance::Normal).unwrap() {}
+    assert_eq!((member.files(), member.lacks_live()), (1, vec![]));
+}
+
+#[test]
+fn a_pack_for_which_the_disk_had_no_room_is_written_later() {
+    let mut member = Member::with_packs(0);
+    member.put(10);
+    member.disk.limit(Some(9_000));
+    assert!(crate::disk::is_full(&member.settle(Urge::All).unwrap_err()));
+    assert_eq!((member.files(), member.lacks_live()), (0, vec![]));
+    member.disk.limit(None);
+    member.settle(Urge::All).unwrap();
+    assert_eq!(member.restart(&mut || false).lacks_live(), []);
+}
+
+#[test]
+fn condemning_erases_single_dead_payloads_and_rewrites_no_other_pack() {
+    let mut member = Member::with_packs(3);
+    member.finish(|id| id == 15);
+    member.settle(Urge::IfMany).unwrap();
+    assert!(!member.store.merge(Tolerance::Low).unwrap());
+    member.store.condemn(0..=3);
+    assert!(member.store.has_condemned(0..=3));
+    while member.store.merge(Tolerance::High).unwrap() {}
+    assert!(!member.store.has_condemned(0..=4));
+    assert_eq!(member.disk.list().unwrap(), [1, 3, 4].map(pack::name));
+    assert_eq!(member.restart(&mut || true).lacks(1..=30), [15]);
 }
 
 #[test]
@@ -344,7 +418,7 @@ proptest! {
         }
         member.settle(Urge::All).unwrap();
         member.store.check_files().unwrap();
-        member.store.verify_after(1).unwrap();
+        member.store.verify_after(1);
         let missing = member.store.missing_after(0);
         prop_assert_eq!(missing, member.lacks_live());
         member.repair();

@@ -1,7 +1,12 @@
 //! Everything that writes to the directory of packs. All of it blocks, and none of it may run on
 //! the event loop.
 
-use std::{collections::BTreeSet, io, mem, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    io, mem,
+    ops::RangeInclusive,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::{
     Cut, Payload, Store,
@@ -61,33 +66,38 @@ impl Directory {
             removed => removed,
         }
     }
+
+    /// A killed process may have left its last pack complete, but not yet durable.
+    fn make_durable(&mut self, pack: PackNumber) -> io::Result<()> {
+        self.disk()?.sync(&pack::name(pack))?;
+        self.disk()?.sync_directory()
+    }
 }
 
 impl Store {
     /// Opens a directory of packs. Fresh payloads take up to about `fresh_bytes_max` of memory.
     pub fn open(
-        mut disk: impl Disk + Send + 'static,
+        disk: impl Disk + Send + 'static,
         reader: SharedReader,
         fresh_bytes_max: u64,
     ) -> io::Result<Arc<Self>> {
-        let store = Self::load(&disk.list()?, reader, fresh_bytes_max)?;
+        let store = Self::load(&disk.list()?, reader, fresh_bytes_max);
         let mut directory = locked(&store.directory);
-        // A killed process may have left its last pack complete, but not yet durable.
-        if store.catalog().packs.contains_key(&directory.newest) {
-            disk.sync(&pack::name(directory.newest))?;
-            disk.sync_directory()?;
-        }
         directory.disk = Some(Box::new(disk));
+        let newest = directory.newest;
+        if store.catalog().packs.contains_key(&newest) {
+            directory.make_durable(newest)?;
+        }
         drop(directory);
         Ok(store)
     }
 
     /// Opens the packs among these files, only to read them.
-    pub fn open_to_read(files: &[String], reader: SharedReader) -> io::Result<Arc<Self>> {
+    pub fn open_to_read(files: &[String], reader: SharedReader) -> Arc<Self> {
         Self::load(files, reader, u64::MAX)
     }
 
-    fn load(files: &[String], reader: SharedReader, fresh_bytes_max: u64) -> io::Result<Arc<Self>> {
+    fn load(files: &[String], reader: SharedReader, fresh_bytes_max: u64) -> Arc<Self> {
         let store = Self::new(reader, fresh_bytes_max);
         let mut directory = locked(&store.directory);
         for number in BTreeSet::from_iter(files.iter().filter_map(|it| pack::number(it))) {
@@ -96,8 +106,9 @@ impl Store {
                     store.catalog().add(number, &index);
                 }
                 Err(error) => {
-                    let text = format!("{}: {error}", pack::name(number));
-                    return Err(io::Error::new(error.kind(), text));
+                    let file = pack::name(number);
+                    tracing::warn!(file, %error, "a file with job bodies is unreadable");
+                    store.catalog().unread.push(number);
                 }
                 Ok(_) => directory.unusable.push(number),
             }
@@ -110,7 +121,7 @@ impl Store {
         }
         drop(directory);
         store.publish_usage();
-        Ok(Arc::new(store))
+        Arc::new(store)
     }
 
     /// Releases the directory. Writes fail from now on.
@@ -123,12 +134,14 @@ impl Store {
     pub fn settle(&self, cut: &Cut) -> io::Result<bool> {
         let mut directory = locked(&self.directory);
         // First, since the disk may be nearly full.
-        let has_deaths = self.catalog().forget_dead(&cut.live, self.pinned());
+        let pinned = self.pinned();
+        let has_deaths = self.catalog().forget_dead(&cut.live, pinned);
         self.delete_empty(&mut directory)?;
         let sealed = self.change_fresh(|it| Vec::from_iter(it.up_to(cut.sealed).cloned()));
+        let has_written = !sealed.is_empty();
         for payloads in self.split(sealed) {
             // After a restart, packs have some already. Check those while there is a good copy.
-            self.read_packed(payloads.iter().map(|it| it.id).collect())?;
+            self.read_packed(payloads.iter().map(|it| it.id).collect());
             self.write_new(&mut directory, payloads.clone())?;
             for some in payloads.chunks(RELEASED_AT_ONCE) {
                 self.change_fresh(|fresh| some.iter().for_each(|it| fresh.remove(it.id)));
@@ -136,11 +149,16 @@ impl Store {
         }
         self.catalog().note_absent(cut);
         if cut.is_current && self.catalog().missing_count() == 0 {
+            directory.unusable.append(&mut self.catalog().unread);
             while let Some(pack) = directory.unusable.pop() {
                 directory.remove(pack)?;
             }
         }
         self.delete_empty(&mut directory)?;
+        // Those that were just written may have died meanwhile, which the next call finds.
+        if pinned == 0 && !has_written {
+            self.deaths_known.store(cut.at, Ordering::Relaxed);
+        }
         Ok(has_deaths)
     }
 
@@ -193,11 +211,31 @@ impl Store {
         if sources.is_empty() || planted!(NeverMergePacks) {
             return Ok(false);
         }
-        let mut payloads = self.read_packed(ids)?;
-        payloads.sort_unstable_by_key(|it| it.id);
+        // A source stays until its other payloads have been repaired or can be read again.
+        let payloads = Vec::from_iter(self.read_packed(ids).intact.into_values());
         self.write(&mut directory, &payloads)?;
         self.delete_empty(&mut directory)?;
-        Ok(true)
+        Ok(!payloads.is_empty())
+    }
+
+    /// The number of the newest pack; 0 if there is none.
+    pub fn newest_pack(&self) -> u64 {
+        self.catalog().packs.keys().next_back().map_or(0, |it| *it)
+    }
+
+    /// Has the next merges rewrite those of these packs that have dead payloads, which erases them.
+    pub fn condemn(&self, packs: RangeInclusive<u64>) {
+        for (_, pack) in self.catalog().packs.range_mut(packs) {
+            pack.is_condemned |= pack.live_bytes < pack.bytes;
+        }
+    }
+
+    /// Whether any of these packs has yet to be rewritten, and no missing payload prevents that.
+    pub fn has_condemned(&self, packs: RangeInclusive<u64>) -> bool {
+        let catalog = self.catalog();
+        let corrupt = catalog.corrupt_packs();
+        (catalog.packs.range(packs))
+            .any(|(number, it)| it.is_condemned && !corrupt.contains(*number))
     }
 
     fn to_merge(&self, catalog: &Catalog, tolerance: Tolerance) -> Vec<PackNumber> {
@@ -213,9 +251,7 @@ impl Store {
             tolerance != Tolerance::High || wasted > WASTED_PACKS_MAX * self.pack_bytes;
         let wants_small = packs.clone().filter(|(_, it)| is_small(it)).count() >= SMALL_PACKS_MAX;
         let mut chosen = Vec::from_iter(packs.filter(|(_, pack)| {
-            pack.has_corrupt_index
-                || wants_sparse && is_sparse(pack)
-                || wants_small && is_small(pack)
+            pack.is_condemned || wants_sparse && is_sparse(pack) || wants_small && is_small(pack)
         }));
         // The cheapest first.
         chosen.sort_by_key(|(_, pack)| pack.live_bytes);
@@ -224,10 +260,32 @@ impl Store {
         fitting.iter().map(|(number, _)| **number).collect()
     }
 
-    /// Notes the payloads of packs whose files are gone as missing.
+    /// Adds the packs that were unreadable at the start, as far as they can be read now.
+    fn retry_unread(&self, directory: &mut Directory) -> io::Result<()> {
+        let unread = self.catalog().unread.clone();
+        for number in unread {
+            match pack::read_index(&self.reader, number) {
+                Ok([Some(index), _] | [_, Some(index)]) => {
+                    directory.make_durable(number)?;
+                    self.catalog().add_late(number, &index);
+                }
+                Ok(_) => directory.unusable.push(number),
+                Err(_) => continue,
+            }
+            self.catalog().unread.retain(|it| *it != number);
+        }
+        Ok(())
+    }
+
+    /// Notes the payloads of packs whose files are gone as missing, and finds those of packs that
+    /// were unreadable.
     pub fn check_files(&self) -> io::Result<()> {
         let mut directory = locked(&self.directory);
-        let files = directory.disk()?.list()?;
+        self.retry_unread(&mut directory)?;
+        let Ok(files) = directory.disk()?.list() else {
+            // That proves no loss.
+            return Ok(());
+        };
         let present = BTreeSet::from_iter(files.iter().filter_map(|it| pack::number(it)));
         let mut catalog = self.catalog();
         let gone = catalog.packs.keys().filter(|it| !present.contains(it));
@@ -242,34 +300,35 @@ impl Store {
     }
 
     /// Verifies the rest of a pack in which a read has found damage, if there is one.
-    pub fn verify_suspect(&self) -> io::Result<()> {
+    pub fn verify_suspect(&self) {
         let catalog = self.catalog();
         let suspect = catalog.packs.iter().find(|(_, pack)| pack.is_suspect);
         let before = suspect.map(|(number, _)| number.saturating_sub(1));
         drop(catalog);
-        before.map_or(Ok(()), |it| self.verify_after(it).map(drop))
+        if let Some(before) = before {
+            self.verify_after(before);
+        }
     }
 
     /// Verifies the first pack above a number. Returns its number and the bytes read, or `None` if
     /// there is no such pack.
-    pub fn verify_after(&self, after: u64) -> io::Result<Option<(u64, u64)>> {
+    pub fn verify_after(&self, after: u64) -> Option<(u64, u64)> {
         // Keeps the pack from being deleted.
         let _directory = locked(&self.directory);
         let catalog = self.catalog();
-        let Some((&number, pack)) = catalog.packs.range(after + 1..).next() else {
-            return Ok(None);
-        };
+        let (&number, pack) = catalog.packs.range(after + 1..).next()?;
         let (ids, bytes) = (catalog.ids_in(number), pack.live_bytes);
         drop(catalog);
         let is_corrupt = match pack::read_index(&self.reader, number) {
-            Err(error) if is_transient(&error) => return Err(error),
+            Err(error) if is_transient(&error) => false,
             index => !matches!(index, Ok([Some(_), Some(_)])),
         };
-        self.read_packed(ids)?;
+        self.read_packed(ids);
         if let Some(pack) = self.catalog().packs.get_mut(&number) {
-            (pack.has_corrupt_index, pack.is_suspect) = (is_corrupt, false);
+            pack.is_condemned |= is_corrupt;
+            pack.is_suspect = false;
         }
-        Ok(Some((number, bytes)))
+        Some((number, bytes))
     }
 }
 

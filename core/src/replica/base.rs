@@ -10,7 +10,7 @@ use super::{
 use crate::{
     apply_version::APPLY_VERSION_FIRST,
     clock::Clock,
-    consensus::Consensus,
+    consensus::{Consensus, ticks_per_heartbeat},
     ids::{LogTime, NodeId, RequestNumber, Term},
     machine::Machine,
     roster::Roster,
@@ -104,6 +104,11 @@ impl<M: Machine> Base<M> {
 
     pub(super) fn election_us(&self) -> u64 {
         self.config.election_ms * 1_000
+    }
+
+    /// The interval of the periodic work.
+    pub(super) fn tick_us(&self) -> u64 {
+        self.config.heartbeat_ms * 1_000 / ticks_per_heartbeat()
     }
 
     /// When a request that starts now times out. That leaves enough time for an election.

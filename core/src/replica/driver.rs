@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use conclave_proto::internal::PeerMessage;
 
-use super::{Failure, LogRead, Replica, Status, Tightness, leader};
+use super::{Failure, LogRead, Replica, Status, Tightness, Volume, Volumes, leader};
 use crate::{
     checkpoint::Part,
     ids::{Index, LogTime, NodeId, RequestNumber},
@@ -237,14 +237,13 @@ impl<M: Machine> Replica<M> {
         self.payloads.take_cut(&self.saving)
     }
 
-    /// Reports the free and the total bytes of this member's disk. Call it about once per second.
-    #[doc(hidden)]
-    pub fn disk_measured(&mut self, free_bytes: u64, total_bytes: u64) {
+    /// Reports this member's free space. Call it about once per second.
+    pub(crate) fn disk_measured(&mut self, volumes: Volumes<Volume>) {
         let is_behind = self.is_behind();
-        (self.payloads).disk_measured(&mut self.base, is_behind, free_bytes, total_bytes);
+        (self.payloads).disk_measured(&mut self.base, is_behind, volumes);
     }
 
-    pub(crate) fn disk_tightness(&self) -> Tightness {
+    pub(crate) fn disk_tightness(&self) -> Volumes<Tightness> {
         self.payloads.tightness()
     }
 
@@ -261,7 +260,25 @@ impl<M: Machine> Replica<M> {
 impl<M: Machine> Replica<M> {
     /// Reports how long the driver took to write and sync some batches.
     pub fn sync_took(&mut self, took_us: u64) {
-        (self.handover.sync_times).record(took_us, self.base.now.boot_us);
+        self.save_took(took_us, u64::MAX);
+    }
+
+    /// Like [`Replica::sync_took`], with the size of the batches.
+    #[doc(hidden)]
+    pub fn save_took(&mut self, took_us: u64, bytes: u64) {
+        (self.handover.sync_times).record(took_us, bytes, self.base.now.boot_us);
+    }
+
+    /// How long a majority takes to sync even a small write.
+    #[doc(hidden)]
+    pub fn sync_latency_us(&self) -> u64 {
+        self.handover.sync_times.latency_us()
+    }
+
+    /// Whether this member has applied none of its committed entries for two election timeouts.
+    #[doc(hidden)]
+    pub fn is_stalled(&self) -> bool {
+        self.handover.stalls.is_stalled()
     }
 
     /// Whether this member's syncs have been slow for several seconds of writing.

@@ -45,7 +45,7 @@ impl Gossip {
             return;
         }
         self.announced = membership.version;
-        saving.edit_record().voters = membership.voters().collect();
+        saving.edit_membership().voters = membership.voters().collect();
         base.wall_clock.retain(|node| membership.is_voter(node));
         base.broadcast(&Message::Roster(membership.to_schema()));
     }

@@ -6,7 +6,7 @@ mod disk_space;
 use std::sync::Arc;
 
 use self::disk_space::DiskReports;
-pub(crate) use self::disk_space::Tightness;
+pub(crate) use self::disk_space::{Tightness, Volume, Volumes};
 use super::{Fatal, base::Base, saving::Saving};
 use crate::{
     machine::Machine,
@@ -131,6 +131,11 @@ impl Payloads {
         }
         let is_done = |it: &Kept| it.intake.has_packed(it.intake.sealed());
         self.kept.as_ref().is_none_or(is_done)
+    }
+
+    /// The first payload that awaits a pack, if so many do that new jobs have to wait.
+    pub(super) fn lagging_from(&self) -> Option<PayloadId> {
+        self.kept.as_ref()?.intake.lagging_from()
     }
 
     /// Whether the payloads in memory leave no room for another entry.

@@ -136,12 +136,12 @@ impl Saving {
     }
 
     /// The log's membership record, which the next batch will include.
-    pub(super) fn edit_record(&mut self) -> &mut Membership {
+    pub(super) fn edit_membership(&mut self) -> &mut Membership {
         self.has_new_membership = true;
         &mut self.membership
     }
 
-    pub(super) fn record(&self) -> &Membership {
+    pub(super) fn membership(&self) -> &Membership {
         &self.membership
     }
 

@@ -1,10 +1,10 @@
 //! Every member can read every live payload, a read never returns other contents, and dead payloads
-//! leave the disk.
+//! leave the disk. A read error must not pass for a loss, which would cost the job an attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use conclave_core::payloads::{Live, Payload, PayloadId, PayloadRef, Store};
+use conclave_core::payloads::{Live, Missing, Payload, PayloadId, PayloadRef, Store};
 
 use super::{Verdict, broken};
 
@@ -32,11 +32,16 @@ impl Payloads {
         (self.created).extend(payloads.into_iter().map(|it| (it.reference().id, it)));
     }
 
+    /// Excuses the loss of any payload so far, on the nodes that may have lost some.
+    pub(crate) fn excuse_all(&mut self) {
+        self.damaged.extend(self.created.keys());
+    }
+
     pub(crate) fn contents(&self, id: PayloadId) -> Option<Bytes> {
         self.created.get(&id).cloned().map(Payload::into_data)
     }
 
-    /// The first of these payloads that a store lacks. Fails if it has one with other contents.
+    /// The first of these payloads that a store has lost. Fails if it has one with other contents.
     pub(crate) fn first_lacking(
         &self,
         node: usize,
@@ -44,14 +49,13 @@ impl Payloads {
         ids: impl Iterator<Item = PayloadId>,
     ) -> Result<Option<PayloadId>, super::Violation> {
         let wanted = Vec::from_iter(ids.map(|id| self.created[&id].reference()));
-        let found = store
-            .read(&wanted)
-            .expect("the simulated disk has no limits");
+        let found = store.read(&wanted);
         let mut lacking = None;
         for (PayloadRef { id, .. }, data) in wanted.into_iter().zip(found) {
             match data {
-                None => lacking = lacking.or(Some(id)),
-                data if data == self.contents(id) => {}
+                Err(Missing::Unreadable) => {}
+                Err(Missing::Lost) => lacking = lacking.or(Some(id)),
+                Ok(data) if Some(&data) == self.contents(id).as_ref() => {}
                 _ => broken(NAME, format!("node {node} reads a wrong payload {id}"))?,
             }
         }

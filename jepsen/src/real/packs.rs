@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::PathBuf, time::Duration};
 
-use conclave_core::payloads::is_pack;
+use conclave_core::payloads::pack_number;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -24,7 +24,7 @@ fn packs(cluster: &Cluster, node: usize) -> io::Result<Vec<PathBuf>> {
     let mut packs = Vec::new();
     for entry in fs::read_dir(cluster.data_dir(node).join("payloads"))? {
         let entry = entry?;
-        if entry.file_name().to_str().is_some_and(is_pack) {
+        if entry.file_name().to_str().and_then(pack_number).is_some() {
             packs.push(entry.path());
         }
     }

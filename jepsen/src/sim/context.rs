@@ -15,6 +15,7 @@ use super::{
     alarm::Owner,
     checks::Checks,
     clock::Clock,
+    mix::Workload,
     network::Network,
     node::{Reading, Step},
     queue::Queue,
@@ -77,6 +78,8 @@ pub(crate) enum Event {
         node: usize,
         term: Term,
     },
+    /// See [`sickness`](super::sickness).
+    Sickness,
     /// A checkpoint is written.
     CheckpointWritten {
         node: usize,
@@ -553,9 +556,9 @@ impl SimContext {
         }
     }
 
-    /// Whether the fault phase is still active.
+    /// Whether the fault phase is still active, and has faults other than sick disks.
     pub(crate) fn faults_active(&self) -> bool {
-        self.now_us < self.settings.heal_us
+        self.now_us < self.settings.heal_us && !self.settings.mix.has(Workload::Disks)
     }
 
     pub(crate) fn did(&mut self, operation: Operation) {

@@ -53,12 +53,17 @@ pub(crate) enum Workload {
     Slots,
     /// The bodies of all jobs are payloads, and a queue fills and drains.
     Backlog,
+    /// Sick disks are the only faults, and renewals and writes are timed. It runs with few others.
+    Disks,
 }
 
 /// These are drawn from a stream of their own, and not for the seeds that tests and planted bugs
 /// name. So they do not change what those seeds do.
 const ADDED: [Workload; 3] = [Workload::Succession, Workload::Slots, Workload::Backlog];
 const NAMED_SEEDS: u64 = 100;
+
+/// These change the settings, so the full mix lacks them.
+pub(crate) const SPECIAL: [Workload; 3] = [Workload::Alarms, Workload::Isolation, Workload::Disks];
 
 /// The workloads that take so little space that they cannot be why a small queue is rejected.
 const BESIDE_ISOLATION: [Workload; 6] = [
@@ -75,6 +80,7 @@ const FULL_MIX: u64 = 100_000;
 const EACH: u64 = 250_000;
 const ALARMS: u64 = 150_000;
 const ISOLATION: u64 = 80_000;
+const DISKS: u64 = 80_000;
 
 /// A set of workloads.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -88,8 +94,7 @@ impl Mix {
         while mix == Self::default() {
             // Changing members rules out some faults, so the full mix does not imply it.
             let is_drawn = |it: &Workload| rng.chance(EACH) || is_full && *it != Workload::Members;
-            let others =
-                Self::all().filter(|it| ![Workload::Alarms, Workload::Isolation].contains(it));
+            let others = Self::all().filter(|it| !SPECIAL.contains(it));
             let others = others.filter(|it| !ADDED.contains(it));
             mix = others.filter(is_drawn).collect();
         }
@@ -105,6 +110,10 @@ impl Mix {
         if rng.chance(ISOLATION) && required == Self::default() || required.has(Workload::Isolation)
         {
             mix.0 = mix.0 & beside.0 | Self::from_iter([Workload::Locks, Workload::Isolation]).0;
+        }
+        let is_drawn = seed >= NAMED_SEEDS && Rng::new(seed.rotate_left(32)).chance(DISKS);
+        if is_drawn && required == Self::default() || required.has(Workload::Disks) {
+            mix = Self::from_iter([Workload::Locks, Workload::Backlog, Workload::Disks]);
         }
         mix.0 |= required.0;
         let needed = [
@@ -150,7 +159,8 @@ mod tests {
         let mixes = Vec::from_iter((0..300).map(draw));
         for one in Mix::all() {
             assert!(mixes.iter().any(|mix| !mix.has(one)), "{one:?}");
-            let meets = |other: &Workload| ![one, *other].contains(&Workload::Isolation);
+            let is_apart = |it| [Workload::Isolation, Workload::Disks].contains(&it);
+            let meets = |other: &Workload| !is_apart(one) && !is_apart(*other);
             assert!(mixes.iter().any(|mix| mix.has(one)), "{one:?}");
             for other in Mix::all().filter(meets) {
                 assert!(mixes.iter().any(|mix| mix.has(one) && mix.has(other)));

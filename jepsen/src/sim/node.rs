@@ -42,6 +42,7 @@ use super::{
     alarm::Alarm,
     clock::Clock,
     context::{Call, CallInfo, SimContext},
+    sickness::{Files, Health},
     slow_leader::SlowDisk,
 };
 use crate::checkers::early_expiry::Moment;
@@ -84,6 +85,7 @@ pub(crate) struct Node {
     pub(super) slow_disk: SlowDisk,
     /// Whether its replica has ever found the disk slow.
     had_slow_disk: bool,
+    health: Health,
     fails_next_sync: bool,
     /// Triggers the next event loop iteration.
     alarm: Alarm,
@@ -119,6 +121,8 @@ struct Running {
     unsaved: Vec<Batch>,
     /// How many batches have been written to the log before these.
     handed: u64,
+    /// The size of those in the last sync.
+    sync_bytes: u64,
     /// Calls with bulk data, and their sizes.
     window: Window<(Call, u64)>,
     callers: BTreeMap<u64, Caller>,
@@ -167,6 +171,15 @@ impl Node {
 
     pub(crate) fn had_slow_disk(&self) -> bool {
         self.had_slow_disk
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        self.health
+    }
+
+    pub(crate) fn set_health(&mut self, health: Health) {
+        self.health = health;
+        (self.pack_disk).fail_reads(health.is_unreadable(Files::Packs));
     }
 
     pub(crate) fn is_leader(&self) -> bool {

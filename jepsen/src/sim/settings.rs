@@ -72,6 +72,10 @@ pub(crate) struct Settings {
     pub(crate) payload_memory: Option<u64>,
     /// The leader's disk slows down after the other faults.
     pub(crate) slow_leader: bool,
+    /// Disks get [sick](super::sickness) during the fault phase.
+    pub(crate) sick_disks: bool,
+    /// At first, all of them at once.
+    pub(crate) all_uneven: bool,
     /// Members have leader priorities, which change with each start.
     pub(crate) priorities: bool,
     /// The quota for the size of the state.
@@ -112,6 +116,19 @@ impl Settings {
     pub(crate) fn draw(rng: &mut Rng, seed: u64, sim_seconds: u64, required: Mix) -> Self {
         let mix = Mix::draw(rng, seed, required);
         let settings = Self::draw_for(rng, sim_seconds, mix);
+        if mix.has(Workload::Disks) {
+            return Self {
+                sick_disks: true,
+                all_uneven: rng.chance(300_000),
+                network: NetworkConditions::CALM,
+                // A member that needs a checkpoint would not be healthy by the next sickness.
+                log_bytes_max: 1 << 30,
+                payload_memory: Some(8 << 10),
+                hold_upgrade: false,
+                slow_leader: false,
+                ..settings
+            };
+        }
         if !mix.has(Workload::Isolation) {
             return settings;
         }
@@ -170,6 +187,8 @@ impl Settings {
             // From a stream of its own, so that the seeds without them still find their planted bugs.
             priorities: Rng::new(rng.clone().next()).chance(200_000),
             payload_memory: (mix.has(Workload::Backlog)).then(|| *pick(rng, &[8 << 10, 64 << 10])),
+            sick_disks: mix.has(Workload::Backlog) && rng.chance(300_000),
+            all_uneven: false,
             heal_us,
             drain_us,
             end_us,

@@ -16,13 +16,14 @@ use super::{
     mix::{Mix, Workload},
     node::{self, Node, id},
     settings::Settings,
-    slow_leader,
+    sickness, slow_leader,
     tally::{Operation, Tally},
     workloads::{
         backlog::BacklogClient,
         barrier::BarrierClient,
         client::LockClient,
         counter::CounterClient,
+        disk_probe::DiskProbe,
         dispatch::DispatchClient,
         flood::{FloodClient, SmallQueueClient},
         guarded::GuardedClient,
@@ -141,6 +142,20 @@ impl Actor for Saturation {
     }
 }
 
+impl Actor for DiskProbe {
+    fn wake(&mut self, context: &mut SimContext) {
+        self.wake(context);
+    }
+
+    fn handle_reply(&mut self, id: u64, reply: Reply, context: &mut SimContext) {
+        self.handle_reply(id, &reply, context);
+    }
+
+    fn must_be_served(&self) -> bool {
+        false
+    }
+}
+
 /// The lowest and highest number of a kind of actor, and their constructor.
 type Group = (u64, u64, fn(usize, &mut SimContext) -> Box<dyn Actor>);
 
@@ -179,6 +194,7 @@ fn groups_of(workload: Workload) -> &'static [Group] {
             0..=2 EtcdCandidate, 1..=1 Dispatcher(false)
         ],
         Workload::Backlog => groups![1..=2 BacklogClient],
+        Workload::Disks => groups![1..=1 DiskProbe],
         Workload::Slots => groups![3..=5 Member, 1..=1 Dispatcher(true)],
     }
 }
@@ -227,6 +243,9 @@ impl World {
         }
         if settings.slow_leader && !members {
             context.schedule(heal_us + slow_leader::BEGINS_US, Event::SlowLeaderBegins);
+        }
+        if settings.sick_disks {
+            context.schedule(sickness::ALL_UNEVEN_US.start, Event::Sickness);
         }
         context.schedule(heal_us, Event::Heal);
         context.schedule(drain_us, Event::Drain);
@@ -311,6 +330,7 @@ impl World {
                 nodes[node].checkpoint_written(boot, context);
             }
             Event::LogRead { node, reading } => nodes[node].log_read(&reading, context),
+            Event::Sickness => sickness::step(nodes, context),
             Event::SlowLeaderBegins => slow_leader::begin(nodes, context),
             Event::SlowLeaderEnds { node, term } => {
                 slow_leader::end(&mut nodes[node], term, context);
@@ -424,7 +444,7 @@ mod tests {
     #[test]
     #[ignore = ".ci/run seeds"]
     fn the_same_seed_gives_the_same_trace() {
-        let is_included = |it: &_| ![Workload::Alarms, Workload::Isolation].contains(it);
+        let is_included = |it: &_| !crate::sim::mix::SPECIAL.contains(it);
         let mix = Mix::all().filter(is_included).collect();
         let run = |seed| World::new(seed, 26, mix, true).run();
         let (one, other) = (run(3), run(3));
@@ -518,6 +538,22 @@ mod tests {
         assert_eq!(outcome.violation, None);
         let missing = outcome.tally.missing();
         assert!(!missing.contains(&"space_short") && !missing.contains(&"saturated_links"));
+    }
+
+    #[test]
+    #[ignore = ".ci/run seeds"]
+    fn each_kind_of_sick_disk_costs_one_member() {
+        let kinds = ["log", "packs", "checkpoints"]
+            .map(|files| ["uneven", "hung", "unreadable"].map(|it| format!("{it}_{files}")));
+        let mut unseen = kinds.concat();
+        let are_all_seen = (1..=20).any(|seed| {
+            let outcome = World::new(seed, 60, Mix::from_iter([Workload::Disks]), false).run();
+            assert_eq!(outcome.violation, None, "seed {seed}");
+            let missing = outcome.tally.missing();
+            unseen.retain(|it| missing.contains(&it.as_str()));
+            unseen.is_empty()
+        });
+        assert!(are_all_seen, "{unseen:?}");
     }
 
     /// In this seed, its slow disk makes the node need a second checkpoint just before the drain.

@@ -192,6 +192,10 @@ macro_rules! combine {
                 self.queues.payloads(records)
             }
 
+            fn resolve_flow(&self, flow: Flow) -> Flow {
+                self.queues.resolve_flow(flow)
+            }
+
             fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
                 Self {
                     $($field: Primitive::rebuild(keyspace, records),)*

@@ -213,7 +213,7 @@ pub(super) fn flow(finish: &QueueFinish) -> Option<Flow> {
         || finish.nacks.iter().any(|it| !it.error.is_empty());
     has_data.then(|| match (reported(finish).next(), finish.jobs.first()) {
         (None, Some(job)) => Flow::queue(&job.queue),
-        (claim, _) => Flow::Report(claim.map_or(0, |claim| claim.number)),
+        (claim, _) => Flow::OnJob(claim.map_or(0, |claim| claim.number)),
     })
 }
 

@@ -1,7 +1,11 @@
 //! Tests of how queues, counters and sequences share the quota.
 
 use conclave_core::{
-    apply_version::SHARED_SPACE_SINCE, machine::Outcome, replica::AnswerBody, space::Space,
+    apply_version::SHARED_SPACE_SINCE,
+    flow::Flow,
+    machine::{Machine as _, Outcome},
+    replica::AnswerBody,
+    space::Space,
 };
 use conclave_primitives::{
     coordinator::{self, Guarded},
@@ -382,4 +386,27 @@ fn a_report_on_a_large_queue_moves_no_job_from_a_small_one() {
     assert_eq!(finish(vec![small], vec![failure]), full);
     assert_eq!(finish(vec![small, large], vec![]), full);
     finish(vec![large], vec![]).unwrap();
+}
+
+#[test]
+fn the_reports_on_one_queue_share_a_flow_apart_from_its_puts() {
+    let mut driver = driver();
+    for queue in ["a", "a", "b"] {
+        driver.try_put(job(queue, 1)).unwrap();
+    }
+    let [first, second, other, unknown, also_unknown] = [1, 2, 3, 4, 5].map(|number| {
+        let result = JobResult {
+            claim: Some(JobClaim { number, token: 1 }),
+            result: "result".into(),
+            ..JobResult::default()
+        };
+        let finish = of_queue(Command::Finish(QueueFinish {
+            results: vec![result],
+            ..QueueFinish::default()
+        }));
+        let flow = coordinator::Command::Queue(finish.into()).flow().unwrap();
+        driver.state.machine().resolve_flow(flow)
+    });
+    assert_eq!((first, unknown), (second, also_unknown));
+    assert!(![other, unknown, Flow::queue("a")].contains(&first));
 }

@@ -51,6 +51,9 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Whether a linearizable read succeeds.
 pub(crate) async fn is_ready(context: &ServiceContext) -> Result<(), String> {
+    if context.handle.is_stalled() {
+        return Err("this member has stalled: it waits for its disk".to_owned());
+    }
     match time::timeout(READY_WITHIN, context.read(Query::Barrier)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),
@@ -104,6 +107,10 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         log_bytes: context.handle.log_bytes(),
         log_cache_bytes: context.handle.log_cache_bytes(),
         is_disk_slow: context.handle.is_disk_slow(),
+        sync_latency: context.handle.sync_latency(),
+        is_stalled: context.handle.is_stalled(),
+        failed_reads: context.handle.failed_log_reads() + context.bodies.timeouts(),
+        postpones_writes: context.handle.postpones_writes(),
         is_checkpoint_overdue: context.handle.is_checkpoint_overdue(),
         allowance_bytes: context.settings.allowance().limit_bytes(),
         installs: context.handle.installs(),

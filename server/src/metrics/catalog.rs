@@ -57,6 +57,14 @@ catalog! {
     LOG_CACHE_BYTES = gauge "conclave_log_cache_bytes" "Size of the log in memory, in bytes.";
     SLOW_DISK = gauge "conclave_disk_slow"
         "Whether log syncs have taken 50 ms or more for several seconds of writing.";
+    SYNC_LATENCY = gauge "conclave_disk_latency_seconds"
+        "Estimated time that a majority of the members takes to sync a small write, in seconds.";
+    STALLED = gauge "conclave_stalled"
+        "Whether this member has applied none of its committed entries for two election timeouts.";
+    FAILED_READS = counter "conclave_disk_read_failures_total"
+        "Reads of the log that have failed, and reads of job bodies that were too slow for their claims.";
+    WRITES_POSTPONED = gauge "conclave_disk_writes_postponed"
+        "Whether a checkpoint or a file of job bodies has failed, and awaits another attempt.";
     CHECKPOINT_OVERDUE = gauge "conclave_checkpoint_overdue"
         "Whether the checkpoint in progress is much slower than the log grows.";
     MEMORY_NEEDED = gauge "conclave_memory_allowance_bytes"

@@ -1,10 +1,20 @@
 //! Reads the payloads of jobs: from memory, from this member's packs, or else from other members.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
+    time::Duration,
+};
 
 use bytes::Bytes;
-use conclave_core::payloads::{PayloadRef, Pin, Store};
-use tokio::{runtime, sync::Semaphore, task};
+use conclave_core::payloads::{Missing, PayloadRef, Pin, Store};
+use tokio::{runtime, sync::Semaphore, task, time};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::trickle::Trickle;
@@ -15,13 +25,18 @@ use crate::{
 
 /// Reads at a time. Each takes a thread and a file descriptor.
 const LOCAL_READS_MAX: usize = 8;
+/// If a read takes longer, the other members are asked too, since the disk may hang.
+const ASK_OTHERS_AFTER: Duration = Duration::from_secs(1);
+/// An export repeats failed reads this often in all, and then counts their bodies as lost.
+const EXPORT_RETRIES: u32 = 10;
+const EXPORT_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Each of these takes a connection.
 const REMOTE_READS_MAX: usize = 4;
 /// A few seconds of this, from each member, fit in what is left of a reserve.
 const TRICKLE_BYTES_PER_SECOND: u64 = 2 << 20;
 
-/// The contents of each payload; `None` if it is *lost*: no connected member has it.
-pub(crate) type Contents = Vec<Option<Bytes>>;
+/// The contents of each payload. It is lost only if it is lost on every connected member.
+pub(crate) type Contents = Vec<Result<Bytes, Missing>>;
 
 #[derive(Debug)]
 pub(crate) struct Bodies {
@@ -31,6 +46,8 @@ pub(crate) struct Bodies {
     peers: Arc<Peers>,
     local_reads: Arc<Semaphore>,
     remote_reads: Semaphore,
+    /// The number of reads that were given up.
+    timeouts: AtomicU64,
 }
 
 impl Bodies {
@@ -41,54 +58,90 @@ impl Bodies {
             peers,
             local_reads: Arc::new(Semaphore::new(LOCAL_READS_MAX)),
             remote_reads: Semaphore::new(REMOTE_READS_MAX),
+            timeouts: AtomicU64::new(0),
         }
     }
 
-    /// Reads payloads. An error is temporary: a payload was not found, but may exist.
-    pub(crate) async fn read(self: &Arc<Self>, wanted: &[PayloadRef]) -> io::Result<Contents> {
+    /// Reads payloads, from the other members if this one cannot.
+    pub(crate) async fn read(self: &Arc<Self>, wanted: &[PayloadRef]) -> Contents {
         if let Some(fresh) = self.store.read_fresh(wanted) {
-            return Ok(fresh.into_iter().map(Some).collect());
+            return fresh.into_iter().map(Ok).collect();
         }
-        let (this, wanted) = (Arc::clone(self), Arc::<[_]>::from(wanted));
+        let (this, own) = (Arc::clone(self), Arc::<[_]>::from(wanted));
         // As a task, since a stream with a slow reader is not polled, and would keep a permit.
-        let read = tokio::spawn(async move {
-            let permit = Arc::clone(&this.local_reads).acquire_owned().await;
-            let (store, own) = (Arc::clone(&this.store), Arc::clone(&wanted));
-            // The read goes on even if this task is aborted, so it keeps the permit.
-            let local = task::spawn_blocking(move || {
-                let _permit = permit;
-                store.read(&own)
-            });
-            this.complete(&wanted, local.await??).await
+        let read = tokio::spawn(async move { this.read_anywhere(own).await });
+        (AbortOnDropHandle::new(read).await).unwrap_or_else(|_| unreadable(wanted))
+    }
+
+    /// Gives up a read that has taken too long.
+    pub(crate) fn time_out(&self, wanted: &[PayloadRef]) -> Contents {
+        let times = self.timeouts.fetch_add(1, Ordering::Relaxed) + 1;
+        if times.is_power_of_two() {
+            tracing::warn!(
+                times,
+                "job bodies were not read before their claims would time out"
+            );
+        }
+        unreadable(wanted)
+    }
+
+    /// How often that has happened.
+    pub(crate) fn timeouts(&self) -> u64 {
+        self.timeouts.load(Ordering::Relaxed)
+    }
+
+    async fn read_anywhere(&self, wanted: Arc<[PayloadRef]>) -> Contents {
+        let from_others = async {
+            time::sleep(ASK_OTHERS_AFTER).await;
+            Some(self.complete(&wanted, unreadable(&wanted)).await).filter(is_complete)
+        };
+        let found = tokio::select! {
+            found = self.read_locally(Arc::clone(&wanted)) => found,
+            Some(found) = from_others => found,
+        };
+        self.complete(&wanted, found).await
+    }
+
+    async fn read_locally(&self, wanted: Arc<[PayloadRef]>) -> Contents {
+        let permit = Arc::clone(&self.local_reads).acquire_owned().await;
+        let (store, own) = (Arc::clone(&self.store), Arc::clone(&wanted));
+        // The read goes on even if this future is dropped, so it keeps the permit.
+        let read = task::spawn_blocking(move || {
+            let _permit = permit;
+            store.read(&own)
         });
-        AbortOnDropHandle::new(read).await?
+        read.await.unwrap_or_else(|_| unreadable(&wanted))
     }
 
     /// Gets what this member lacks from the others.
-    async fn complete(&self, wanted: &[PayloadRef], mut found: Contents) -> io::Result<Contents> {
-        if !found.contains(&None) {
-            return Ok(found);
+    async fn complete(&self, wanted: &[PayloadRef], mut found: Contents) -> Contents {
+        if is_complete(&found) {
+            return found;
         }
         let _permit = self.remote_reads.acquire().await;
-        let mut failure = None;
         for member in self.peers.connected() {
             // Boxed, so that it does not enlarge the future of every call.
             let asked = Box::pin(self.ask(&member, wanted, &mut found)).await;
-            failure = asked.err().or(failure);
-            if !found.contains(&None) {
-                return Ok(found);
+            if let Err(error) = asked {
+                tracing::debug!(peer = member.name, %error, "cannot read job bodies");
+                let lacking = found.iter_mut().filter(|it| it.is_err());
+                lacking.for_each(|it| *it = Err(Missing::Unreadable));
+            }
+            if is_complete(&found) {
+                break;
             }
         }
-        failure.map_or(Ok(found), |error| Err(io::Error::other(error)))
+        found
     }
 
+    /// Fails if the member may have payloads that it has not sent.
     async fn ask(
         &self,
         member: &Member,
         wanted: &[PayloadRef],
         found: &mut Contents,
     ) -> Result<(), FetchError> {
-        let lacking = wanted.iter().zip(found).filter(|(_, it)| it.is_none());
+        let lacking = wanted.iter().zip(found).filter(|(_, it)| it.is_err());
         let mut lacking = BTreeMap::from_iter(lacking.map(|it| (it.0.id, it)));
         let ids = lacking.keys().copied().collect();
         let mut incoming = self.peers.request_payloads(member, ids).await?;
@@ -96,17 +149,21 @@ impl Bodies {
             for payload in payloads {
                 let sent = payload.reference();
                 if let Some((_, slot)) = lacking.remove(&sent.id).filter(|it| *it.0 == sent) {
-                    *slot = Some(payload.into_data());
+                    *slot = Ok(payload.into_data());
                 }
             }
         }
-        Ok(())
+        match incoming.has_unreadable {
+            true => Err(FetchError::Unreadable),
+            false => Ok(()),
+        }
     }
 
     /// A reader for a copy of the state that has yet to begin. Call this within a runtime.
     pub(crate) fn for_export(self: &Arc<Self>) -> ExportReader {
         ExportReader {
             pin: self.store.pin(),
+            retries_left: Cell::new(EXPORT_RETRIES),
             bodies: Arc::clone(self),
             runtime: runtime::Handle::current(),
         }
@@ -117,20 +174,40 @@ impl Bodies {
 #[derive(Debug)]
 pub(crate) struct ExportReader {
     pub(crate) pin: Pin,
+    retries_left: Cell<u32>,
     bodies: Arc<Bodies>,
     runtime: runtime::Handle,
 }
 
 impl ExportReader {
-    /// Like [`Bodies::read`], but blocks.
+    /// Like [`Bodies::read`], but blocks, and waits a while for unreadable payloads.
     pub(crate) fn read(&self, wanted: &[PayloadRef]) -> io::Result<Contents> {
+        loop {
+            let found = self.read_once(wanted)?;
+            if !found.contains(&Err(Missing::Unreadable)) || self.retries_left.get() == 0 {
+                return Ok(found);
+            }
+            self.retries_left.update(|it| it - 1);
+            thread::sleep(EXPORT_RETRY_AFTER);
+        }
+    }
+
+    fn read_once(&self, wanted: &[PayloadRef]) -> io::Result<Contents> {
         let (bodies, wanted) = (Arc::clone(&self.bodies), wanted.to_vec());
-        let found = bodies.store.read(&wanted)?;
-        if !found.contains(&None) {
+        let found = bodies.store.read(&wanted);
+        if is_complete(&found) {
             return Ok(found);
         }
         // As a task, which ends cleanly if the runtime does.
         let complete = (self.runtime).spawn(async move { bodies.complete(&wanted, found).await });
-        self.runtime.block_on(complete)?
+        Ok(self.runtime.block_on(complete)?)
     }
+}
+
+fn is_complete(found: &Contents) -> bool {
+    found.iter().all(Result::is_ok)
+}
+
+fn unreadable(wanted: &[PayloadRef]) -> Contents {
+    vec![Err(Missing::Unreadable); wanted.len()]
 }

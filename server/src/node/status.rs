@@ -82,9 +82,6 @@ pub(crate) enum ApiError {
     /// The client read a stream too slowly and its queue overflowed.
     #[error("the stream was read too slowly and missed events")]
     SlowReader,
-    /// The jobs may have been claimed, so clients retry with the same request ID.
-    #[error("this member cannot read the bodies of the jobs at the moment; retry")]
-    UnreadableBodies,
     /// A bug in this server.
     #[error("internal error: {0}")]
     Internal(&'static str),
@@ -137,7 +134,7 @@ impl ApiError {
                 Failure::ShuttingDown => (Code::Unavailable, "SHUTTING_DOWN"),
             },
             Self::CatchingUp => (Code::Unavailable, "NOT_LEADER"),
-            Self::LoginEnded | Self::UnreadableBodies => (Code::Unavailable, "OUTCOME_UNKNOWN"),
+            Self::LoginEnded => (Code::Unavailable, "OUTCOME_UNKNOWN"),
             Self::SlowReader => (Code::ResourceExhausted, "OVERLOADED"),
             Self::Internal(_) => (Code::Internal, "INTERNAL"),
         }
@@ -163,7 +160,7 @@ impl ApiError {
                 vec![("may_have_applied", failure.may_have_applied().to_string())]
             }
             Self::SlowReader | Self::CatchingUp => vec![("may_have_applied", false.to_string())],
-            Self::LoginEnded | Self::UnreadableBodies | Self::Internal(_) => {
+            Self::LoginEnded | Self::Internal(_) => {
                 vec![("may_have_applied", true.to_string())]
             }
         };

@@ -17,7 +17,10 @@ use conclave_core::{
 };
 use tokio::sync::Notify;
 
-use crate::{metrics::Metrics, node::pauses::Pauses};
+use crate::{
+    metrics::Metrics,
+    node::{pauses::Pauses, watchdog::Watchdog},
+};
 
 const SAVE_OVERLAP_MAX: Duration = Duration::from_micros(limits::TURNS_DURING_SAVE_US);
 /// A sync that takes this long may count towards a slow disk.
@@ -84,6 +87,7 @@ impl WalWriter {
 pub(crate) struct SyncTimer {
     metrics: Arc<Metrics>,
     pauses: Pauses,
+    watchdog: Watchdog,
 }
 
 impl SyncTimer {
@@ -91,16 +95,17 @@ impl SyncTimer {
         Self {
             metrics,
             pauses: Pauses::default(),
+            watchdog: Watchdog::start(),
         }
     }
 
     /// Runs a save on this thread and records its duration, without the pauses of the process.
     pub(crate) fn run(&self, save: Save<FileDisk>) -> Saved<FileDisk> {
         if save.is_empty() {
-            return save.run();
+            return self.watchdog.during(|| save.run());
         }
         let (began, before) = (Instant::now(), self.pauses.total());
-        let saved = save.run();
+        let saved = self.watchdog.during(|| save.run());
         let (paused, took) = (self.pauses.total().saturating_sub(before), began.elapsed());
         self.metrics.syncs.observe(took.saturating_sub(paused));
         if took >= SLOW_SYNC {

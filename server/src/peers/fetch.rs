@@ -175,6 +175,8 @@ pub(crate) enum FetchError {
     Ending,
     #[error("a job body was corrupted in transit")]
     Corrupt,
+    #[error("the member cannot read some job bodies")]
+    Unreadable,
     #[error("cannot store job bodies: {0}")]
     Disk(io::Error),
     #[error(

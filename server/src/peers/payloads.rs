@@ -2,7 +2,10 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use conclave_core::payloads::{Importer, Payload, PayloadId, PayloadRef, Store};
+use conclave_core::{
+    disk::is_full,
+    payloads::{Importer, Payload, PayloadId, PayloadRef, Store},
+};
 use conclave_proto::internal::{PayloadChunk, PayloadRequest, PeerGreeting, SentPayload};
 use tokio::{
     sync::{Semaphore, mpsc},
@@ -75,16 +78,18 @@ fn send(
     mut pace: RateLimiter,
     chunks: &ChunkSender,
 ) -> io::Result<()> {
-    let put = |payloads, is_last| {
-        let chunk = PayloadChunk { payloads, is_last };
-        throttle::put(chunks, Ok(chunk), STALL_TIMEOUT).map_err(io::Error::other)
-    };
+    let put = |chunk| throttle::put(chunks, Ok(chunk), STALL_TIMEOUT).map_err(io::Error::other);
+    let mut has_unreadable = false;
     let mut send_all = |mut ids: &[PayloadId]| {
         while !ids.is_empty() {
-            let payloads = store.read_some(&mut ids, CHUNK_BYTES)?;
-            let payloads = Vec::from_iter(payloads.into_iter().map(to_schema));
+            let found = store.read_some(&mut ids, CHUNK_BYTES);
+            has_unreadable |= !found.unreadable.is_empty();
+            let payloads = Vec::from_iter(found.intact.into_values().map(to_schema));
             let bytes = payloads.iter().map(|it| it.data.len()).sum();
-            put(payloads, false)?;
+            put(PayloadChunk {
+                payloads,
+                ..PayloadChunk::default()
+            })?;
             pace.wait_for(bytes);
         }
         io::Result::Ok(())
@@ -99,7 +104,11 @@ fn send(
         send_all(ids)?;
         after = *last;
     }
-    put(Vec::new(), true)
+    put(PayloadChunk {
+        payloads: Vec::new(),
+        is_last: true,
+        has_unreadable,
+    })
 }
 
 fn to_schema(payload: Payload) -> SentPayload {
@@ -110,23 +119,29 @@ fn to_schema(payload: Payload) -> SentPayload {
 
 /// The payloads that a member is sending.
 #[derive(Debug)]
-pub(crate) struct Incoming(Streaming<PayloadChunk>);
+pub(crate) struct Incoming {
+    chunks: Streaming<PayloadChunk>,
+    /// Known at the end: whether the member has omitted some that it may still have.
+    pub(crate) has_unreadable: bool,
+}
 
 impl Incoming {
     async fn request(client: &mut Client, request: PayloadRequest) -> Result<Self, FetchError> {
         let response = time::timeout(CHUNK_WITHIN, client.read_payloads(request)).await;
-        Ok(Self(
-            response.map_err(|_| FetchError::Silent)??.into_inner(),
-        ))
+        Ok(Self {
+            chunks: response.map_err(|_| FetchError::Silent)??.into_inner(),
+            has_unreadable: false,
+        })
     }
 
     /// The next payloads, in order and verified; `None` at the end.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<Payload>>, FetchError> {
         let verified =
             |it: SentPayload| Payload::verified(it.id, it.hash, it.data).ok_or(FetchError::Corrupt);
-        let chunk = fetch::next(&mut self.0)
+        let chunk = fetch::next(&mut self.chunks)
             .await?
             .ok_or(FetchError::Incomplete)?;
+        self.has_unreadable = chunk.has_unreadable;
         let payloads = chunk.payloads.into_iter().map(verified);
         (!chunk.is_last).then(|| payloads.collect()).transpose()
     }
@@ -164,9 +179,9 @@ async fn import(
 ) -> Result<Importer, FetchError> {
     let written = task::spawn_blocking(move || write(&mut importer).map(|()| importer));
     let written = written.await.map_err(|_| FetchError::Ending)?;
-    written.map_err(|error| match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => FetchError::Full,
-        _ => FetchError::Disk(error),
+    written.map_err(|error| match is_full(&error) {
+        true => FetchError::Full,
+        false => FetchError::Disk(error),
     })
 }
 

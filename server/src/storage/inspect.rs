@@ -228,7 +228,7 @@ pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore
     let mut state = restore::replay(data_dir, state, &log.entries, &store)?;
     let mut export = || {
         let export = Export::prepare(restore::parts(&mut state), true)?;
-        let hash = export.write(0, |some| store.read(some), |pages| to.write_all(&pages))?;
+        let hash = export.write(0, |some| Ok(store.read(some)), |pages| to.write_all(&pages))?;
         to.write_all(&hash)
     };
     let not_written = |error| io::Error::other(format!("cannot write its snapshot: {error}"));

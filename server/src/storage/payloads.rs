@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     fs, io,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -15,7 +15,7 @@ use conclave_core::{
     allowance::Allowance,
     disk::{Disk as _, FileDisk},
     keyspace::KeyRange,
-    payloads::{self, Importer, Payload, PayloadRef, Store, is_pack},
+    payloads::{self, Importer, Missing, Payload, PayloadRef, Store, pack_name, pack_number},
     state::State,
 };
 use conclave_primitives::{Coordinator, queue::payload};
@@ -39,7 +39,27 @@ pub struct BodyCheck {
 
 /// Opens and locks the directory. Creates it if it is missing.
 pub(crate) fn open(data_dir: &Path, allowance: Allowance) -> Result<Arc<Store>, StorageError> {
-    let path = data_dir.join(PAYLOADS);
+    open_at(data_dir, data_dir.join(PAYLOADS), allowance)
+}
+
+/// Opens a store for the packs of a restore or a forced start; see [`staged`].
+pub(super) fn open_staged(data_dir: &Path) -> Result<Arc<Store>, StorageError> {
+    let path = staged(data_dir);
+    super::make_durable(&path).map_err(failed(&path))?;
+    open_at(data_dir, path, Allowance::default())
+}
+
+/// Where such packs wait until it is committed. That is within the directory of packs, which may
+/// be a volume of its own, and then can neither be renamed nor take a rename from outside.
+pub(super) fn staged(data_dir: &Path) -> PathBuf {
+    data_dir.join(PAYLOADS).join("staged")
+}
+
+fn open_at(
+    data_dir: &Path,
+    path: PathBuf,
+    allowance: Allowance,
+) -> Result<Arc<Store>, StorageError> {
     let disk = FileDisk::open(&path).map_err(|error| not_locked(data_dir, error))?;
     let reader = disk.shared_reader();
     Store::open(disk, reader, allowance.fresh_payload_bytes()).map_err(failed(&path))
@@ -50,44 +70,89 @@ pub(super) fn open_to_read(data_dir: &Path) -> Result<Arc<Store>, StorageError> 
     let path = data_dir.join(PAYLOADS);
     let open = || match FileDisk::open_to_read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Store::open_to_read(&[], Arc::new(|_, _| Err(io::ErrorKind::NotFound.into())))
+            let reader = Arc::new(|_: &str, _| Err(io::ErrorKind::NotFound.into()));
+            Ok(Store::open_to_read(&[], reader))
         }
-        disk => disk.and_then(|disk| Store::open_to_read(&disk.list()?, disk.shared_reader())),
+        disk => disk.and_then(|disk| Ok(Store::open_to_read(&disk.list()?, disk.shared_reader()))),
     };
     open().map_err(failed(&path))
 }
 
-fn packs(data_dir: &Path) -> io::Result<Vec<String>> {
-    let path = data_dir.join(PAYLOADS);
-    if !path.is_dir() {
+/// The numbers of the packs in a directory, in order.
+fn packs(directory: &Path) -> io::Result<Vec<u64>> {
+    if !directory.is_dir() {
         return Ok(Vec::new());
     }
-    let mut names = Vec::new();
-    for entry in fs::read_dir(path)? {
-        names.extend(entry?.file_name().into_string());
+    let mut numbers = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        numbers.extend(entry?.file_name().to_str().and_then(pack_number));
     }
-    names.retain(|name| is_pack(name));
-    Ok(names)
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
 /// Whether a data directory has any packs.
 pub(super) fn exist(data_dir: &Path) -> bool {
-    packs(data_dir).is_ok_and(|packs| !packs.is_empty())
+    packs(&data_dir.join(PAYLOADS)).is_ok_and(|packs| !packs.is_empty())
 }
 
-/// Gives a new data directory the packs of another. They never change, so the two can share them.
-/// Payloads that were fetched ahead of the state do no harm, since job numbers jump at a restore.
+/// Gives another data directory the packs of this one. They never change, so the two can share
+/// them. Fails if they are on different volumes. May be repeated.
 pub(super) fn share(from: &Path, to: &Path) -> io::Result<()> {
-    let directory = to.join(PAYLOADS);
-    super::make_durable(&directory)?;
-    for name in packs(from)? {
-        let (old, new) = (from.join(PAYLOADS).join(&name), directory.join(&name));
-        if fs::hard_link(&old, &new).is_err() {
-            fs::copy(&old, &new)?;
+    let (from, to) = (from.join(PAYLOADS), to.join(PAYLOADS));
+    super::make_durable(&to)?;
+    for name in packs(&from)?.into_iter().map(pack_name) {
+        let (old, new) = (from.join(&name), to.join(&name));
+        match fs::hard_link(&old, &new) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => return Err(error),
+            Err(_) if !new.exists() => copy(&old, &new)?,
+            _ => {}
         }
-        fs::File::open(new)?.sync_all()?;
     }
-    fs::File::open(directory)?.sync_all()
+    fs::File::open(to)?.sync_all()
+}
+
+/// Moves the packs of a directory behind those of a data directory, and removes it. Payloads that
+/// these have ahead of the new state do no harm, since job numbers jump at a restore. May be repeated.
+pub(super) fn move_in(from: &Path, data_dir: &Path) -> io::Result<()> {
+    if !from.is_dir() {
+        return Ok(());
+    }
+    let to = data_dir.join(PAYLOADS);
+    super::make_durable(&to)?;
+    let newest = packs(&to)?.pop().unwrap_or(0);
+    for (old, new) in packs(from)?.into_iter().zip(newest + 1..) {
+        let [old, twin, new] =
+            [(from, old), (&to, old), (&to, new)].map(|(at, it)| at.join(pack_name(it)));
+        // 0.1.4 staged the old packs too, and their volume may have no room for them twice.
+        if is_same(&old, &twin) {
+            continue;
+        }
+        match fs::rename(&old, &new) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                copy(&old, &new)?;
+                fs::File::open(&to)?.sync_all()?;
+                fs::remove_file(old)?;
+            }
+            renamed => renamed?,
+        }
+    }
+    fs::File::open(to)?.sync_all()?;
+    fs::remove_dir_all(from)
+}
+
+fn is_same(one: &Path, other: &Path) -> bool {
+    let length = |path| fs::metadata(path).map(|it| it.len()).ok();
+    length(one) == length(other)
+        && matches!((fs::read(one), fs::read(other)), (Ok(a), Ok(b)) if a == b)
+}
+
+/// Copies a file, which gets its name only once it is durable.
+fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    let part = to.with_file_name("copy.part");
+    let copied = fs::copy(from, &part).and_then(|_| fs::File::open(&part)?.sync_all());
+    copied.inspect_err(|_| drop(fs::remove_file(&part)))?;
+    fs::rename(part, to)
 }
 
 /// Writes the payloads of a state that only `from` has, because replaying the log created them.
@@ -116,7 +181,7 @@ pub(super) fn check(
     read_bytes: &AtomicU64,
 ) -> io::Result<BodyCheck> {
     let all = references(state);
-    let mut reader = ReadAhead::new(&all, |some: &[PayloadRef]| store.read(some));
+    let mut reader = ReadAhead::new(&all, |some: &[PayloadRef]| Ok(store.read(some)));
     let mut check = BodyCheck::default();
     for wanted in &all {
         check.jobs += 1;
@@ -132,11 +197,11 @@ pub(super) fn check(
 /// Yields many payloads one at a time, but reads them in steps.
 pub(super) struct ReadAhead<'a, R> {
     unread: &'a [PayloadRef],
-    ready: VecDeque<Option<Bytes>>,
+    ready: VecDeque<Result<Bytes, Missing>>,
     read: R,
 }
 
-impl<'a, R: FnMut(&[PayloadRef]) -> io::Result<Vec<Option<Bytes>>>> ReadAhead<'a, R> {
+impl<'a, R: FnMut(&[PayloadRef]) -> io::Result<Vec<Result<Bytes, Missing>>>> ReadAhead<'a, R> {
     pub(super) fn new(unread: &'a [PayloadRef], read: R) -> Self {
         Self {
             unread,
@@ -150,7 +215,7 @@ impl<'a, R: FnMut(&[PayloadRef]) -> io::Result<Vec<Option<Bytes>>>> ReadAhead<'a
         if self.ready.is_empty() {
             self.ready = (self.read)(next_read(&mut self.unread))?.into();
         }
-        Ok(self.ready.pop_front().flatten())
+        Ok(self.ready.pop_front().and_then(Result::ok))
     }
 }
 

@@ -2,7 +2,8 @@
 //! has lost its quorum.
 //!
 //! Files are staged in `restore.part/` inside the data directory, which may be a mount point and
-//! cannot itself be renamed. The rename to `restore.ready/` is the commit point: any later start
+//! cannot itself be renamed. The same holds for `payloads/`, so it stages its own packs, and a forced
+//! start leaves the old ones there. The rename to `restore.ready/` is the commit point: any later start
 //! finishes moving the files into place. The cluster gets a new ID, so no old member can connect.
 //! Two restores of one file get the same ID; `peers::lineage` keeps them apart.
 
@@ -15,8 +16,8 @@ use std::{
 };
 
 use conclave_core::{
-    allowance::Allowance,
     checkpoint::{self, CheckpointStore as _, FirstCheckpoint, Part},
+    disk::is_full,
     ids::Revision,
     limits,
     log::{Batch, HardState, Log, LogEntry},
@@ -71,7 +72,11 @@ pub enum Revisions {
 pub fn check(options: &Options) -> Result<(), RestoreError> {
     options.founders()?;
     let path = options.data_dir();
-    let is_data = |it: fs::DirEntry| it.file_name() != UNFINISHED && it.file_name() != "lost+found";
+    let is_data = |it: fs::DirEntry| match it.file_name().to_str() {
+        Some(UNFINISHED | "lost+found") => false,
+        Some(PAYLOADS) => payloads::exist(&path),
+        _ => true,
+    };
     match fs::read_dir(&path)
         .into_iter()
         .flatten()
@@ -115,7 +120,7 @@ pub fn from_snapshot_with(
     storage::make_durable(&path).map_err(failed(&path))?;
     let _lock = storage::lock_if_exists(&path)?;
     check(&options)?;
-    let contents = stage(&path, &topology, None, |sink, importer| {
+    let contents = stage(&path, &topology, |sink, importer| {
         let contents = snapshot.read_all(sink, &mut |payload| importer.push(payload))?;
         Ok((contents.revision.max(floor), contents))
     })?;
@@ -134,13 +139,15 @@ pub(crate) fn will_force(options: &Options) -> bool {
     options.force_new_cluster && !options.data_dir().join(FORCED).exists()
 }
 
-/// Records that a start has succeeded.
+/// Records that a start has succeeded, and removes what an interrupted forced start has staged.
 pub(crate) fn clear_markers(options: &Options) -> Result<(), StorageError> {
     let data_dir = options.data_dir();
     let markers = iter::once(UNSTARTED).chain((!options.force_new_cluster).then_some(FORCED));
     let mut present = markers.map(|it| data_dir.join(it)).filter(|it| it.exists());
     present
         .try_for_each(fs::remove_file)
+        .and_then(|()| remove(&payloads::staged(&data_dir)))
+        .and_then(|()| remove(&data_dir.join(UNFINISHED)))
         .map_err(failed(&data_dir))
 }
 
@@ -164,7 +171,7 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
     }
     let alone = vec![(name.clone(), peer_url)];
     let topology = Topology::new(name, alone, &random::random().to_string())?;
-    stage(path, &topology, Some(path), |sink, importer| {
+    stage(path, &topology, |sink, importer| {
         payloads::copy_fresh(&state, &old.payloads, importer)?;
         Ok((read_state(&mut state, sink)?, ()))
     })?;
@@ -230,18 +237,21 @@ fn read_state(state: &mut State<Coordinator>, sink: Sink<'_>) -> io::Result<Revi
 }
 
 /// Writes all of a member's files to [`UNFINISHED`]. `read` yields the old records and their newest
-/// revision, and the payloads that the packs of the `old` data directory lack. A failure leaves the
+/// revision, and the payloads that the packs of the data directory lack. A failure leaves that
 /// directory in place but empty, so that no server starts without the data.
 fn stage<T>(
     data_dir: &Path,
     topology: &Topology,
-    old: Option<&Path>,
     read: impl FnOnce(Sink<'_>, &mut Importer) -> io::Result<(Revision, T)>,
 ) -> Result<T, RestoreError> {
     let path = data_dir.join(UNFINISHED);
-    let empty = || remove(&path).and_then(|()| storage::make_durable(&path));
+    let empty = || {
+        remove(&path)?;
+        storage::make_durable(&path)?;
+        remove(&payloads::staged(data_dir))
+    };
     empty().map_err(failed(data_dir))?;
-    let staged = write_state(&path, topology.cluster, old, read).and_then(|result| {
+    let staged = write_state(data_dir, topology.cluster, read).and_then(|result| {
         write_log(&path, topology)?;
         members::write(&path, topology).map_err(failed(data_dir))?;
         Ok(result)
@@ -250,19 +260,16 @@ fn stage<T>(
 }
 
 fn write_state<T>(
-    path: &Path,
+    data_dir: &Path,
     cluster: u64,
-    old: Option<&Path>,
     read: impl FnOnce(Sink<'_>, &mut Importer) -> io::Result<(Revision, T)>,
 ) -> Result<T, RestoreError> {
-    (old.map_or(Ok(()), |old| payloads::share(old, path))).map_err(failed(path))?;
-    let mut importer = Importer::new(payloads::open(path, Allowance::default())?);
+    let path = &data_dir.join(UNFINISHED);
+    let mut importer = Importer::new(payloads::open_staged(data_dir)?);
     let written = write_checkpoint(path, cluster, |sink| read(sink, &mut importer));
     let result = written.map_err(|error| match error {
         // Reading never fails this way.
-        RestoreError::Snapshot(error) if error.kind() == io::ErrorKind::StorageFull => {
-            failed(path)(error).into()
-        }
+        RestoreError::Snapshot(error) if is_full(&error) => failed(path)(error).into(),
         error => error,
     })?;
     importer.flush().map_err(failed(path))?;
@@ -354,6 +361,15 @@ pub(crate) fn move_in(data_dir: &Path) -> Result<(), StorageError> {
 /// Safe to rerun after a crash at any point.
 fn move_files(data_dir: &Path) -> io::Result<()> {
     let (ready, before) = (data_dir.join(READY), data_dir.join(BEFORE));
+    if ready.join(FORCED).exists()
+        && let Err(error) = payloads::share(data_dir, &before)
+    {
+        tracing::warn!(%error, "the old files will lack the job bodies, which stay in place");
+    }
+    // The first is from an interrupted run of 0.1.4.
+    for packs in [ready.join(PAYLOADS), payloads::staged(data_dir)] {
+        payloads::move_in(&packs, data_dir)?;
+    }
     // These describe the old cluster.
     for name in [LINEAGE, REPLACED]
         .into_iter()
@@ -362,7 +378,7 @@ fn move_files(data_dir: &Path) -> io::Result<()> {
         storage::make_durable(&before)?;
         rename(&data_dir.join(name), &before.join(name))?;
     }
-    let names = [FORCED, UNSTARTED, members::FILE, PAYLOADS, CHECKPOINTS, LOG].into_iter();
+    let names = [FORCED, UNSTARTED, members::FILE, CHECKPOINTS, LOG].into_iter();
     for name in names.filter(|name| ready.join(name).exists()) {
         if data_dir.join(name).exists() {
             storage::make_durable(&before)?;
@@ -404,6 +420,7 @@ pub enum RestoreError {
 
 #[cfg(test)]
 mod tests {
+    use conclave_core::payloads::pack_name;
     use conclave_testkit::Scratch;
 
     use super::*;
@@ -430,6 +447,27 @@ mod tests {
                 assert_eq!(fs::read(path.join(name)).unwrap(), b"new");
                 assert_eq!(fs::read(before.join(name)).unwrap(), b"old");
             }
+        }
+    }
+
+    #[test]
+    fn staged_packs_follow_the_old_ones_also_if_the_last_release_has_staged_them() {
+        for staged in ["payloads/staged", "restore.ready/payloads"] {
+            let path = Scratch::new("move-packs");
+            let pack = |directory: &str, number| path.join(directory).join(pack_name(number));
+            for directory in [READY, PAYLOADS, staged] {
+                fs::create_dir_all(path.join(directory)).unwrap();
+            }
+            File::create(path.join(READY).join(FORCED)).unwrap();
+            fs::write(pack(PAYLOADS, 7), "old").unwrap();
+            fs::write(pack(staged, 1), "first").unwrap();
+            fs::write(pack(staged, 2), "second").unwrap();
+            fs::write(pack(staged, 7), "old").unwrap();
+            move_in(&path).unwrap();
+            let packs = [7, 8, 9].map(|it| fs::read_to_string(pack(PAYLOADS, it)).unwrap());
+            assert_eq!(packs, ["old", "first", "second"]);
+            assert_eq!(fs::read(pack("before-force/payloads", 7)).unwrap(), b"old");
+            assert!(!path.join(staged).exists() && !pack(PAYLOADS, 10).exists());
         }
     }
 }

@@ -1,9 +1,12 @@
 //! Tests queues whose job bodies are on disk.
 
 mod damage;
+mod erasing;
+mod sick_disks;
 mod snapshots;
 mod space;
 mod upgrade;
+mod volumes;
 
 use std::{fs, ops::Range, path::PathBuf, time::Duration};
 

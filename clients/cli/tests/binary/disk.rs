@@ -19,24 +19,25 @@ use crate::support::{Cluster, Directory, TIMEOUT, eventually, http_get};
 
 /// How long syncs are blocked: long enough for thousands of responses.
 const HELD: Duration = Duration::from_secs(2);
+const OFTEN: &[&str] = &["--snapshot-count=50"];
 
 /// A cluster whose servers each preload the shim, which a control file activates.
-struct Shimmed {
-    cluster: Cluster,
+pub struct Shimmed {
+    pub cluster: Cluster,
 }
 
 impl Shimmed {
     /// Starts three servers. Returns `None` if there is no C compiler.
     fn start(name: &str, mode: &'static str) -> Option<Shimmed> {
-        Self::start_on(name, mode, 3, "")
+        Self::start_on(name, (mode, ""), 3, &[])
     }
 
-    /// Starts `size` servers. In mode `full`, only writes to paths that contain `full` fail.
-    fn start_on(
+    /// Starts `size` servers. The fault affects only the paths that contain `part`.
+    pub fn start_on(
         name: &str,
-        mode: &'static str,
+        (mode, part): (&'static str, &'static str),
         size: usize,
-        full: &'static str,
+        flags: &'static [&'static str],
     ) -> Option<Shimmed> {
         let directory = Directory::new(name);
         let path = directory.path().to_owned();
@@ -46,16 +47,14 @@ impl Shimmed {
                 .env("LD_PRELOAD", &shim)
                 .env("SYNC_CONTROL", control(&path, node))
                 .env("SYNC_MODE", mode)
-                .env("SYNC_PATH", full);
-            if !full.is_empty() {
-                command.args(["--snapshot-count", "50"]);
-            }
+                .env("SYNC_PATH", part)
+                .args(flags);
         };
         let cluster = Cluster::start_in(directory, size, Box::new(environment));
         Some(Shimmed { cluster })
     }
 
-    fn disturb(&self, node: usize) {
+    pub fn disturb(&self, node: usize) {
         fs::write(control(self.cluster.directory(), node), "").unwrap();
     }
 
@@ -68,7 +67,7 @@ impl Shimmed {
         assert!(last.contains(says), "{last}");
     }
 
-    fn restore(&self, node: usize) {
+    pub fn restore(&self, node: usize) {
         fs::remove_file(control(self.cluster.directory(), node)).unwrap();
     }
 }
@@ -206,6 +205,8 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     let guard = session.lock("meanwhile").await.unwrap();
     assert_ne!(shimmed.cluster.leader_of(&others).await, old);
     assert!(client.check("held", held.token()).await.unwrap());
+    let is_logged = async || shimmed.cluster.log(old).find("a write of the log hangs");
+    eventually("a warning", is_logged).await;
 
     shimmed.restore(old);
     shimmed.cluster.leader().await;
@@ -222,7 +223,7 @@ async fn a_server_whose_disk_sync_fails_stops_and_the_others_continue() {
 
 #[tokio::test]
 async fn a_server_with_a_full_disk_stops_and_restarts_once_there_is_space() {
-    if let Some(shimmed) = Shimmed::start_on("full", "full", 3, "/log/") {
+    if let Some(shimmed) = Shimmed::start_on("full", ("full", "/log/"), 3, OFTEN) {
         exits_and_recovers(shimmed, "the disk is full; free up space and restart").await;
     }
 }
@@ -263,55 +264,44 @@ async fn exits_and_recovers(mut shimmed: Shimmed, says: &str) {
 
 #[tokio::test]
 #[ignore = ".ci/run disks"]
-async fn a_full_disk_during_a_checkpoint_stops_the_server_without_data_loss() {
+async fn a_checkpoint_that_cannot_be_written_or_verified_is_retried() {
     // A checkpoint writes its journal first, then its tables.
-    for part in ["/checkpoints/", "/tables/"] {
-        exits_when_checkpoint_fails(part).await;
-    }
+    tokio::join!(
+        retries_the_checkpoint(("full", "/checkpoints/"), "the disk is full"),
+        retries_the_checkpoint(("full", "/tables/"), "the disk is full"),
+        retries_the_checkpoint(("unreadable", "/checkpoints/0"), "cannot be read"),
+    );
 }
 
-async fn exits_when_checkpoint_fails(part: &'static str) {
-    let Some(mut shimmed) = Shimmed::start_on("full-checkpoint", "full", 1, part) else {
+async fn retries_the_checkpoint(fault: (&'static str, &'static str), says: &str) {
+    let Some(mut shimmed) = Shimmed::start_on("full-checkpoint", fault, 1, OFTEN) else {
         return;
     };
-    let client = shimmed.cluster.client();
-    let ttl = Duration::from_secs(600);
-    let session = shimmed.cluster.session(&client, ttl).await;
+    let (cluster, client) = (&shimmed.cluster, shimmed.cluster.client());
+    let session = cluster.session(&client, Duration::from_secs(600)).await;
     shimmed.disturb(0);
     let mut held = Vec::new();
-    while shimmed.cluster.is_running(0) {
-        let request = session.lock(format!("held/{}", held.len()));
-        if let Ok(Ok(guard)) = timeout(Duration::from_secs(2), request).await {
-            held.push(guard);
-        }
-        assert!(held.len() < 1_000, "it goes on without checkpoints");
+    for number in 0..60 {
+        held.push(session.lock(format!("held/{number}")).await.unwrap());
     }
-    shimmed
-        .ended(
-            0,
-            "cannot write a checkpoint: the disk is full; free up space",
-        )
-        .await;
-    assert!(held.len() > 10, "{}", held.len());
-    let path = shimmed.cluster.data_dir(0);
-    let checked = shimmed.cluster.run(["check-data", path.to_str().unwrap()]);
-    let checked = checked.await;
-    assert_eq!(checked.code, 0, "{checked:?}");
+    let postpones = async |expected| {
+        let found = cluster.metric(0, "conclave_disk_writes_postponed").await;
+        (found == expected).then_some(())
+    };
+    eventually("a failed checkpoint", || postpones(1)).await;
+    assert!(cluster.log(0).contains(says), "{}", cluster.log(0));
+    let checkpoints = || fs::read_dir(cluster.data_dir(0).join("checkpoints")).unwrap();
+    assert_eq!(checkpoints().count(), 0, "{fault:?}");
+    held.push(session.lock("meanwhile").await.unwrap());
 
     shimmed.restore(0);
+    eventually("a checkpoint", || postpones(0)).await;
+    assert_eq!(checkpoints().count(), 1, "{fault:?}");
+    shimmed.cluster.kill(0);
     shimmed.cluster.spawn(0);
-    shimmed.cluster.leader().await;
     for guard in &held {
         assert!(client.check(guard.name(), guard.token()).await.unwrap());
     }
-    eventually("a checkpoint", || async {
-        let more = session.lock("more").await.ok()?;
-        more.release().await.ok()?;
-        let shown = fs::read_dir(path.join("checkpoints")).unwrap();
-        let named = shown.filter(|entry| entry.as_ref().unwrap().file_name() != "unfinished");
-        (named.count() > 0).then_some(())
-    })
-    .await;
 }
 
 #[tokio::test]

@@ -53,7 +53,7 @@ fn a_corrupt_snapshot_is_rejected_or_loads_completely() {
 /// Applying never ended with such a file, if a job awaited a failed batch.
 #[test]
 fn a_snapshot_whose_highest_job_number_is_too_low_is_rejected() {
-    let directory = unpacked(fixtures().last().unwrap());
+    let directory = unpacked(&fixtures().into_iter().max().unwrap());
     let path = directory.path().join("snapshot");
     let mut bytes = fs::read(&path).unwrap();
     let key = b"job-number";

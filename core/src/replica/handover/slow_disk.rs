@@ -1,12 +1,13 @@
 //! Moves leadership away from a slow disk, which delays every write and read in the cluster.
 //!
-//! Followers report how long their syncs take. Their acknowledgements cannot show it, since those
+//! Members report how long their syncs take. Acknowledgements cannot show it, since those
 //! outside the fastest quorum are delayed on purpose.
 
 use std::{collections::BTreeMap, mem};
 
 use conclave_proto::internal::{SyncTime, peer_message::Message};
 
+use super::latency::{self, Latencies};
 use crate::{
     ids::{Index, NodeId},
     limits,
@@ -42,6 +43,7 @@ pub(crate) struct SyncTimes {
     followers: BTreeMap<NodeId, u64>,
     next_transfer_us: u64,
     next_warning_us: u64,
+    latencies: Latencies,
 }
 
 #[derive(Debug, Default)]
@@ -50,35 +52,48 @@ struct Window {
     ends_us: Option<u64>,
     sum_us: u128,
     sum_of_squares: u128,
+    /// Like that, with one factor reduced to the [unexplained](latency::unexplained_us) time.
+    sum_of_unexplained: u128,
 }
 
 impl Window {
     /// The mean, weighted by duration: the sync time that a write is likely to meet. A plain mean
     /// would hide a disk that stalls on some of its syncs.
     fn typical_us(&self) -> u64 {
-        let typical = self.sum_of_squares.checked_div(self.sum_us).unwrap_or(0);
-        u64::try_from(typical).unwrap_or(u64::MAX)
+        self.mean(self.sum_of_squares)
+    }
+
+    fn mean(&self, weighted_sum: u128) -> u64 {
+        let mean = weighted_sum.checked_div(self.sum_us).unwrap_or(0);
+        u64::try_from(mean).unwrap_or(u64::MAX)
     }
 }
 
 impl SyncTimes {
-    /// Returns whether a window has ended.
-    fn close_window(&mut self, now_us: u64) -> bool {
+    /// If a window has ended, returns the disk's latency.
+    fn close_window(&mut self, now_us: u64) -> Option<u64> {
         if now_us >= self.forget_us {
             self.slow_windows = 0;
         }
         if self.window.ends_us.is_none_or(|ends_us| now_us < ends_us) {
-            return false;
+            return None;
         }
         self.forget_us = now_us + FORGET_AFTER_US;
-        self.recent_us = mem::take(&mut self.window).typical_us();
+        let window = mem::take(&mut self.window);
+        self.recent_us = window.typical_us();
         if self.recent_us >= limits::SLOW_SYNC_US {
             self.slow_windows = self.slow_windows.saturating_add(1);
         } else {
             self.slow_windows = 0;
             self.followers.clear();
         }
-        true
+        let unexplained_us = window.mean(window.sum_of_unexplained);
+        Some(self.latencies.bound(unexplained_us, self.recent_us))
+    }
+
+    /// How long a majority takes to sync even a small write.
+    pub(crate) fn latency_us(&self) -> u64 {
+        self.latencies.majority_us()
     }
 
     pub(crate) fn is_slow(&self) -> bool {
@@ -87,15 +102,18 @@ impl SyncTimes {
 
     pub(crate) fn receive(&mut self, from: NodeId, report: SyncTime) {
         self.followers.insert(from, report.typical_us);
+        self.latencies.receive(from, report.latency_us);
     }
 
-    pub(crate) fn record(&mut self, took_us: u64, now_us: u64) {
+    pub(crate) fn record(&mut self, took_us: u64, bytes: u64, now_us: u64) {
         self.window.ends_us.get_or_insert(now_us + WINDOW_US);
         self.window.sum_us += u128::from(took_us);
         self.window.sum_of_squares += u128::from(took_us).pow(2);
+        let unexplained_us = latency::unexplained_us(took_us, bytes);
+        self.window.sum_of_unexplained += u128::from(took_us) * u128::from(unexplained_us);
     }
 
-    /// Reports this member's sync times to the leader. The leader returns a member to hand over to.
+    /// Reports this member's sync times to the others. The leader returns a member to hand over to.
     pub(super) fn tick<M: Machine>(
         &mut self,
         base: &mut Base<M>,
@@ -103,21 +121,20 @@ impl SyncTimes {
         is_behind: bool,
     ) -> Option<NodeId> {
         let was_slow = self.is_slow();
-        if !self.close_window(base.now.boot_us) {
-            return None;
-        }
+        let latency_us = self.close_window(base.now.boot_us);
+        self.latencies.update(base.roster(), base.config.node);
+        let latency_us = latency_us?;
         let committed = mem::replace(&mut self.committed, base.consensus.committed());
-        let mut successor = None;
-        match base.consensus.leader() {
-            Some(_) if leads => successor = self.choose_successor(base, committed),
-            Some(leader) => {
-                // A member whose state lags would serve nothing for a while, however fast its disk is.
-                let lags = is_behind || base.state.applied() < committed;
-                let typical_us = if lags { u64::MAX } else { self.recent_us };
-                (base.outbox).send(leader, Message::SyncTime(SyncTime { typical_us }));
-            }
-            None => {}
-        }
+        // A member whose state lags would serve nothing for a while, however fast its disk is.
+        let lags = is_behind || base.state.applied() < committed;
+        let typical_us = if lags { u64::MAX } else { self.recent_us };
+        base.broadcast(&Message::SyncTime(SyncTime {
+            typical_us,
+            latency_us,
+        }));
+        let successor = leads
+            .then(|| self.choose_successor(base, committed))
+            .flatten();
         self.log(was_slow, leads, base.now.boot_us);
         successor
     }

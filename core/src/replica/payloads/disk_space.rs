@@ -33,10 +33,26 @@ pub(super) struct DiskReports {
     others: BTreeMap<NodeId, (DiskReport, u64)>,
 }
 
-/// This member's disk at one moment.
+/// A figure for the file system with the log and the checkpoints, and for that with the packs.
+/// They are the same unless the operator has given the packs their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Volumes<T> {
+    pub(crate) log: T,
+    pub(crate) packs: T,
+}
+
+/// A file system at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Volume {
+    pub(crate) free_bytes: u64,
+    pub(crate) total_bytes: u64,
+}
+
+/// This member's disks at one moment.
 #[derive(Clone, Copy, Debug)]
 struct Measured {
-    free_bytes: u64,
+    volumes: Volumes<Volume>,
+    /// The reserve of a large disk.
     reserve_bytes: u64,
     /// The total size of payloads that it has room for; `None` until the member has caught up.
     capacity_bytes: Option<u64>,
@@ -52,13 +68,26 @@ pub(crate) enum Tightness {
     Full,
 }
 
-impl Measured {
-    fn tightness(self) -> Tightness {
-        match self.free_bytes {
-            free if free < self.reserve_bytes / 2 => Tightness::Full,
-            free if free <= self.reserve_bytes => Tightness::InReserve,
-            _ => Tightness::Ample,
+impl<T> Volumes<T> {
+    pub(crate) fn map<U>(self, convert: impl Fn(T) -> U) -> Volumes<U> {
+        Volumes {
+            log: convert(self.log),
+            packs: convert(self.packs),
         }
+    }
+}
+
+impl Measured {
+    fn reserve_of(self, volume: Volume) -> u64 {
+        (self.reserve_bytes).min(volume.total_bytes / DISK_PARTS_RESERVE)
+    }
+
+    fn tightness(self) -> Volumes<Tightness> {
+        self.volumes.map(|volume| match volume.free_bytes {
+            free if free < self.reserve_of(volume) / 2 => Tightness::Full,
+            free if free <= self.reserve_of(volume) => Tightness::InReserve,
+            _ => Tightness::Ample,
+        })
     }
 }
 
@@ -82,20 +111,19 @@ impl Payloads {
         &mut self,
         base: &mut Base<M>,
         is_behind: bool,
-        free_bytes: u64,
-        total_bytes: u64,
+        volumes: Volumes<Volume>,
     ) {
-        let reserve_bytes = RESERVE_BYTES + 2 * base.state.bytes();
         self.reports.measured = Some(Measured {
-            free_bytes,
-            reserve_bytes: reserve_bytes.min(total_bytes / DISK_PARTS_RESERVE),
+            volumes,
+            reserve_bytes: RESERVE_BYTES + 2 * base.state.bytes(),
             capacity_bytes: None,
         });
         self.report(base, is_behind);
     }
 
-    pub(crate) fn tightness(&self) -> Tightness {
-        (self.reports.measured).map_or(Tightness::Ample, Measured::tightness)
+    pub(crate) fn tightness(&self) -> Volumes<Tightness> {
+        let (log, packs) = (Tightness::Ample, Tightness::Ample);
+        (self.reports.measured).map_or(Volumes { log, packs }, Measured::tightness)
     }
 
     /// Whether a member is known to lack no more payloads than one that is about to be removed.
@@ -149,11 +177,13 @@ impl Payloads {
         // the backlog fit there.
         if !is_behind {
             let live_bytes = live_bytes(base);
-            let room = measured.free_bytes.saturating_sub(measured.reserve_bytes);
+            let packs = measured.volumes.packs;
+            let room = packs.free_bytes.saturating_sub(measured.reserve_of(packs));
             let to_fetch = live_bytes - kept.intake.held_bytes(live_bytes);
             let capacity = live_bytes + room.saturating_sub(to_fetch) / COPIES;
             report.capacity_bytes = *measured.capacity_bytes.get_or_insert(capacity);
-            report.is_full = measured.tightness() == Tightness::Full;
+            let Volumes { log, packs } = measured.tightness();
+            report.is_full = log.max(packs) == Tightness::Full;
         }
         self.reports.own = Some(report);
         self.reports.sent_us = base.now.boot_us;
@@ -169,8 +199,12 @@ impl Payloads {
     /// Whether new jobs should wait, because this member's packs or the leader's have fallen behind.
     /// Another follower's slow disk must not slow down the cluster.
     pub(crate) fn holds_back_jobs(&self, leader: Option<NodeId>) -> bool {
-        let report = leader.and_then(|it| self.reports.others.get(&it));
-        self.lags() || report.is_some_and(|(report, _)| report.lags)
+        self.lags() || leader.is_some_and(|it| self.lags_at(it))
+    }
+
+    /// Whether another member has reported that its packs have fallen behind.
+    pub(crate) fn lags_at(&self, member: NodeId) -> bool {
+        (self.reports.others.get(&member)).is_some_and(|(report, _)| report.lags)
     }
 
     /// The limits for payloads, by this member's setting and all members' free space.

@@ -95,7 +95,7 @@ impl Recovery {
         };
         if is_admitted {
             self.admission = None;
-            saving.edit_record().admitted = true;
+            saving.edit_membership().admitted = true;
             return;
         }
         let hello = Hello {
@@ -148,9 +148,9 @@ pub(crate) fn receive_hello<M: Machine>(
         let membership = base.roster().to_schema();
         return base.outbox.send(from, Message::Roster(membership));
     }
-    let known = saving.record().incarnations.get(&from).copied();
+    let known = saving.membership().incarnations.get(&from).copied();
     if known.is_none() {
-        (saving.edit_record().incarnations).insert(from, incarnation);
+        (saving.edit_membership().incarnations).insert(from, incarnation);
     }
     let known = known.unwrap_or(incarnation);
     saving.send_when_durable(from, Message::HelloReply(HelloReply { incarnation, known }));

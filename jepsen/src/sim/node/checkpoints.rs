@@ -2,10 +2,13 @@
 
 use std::mem;
 
-use conclave_core::checkpoint::{self, Part};
+use conclave_core::checkpoint::{self, CheckpointStore as _, Part};
 
 use super::Node;
-use crate::sim::context::{Event, SimContext};
+use crate::sim::{
+    context::{Event, SimContext},
+    sickness::Files,
+};
 
 /// The most versions and sessions that one event loop iteration copies for a checkpoint. Small, so
 /// that reading the frozen view takes many iterations.
@@ -47,7 +50,8 @@ impl Node {
             self.checkpoints
                 .begin(at.into(), checkpoint::records(parts.into_iter()));
             let (node, boot) = (self.index, self.boot);
-            let at_us = context.now_us + context.rng.skewed(200_000);
+            let delay_us = self.health.delay_us(Files::Checkpoints, context);
+            let at_us = context.now_us + context.rng.skewed(200_000) + delay_us;
             context.schedule(at_us, Event::CheckpointWritten { node, boot });
         }
         self.compact_log(context);
@@ -85,6 +89,11 @@ impl Node {
             && let Some(at) = running.checkpoint.take()
         {
             self.checkpoints.sync(at.into());
+            if self.health.is_unreadable(Files::Checkpoints) {
+                // It cannot be verified.
+                running.schedule.abandon();
+                return self.checkpoints.remove(at.into()).expect("it is in memory");
+            }
             running.schedule.complete(at);
             running.replica.checkpointed(at);
             if let Err(error) = checkpoint::keep_two(&mut self.checkpoints, at) {

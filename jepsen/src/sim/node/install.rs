@@ -17,6 +17,7 @@ use conclave_primitives::Coordinator;
 use super::{Node, Running, index, packs};
 use crate::sim::{
     context::{Event, SimContext},
+    sickness::Files,
     tally::{Fault, Operation},
 };
 
@@ -208,6 +209,13 @@ impl Node {
         if !has_name || at < at_least {
             running.schedule.want(at_least);
             return break_stream(to, fetch, context);
+        }
+        if self.health.is_unreadable(Files::Checkpoints) {
+            return break_stream(to, fetch, context);
+        }
+        if self.health.is_unreadable(Files::Packs) {
+            // The receiver gets them later, as a repair.
+            context.checks.replay.payloads.excuse_all();
         }
         let mut records = Vec::new();
         let mut take = |record: &[u8]| {

@@ -20,6 +20,7 @@ use crate::{
     sim::{
         context::{CallInfo, Event, Reply, SimContext},
         faults,
+        sickness::Files,
         tally::{Fault, Operation},
     },
 };
@@ -104,18 +105,21 @@ impl Node {
         let Some(running) = &mut self.running else {
             return;
         };
+        let before = running.log.written_bytes();
         for batch in mem::take(&mut running.unsaved) {
             running.handed += 1;
             if let Err(error) = running.log.append(&batch) {
                 return self.disk_failed(&error, context);
             }
         }
+        running.sync_bytes = running.log.written_bytes() - before;
         running.sync = Some(Sync {
             since_us: context.now_us,
             blocks,
             is_unnoticed: false,
         });
         let takes = (10 + context.rng.skewed(context.settings.sync_us)) * self.slowness;
+        let takes = takes + self.health.delay_us(Files::Log, context);
         let at_us = context.now_us + takes + self.slow_disk.sync(context.now_us);
         let (node, boot) = (self.index, self.boot);
         context.schedule(at_us, Event::Synced { node, boot });
@@ -146,7 +150,7 @@ impl Node {
         }
         running.sync = None;
         running.replica.saved(running.handed);
-        running.replica.sync_took(context.now_us - sync.since_us);
+        (running.replica).save_took(context.now_us - sync.since_us, running.sync_bytes);
         if sync.blocks {
             self.finish(context);
         } else {

@@ -7,6 +7,7 @@ use conclave_core::{ids::Index, log::Location, replica::LogRead};
 use super::{Node, id};
 use crate::sim::{
     context::{Event, SimContext},
+    sickness::Files,
     tally::{Fault, Operation},
 };
 
@@ -80,6 +81,7 @@ impl Node {
                 read,
             });
             let takes_us = 10 + context.rng.skewed(context.settings.sync_us) * self.slowness;
+            delay_us += self.health.delay_us(Files::Log, context);
             let node = self.index;
             let at_us = context.now_us + takes_us + delay_us;
             context.schedule(at_us, Event::LogRead { node, reading });
@@ -93,7 +95,8 @@ impl Node {
         };
         let Reading { read, location, .. } = reading;
         let is_compacted = read.indexes.start <= running.replica.log_begins_behind();
-        let is_failed = context.faults_active() && context.rng.chance(FAILS);
+        let is_failed = context.faults_active() && context.rng.chance(FAILS)
+            || self.health.is_unreadable(Files::Log);
         let entries = match location.read(&self.disk.reader()) {
             outcome if is_failed || (outcome.is_err() && is_compacted) => {
                 context.tally.fault(Fault::FailedLogRead);

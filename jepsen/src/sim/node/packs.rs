@@ -21,6 +21,7 @@ use conclave_proto::internal::Job;
 use super::{Node, Running};
 use crate::sim::{
     context::{Event, SimContext},
+    sickness::Files,
     tally::{Fault, Operation},
 };
 
@@ -65,7 +66,9 @@ pub(crate) fn step(nodes: &mut [Node], node: usize, context: &mut SimContext) {
         return;
     };
     nodes[node].plan_step(u64::MAX, TICK_US, context);
-    if nodes[node].paused {
+    // An uneven disk misses some steps, and a hung one all.
+    let delay_us = nodes[node].health.delay_us(Files::Packs, context);
+    if nodes[node].paused || delay_us > TICK_US / 4 {
         return;
     }
     let peer = context.rng.index(nodes.len());
@@ -84,7 +87,7 @@ pub(crate) fn step(nodes: &mut [Node], node: usize, context: &mut SimContext) {
 /// Those of these payloads that a store has.
 pub(super) fn read(store: &Store, mut ids: &[PayloadId]) -> Vec<Payload> {
     let found = store.read_some(&mut ids, u64::MAX);
-    found.expect("the simulated disk has no limits")
+    found.intact.into_values().collect()
 }
 
 /// What a store sends to a member that has the payloads up to an ID.
@@ -145,10 +148,10 @@ impl Packs {
         }
         disk.cut_power_after(u64::MAX);
         store.check_files()?;
-        store.verify_suspect()?;
+        store.verify_suspect();
         // Slowly during faults, so that reads and restarts meet the damage too.
         for _ in 0..if context.faults_active() { 1 } else { 16 } {
-            self.verified = store.verify_after(self.verified)?.map_or(0, |it| it.0);
+            self.verified = store.verify_after(self.verified).map_or(0, |it| it.0);
         }
         Ok(())
     }
@@ -172,6 +175,10 @@ impl Node {
             (opened.map_err(|error| context.checks.node_failed(self.index, &error))).ok()?;
         replica.keep_payloads(Arc::clone(&store), u64::MAX, 0);
         self.complete_from = self.complete_from.max(saved_commit);
+        if self.health.is_unreadable(Files::Packs) {
+            // It may delete packs that are ahead of its state, and get those payloads as a repair.
+            context.checks.replay.payloads.excuse_all();
+        }
         Some(Packs {
             store,
             cut: None,

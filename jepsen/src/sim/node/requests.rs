@@ -54,6 +54,7 @@ impl Node {
         let Some((flow, bytes)) = flow_of(&call) else {
             return self.start_call(call, None, context);
         };
+        let flow = running.replica.state().machine().resolve_flow(flow);
         let admission = running.window.admit(flow, bytes, (call, bytes), now_us);
         self.carry_out(admission, context);
     }
@@ -83,6 +84,7 @@ impl Node {
         let replica = &running.replica;
         let is_pending =
             |number| replica.is_pending(number) || first_untaken.is_some_and(|it| it <= number);
+        running.window.allow_for_syncs(replica.sync_latency_us());
         running.window.release(now_us, is_pending);
         running.window.follow(replica.status().leader);
         while let Some(admission) = self.running.as_mut().and_then(|it| it.window.pop(now_us)) {

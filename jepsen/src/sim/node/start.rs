@@ -25,6 +25,7 @@ use crate::sim::{
     clock::{self, Clock},
     context::{Event, SimContext, StallFree},
     settings::{ELECTION_MS, HEARTBEAT_MS, RETENTION},
+    sickness::Health,
     slow_leader::SlowDisk,
     tally::{Fault, Operation},
 };
@@ -86,6 +87,7 @@ impl Node {
             slowness: 1,
             slow_disk: SlowDisk::default(),
             had_slow_disk: false,
+            health: Health::default(),
             fails_next_sync: false,
             alarm: Alarm::new(Owner::Node(index)),
         }
@@ -148,6 +150,7 @@ impl Node {
             sync: None,
             unsaved: Vec::new(),
             handed: 0,
+            sync_bytes: 0,
             window: Window::new(allowance),
             callers: BTreeMap::new(),
             hung_up: BTreeSet::new(),

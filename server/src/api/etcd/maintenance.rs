@@ -193,29 +193,40 @@ fn status(etcd: &Etcd) -> StatusResponse {
     }
 }
 
-/// Waits for a new checkpoint. There are no database pages to defragment, but obsolete checkpoints
-/// and log entries can then be removed.
+/// Waits for a new checkpoint, and until no pack has the body of a job that is gone. There are no
+/// database pages to defragment, but obsolete checkpoints and log entries can then be removed.
 async fn defragment(etcd: &Etcd) -> Result<DefragmentResponse, Error> {
-    let at = checkpoint(etcd).await?;
-    tracing::info!(checkpoint = at, "defragmented");
+    let (handle, store) = (&etcd.handle, &etcd.bodies.store);
+    handle.end_log_segment();
+    etcd.read(|| Query::Barrier).await?;
+    let at_least = handle.status().applied;
+    handle.want_checkpoint(at_least);
+    until(etcd, || handle.checkpoint() >= at_least).await?;
+    until(etcd, || store.deaths_known() >= at_least).await?;
+    let packs = 0..=store.newest_pack();
+    store.condemn(packs.clone());
+    until(etcd, || !store.has_condemned(packs.clone())).await?;
+    tracing::info!(checkpoint = handle.checkpoint(), "defragmented");
+    if store.usage().missing > 0 {
+        tracing::warn!(
+            "files with missing job bodies were not rewritten, so nothing in them was erased"
+        );
+    }
     Ok(DefragmentResponse::default())
 }
 
-/// Waits for a checkpoint that covers every write acknowledged before this call.
-async fn checkpoint(etcd: &Etcd) -> Result<u64, Error> {
-    etcd.read(|| Query::Barrier).await?;
-    let at_least = etcd.handle.status().applied;
-    etcd.handle.want_checkpoint(at_least);
-    let written = async {
-        while etcd.handle.checkpoint() < at_least {
-            time::sleep(POLL_INTERVAL).await;
+/// Waits for a condition, unless the member stops or cannot write.
+async fn until(etcd: &Etcd, is_done: impl Fn() -> bool) -> Result<(), Error> {
+    while !is_done() {
+        if etcd.handle.postpones_writes() {
+            return Err(Error::WritesPostponed);
         }
-        etcd.handle.checkpoint()
-    };
-    tokio::select! {
-        at = written => Ok(at),
-        () = etcd.hub.closed() => Err(Error::Stopped),
+        tokio::select! {
+            () = time::sleep(POLL_INTERVAL) => {}
+            () = etcd.hub.closed() => return Err(Error::Stopped),
+        }
     }
+    Ok(())
 }
 
 /// Hashes all keys and their history. Excludes sessions, which members compare automatically.

@@ -56,6 +56,8 @@ pub(crate) enum Error {
     TransferTimedOut,
     /// CORRUPT cannot be raised manually: a diverged member stops instead. Not an etcd error.
     NoSuchAlarm,
+    /// A defragmentation waits for a write that has failed. Not an etcd error.
+    WritesPostponed,
     /// The export ended early: for example, the member stopped or installed a checkpoint, or the
     /// client stalled. Not an etcd error.
     SnapshotFailed,
@@ -142,7 +144,6 @@ impl From<ApiError> for Error {
             | ApiError::NotRun(_)
             | ApiError::Denied(_)
             | ApiError::LoginEnded
-            | ApiError::UnreadableBodies
             | ApiError::Rejected(_)
             | ApiError::WaitEnded(_)
             | ApiError::NoSpace
@@ -234,6 +235,10 @@ impl Error {
             Self::TransferTimedOut => (
                 Code::Unknown,
                 "etcdserver: request timed out, leader transfer took too long",
+            ),
+            Self::WritesPostponed => (
+                Code::FailedPrecondition,
+                "etcdserver: cannot defragment, since the disk is full or unreadable; see the log",
             ),
             Self::NoSuchAlarm => (
                 Code::Unimplemented,
@@ -383,7 +388,6 @@ fn api_error(error: &ApiError) -> (Code, &'static str) {
     match error {
         ApiError::SessionEnded(_) | ApiError::NoSession => LEASE_NOT_FOUND,
         ApiError::Denied(why) => denied(*why),
-        ApiError::UnreadableBodies => (Code::Unavailable, "cannot read job bodies"),
         // With this code, etcd's Go client logs in again and resumes its watches.
         ApiError::LoginEnded => (Code::Unavailable, denied(Denied::LoginOver).1),
         ApiError::NoSpace => (

@@ -185,7 +185,7 @@ pub(crate) async fn take(
     if (taken.iter().flat_map(|it| &it.job)).any(|job| job.queue != request.queue) {
         return Err(REQUEST_ID_REUSED.into());
     }
-    let taken = bodies::load_taken(context, taken, number != 0).await?;
+    let taken = bodies::load_taken(context, taken, timeout_ms, number != 0).await?;
     let jobs = taken.into_iter().filter_map(taken_job).collect();
     Ok(v1::TakeJobsResponse { header, jobs })
 }

@@ -12,7 +12,7 @@ use conclave_core::{
     checkpoint::{self, Part},
     ids::Revision,
     keyspace::{RESERVED_PREFIX, REVISION_FRESH},
-    payloads::{PayloadId, PayloadRef},
+    payloads::{Missing, PayloadId, PayloadRef},
 };
 use conclave_primitives::{contention::is_lock_delay, queue::payload};
 use conclave_proto::{
@@ -77,12 +77,12 @@ impl Export {
     }
 
     /// Passes the database to `put` in chunks, at up to `bytes_per_second` unless that is 0.
-    /// Returns the hash to append. A payload that `read` reports as lost does not fail the export,
+    /// Returns the hash to append. A payload that `read` reports as missing does not fail the export,
     /// which would leave everything else without a backup.
     pub(crate) fn write(
         self,
         bytes_per_second: u64,
-        read: impl FnMut(&[PayloadRef]) -> io::Result<Vec<Option<Bytes>>>,
+        read: impl FnMut(&[PayloadRef]) -> io::Result<Vec<Result<Bytes, Missing>>>,
         mut put: impl FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<Vec<u8>> {
         let (mut sum, mut pace) = (Context::new(&SHA256), RateLimiter::new(bytes_per_second));

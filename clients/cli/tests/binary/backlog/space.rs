@@ -1,14 +1,22 @@
 //! The limits on the disk space of job bodies, and its return.
 
-use std::{fs::File, io::Write as _, path::Path, process::Command};
+use std::{
+    fs::File,
+    io::Write as _,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
-use conclave_client::{Error, Queue};
-use conclave_proto::v1::{NewJob, PutJobsRequest};
+use conclave_client::{Compare, Error, Put, Queue, Txn};
+use conclave_proto::{
+    etcd::etcdserverpb::{DefragmentRequest, maintenance_client::MaintenanceClient},
+    v1::{NewJob, PutJobsRequest},
+};
 use tonic::Code;
 
 use super::{
-    BODY_BYTES, FLAGS, QUOTA, body, disk_status, drain, job, pack_bytes, packs, put, queue, stub,
-    take, work,
+    BODY_BYTES, FLAGS, QUOTA, body, channel, disk_status, drain, job, pack_bytes, packs, put,
+    queue, stub, take, work,
 };
 use crate::{
     queue_policies::ok,
@@ -126,10 +134,10 @@ async fn without_disk_space_for_them_bodies_count_towards_the_quota() {
 }
 
 /// A member keeps a quarter of such a disk free.
-const DISK_BYTES: u64 = 96 * MIB;
+const DISK_BYTES: u64 = 128 * MIB;
 
-/// Starts three members, of which n2 has a small disk. `None` if this user cannot mount one.
-fn start_with_a_small_disk() -> Option<Cluster> {
+/// Starts members of which the last has a small disk. `None` if this user cannot mount one.
+fn start_with_a_small_disk(size: usize) -> Option<Cluster> {
     let directory = Directory::new("backlog-disk");
     let (program, path) = (env!("CARGO_BIN_EXE_conclave"), directory.path().to_owned());
     let wrapper = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/on_small_disk");
@@ -147,11 +155,12 @@ fn start_with_a_small_disk() -> Option<Cluster> {
     let environment = move |_, command: &mut Command| {
         command
             .args(FLAGS)
-            .env("DISK_PATH", path.join("n2.conclave"))
+            .env("DISK_PATH", path.join(format!("n{}.conclave", size - 1)))
             .env("DISK_BYTES", DISK_BYTES.to_string())
             .env("DISK_PROGRAM", program);
     };
-    let programs = [program.as_ref(), program.as_ref(), &*wrapper];
+    let mut programs = vec![program.as_ref(); size - 1];
+    programs.push(&*wrapper);
     Some(Cluster::start_programs(
         directory,
         &programs,
@@ -159,10 +168,66 @@ fn start_with_a_small_disk() -> Option<Cluster> {
     ))
 }
 
+/// The path at which other processes find a member's small disk.
+fn small_disk(cluster: &Cluster, node: usize) -> PathBuf {
+    let (pid, path) = (cluster.pid(node), cluster.data_dir(node));
+    format!("/proc/{pid}/root{}", path.display()).into()
+}
+
+#[tokio::test]
+#[ignore = ".ci/run disks"]
+async fn a_member_goes_on_while_another_program_has_filled_its_disk() {
+    let Some(mut cluster) = start_with_a_small_disk(1) else {
+        return;
+    };
+    put(&queue(&cluster).await, 0..10).await;
+    let path = small_disk(&cluster, 0).join("ballast");
+    let mut ballast = File::create(&path).unwrap();
+    // More than a segment of the log, and enough entries for a checkpoint.
+    for _ in 0..40 {
+        while ballast.write_all(&[0; 4_096]).is_ok() {}
+        let large = Txn::when([Compare::value("none").equals(vec![1; MIB as usize / 2])]);
+        let large = large.then([Put::new("never", "")]);
+        cluster.client().kv().txn(large).await.unwrap();
+    }
+    let postpones = async |expected| {
+        let found = cluster.metric(0, "conclave_disk_writes_postponed").await;
+        (found == expected).then_some(())
+    };
+    eventually("a failed write", || postpones(1)).await;
+    assert!(cluster.log(0).contains("the disk is full"));
+    // Each would use up a segment if it began a new one.
+    let is_known = async || (disk_status(&cluster, 0).await["is_full"] == true).then_some(());
+    eventually("a measurement", is_known).await;
+    for _ in 0..3 {
+        let mut maintenance = MaintenanceClient::new(channel(&cluster, 0));
+        let status = maintenance
+            .defragment(DefragmentRequest {})
+            .await
+            .unwrap_err();
+        assert!(status.message().contains("the disk is full"), "{status}");
+        assert_a_lock_is_granted(&cluster).await;
+    }
+    work(&queue(&cluster).await, 0..5).await;
+
+    ballast.set_len(0).unwrap();
+    eventually("a checkpoint", || async {
+        cluster
+            .log(0)
+            .rsplit_once("the disk is full")?
+            .1
+            .find("wrote a checkpoint")?;
+        postpones(0).await
+    })
+    .await;
+    drain(&cluster, 5..10).await;
+    assert!(cluster.is_running(0));
+}
+
 #[tokio::test]
 #[ignore = ".ci/run disks"]
 async fn a_nearly_full_disk_rejects_jobs_and_stops_no_member() {
-    let Some(mut cluster) = start_with_a_small_disk() else {
+    let Some(mut cluster) = start_with_a_small_disk(3) else {
         return;
     };
     make_leader(&cluster, 0).await;
@@ -177,13 +242,8 @@ async fn a_nearly_full_disk_rejects_jobs_and_stops_no_member() {
     assert_a_lock_is_granted(&cluster).await;
 
     // Another program uses more than half of the reserve.
-    let disk = format!(
-        "/proc/{}/root{}",
-        cluster.pid(2),
-        cluster.data_dir(2).display()
-    );
-    let path = Path::new(&disk).join("ballast");
-    let ballast = File::create(&path).unwrap();
+    let disk = small_disk(&cluster, 2);
+    let ballast = File::create(disk.join("ballast")).unwrap();
     let why = eventually("the rejection of a tiny job", || async {
         let stats = rustix::fs::statvfs(&disk).unwrap();
         let excess = (stats.f_bavail * stats.f_frsize).saturating_sub(DISK_BYTES / 10);

@@ -8,11 +8,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use conclave_core::{limits, payloads::PayloadRef};
+use conclave_core::{
+    limits,
+    payloads::{Missing, PayloadRef},
+};
 use conclave_primitives::queue::{JobInfo, Query, Taken, payload};
 use conclave_proto::internal::{
-    Job, JobClaim, JobNack, NewJob, QueueFinish, queue_command::Command,
+    Job, JobClaim, JobNack, JobSnooze, NewJob, QueueFinish, queue_command::Command,
 };
+use tokio::time;
 
 use super::{
     abandoned::{self, claim_of},
@@ -26,6 +30,12 @@ use crate::{
 
 /// The error of a job whose body is lost.
 const LOST: &str = "its body is missing or corrupt on all members that are up";
+/// The error that lists show for a job whose body is unreadable.
+const UNREADABLE: &str = "its body cannot be read at the moment";
+/// How long such a job waits before it is delivered again.
+const SNOOZE_MS: u64 = 5_000;
+/// Jobs with shorter claims would otherwise never be delivered.
+const READ_TIME_MIN: Duration = Duration::from_millis(500);
 /// Less than clients wait for a response.
 const HELD_BACK_MAX: Duration = Duration::from_secs(2);
 
@@ -69,11 +79,12 @@ fn lacking(taken: &Taken) -> Option<PayloadRef> {
     payload::reference(taken.number, taken.job.as_ref()?)
 }
 
-/// Completes claimed jobs. One whose body is lost fails its attempt instead, so that it neither
+/// Completes claimed jobs. One without a body is [given back](give_back) instead, so that it neither
 /// blocks its queue nor disappears. Unless the call `can_be_retried`, a failure releases all claims.
 pub(super) async fn load_taken(
     context: &Arc<ServiceContext>,
     mut taken: Vec<Taken>,
+    claim_ms: u64,
     can_be_retried: bool,
 ) -> Result<Vec<Taken>, ApiError> {
     let wanted = Vec::from_iter(taken.iter().filter_map(lacking));
@@ -81,23 +92,39 @@ pub(super) async fn load_taken(
         return Ok(taken);
     }
     let contents = match context.bodies.store.read_fresh(&wanted) {
-        Some(fresh) => fresh.into_iter().map(Some).collect(),
+        Some(fresh) => fresh.into_iter().map(Ok).collect(),
         None => {
             let claims = taken.iter().filter(|_| !can_be_retried).map(claim_of);
             let claims = claims.collect();
             let mut undelivered = Undelivered { context, claims };
-            let contents = Box::pin(read_within_budget(context, &wanted)).await?;
+            let contents = Box::pin(read_in_time(context, &wanted, claim_ms)).await?;
             undelivered.claims.clear();
             contents
         }
     };
+    let unreadable = unreadable(&wanted, &contents);
     let jobs = taken.iter_mut().filter_map(|it| it.job.as_mut());
     for (job, data) in jobs.filter(|job| job.payload.is_some()).zip(contents) {
-        payload::attach(job, data);
+        payload::attach(job, data.ok());
     }
-    let lost = taken.extract_if(.., |it| lacking(it).is_some());
-    fail(context, lost.map(|it| claim_of(&it)).collect());
+    let incomplete = taken.extract_if(.., |it| lacking(it).is_some());
+    give_back(context, incomplete.map(|it| claim_of(&it)), &unreadable);
     Ok(taken)
+}
+
+/// Gives up in time to give back claims that last `claim_ms`, since a timeout would cost an attempt.
+/// With 0, they last as long as their session.
+async fn read_in_time(
+    context: &ServiceContext,
+    wanted: &[PayloadRef],
+    claim_ms: u64,
+) -> Result<Contents, ApiError> {
+    let within = match claim_ms {
+        0 => Duration::MAX,
+        ms => Duration::from_millis(ms / 4 * 3).max(READ_TIME_MIN),
+    };
+    let read = time::timeout(within, read_within_budget(context, wanted)).await;
+    read.unwrap_or_else(|_| Ok(context.bodies.time_out(wanted)))
 }
 
 async fn read_within_budget(
@@ -106,7 +133,7 @@ async fn read_within_budget(
 ) -> Result<Contents, ApiError> {
     let bytes = wanted.iter().map(|it| it.bytes as usize).sum();
     if bytes <= SMALL_BYTES {
-        return read(context, wanted).await;
+        return Ok(context.bodies.read(wanted).await);
     }
     // The response reserves again, but as another kind, whose floor these cannot take.
     let reservation = Arc::new(context.budget.reserve(Kind::Bodies, bytes).await?);
@@ -114,35 +141,45 @@ async fn read_within_budget(
         let _reservation = Arc::clone(&reservation);
         Bytes::from_owner(Reserved { data, _reservation })
     };
-    let contents = read(context, wanted).await?.into_iter();
+    let contents = context.bodies.read(wanted).await.into_iter();
     Ok(contents.map(|data| data.map(reserved)).collect())
 }
 
-async fn read(context: &ServiceContext, wanted: &[PayloadRef]) -> Result<Contents, ApiError> {
-    context.bodies.read(wanted).await.map_err(|error| {
-        tracing::debug!(%error, "cannot read job bodies");
-        ApiError::UnreadableBodies
-    })
+/// The numbers of the jobs whose bodies may still exist.
+fn unreadable(wanted: &[PayloadRef], contents: &Contents) -> BTreeSet<u64> {
+    let all = wanted.iter().zip(contents);
+    let failed = all.filter(|(_, data)| **data == Err(Missing::Unreadable));
+    failed.map(|(it, _)| it.id).collect()
 }
 
-/// Has no effect on a job that was only deleted meanwhile.
-fn fail(context: &Arc<ServiceContext>, claims: Vec<JobClaim>) {
-    let nack = |claim| JobNack {
-        claim: Some(claim),
-        error: LOST.to_owned(),
-        ..JobNack::default()
-    };
-    if !claims.is_empty() {
-        let finish = QueueFinish {
-            nacks: claims.into_iter().map(nack).collect(),
-            ..QueueFinish::default()
-        };
+/// Snoozes the jobs whose bodies are unreadable, which costs no attempt, and fails the attempts of
+/// the others. Has no effect on a job that was only deleted meanwhile.
+fn give_back(
+    context: &Arc<ServiceContext>,
+    claims: impl Iterator<Item = JobClaim>,
+    unreadable: &BTreeSet<u64>,
+) {
+    let mut finish = QueueFinish::default();
+    for claim in claims {
+        match unreadable.contains(&claim.number) {
+            true => finish.snoozes.push(JobSnooze {
+                claim: Some(claim),
+                delay_ms: SNOOZE_MS,
+            }),
+            false => finish.nacks.push(JobNack {
+                claim: Some(claim),
+                error: LOST.to_owned(),
+                ..JobNack::default()
+            }),
+        }
+    }
+    if finish != QueueFinish::default() {
         abandoned::spawn_command(context, Command::Finish(finish));
     }
 }
 
 /// Completes listed jobs, keeps those that `matches` accepts, and cuts their bodies to a length. A
-/// job whose body is lost is shown without it, and says so in its error.
+/// job whose body is missing is shown without it, and says so in its error.
 pub(super) async fn load_listed(
     context: &ServiceContext,
     mut listed: Vec<JobInfo>,
@@ -152,11 +189,14 @@ pub(super) async fn load_listed(
     let lacking = |it: &JobInfo| payload::reference(it.number, &it.job);
     let wanted = Vec::from_iter(listed.iter().filter_map(lacking));
     let (mut unread, mut unmatched) = (&wanted[..], BTreeSet::new());
+    let mut unreadable_ids = BTreeSet::new();
     let mut incomplete = listed.iter_mut().filter(|it| it.job.payload.is_some());
     while !unread.is_empty() {
-        let contents = read(context, next_read(&mut unread)).await?;
+        let some = next_read(&mut unread);
+        let contents = context.bodies.read(some).await;
+        unreadable_ids.extend(unreadable(some, &contents));
         for (data, info) in contents.into_iter().zip(&mut incomplete) {
-            payload::attach(&mut info.job, data);
+            payload::attach(&mut info.job, data.ok());
             unmatched.extend((!matches(&info.job)).then_some(info.number));
             // A copy, or it would keep the whole read in memory.
             let shown = info.job.body.len().min(body_bytes_max);
@@ -178,7 +218,8 @@ pub(super) async fn load_listed(
         let mut info = now.remove(&info.number).filter(|it| matches(&it.job))?;
         info.job.body.truncate(body_bytes_max);
         if info.job.payload.is_some() {
-            info.error = LOST.to_owned();
+            let is_unreadable = unreadable_ids.contains(&info.number);
+            info.error = if is_unreadable { UNREADABLE } else { LOST }.to_owned();
         }
         Some(info)
     };

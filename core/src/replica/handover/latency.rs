@@ -1,0 +1,93 @@
+//! Estimates how long the members' syncs take however little they write, for the
+//! [window](crate::flow::Window::allow_for_syncs).
+//!
+//! A small sync measures that latency. A large one gives only bounds for it, since any part of its
+//! time may be due to the disk's bandwidth. So the estimate is kept within the bounds of the latest
+//! syncs, and otherwise decays until a smaller window leads to smaller syncs.
+
+use std::collections::BTreeMap;
+
+use crate::{ids::NodeId, roster::Roster};
+
+/// Disks are assumed to write at least 10 MB per second.
+const BYTES_PER_US_MIN: u64 = 10;
+/// A larger sync proves no latency, or the window could grow without end on a yet slower disk.
+const PROOF_BYTES_MAX: u64 = 1 << 20;
+/// The estimate loses 1/n per second of writing.
+const DECAYS_BY: u64 = 64;
+
+/// The latency of each member's disk.
+#[derive(Debug, Default)]
+pub(super) struct Latencies {
+    own_us: u64,
+    others: BTreeMap<NodeId, u64>,
+    majority_us: u64,
+}
+
+/// The part of a sync's time that writing this many bytes cannot explain.
+pub(super) fn unexplained_us(took_us: u64, bytes: u64) -> u64 {
+    match bytes <= PROOF_BYTES_MAX {
+        true => took_us.saturating_sub(bytes / BYTES_PER_US_MIN),
+        false => 0,
+    }
+}
+
+impl Latencies {
+    /// Takes the bounds from a second of syncs, and returns this member's estimate.
+    pub(super) fn bound(&mut self, at_least_us: u64, at_most_us: u64) -> u64 {
+        let decayed_us = self.own_us - self.own_us / DECAYS_BY;
+        self.own_us = decayed_us.max(at_least_us).min(at_most_us);
+        self.own_us
+    }
+
+    pub(super) fn receive(&mut self, from: NodeId, latency_us: u64) {
+        self.others.insert(from, latency_us);
+    }
+
+    /// Finds the latency of the fastest majority. One slow disk must not enlarge the window, since
+    /// that would lengthen the queues on the others' links. A silent member counts as 0.
+    pub(super) fn update(&mut self, roster: &Roster, own: NodeId) {
+        let latency_us = |id| match id == own {
+            true => self.own_us,
+            false => self.others.get(&id).copied().unwrap_or(0),
+        };
+        let mut all = Vec::from_iter(roster.voters().map(latency_us));
+        all.sort_unstable();
+        self.majority_us = all.get(all.len() / 2).copied().unwrap_or(0);
+    }
+
+    pub(super) fn majority_us(&self) -> u64 {
+        self.majority_us
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(latencies: &mut Latencies, took_ms: u64, bytes: u64) -> u64 {
+        let took_us = took_ms * 1_000;
+        latencies.bound(unexplained_us(took_us, bytes), took_us) / 1_000
+    }
+
+    #[test]
+    fn small_syncs_set_the_estimate_and_large_ones_only_lower_it() {
+        let mut own = Latencies::default();
+        assert_eq!(after(&mut own, 200, 4_000_000), 0);
+        assert_eq!(after(&mut own, 100, 20_000), 98);
+        assert_eq!(after(&mut own, 200, 4_000_000), 96);
+        assert_eq!(after(&mut own, 30, 4_000_000), 30);
+        assert_eq!(after(&mut own, 100, 300_000), 70);
+    }
+
+    #[test]
+    fn one_slow_disk_does_not_count() {
+        let (mut all, roster) = (Latencies::default(), Roster::of_voters((1..=3).map(NodeId)));
+        after(&mut all, 100, 0);
+        all.update(&roster, NodeId(1));
+        assert_eq!(all.majority_us(), 0);
+        all.receive(NodeId(3), 70_000);
+        all.update(&roster, NodeId(1));
+        assert_eq!(all.majority_us(), 70_000);
+    }
+}
