@@ -128,6 +128,20 @@ groups:
         for: 1m
         annotations:
           summary: "the disk of {{ $labels.instance }} cannot keep up with its log or its checkpoints"
+      - alert: ConclaveStalled
+        expr: conclave_stalled == 1
+        for: 30s
+        annotations:
+          summary: "{{ $labels.instance }} applies no entries, since it waits for its disk"
+      - alert: ConclaveReadsFail
+        expr: increase(conclave_disk_read_failures_total[10m]) > 0
+        annotations:
+          summary: "{{ $labels.instance }} cannot read its log, or reads job bodies too slowly"
+      - alert: ConclaveWritesPostponed
+        expr: conclave_disk_writes_postponed == 1
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} cannot write a checkpoint or job bodies, most likely since its disk is full"
       - alert: ConclaveEvenVoters
         expr: max by (job) (conclave_members{role="voter"}) % 2 == 0
         for: 1h
