@@ -92,9 +92,10 @@ impl DiskProbe {
             return;
         }
         let is_same_term = *self.term.get_or_insert(context.term) == context.term;
-        let is_timed = |us: &&u64| is_same_term && **us >= ALL_UNEVEN_US.start + ADAPTS_WITHIN_US;
-        if let Some(sent_us) = self.writes.values().find(is_timed) {
-            (context.checks).note(sick_disks::write_took(context.now_us - sent_us));
+        if let Some(&sent_us) = self.writes.values().next().filter(|_| is_same_term) {
+            let since_us = sent_us.max(ALL_UNEVEN_US.start + ADAPTS_WITHIN_US);
+            let verdict = sick_disks::write_took(context.now_us.saturating_sub(since_us));
+            context.checks.note(verdict);
         }
         self.link.node = context.leader.node;
         while self.writes.len() < WRITERS {
