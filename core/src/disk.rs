@@ -7,6 +7,7 @@ mod blocks;
 mod file;
 mod reservation;
 mod sim;
+mod volume;
 
 use std::{io, ops::Range, panic::RefUnwindSafe, sync::Arc};
 
@@ -14,6 +15,7 @@ use rustix::io::Errno;
 
 pub use file::FileDisk;
 pub use sim::SimDisk;
+pub(crate) use volume::Volume;
 
 /// Reads a range of a named file, from any thread, while its [`Disk`] is in use. The range must have
 /// been synced. If the file is too short, fewer bytes are returned.
@@ -72,4 +74,9 @@ pub trait Disk {
     /// Frees the space that was reserved for a synced file and that it does not use.
     #[doc(hidden)]
     fn release(&mut self, _name: &str) {}
+    /// The free space at this moment, if that is known.
+    #[doc(hidden)]
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }

@@ -407,7 +407,8 @@ impl<D: Disk> Log<D> {
         (self.disk).reserve(&self.tail.name, self.layout.reserved_bytes());
     }
 
-    /// Begins a new segment with the next record, so that all entries so far can be compacted.
+    /// Begins a new segment with the next record, so that all entries so far can be compacted. Not
+    /// if the disk is nearly full by then.
     pub(crate) fn end_segment(&mut self) {
         self.ends_segment = true;
     }
@@ -453,7 +454,8 @@ impl<D: Disk> Log<D> {
     fn write_record(&mut self) -> Result<Position, LogError> {
         let bytes = record::sealed_bytes(&self.buffer);
         let is_full = self.tail.end.offset + bytes > self.tail.layout.segment_bytes;
-        if (mem::take(&mut self.ends_segment) || is_full) && !self.tail.is_fresh {
+        let ends_early = mem::take(&mut self.ends_segment) && self.can_replace_reserved();
+        if (ends_early || is_full) && !self.tail.is_fresh {
             self.roll()?;
         }
         let at = self.tail.end;
@@ -461,6 +463,16 @@ impl<D: Disk> Log<D> {
             .write(&mut self.disk, &mut self.buffer, self.synced)?;
         self.written_bytes += bytes;
         Ok(at)
+    }
+
+    /// Whether the disk has room to reserve anew what ending a segment early gives up.
+    fn can_replace_reserved(&self) -> bool {
+        let needed = 2 * self.layout.reserved_bytes();
+        let has_room = self.disk.free_bytes().is_none_or(|free| free >= needed);
+        if !has_room {
+            tracing::warn!("the disk is too full to erase the newest entries of the log");
+        }
+        has_room
     }
 
     /// Durably starts a new segment.
@@ -490,6 +502,8 @@ impl<D: Disk> Log<D> {
         });
         self.synced = tail.end;
         self.tail = tail;
+        // The space that was released may suffice for a spare.
+        self.reserve();
         Ok(())
     }
 

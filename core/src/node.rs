@@ -61,7 +61,6 @@ use crate::{
     machine::Machine,
     replica::{
         Answer, Config, Failure, Fatal, Fetch, Finished, Input, Now, Replica, Role, SessionEvent,
-        Tightness,
     },
     roster::Roster,
     state::State,
@@ -369,9 +368,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     fn start_save(&mut self) -> Option<Save<D>> {
         let mut log = self.log.take()?;
-        if self.shared.ends_segment.swap(false, Ordering::Relaxed)
-            && self.replica.disk_tightness().log == Tightness::Ample
-        {
+        if self.shared.ends_segment.swap(false, Ordering::Relaxed) {
             log.end_segment();
         }
         let batches = mem::take(&mut self.unsaved);

@@ -55,7 +55,7 @@ mod versions;
 
 use std::{mem, sync::Arc};
 
-pub(crate) use self::payloads::{Tightness, Volume, Volumes};
+pub(crate) use self::payloads::{Tightness, Volumes};
 pub use self::{
     api::{Begun, Config, Failure, Finished, Input},
     leader::Retention,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    Disk, RangeReader, SharedReader,
+    Disk, RangeReader, SharedReader, Volume,
     blocks::BlockFile,
     reservation::{self, SPARE},
 };
@@ -161,6 +161,10 @@ impl Disk for FileDisk {
         if let Err(error) = reservation::release(&self.path.join(name)) {
             tracing::debug!(file = name, %error, "cannot free unused space");
         }
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        Volume::of(&self.path).ok().map(|it| it.free_bytes)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::{
     io,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc,
         atomic::Ordering,
@@ -15,19 +15,12 @@ use std::{
 
 use super::Node;
 use crate::{
-    disk::Disk,
+    disk::{Disk, Volume},
     machine::Machine,
-    replica::{Volume, Volumes},
+    replica::Volumes,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// With fewer free inodes, a disk counts as full. A checkpoint takes about 15.
-const INODES_MIN: u64 = 64;
-/// Stands for a file system that reports no size.
-const AMPLE: Volume = Volume {
-    free_bytes: 1 << 60,
-    total_bytes: 1 << 60,
-};
 
 /// A handle to the thread, which ends once this is dropped.
 #[derive(Debug)]
@@ -44,8 +37,8 @@ impl Gauge {
         let ((running, stopped), (sender, readings)) = (channel(), channel());
         let measure_all = move || {
             loop {
-                if let Ok(log) = measure(packs.parent().unwrap_or(&packs)) {
-                    let packs = measure(&packs).unwrap_or(log);
+                if let Ok(log) = Volume::of(packs.parent().unwrap_or(&packs)) {
+                    let packs = Volume::of(&packs).unwrap_or(log);
                     // An error means that the node was dropped.
                     sender.send(Volumes { log, packs }).ok();
                     wake();
@@ -59,24 +52,10 @@ impl Gauge {
         thread.spawn(measure_all)?;
         Ok(Self {
             readings,
-            free_bytes: AMPLE.free_bytes,
+            free_bytes: Volume::AMPLE.free_bytes,
             _running: running,
         })
     }
-}
-
-fn measure(directory: &Path) -> io::Result<Volume> {
-    let stats = rustix::fs::statvfs(directory)?;
-    // Some file systems have no fixed number of inodes.
-    let has_inodes = stats.f_files == 0 || stats.f_favail >= INODES_MIN;
-    let free_blocks = if has_inodes { stats.f_bavail } else { 0 };
-    Ok(match stats.f_blocks {
-        0 => AMPLE,
-        blocks => Volume {
-            free_bytes: free_blocks.saturating_mul(stats.f_frsize),
-            total_bytes: blocks.saturating_mul(stats.f_frsize),
-        },
-    })
 }
 
 impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
@@ -88,7 +67,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             gauge.free_bytes = volumes.log.free_bytes;
             self.replica.disk_measured(volumes);
             let least = volumes.log.free_bytes.min(volumes.packs.free_bytes);
-            if least < AMPLE.free_bytes {
+            if least < Volume::AMPLE.free_bytes {
                 self.shared.free_bytes.store(least, Ordering::Relaxed);
             }
         }

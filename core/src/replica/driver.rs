@@ -4,9 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use conclave_proto::internal::PeerMessage;
 
-use super::{Failure, LogRead, Replica, Status, Tightness, Volume, Volumes, leader};
+use super::{Failure, LogRead, Replica, Status, Tightness, Volumes, leader};
 use crate::{
     checkpoint::Part,
+    disk::Volume,
     ids::{Index, LogTime, NodeId, RequestNumber},
     log::LogEntry,
     machine::Machine,

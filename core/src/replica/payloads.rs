@@ -6,7 +6,7 @@ mod disk_space;
 use std::sync::Arc;
 
 use self::disk_space::DiskReports;
-pub(crate) use self::disk_space::{Tightness, Volume, Volumes};
+pub(crate) use self::disk_space::{Tightness, Volumes};
 use super::{Fatal, base::Base, saving::Saving};
 use crate::{
     machine::Machine,

@@ -109,7 +109,7 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         is_disk_slow: context.handle.is_disk_slow(),
         sync_latency: context.handle.sync_latency(),
         is_stalled: context.handle.is_stalled(),
-        failed_reads: context.handle.failed_log_reads() + context.bodies.timeouts(),
+        failed_reads: context.handle.failed_log_reads() + context.bodies.late_reads(),
         postpones_writes: context.handle.postpones_writes(),
         is_checkpoint_overdue: context.handle.is_checkpoint_overdue(),
         allowance_bytes: context.settings.allowance().limit_bytes(),

@@ -62,7 +62,7 @@ catalog! {
     STALLED = gauge "conclave_stalled"
         "Whether this member has applied none of its committed entries for two election timeouts.";
     FAILED_READS = counter "conclave_disk_read_failures_total"
-        "Reads of the log that have failed, and reads of job bodies that were too slow for their claims.";
+        "Reads of the log that have failed, and reads of job bodies that hang or are very slow.";
     WRITES_POSTPONED = gauge "conclave_disk_writes_postponed"
         "Whether a checkpoint or a file of job bodies has failed, and awaits another attempt.";
     CHECKPOINT_OVERDUE = gauge "conclave_checkpoint_overdue"

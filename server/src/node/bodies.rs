@@ -3,7 +3,7 @@
 use std::{
     cell::Cell,
     collections::BTreeMap,
-    io,
+    future, io,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -27,6 +27,8 @@ use crate::{
 const LOCAL_READS_MAX: usize = 8;
 /// If a read takes longer, the other members are asked too, since the disk may hang.
 const ASK_OTHERS_AFTER: Duration = Duration::from_secs(1);
+/// A read that takes this long is reported.
+const LATE_AFTER: Duration = Duration::from_secs(4);
 /// An export repeats failed reads this often in all, and then counts their bodies as lost.
 const EXPORT_RETRIES: u32 = 10;
 const EXPORT_RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -46,8 +48,7 @@ pub(crate) struct Bodies {
     peers: Arc<Peers>,
     local_reads: Arc<Semaphore>,
     remote_reads: Semaphore,
-    /// The number of reads that were given up.
-    timeouts: AtomicU64,
+    late_reads: AtomicU64,
 }
 
 impl Bodies {
@@ -58,7 +59,7 @@ impl Bodies {
             peers,
             local_reads: Arc::new(Semaphore::new(LOCAL_READS_MAX)),
             remote_reads: Semaphore::new(REMOTE_READS_MAX),
-            timeouts: AtomicU64::new(0),
+            late_reads: AtomicU64::new(0),
         }
     }
 
@@ -75,31 +76,47 @@ impl Bodies {
 
     /// Gives up a read that has taken too long.
     pub(crate) fn time_out(&self, wanted: &[PayloadRef]) -> Contents {
-        let times = self.timeouts.fetch_add(1, Ordering::Relaxed) + 1;
-        if times.is_power_of_two() {
-            tracing::warn!(
-                times,
-                "job bodies were not read before their claims would time out"
-            );
-        }
+        self.note_late();
         unreadable(wanted)
     }
 
-    /// How often that has happened.
-    pub(crate) fn timeouts(&self) -> u64 {
-        self.timeouts.load(Ordering::Relaxed)
+    /// The number of reads that were given up, or have taken several seconds.
+    pub(crate) fn late_reads(&self) -> u64 {
+        self.late_reads.load(Ordering::Relaxed)
+    }
+
+    fn note_late(&self) {
+        let times = self.late_reads.fetch_add(1, Ordering::Relaxed) + 1;
+        if times.is_power_of_two() {
+            tracing::warn!(
+                times,
+                "a read of job bodies hangs or is very slow; check the disk"
+            );
+        }
     }
 
     async fn read_anywhere(&self, wanted: Arc<[PayloadRef]>) -> Contents {
-        let from_others = async {
-            time::sleep(ASK_OTHERS_AFTER).await;
-            Some(self.complete(&wanted, unreadable(&wanted)).await).filter(is_complete)
+        let is_late = async {
+            time::sleep(LATE_AFTER).await;
+            self.note_late();
+            future::pending().await
         };
         let found = tokio::select! {
             found = self.read_locally(Arc::clone(&wanted)) => found,
-            Some(found) = from_others => found,
+            found = self.keep_asking(&wanted) => found,
+            never = is_late => never,
         };
         self.complete(&wanted, found).await
+    }
+
+    /// Asks the other members at intervals, until they have supplied all of these.
+    async fn keep_asking(&self, wanted: &[PayloadRef]) -> Contents {
+        let mut found = unreadable(wanted);
+        while !is_complete(&found) {
+            time::sleep(ASK_OTHERS_AFTER).await;
+            found = self.complete(wanted, found).await;
+        }
+        found
     }
 
     async fn read_locally(&self, wanted: Arc<[PayloadRef]>) -> Contents {

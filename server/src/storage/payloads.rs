@@ -39,7 +39,15 @@ pub struct BodyCheck {
 
 /// Opens and locks the directory. Creates it if it is missing.
 pub(crate) fn open(data_dir: &Path, allowance: Allowance) -> Result<Arc<Store>, StorageError> {
-    open_at(data_dir, data_dir.join(PAYLOADS), allowance)
+    let path = data_dir.join(PAYLOADS);
+    if let Some(target) = fs::read_link(&path).ok().filter(|_| !path.exists()) {
+        let why = format!(
+            "it links to {}, which is missing; is that volume mounted?",
+            target.display()
+        );
+        return Err(failed(&path)(io::Error::other(why)));
+    }
+    open_at(data_dir, path, allowance)
 }
 
 /// Opens a store for the packs of a restore or a forced start; see [`staged`].

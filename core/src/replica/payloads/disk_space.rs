@@ -9,7 +9,7 @@ use conclave_proto::internal::{DiskReport, QueueDisk, peer_message::Message, que
 
 use super::{Payloads, live_bytes};
 use crate::{
-    apply_version::PAYLOADS_SINCE, ids::NodeId, machine::Machine, payloads::DiskRoom,
+    apply_version::PAYLOADS_SINCE, disk::Volume, ids::NodeId, machine::Machine, payloads::DiskRoom,
     replica::base::Base,
 };
 
@@ -39,13 +39,6 @@ pub(super) struct DiskReports {
 pub(crate) struct Volumes<T> {
     pub(crate) log: T,
     pub(crate) packs: T,
-}
-
-/// A file system at one moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Volume {
-    pub(crate) free_bytes: u64,
-    pub(crate) total_bytes: u64,
 }
 
 /// This member's disks at one moment.

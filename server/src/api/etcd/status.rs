@@ -238,7 +238,7 @@ impl Error {
             ),
             Self::WritesPostponed => (
                 Code::FailedPrecondition,
-                "etcdserver: cannot defragment, since the disk is full or unreadable; see the log",
+                "etcdserver: cannot defragment, since the disk is full or unreadable; retry ten seconds after fixing that",
             ),
             Self::NoSuchAlarm => (
                 Code::Unimplemented,

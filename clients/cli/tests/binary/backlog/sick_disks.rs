@@ -77,7 +77,7 @@ async fn take_all(cluster: &Cluster) -> usize {
     let request = TakeJobsRequest {
         queue: "q".to_owned(),
         max: 10,
-        timeout_ms: 8_000,
+        timeout_ms: 16_000,
         ..TakeJobsRequest::default()
     };
     let taken = stub(cluster, 0).take(request).await.unwrap();
@@ -127,10 +127,8 @@ async fn a_hung_read_costs_no_attempt() {
     let cluster = &shimmed.cluster;
     shimmed.disturb(0);
     assert_eq!(take_all(cluster).await, 0);
-    assert_eq!(
-        cluster.metric(0, "conclave_disk_read_failures_total").await,
-        1
-    );
+    assert!(cluster.metric(0, "conclave_disk_read_failures_total").await > 0);
+    assert!(cluster.log(0).contains("a read of job bodies hangs"));
     // Showing a job reads its body too.
     shimmed.restore(0);
     assert_given_back(cluster, numbers[9]).await;
@@ -170,7 +168,8 @@ async fn a_snapshot_waits_for_bodies_that_are_unreadable_for_a_moment() {
     };
     let cluster = &shimmed.cluster;
     shimmed.disturb(0);
-    let saving = cluster.begin(["snapshot", "save", "saved"]);
+    let line = format!("snapshot save saved --endpoints {}", cluster.endpoints()[0]);
+    let saving = cluster.own_directory().begin(&line);
     let has_failed = async || cluster.log(0).find("corrupt or unreadable");
     eventually("a failed read", has_failed).await;
     shimmed.restore(0);

@@ -197,8 +197,6 @@ async fn a_member_goes_on_while_another_program_has_filled_its_disk() {
     eventually("a failed write", || postpones(1)).await;
     assert!(cluster.log(0).contains("the disk is full"));
     // Each would use up a segment if it began a new one.
-    let is_known = async || (disk_status(&cluster, 0).await["is_full"] == true).then_some(());
-    eventually("a measurement", is_known).await;
     for _ in 0..3 {
         let mut maintenance = MaintenanceClient::new(channel(&cluster, 0));
         let status = maintenance

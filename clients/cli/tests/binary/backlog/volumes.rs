@@ -32,6 +32,11 @@ async fn a_forced_start_and_a_restore_leave_the_packs_on_their_volume() {
     ready(cluster.ports(0).0).await;
     assert_eq!(cluster.stop(0).await, 0);
     fs::remove_dir_all(&payloads).unwrap();
+    symlink(volume.path().join("unmounted"), &payloads).unwrap();
+    cluster.spawn(0);
+    assert_eq!(cluster.ended(0).await, 1);
+    assert!(cluster.log(0).contains("is that volume mounted?"));
+    fs::remove_file(&payloads).unwrap();
     symlink(volume.path(), &payloads).unwrap();
     cluster.spawn(0);
     let queue = queue(&cluster).await;

@@ -1,0 +1,36 @@
+//! Measures a file system.
+
+use std::{io, path::Path};
+
+/// With fewer free inodes, a disk counts as full. A checkpoint takes about 15.
+const INODES_MIN: u64 = 64;
+
+/// A file system at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Volume {
+    pub(crate) free_bytes: u64,
+    pub(crate) total_bytes: u64,
+}
+
+impl Volume {
+    /// Stands for a file system that reports no size.
+    pub(crate) const AMPLE: Self = Self {
+        free_bytes: 1 << 60,
+        total_bytes: 1 << 60,
+    };
+
+    /// Measures the file system that a directory is on.
+    pub(crate) fn of(directory: &Path) -> io::Result<Self> {
+        let stats = rustix::fs::statvfs(directory)?;
+        // Some file systems have no fixed number of inodes.
+        let has_inodes = stats.f_files == 0 || stats.f_favail >= INODES_MIN;
+        let free_blocks = if has_inodes { stats.f_bavail } else { 0 };
+        Ok(match stats.f_blocks {
+            0 => Self::AMPLE,
+            blocks => Self {
+                free_bytes: free_blocks.saturating_mul(stats.f_frsize),
+                total_bytes: blocks.saturating_mul(stats.f_frsize),
+            },
+        })
+    }
+}
