@@ -16,9 +16,9 @@ const SHRINKS_BY: u64 = 4;
 const GROWS_BY: u64 = 4;
 /// A higher latency is never normal, even if every recent command had it.
 const LOWEST_US_MAX: u64 = 500_000;
-/// A command may wait for this many syncs beyond the fastest: the one in progress and its own, on
-/// the slower of two members. A smaller window would not shorten that.
-const SYNCS_ALLOWED: u64 = 3;
+/// If this many syncs take longer than `DELAY_US_MAX`, they are the tolerated delay instead. A command
+/// waits for the sync in progress and its own, on two members, whatever the size of the window.
+const SYNCS_TOLERATED: u64 = 4;
 /// The lowest latency is remembered for one to two such periods, since disks and routes change.
 const PERIOD_US: u64 = 5_000_000;
 
@@ -60,9 +60,9 @@ impl Limit {
         pending: u64,
         growth: u64,
     ) {
-        let allowed_us = planted!(BlameTheLinks, 0, sync_us.saturating_mul(SYNCS_ALLOWED));
+        let syncs_us = planted!(BlameTheLinks, 0, sync_us.saturating_mul(SYNCS_TOLERATED));
         let delay_us = self.observe(now_us.saturating_sub(started_us), now_us);
-        let delay_us = delay_us.saturating_sub(allowed_us);
+        let delay_us = delay_us.saturating_sub(syncs_us.saturating_sub(DELAY_US_MAX));
         if delay_us <= DELAY_US_MAX || planted!(FixTheWindow) {
             self.late_since_us = None;
             self.bytes = (self.bytes + growth / GROWS_BY).min(self.bytes_max);
@@ -108,13 +108,19 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_three_syncs_is_no_delay() {
-        let mut limit = Limit::new(u64::MAX);
-        let mut after = |started_ms: u64, now_ms: u64| {
-            limit.ended((started_ms * 1_000, now_ms * 1_000), 100_000, u64::MAX, 0);
-            limit.bytes() >> 10
+    fn four_slow_syncs_are_tolerated_and_fast_ones_change_nothing() {
+        let is_tolerated = |sync_ms: u64, delay_ms: u64| {
+            let (mut limit, mut now_us) = (Limit::new(u64::MAX), 0);
+            for took_ms in [10, 10 + delay_ms, 10 + delay_ms] {
+                let span_us = (now_us, now_us + took_ms * 1_000);
+                limit.ended(span_us, sync_ms * 1_000, u64::MAX, 0);
+                now_us = span_us.1;
+            }
+            limit.bytes() == BYTES_INITIAL
         };
-        assert_eq!([after(0, 10), after(10, 370), after(370, 730)], [64; 3]);
-        assert_eq!([after(730, 1_100), after(1_100, 1_470)], [64, 32]);
+        for (sync_ms, tolerated_ms) in [(0, 50), (12, 50), (100, 400)] {
+            assert!(is_tolerated(sync_ms, tolerated_ms), "{sync_ms}");
+            assert!(!is_tolerated(sync_ms, tolerated_ms + 1), "{sync_ms}");
+        }
     }
 }
