@@ -454,8 +454,8 @@ impl<D: Disk> Log<D> {
     fn write_record(&mut self) -> Result<Position, LogError> {
         let bytes = record::sealed_bytes(&self.buffer);
         let is_full = self.tail.end.offset + bytes > self.tail.layout.segment_bytes;
-        let ends_early = mem::take(&mut self.ends_segment) && self.can_replace_reserved();
-        if (ends_early || is_full) && !self.tail.is_fresh {
+        let ends_early = mem::take(&mut self.ends_segment);
+        if !self.tail.is_fresh && (is_full || ends_early && self.can_replace_reserved()) {
             self.roll()?;
         }
         let at = self.tail.end;

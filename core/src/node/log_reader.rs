@@ -9,7 +9,7 @@ use std::{
     thread::Builder,
 };
 
-use super::{Node, storage};
+use super::{Node, boot_us, storage};
 use crate::{
     disk::{Disk, RangeReader, is_transient, proves_loss},
     limits,
@@ -20,10 +20,11 @@ use crate::{
 
 /// For how long reads are retried, as while network storage fails over.
 const PATIENCE_US: u64 = 30_000_000;
-/// Failures that are further apart are unrelated.
+/// A read that begins this long after a failure is unrelated to it.
 const FORGET_AFTER_US: u64 = 5_000_000;
 
-type Outcome = (LogRead, Result<Vec<LogEntry>, LogError>);
+/// A read, when it began, and its result.
+type Outcome = (LogRead, u64, Result<Vec<LogEntry>, LogError>);
 
 /// A handle to the thread, which ends once this is dropped. Its queue has one read per member.
 #[derive(Debug)]
@@ -42,7 +43,7 @@ impl LogReader {
         let read_all = move || {
             for (read, location) in requested {
                 // An error means that the node was dropped.
-                done.send((read, location.read(&reader))).ok();
+                done.send((read, boot_us(), location.read(&reader))).ok();
                 wake();
             }
         };
@@ -56,8 +57,8 @@ impl LogReader {
     }
 
     /// Notes a failed read, and returns whether to try again.
-    fn retries(&mut self, error: &io::Error, now_us: u64) -> bool {
-        let is_recent = |(_, last_us): &(u64, u64)| now_us < last_us + FORGET_AFTER_US;
+    fn retries(&mut self, error: &io::Error, began_us: u64, now_us: u64) -> bool {
+        let is_recent = |(_, last_us): &(u64, u64)| began_us < last_us + FORGET_AFTER_US;
         let (first_us, _) = self.failed_us.filter(is_recent).unwrap_or_else(|| {
             tracing::warn!(%error, "cannot read the log; retrying");
             (now_us, now_us)
@@ -86,12 +87,13 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let Some(reader) = &mut self.log_reader else {
             return Ok(());
         };
-        while let Ok((read, outcome)) = reader.outcomes.try_recv() {
+        while let Ok((read, began_us, outcome)) = reader.outcomes.try_recv() {
             let entries = match outcome {
                 // A follower's entries may be compacted during the read.
                 Err(_) if read.indexes.start <= self.replica.log_begins_behind() => Vec::new(),
                 Err(LogError::Io { source, .. })
-                    if !proves_loss(&source) && reader.retries(&source, self.iteration_us) =>
+                    if !proves_loss(&source)
+                        && reader.retries(&source, began_us, self.iteration_us) =>
                 {
                     self.shared.failed_reads.fetch_add(1, Ordering::Relaxed);
                     Vec::new()
@@ -101,5 +103,20 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             self.replica.entries_read(&read, entries);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimDisk;
+
+    #[test]
+    fn reads_that_are_slow_to_fail_use_up_the_patience_too() {
+        let mut reader = LogReader::start(SimDisk::new().reader(), || {}).unwrap();
+        let error = rustix::io::Errno::IO.into();
+        let retried = [0, 20, 40, 100]
+            .map(|began| reader.retries(&error, began * 1_000_000, (began + 19) * 1_000_000));
+        assert_eq!(retried, [true, true, false, true]);
     }
 }

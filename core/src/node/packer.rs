@@ -23,6 +23,8 @@ use crate::{
 
 /// How often the thread looks for lost files, and verifies some packs.
 const TICK_US: u64 = 1_000_000;
+/// Looking for files takes at most 1/n of its time, since an unreadable one may be slow to fail.
+const TIME_PARTS_CHECKS: u64 = 16;
 const VERIFIED_BYTES_PER_TICK: u64 = 32 << 20;
 const VERIFIED_PACKS_PER_TICK: usize = 64;
 /// A pass over all packs begins after each start, and again after this long. A dead payload is thus
@@ -61,6 +63,7 @@ struct Worker {
     /// a full disk may have room again.
     cut: Option<Cut>,
     next_tick_us: u64,
+    next_check_us: u64,
     next_merge_us: u64,
     last_death_us: u64,
     pass: Pass,
@@ -167,7 +170,11 @@ impl Worker {
     }
 
     fn tick(&mut self) -> io::Result<()> {
-        unless_passing(self.store.check_files())?;
+        let began_us = boot_us();
+        if began_us >= self.next_check_us {
+            unless_passing(self.store.check_files())?;
+            self.next_check_us = began_us + TIME_PARTS_CHECKS * (boot_us() - began_us);
+        }
         self.cut.take().map_or(Ok(()), |cut| self.settle(cut))?;
         self.store.verify_suspect();
         let (mut packs, mut bytes) = (0, 0);
@@ -222,6 +229,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             wake: Arc::clone(&self.shared.wake),
             cut: None,
             next_tick_us: 0,
+            next_check_us: 0,
             next_merge_us: 0,
             last_death_us: boot_us(),
             pass: Pass::default(),

@@ -3,7 +3,8 @@
 use std::{
     cell::Cell,
     collections::BTreeMap,
-    future, io,
+    io,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -14,7 +15,11 @@ use std::{
 
 use bytes::Bytes;
 use conclave_core::payloads::{Missing, PayloadRef, Pin, Store};
-use tokio::{runtime, sync::Semaphore, task, time};
+use tokio::{
+    runtime,
+    sync::{Semaphore, oneshot},
+    task, time,
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::trickle::Trickle;
@@ -68,19 +73,12 @@ impl Bodies {
         if let Some(fresh) = self.store.read_fresh(wanted) {
             return fresh.into_iter().map(Ok).collect();
         }
-        let (this, own) = (Arc::clone(self), Arc::<[_]>::from(wanted));
         // As a task, since a stream with a slow reader is not polled, and would keep a permit.
-        let read = tokio::spawn(async move { this.read_anywhere(own).await });
+        let read = tokio::spawn(Arc::clone(self).read_anywhere(wanted.into()));
         (AbortOnDropHandle::new(read).await).unwrap_or_else(|_| unreadable(wanted))
     }
 
-    /// Gives up a read that has taken too long.
-    pub(crate) fn time_out(&self, wanted: &[PayloadRef]) -> Contents {
-        self.note_late();
-        unreadable(wanted)
-    }
-
-    /// The number of reads that were given up, or have taken several seconds.
+    /// The number of reads of this member's packs that have taken several seconds.
     pub(crate) fn late_reads(&self) -> u64 {
         self.late_reads.load(Ordering::Relaxed)
     }
@@ -95,18 +93,31 @@ impl Bodies {
         }
     }
 
-    async fn read_anywhere(&self, wanted: Arc<[PayloadRef]>) -> Contents {
-        let is_late = async {
-            time::sleep(LATE_AFTER).await;
-            self.note_late();
-            future::pending().await
-        };
+    async fn read_anywhere(self: Arc<Self>, wanted: Arc<[PayloadRef]>) -> Contents {
+        let (sender, local) = oneshot::channel();
+        tokio::spawn(Arc::clone(&self).read_timed(Arc::clone(&wanted), sender));
         let found = tokio::select! {
-            found = self.read_locally(Arc::clone(&wanted)) => found,
+            found = local => found.unwrap_or_else(|_| unreadable(&wanted)),
             found = self.keep_asking(&wanted) => found,
-            never = is_late => never,
         };
         self.complete(&wanted, found).await
+    }
+
+    /// Reports a late read even if its caller has given up, or has the payloads from elsewhere.
+    async fn read_timed(
+        self: Arc<Self>,
+        wanted: Arc<[PayloadRef]>,
+        mut caller: oneshot::Sender<Contents>,
+    ) {
+        let mut read = pin!(self.read_locally(wanted));
+        if let Ok(found) = time::timeout(LATE_AFTER, &mut read).await {
+            return drop(caller.send(found));
+        }
+        self.note_late();
+        tokio::select! {
+            found = read => drop(caller.send(found)),
+            () = caller.closed() => {}
+        }
     }
 
     /// Asks the other members at intervals, until they have supplied all of these.
@@ -187,7 +198,7 @@ impl Bodies {
     }
 }
 
-/// Keeps the payloads of an export from being deleted, and reads them on its thread.
+/// Keeps the payloads of an export from being deleted, and reads them for its thread.
 #[derive(Debug)]
 pub(crate) struct ExportReader {
     pub(crate) pin: Pin,
@@ -210,14 +221,9 @@ impl ExportReader {
     }
 
     fn read_once(&self, wanted: &[PayloadRef]) -> io::Result<Contents> {
-        let (bodies, wanted) = (Arc::clone(&self.bodies), wanted.to_vec());
-        let found = bodies.store.read(&wanted);
-        if is_complete(&found) {
-            return Ok(found);
-        }
+        let read = Arc::clone(&self.bodies).read_anywhere(wanted.into());
         // As a task, which ends cleanly if the runtime does.
-        let complete = (self.runtime).spawn(async move { bodies.complete(&wanted, found).await });
-        Ok(self.runtime.block_on(complete)?)
+        Ok(self.runtime.block_on(self.runtime.spawn(read))?)
     }
 }
 

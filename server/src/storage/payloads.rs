@@ -39,6 +39,11 @@ pub struct BodyCheck {
 
 /// Opens and locks the directory. Creates it if it is missing.
 pub(crate) fn open(data_dir: &Path, allowance: Allowance) -> Result<Arc<Store>, StorageError> {
+    open_at(data_dir, locate(data_dir)?, allowance)
+}
+
+/// The path of the directory. Fails if that is a link to nowhere, which proves no loss of bodies.
+fn locate(data_dir: &Path) -> Result<PathBuf, StorageError> {
     let path = data_dir.join(PAYLOADS);
     if let Some(target) = fs::read_link(&path).ok().filter(|_| !path.exists()) {
         let why = format!(
@@ -47,11 +52,12 @@ pub(crate) fn open(data_dir: &Path, allowance: Allowance) -> Result<Arc<Store>, 
         );
         return Err(failed(&path)(io::Error::other(why)));
     }
-    open_at(data_dir, path, allowance)
+    Ok(path)
 }
 
 /// Opens a store for the packs of a restore or a forced start; see [`staged`].
 pub(super) fn open_staged(data_dir: &Path) -> Result<Arc<Store>, StorageError> {
+    locate(data_dir)?;
     let path = staged(data_dir);
     super::make_durable(&path).map_err(failed(&path))?;
     open_at(data_dir, path, Allowance::default())
@@ -75,7 +81,7 @@ fn open_at(
 
 /// Opens the directory without changing it. The caller keeps servers out.
 pub(super) fn open_to_read(data_dir: &Path) -> Result<Arc<Store>, StorageError> {
-    let path = data_dir.join(PAYLOADS);
+    let path = locate(data_dir)?;
     let open = || match FileDisk::open_to_read(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let reader = Arc::new(|_: &str, _| Err(io::ErrorKind::NotFound.into()));

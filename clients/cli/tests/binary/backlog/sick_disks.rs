@@ -127,7 +127,8 @@ async fn a_hung_read_costs_no_attempt() {
     let cluster = &shimmed.cluster;
     shimmed.disturb(0);
     assert_eq!(take_all(cluster).await, 0);
-    assert!(cluster.metric(0, "conclave_disk_read_failures_total").await > 0);
+    let failures = cluster.metric(0, "conclave_disk_read_failures_total").await;
+    assert_eq!(failures, 1);
     assert!(cluster.log(0).contains("a read of job bodies hangs"));
     // Showing a job reads its body too.
     shimmed.restore(0);
@@ -142,7 +143,14 @@ async fn another_member_supplies_the_bodies_while_a_read_hangs() {
         return;
     };
     shimmed.disturb(0);
-    assert_eq!(take_all(&shimmed.cluster).await, 10);
+    let cluster = &shimmed.cluster;
+    assert_eq!(take_all(cluster).await, 10);
+    let line = format!("snapshot save saved --endpoints {}", cluster.endpoints()[0]);
+    let saved = cluster.own_directory().run(&line).await;
+    assert_eq!(saved.code, 0, "{saved:?}");
+    assert!(!cluster.log(0).contains("lacks job bodies"));
+    let is_logged = async || cluster.log(0).find("a read of job bodies hangs");
+    eventually("a warning", is_logged).await;
 }
 
 #[tokio::test]

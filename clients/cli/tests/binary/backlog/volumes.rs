@@ -7,7 +7,7 @@ use std::{
 
 use conclave_testkit::skip;
 
-use super::{FLAGS, checkpoint, drain, packs, put, queue, work};
+use super::{FLAGS, check_data, checkpoint, drain, packs, put, queue, work};
 use crate::{
     snapshots::save,
     support::{Cluster, ready},
@@ -36,6 +36,8 @@ async fn a_forced_start_and_a_restore_leave_the_packs_on_their_volume() {
     cluster.spawn(0);
     assert_eq!(cluster.ended(0).await, 1);
     assert!(cluster.log(0).contains("is that volume mounted?"));
+    let checked = check_data(&cluster, 0).await;
+    assert!(checked.stderr.contains("mounted?"), "{checked:?}");
     fs::remove_file(&payloads).unwrap();
     symlink(volume.path(), &payloads).unwrap();
     cluster.spawn(0);

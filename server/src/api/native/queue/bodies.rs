@@ -124,7 +124,7 @@ async fn read_in_time(
         ms => Duration::from_millis(ms / 4 * 3).max(READ_TIME_MIN),
     };
     let read = time::timeout(within, read_within_budget(context, wanted)).await;
-    read.unwrap_or_else(|_| Ok(context.bodies.time_out(wanted)))
+    read.unwrap_or_else(|_| Ok(vec![Err(Missing::Unreadable); wanted.len()]))
 }
 
 async fn read_within_budget(
