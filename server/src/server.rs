@@ -450,8 +450,7 @@ fn serve_clients(
     let (sender, connections) = net::connections();
     let routes = Routes::new(&context, health.clone());
     let serve = async move {
-        let shares_thread = context.settings.io_threads == 0;
-        tokio::spawn(pacer::run(shares_thread.then_some(pacer::SLICE)));
+        tokio::spawn(pacer::run(pacer::SLICE));
         tokio::select! {
             () = context.mailbox.deliver() => {}
             () = serve_connections(routes, connections, Arc::clone(&context.settings), phases) => {}

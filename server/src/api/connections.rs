@@ -6,7 +6,7 @@
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use conclave_core::limits;
-use hyper::{Request, body::Incoming, rt::Executor, service::service_fn};
+use hyper::{Request, Version, body::Incoming, rt::Executor, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::{
@@ -22,7 +22,7 @@ use crate::{
     config::keepalive::Keepalive,
     net::{self, Connection, ConnectionReceiver, acceptor, client_stream::ClientStream},
     node::caller,
-    pacer::paced,
+    pacer::{self, paced},
     worker,
 };
 
@@ -48,6 +48,19 @@ const HEADERS_BYTES_MAX: u32 = 64 << 10;
 const SEND_BUFFER_BYTES: usize = 32 << 10;
 /// The size of an HTTP/1 connection's buffer in each direction, which also limits its headers.
 const HTTP_1_BUFFER_BYTES: usize = HEADERS_BYTES_MAX as usize;
+
+/// The calls that renew sessions, and those after which the connection is likely to.
+const RENEWING_PATHS: [&str; 9] = [
+    "/conclave.v1.Channel/Connect",
+    "/conclave.v1.Session/Open",
+    "/conclave.v1.Session/Renew",
+    "/etcdserverpb.Lease/LeaseGrant",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/v1/session/open",
+    "/v1/session/renew",
+    "/lease/grant",
+    "/lease/keepalive",
+];
 
 const _: () = assert!(STREAMS_MAX as usize >= limits::PENDING_COMMANDS_MAX);
 const _: () = assert!(STREAM_WINDOW_BYTES / 7 * 256 < CONNECTION_WINDOW_BYTES / 2);
@@ -120,6 +133,14 @@ async fn serve_one(
     let routes = routes.for_connection(stream.is_tls());
     let user = acceptor.user_of(&stream);
     let handle = move |request: Request<Incoming>| {
+        // etcd's JSON paths have several prefixes.
+        let path = request.uri().path();
+        if RENEWING_PATHS.iter().any(|it| path.ends_with(it)) {
+            pacer::hurry();
+        } else if request.version() < Version::HTTP_2 {
+            // Such a call runs in the task of its connection.
+            pacer::stop_hurrying();
+        }
         let mut request = request.map(Body::new);
         if let Some(user) = &user {
             request.extensions_mut().insert(user.clone());
