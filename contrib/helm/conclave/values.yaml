@@ -37,7 +37,8 @@ resources:
 storage:
   # Checkpoints, the log and the bodies of jobs share it. Jobs are rejected before it is full.
   # For a backlog above 15 GiB, raise it together with `settings.queue-disk-bytes`.
-  size: 20Gi
+  # By default, a running cluster keeps its size, and a new one gets 30Gi.
+  size: ""
   # Set it if the default class is not backed by SSDs.
   className: ""
 

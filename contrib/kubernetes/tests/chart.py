@@ -50,6 +50,7 @@ OPTIONS = {
 }
 # Each option that is on by default, and a text that is no longer rendered without it.
 DEFAULTS = {
+    "storage.size=20Gi": "storage: 30Gi",
     "podDisruptionBudget.enabled=false": "PodDisruptionBudget",
     "spread.nodes=none": "podAntiAffinity",
     "spread.zones=none": "topologySpreadConstraints",

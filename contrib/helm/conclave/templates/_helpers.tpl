@@ -55,11 +55,21 @@ labels:
 {{- divf (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[MGT]i?" .))) 1048576 | int64 }}
 {{- end }}
 
+{{/* Kubernetes rejects a change of the size, and earlier releases had a smaller default. */}}
+{{- define "conclave.storageSize" -}}
+{{- $size := "30Gi" }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "conclave.name" .) }}
+{{- $size = (first .spec.volumeClaimTemplates).spec.resources.requests.storage }}
+{{- end }}
+{{- .Values.storage.size | default $size }}
+{{- end }}
+
 {{/* A message if the volumes cannot hold four checkpoints and the log, as "Sizing" requires. */}}
 {{- define "conclave.storageShortage" -}}
 {{- $least := add (mul 4 (include "conclave.mebibytes" .Values.quota)) 256 }}
-{{- if lt (include "conclave.mebibytes" .Values.storage.size | int64) $least }}
-{{- printf "storage.size is %s, but a quota of %s needs at least %dMi." .Values.storage.size .Values.quota $least }}
+{{- $size := include "conclave.storageSize" . }}
+{{- if lt (include "conclave.mebibytes" $size | int64) $least }}
+{{- printf "storage.size is %s, but a quota of %s needs at least %dMi." $size .Values.quota $least }}
 {{- end }}
 {{- end }}
 
