@@ -52,7 +52,7 @@ def after_rejection(
 ) -> messages.FinishJobsRequest:
     """What to send instead. The stream delivers no further job until this one's claim has ended."""
     print(f"refused: {rejection.message}", file=sys.stderr)
-    if finish.acks and rejection.reason != "QUEUE_FULL":
+    if finish.acks and rejection.reason not in ("QUEUE_FULL", "OVERLOADED"):
         return failure(finish.acks[0], rejection.message)
     time.sleep(1)
     return finish

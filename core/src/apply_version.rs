@@ -13,6 +13,7 @@
 //! | 5 | 0.1.2 | 4 | shared locks, sets of locks, barriers, queue policies and large commands |
 //! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
 //! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, slots, a history with gaps and busy sources, and job bodies on disk |
+//! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, and turns for timers |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
@@ -21,7 +22,7 @@ pub const APPLY_VERSION: u32 = 6;
 
 /// The highest apply version that this binary supports.
 #[doc(hidden)]
-pub const APPLY_VERSION_LATEST: u32 = 7;
+pub const APPLY_VERSION_LATEST: u32 = 8;
 
 /// The apply version of the first release, and the lowest that members accept.
 pub const APPLY_VERSION_FIRST: u32 = 1;
@@ -133,3 +134,9 @@ pub const HISTORY_GAPS_SINCE: u32 = 7;
 /// Entries carry limits for payloads, and the bodies and headers of new jobs become payloads.
 #[doc(hidden)]
 pub const PAYLOADS_SINCE: u32 = 7;
+
+/// Entries carry [marks](crate::space), and one threshold decides what may grow.
+#[doc(hidden)]
+pub const MARKS_SINCE: u32 = 8;
+/// When many timers are due, primitives and queues take turns.
+pub(crate) const TIMER_TURNS_SINCE: u32 = 8;

@@ -33,3 +33,6 @@ pub use store::{CheckpointStore, Slot};
 pub use writer::{Done, Sink, WriteError, Writer, adopt, keep_two};
 
 pub use crate::state::{FrozenState, Part};
+
+#[doc(hidden)]
+pub use self::writer::{keep_only, make_room};

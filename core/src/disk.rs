@@ -15,7 +15,8 @@ use rustix::io::Errno;
 
 pub use file::FileDisk;
 pub use sim::SimDisk;
-pub(crate) use volume::Volume;
+#[doc(hidden)]
+pub use volume::Volume;
 
 /// Reads a range of a named file, from any thread, while its [`Disk`] is in use. The range must have
 /// been synced. If the file is too short, fewer bytes are returned.

@@ -6,14 +6,16 @@
 
 mod lanes;
 mod limit;
+mod pace;
 mod turns;
 mod window;
 
-use conclave_proto::internal::command::Body;
+use conclave_proto::internal::{Txn, command::Body, guarded_write::Write, operation::Operation};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::{
     lanes::Lanes,
+    pace::{Rate, Rates},
     window::{Admission, Window},
 };
 
@@ -30,7 +32,7 @@ pub enum Flow {
     /// A report by the number of its first job, until [the state has named its
     /// queue](crate::machine::Machine::resolve_flow).
     OnJob(u64),
-    /// Large writes to keys.
+    /// Large writes to keys, unless they only delete.
     Keys,
     /// Any other large command, and the member's own commands that must not overtake one.
     Other,
@@ -54,11 +56,20 @@ impl Flow {
 
     /// The flow of a command without jobs, which has `bytes` bytes; `None` if it is small.
     pub fn by_size(body: &Body, bytes: usize) -> Option<Self> {
-        (bytes > SMALL_BYTES).then_some(match body {
-            Body::Txn(_) | Body::Put(_) | Body::DeleteRange(_) | Body::GuardedWrite(_) => {
-                Self::Keys
-            }
-            _ => Self::Other,
-        })
+        let puts = || match body {
+            Body::Put(_) => true,
+            Body::Txn(txn) => may_put(txn),
+            Body::GuardedWrite(guarded) => match &guarded.write {
+                Some(Write::Txn(txn)) => may_put(txn),
+                write => matches!(write, Some(Write::Put(_))),
+            },
+            _ => false,
+        };
+        (bytes > SMALL_BYTES).then(|| if puts() { Self::Keys } else { Self::Other })
     }
+}
+
+fn may_put(txn: &Txn) -> bool {
+    let mut all = txn.success.iter().chain(&txn.failure);
+    all.any(|it| matches!(it.operation, Some(Operation::Put(_) | Operation::Txn(_))))
 }

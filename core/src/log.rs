@@ -388,8 +388,13 @@ impl<D: Disk> Log<D> {
 
     /// The size on disk, including preallocated space.
     pub fn bytes(&self) -> u64 {
-        let older: u64 = self.older.iter().map(|segment| segment.length).sum();
-        older + self.tail.length
+        self.old_bytes() + self.tail.length
+    }
+
+    /// The size of the segments before the current one, which compaction can delete.
+    #[doc(hidden)]
+    pub fn old_bytes(&self) -> u64 {
+        self.older.iter().map(|segment| segment.length).sum()
     }
 
     /// Bytes of records written since the log was opened.

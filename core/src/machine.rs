@@ -27,7 +27,7 @@ use crate::{
     records::Records,
     requests::RequestStatus,
     session::{EndReason, Session, Sessions},
-    space::{Consumer, Footprint, Space},
+    space::{Consumer, Footprint, Shares, Space, Tier},
     system::{ForcedRelease, System},
 };
 
@@ -391,13 +391,6 @@ pub(crate) struct Written {
     pub(crate) records: Writes,
 }
 
-impl Written {
-    /// Whether the writes include a put.
-    pub(crate) fn has_puts(&self) -> bool {
-        self.keys.has_puts() || self.records.has_puts()
-    }
-}
-
 /// Effects of a command other than writes to keys and records.
 #[derive(Debug, Default)]
 pub(crate) struct Staged {
@@ -405,6 +398,7 @@ pub(crate) struct Staged {
     pub(crate) forced: Option<Box<ForcedRelease>>,
     pub(crate) gives_back: bool,
     pub(crate) lacks_space: bool,
+    pub(crate) tier: Tier,
     pub(crate) events: Vec<(Category, history::Event)>,
     pub(crate) payloads: Vec<Payload>,
 }
@@ -460,7 +454,28 @@ impl<'a> Context<'a> {
         self.state.system.lacks_room
     }
 
-    /// The use of the quota before this command; `None` if the entry predates apply version 7.
+    /// The limits for space, and their use before this command; `None` if the entry was stamped
+    /// before apply version 8.
+    #[doc(hidden)]
+    #[inline]
+    pub fn shares(&self) -> Option<Shares<'_>> {
+        Shares::of(&self.state, &self.footprint)
+    }
+
+    /// Declares at which mark core rejects this command, unless it only deletes.
+    #[doc(hidden)]
+    pub fn stops_with(&mut self, tier: Tier) {
+        self.staged.tier = tier;
+    }
+
+    /// Counts the timers of this entry, once so many have fired that the rest should take turns.
+    /// [`Machine::fire`] may then run any due timer, unless one is due at 0.
+    #[doc(hidden)]
+    pub fn timer_turn(&self) -> Option<usize> {
+        self.state.system.timer_turn
+    }
+
+    /// The use of the quota by the rules of apply version 7; `None` if the entry predates that.
     #[doc(hidden)]
     pub fn space(&self) -> Option<Space> {
         let system = self.state.system;
@@ -471,8 +486,10 @@ impl<'a> Context<'a> {
     /// Declares that the command adds these bytes. Core rejects it if the consumer may not grow.
     #[doc(hidden)]
     pub fn needs_space(&mut self, consumer: Consumer, bytes: u64) {
-        let is_admitted = |space: Space| space.admits_other(consumer, bytes);
-        self.staged.lacks_space |= !self.space().is_none_or(is_admitted);
+        self.staged.lacks_space |= !match self.shares() {
+            Some(shares) => shares.admits_other(consumer, bytes),
+            None => (self.space()).is_none_or(|it| it.admits_other(consumer, bytes)),
+        };
     }
 
     /// The use of the disk before this command.

@@ -180,7 +180,8 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
     } = outlets;
     log.reserve();
     let newest = state.as_ref().map_or(0, State::applied);
-    let shared = Arc::new(Shared::new(allowance, wake.into(), log.bytes(), newest));
+    let shared = Arc::new(Shared::new(allowance, wake.into(), newest));
+    shared.note_size(&log);
     let handle = Handle {
         shared: Arc::clone(&shared),
     };
@@ -206,7 +207,6 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         copy: None,
         wanted_copies: VecDeque::new(),
         is_warned: false,
-        next_shrink_us: 0,
         responded,
         send,
         publish,
@@ -255,8 +255,6 @@ pub struct Node<M: Machine, D: Disk> {
     wanted_copies: VecDeque<SyncSender<Part>>,
     /// Whether compacting entries that a member still needs has been logged.
     is_warned: bool,
-    /// When a nearly full disk may next cause a checkpoint.
-    next_shrink_us: u64,
     responded: Box<dyn FnMut() + Send>,
     send: Outlet<Addressed, Vec<Addressed>>,
     publish: Outlet<SessionEvent<M::Event>>,
@@ -402,7 +400,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             self.last_append_us = now().boot_us;
         }
         self.written_bytes = log.written_bytes();
-        self.shared.log_bytes.store(log.bytes(), Ordering::Relaxed);
+        self.shared.note_size(&log);
         self.log = Some(log);
         self.replica.saved(self.handed);
         Ok(())
@@ -452,7 +450,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             Some(_) if !may_fetch => self.is_fetch_rejected = true,
             Some(fetch) => {
                 self.schedule.receive();
-                (self.fetch)(fetch, self.checkpoints.receive_unloaded());
+                (self.fetch)(
+                    fetch,
+                    self.checkpoints.receive_unloaded(self.schedule.newest()),
+                );
             }
             None => {}
         }
@@ -462,6 +463,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.start_log_reads();
         let is_pending = |number| self.replica.is_pending(number);
         self.window.allow_for_syncs(self.replica.sync_latency_us());
+        self.window.set_rates(self.replica.bulk_rates());
         self.window.release(self.iteration_us, is_pending);
         self.scans.release(is_pending);
         self.window.follow(self.replica.status().leader);
@@ -590,11 +592,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let postpones =
             self.attempts.has_failed() || self.packer.as_ref().is_some_and(Packer::lacks_space);
         shared.postpones_writes.store(postpones, Ordering::Relaxed);
-        let space = replica.space();
-        (shared.projected_bytes).store(space.projected_bytes(), Ordering::Relaxed);
-        (shared.is_short_of_space).store(space.is_short(), Ordering::Relaxed);
         (shared.holds_back_jobs).store(replica.holds_back_jobs(), Ordering::Relaxed);
-        *unpoisoned(shared.disk_room.lock()) = replica.disk_room();
+        *unpoisoned(shared.space.lock()) = replica.space();
         *unpoisoned(shared.watch_buffer.lock()) = replica.watch_buffer();
         // Cleared before the status is published, and set after it.
         let knows_users = replica.knows_users();

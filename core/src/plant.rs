@@ -200,6 +200,10 @@ plants! {
     BlameTheLinks "blame-the-links" 1,
     IgnoreAStall "ignore-a-stall" 3,
     TakeAnErrorForALoss "take-an-error-for-a-loss" 2,
+    NeverShrinkTheLog "never-shrink-the-log" 1,
+    LetKeysTakeTheReserve "let-keys-take-the-reserve" 1,
+    StopLocksWithKeys "stop-locks-with-keys" 1,
+    ForbidALongerName "forbid-a-longer-name" 1,
 }
 
 /// The planted bugs of payloads.

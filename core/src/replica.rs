@@ -55,7 +55,6 @@ mod versions;
 
 use std::{mem, sync::Arc};
 
-pub(crate) use self::payloads::{Tightness, Volumes};
 pub use self::{
     api::{Begun, Config, Failure, Finished, Input},
     leader::Retention,
@@ -275,7 +274,7 @@ impl<M: Machine> Replica<M> {
         if let Some(leadership) = leadership {
             leadership.poll_clocks(base);
         }
-        self.payloads.expire_reports(now_us);
+        self.payloads.review_reports(base);
         let is_behind = self.recovery.is_behind(base);
         (self.handover).tick(base, leadership, &self.payloads, is_behind);
         if let Some(leadership) = leadership {

@@ -6,7 +6,7 @@
 //! In reading order:
 //! - [`records`], [`session`], [`requests`], [`system`]: the parts of the state besides the keys;
 //! - `session_commands`: opening and ending sessions; `dedup`: running a request only once;
-//! - `access`, `session_access`: permission checks; `query`: queries;
+//! - `access`, `session_access`: permission checks; `room`: checks for space; `query`: queries;
 //! - `recorded`: events for the history; `restored`: the first entry after a restore;
 //! - `frozen`: point-in-time views.
 
@@ -19,6 +19,7 @@ mod recorded;
 pub mod records;
 pub mod requests;
 mod restored;
+mod room;
 pub mod session;
 mod session_access;
 mod session_commands;
@@ -36,7 +37,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     answer::{Answer, AnswerBody, Fatal, SessionEvent, SessionEventBody},
-    apply_version::{REVISION_HASH_SINCE, WRITE_ORDERS_SINCE},
+    apply_version::{REVISION_HASH_SINCE, TIMER_TURNS_SINCE, WRITE_ORDERS_SINCE},
     auth::{Caller, Permit},
     frozen::InProgress,
     history::{self, Call, Category},
@@ -51,6 +52,7 @@ use crate::{
         Written,
     },
     payloads::{Live, Payload},
+    space::Tier,
 };
 
 pub use self::{
@@ -338,15 +340,6 @@ impl<M: Machine> State<M> {
         self.view().bytes()
     }
 
-    /// About the size of a checkpoint, which has none of the overhead in memory.
-    pub(crate) fn encoded_bytes(&self) -> u64 {
-        /// What a key or record takes there, beyond its name and value.
-        const ENCODED_OVERHEAD_BYTES: u64 = 48;
-        let count = (self.keyspace.version_count() + self.records.len()) as u64;
-        let saved = limits::RECORD_OVERHEAD_BYTES - ENCODED_OVERHEAD_BYTES;
-        self.bytes().saturating_sub(count * saved)
-    }
-
     /// The keys.
     pub fn keyspace(&self) -> &Keyspace {
         &self.keyspace
@@ -428,6 +421,7 @@ impl<M: Machine> State<M> {
             self.system.quota_bytes = 0;
             self.system.ceiling_bytes = 0;
             self.system.queue_disk = QueueDisk::default();
+            self.system.marks = None;
         }
         self.applied = index;
         self.term = term;
@@ -452,15 +446,23 @@ impl<M: Machine> State<M> {
         self.machine.next_date()
     }
 
+    /// The first half of an entry's timers fire in the order of their times, and the rest by turns.
     fn fire_timers(&mut self, applied: &mut Applied<M>) {
         let (now, wall_ms) = (self.system.log_time(), self.system.date_ms());
-        for _ in 0..limits::TIMERS_PER_ENTRY_MAX {
+        for fired in 0..limits::TIMERS_PER_ENTRY_MAX {
             let is_due = self.machine.next_due().is_some_and(|due| due <= now)
                 || self.machine.next_date().is_some_and(|due| due <= wall_ms);
             if !is_due {
                 break;
             }
+            let turn = fired.checked_sub(limits::TIMERS_PER_ENTRY_MAX / 2);
+            self.system.timer_turn =
+                turn.filter(|_| self.system.apply_version() >= TIMER_TURNS_SINCE);
             self.fire(applied);
+            // A follow-up must not use up the turn of another timer.
+            if self.system.timer_turn.take().is_some() {
+                self.follow_up(applied);
+            }
         }
         self.follow_up(applied);
     }
@@ -675,7 +677,7 @@ impl<M: Machine> State<M> {
         self.machine.follow(&mut overlay);
         let ranges = std::mem::take(&mut overlay.deleted_ranges);
         let writes = overlay.into_writes();
-        if self.system.is_out_of_space() && writes.has_puts() {
+        if self.lacks_space_for(Tier::Keys, &[&writes]) {
             return None;
         }
         let changes = Changes {
@@ -741,7 +743,8 @@ impl<M: Machine> State<M> {
             Err(rejection) => return Outcome::Done(AnswerBody::Machine(Err(rejection))),
         };
         let (written, staged) = context.into_parts();
-        if staged.lacks_space || !staged.gives_back && self.lacks_space_for(&written) {
+        let writes = [&written.keys, &written.records];
+        if staged.lacks_space || !staged.gives_back && self.lacks_space_for(staged.tier, &writes) {
             return Outcome::Done(AnswerBody::NoSpace);
         }
         let mut changes = self.keep(written);
@@ -761,12 +764,6 @@ impl<M: Machine> State<M> {
         changes.clear();
         self.spare.0 = Some(changes);
         outcome.map(|reply| AnswerBody::Machine(Ok(reply)))
-    }
-
-    /// Whether the NOSPACE alarm forbids these writes. Deletes are allowed, so that releases work
-    /// and sessions and waits can end.
-    fn lacks_space_for(&self, written: &Written) -> bool {
-        self.system.is_out_of_space() && written.has_puts()
     }
 
     /// Commits a command's writes. This takes one revision, even if only records changed.

@@ -128,6 +128,15 @@ const NEEDED: &[(&str, &[&str])] = &[
             "take-an-error-for-a-loss",
         ],
     ),
+    (
+        "space",
+        &[
+            "never-shrink-the-log",
+            "let-keys-take-the-reserve",
+            "stop-locks-with-keys",
+            "forbid-a-longer-name",
+        ],
+    ),
     ("slots", &["take-a-slot-away", "ignore-the-remainder"]),
     (
         "isolation",

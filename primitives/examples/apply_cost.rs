@@ -21,7 +21,7 @@ use conclave_primitives::{
     queue,
 };
 use conclave_proto::internal::{
-    Command, ElectCampaign, ElectResign, Entry, JobClaim, LockAcquire, LockRelease, NewJob,
+    Command, ElectCampaign, ElectResign, Entry, JobClaim, LockAcquire, LockRelease, Marks, NewJob,
     OpenSession, Origin, Put, QueueCommand, QueueDisk, QueueFinish, QueuePut, QueueTake,
     RaiseApplyVersion, Request, Stamp, command::Body, primitive_command::Contention, queue_command,
 };
@@ -97,6 +97,7 @@ impl Recorder {
                     inline_bytes_max: limits::INLINE_BYTES_MAX,
                     ..QueueDisk::default()
                 }),
+                marks: Some(Marks::default()),
                 ..Stamp::default()
             }),
             commands: bodies.into_iter().zip(0..).map(command).collect(),

@@ -28,6 +28,7 @@ use conclave_core::{
     planted,
     records::Records,
     session::EndReason,
+    space::Tier,
 };
 use conclave_proto::internal::{
     BarrierAnswer, BarrierCommand, Request, barrier_answer::Kind as Kept,
@@ -222,6 +223,7 @@ impl Primitive for Barriers {
         validate_parties(command.parties).map_err(Rejection::Invalid)?;
         let session = SessionId(command.session_id);
         context.session(session).map_err(Rejection::SessionEnded)?;
+        context.stops_with(Tier::Keys);
         let (mut waiting, parties) = self.waiting_and_parties(command.name.as_bytes());
         if let Some(replaced) = self.waits.of_party(&command.name, &command.party) {
             context.records.delete(replaced);

@@ -51,6 +51,7 @@ use conclave_core::{
     machine::{self, Cause, Changes, Context, NamedSessions, View, WaiterId},
     records::Records,
     session::EndReason,
+    space::Tier,
     system::ForcedRelease,
 };
 use conclave_proto::internal::{Guard, Request, kept_answer, primitive_command};
@@ -359,6 +360,12 @@ impl Primitive for Contenders {
         if needs_sequence {
             return Err(Invalid::NameOfSequence.into());
         }
+        context.stops_with(match &command {
+            // The calls of etcd's services.
+            Command::LockAcquire(it) if it.plain => Tier::Keys,
+            Command::ElectCampaign(it) if it.plain => Tier::Keys,
+            _ => Tier::Locks,
+        });
         let kept = |response| rules::done(response, Note::Kept);
         Ok(match command {
             Command::LockAcquire(command) => mutex::acquire(self, context, command)?,

@@ -38,6 +38,7 @@ mod deletion;
 mod entry;
 mod error;
 mod find;
+mod firing;
 mod group;
 mod history;
 mod index;
@@ -54,6 +55,7 @@ mod rate;
 mod ready;
 mod replace;
 mod reports;
+mod result_index;
 mod results;
 mod retries;
 mod room;
@@ -109,7 +111,6 @@ use self::{
     commands::Commands,
     index::{Effect, Index},
     retries::Retries,
-    timers::Timer,
 };
 use crate::{
     Invalid,
@@ -483,7 +484,7 @@ impl Primitive for Queues {
     fn next_due(&self) -> Option<LogTime> {
         match self.0.first_match().is_some() || self.0.batches.first_failed().is_some() {
             true => Some(0),
-            false => self.0.first_timer().map(|(due, _)| *due),
+            false => self.0.timers.next_due(),
         }
     }
 
@@ -491,12 +492,11 @@ impl Primitive for Queues {
         // A release is an overdue wall-clock timer: those yield to the log-time timers of all
         // primitives, and only a limited number fire per entry.
         let release = self.0.batches.has_chores().then_some(0);
-        release.or_else(|| self.0.first_wall_timer().map(|(due_ms, _)| *due_ms))
+        release.or_else(|| self.0.timers.next_date())
     }
 
     fn fire(&self, context: &mut Context<'_>) -> Note {
         let index = &self.0;
-        let now = context.now();
         if let Some((queue, wait)) = index.first_match() {
             let taken = Commands::run(index, context, |it| it.hand_over(queue, wait));
             return taken.map_or(Note::TimedOut, Note::HandedOver);
@@ -505,32 +505,7 @@ impl Primitive for Queues {
             Commands::run(index, context, |it| it.end_failed_batch(batch));
             return Note::TimedOut;
         }
-        match index.first_timer().filter(|(due, _)| *due <= now) {
-            Some((_, Timer::Job(number))) => {
-                Commands::run(index, context, |it| it.fire_job_timer(*number));
-            }
-            Some((_, Timer::Result(number))) => {
-                context.records.delete(&stored::result_key(*number));
-            }
-            Some((_, Timer::Wait(wait))) => {
-                context.records.delete(&stored::wait_key(*wait));
-            }
-            Some((_, Timer::Rest(queue))) => {
-                context.records.delete(&stored::throttle_key(queue));
-            }
-            // Releases come last, so that many of them delay no other timer.
-            None => match index
-                .first_wall_timer()
-                .filter(|(due_ms, _)| *due_ms <= context.date_ms())
-            {
-                Some((_, timer)) => Commands::run(index, context, |it| it.fire_wall_timer(timer)),
-                None => {
-                    let chore = index.batches.next_chore();
-                    let (batch, chore) = chore.expect("fired only when a timer is due");
-                    Commands::run(index, context, |it| it.do_chore(batch, chore));
-                }
-            },
-        }
+        Commands::run(index, context, Commands::fire_next);
         Note::TimedOut
     }
 

@@ -277,6 +277,7 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) slots: &'a [slots::Summary],
     pub(crate) projected_bytes: u64,
     pub(crate) is_short_of_space: bool,
+    pub(crate) disks_reject_keys: bool,
     pub(crate) queue_disk: QueueDiskStatus,
     /// Certificate expiry times, in Unix seconds.
     pub(crate) certificates: Vec<(Port, i64)>,
@@ -455,6 +456,7 @@ fn render_space(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.one(QUEUE_DISK_SHORT, u8::from(disk.is_short));
     page.one(QUEUE_DISK_FILE_BYTES, disk.file_bytes);
     page.one(DISK_FREE_BYTES, disk.free_bytes);
+    page.one(DISK_REJECTS_KEYS, u8::from(snapshot.disks_reject_keys));
     page.one(JOB_BODIES_MISSING, disk.missing_bodies);
     page.begin(QUEUE_BYTES);
     for queue in snapshot.queues {
@@ -591,6 +593,7 @@ mod tests {
             queues: &[],
             projected_bytes: 0,
             is_short_of_space: false,
+            disks_reject_keys: false,
             queue_disk: QueueDiskStatus::default(),
             certificates: vec![(Port::Peers, 7)],
         })

@@ -27,7 +27,6 @@ pub(crate) mod schedules;
 pub(crate) mod session_hub;
 pub(crate) mod status;
 pub(crate) mod target;
-mod trickle;
 pub(crate) mod wal_writer;
 pub(crate) mod watch_streams;
 mod watchdog;

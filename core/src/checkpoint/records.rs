@@ -571,6 +571,8 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         lacks_room: _,
         ceiling_bytes: _,
         queue_disk: _,
+        marks: _,
+        timer_turn: _,
         quota_bytes: _,
         is_busy: _,
         sessions_opened,

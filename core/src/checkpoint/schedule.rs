@@ -120,6 +120,16 @@ impl Schedule {
         self.newest = at;
     }
 
+    /// Lets the log be compacted up to the newest checkpoint, unless it already may be or one is in
+    /// progress. Returns that checkpoint, so that the caller removes the others.
+    #[doc(hidden)]
+    pub fn drop_fallback(&mut self) -> Option<Index> {
+        (!self.is_writing && self.older < self.newest).then(|| {
+            self.older = self.newest;
+            self.newest
+        })
+    }
+
     /// The newest durable checkpoint; 0 for none.
     pub fn newest(&self) -> Index {
         self.newest

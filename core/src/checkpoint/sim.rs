@@ -47,6 +47,14 @@ impl SimCheckpoints {
         }
     }
 
+    /// The total size of all checkpoints.
+    #[doc(hidden)]
+    pub fn used_bytes(&self) -> u64 {
+        let stored = self.stored();
+        let records = stored.values().flat_map(|it| &it.records);
+        records.map(|it| it.len() as u64).sum()
+    }
+
     /// Makes a started checkpoint durable.
     pub fn sync(&mut self, slot: Slot) {
         if let Some(stored) = self.stored().get_mut(&slot) {

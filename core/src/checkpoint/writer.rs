@@ -57,6 +57,10 @@ enum Task<M: Machine> {
     /// Free this state, and then load the received checkpoint.
     Load(Box<State<M>>),
     Adopt(Index),
+    /// Remove all other checkpoints.
+    KeepOnly(Index),
+    /// See [`make_room`].
+    MakeRoom(Index),
 }
 
 /// The receiving end for a checkpoint's parts.
@@ -137,8 +141,9 @@ impl<M: Machine + Send + 'static> Writer<M> {
     }
 
     /// Like [`Writer::receive`], but a valid checkpoint is only verified, and reported by
-    /// [`Writer::poll_stored`].
-    pub(crate) fn receive_unloaded(&mut self) -> Sink {
+    /// [`Writer::poll_stored`]. `newest` is as for [`Writer::begin`].
+    pub(crate) fn receive_unloaded(&mut self, newest: Index) -> Sink {
+        self.order(Task::MakeRoom(newest));
         let (sender, stored) = channel();
         self.stored = Some(stored);
         self.start_receiving(Some(sender))
@@ -163,6 +168,11 @@ impl<M: Machine + Send + 'static> Writer<M> {
     /// Renames the incoming checkpoint to `at`, to match the log, and removes all others.
     pub fn adopt(&self, at: Index) {
         self.order(Task::Adopt(at));
+    }
+
+    /// Removes all checkpoints except this one.
+    pub(crate) fn keep_only(&self, at: Index) {
+        self.order(Task::KeepOnly(at));
     }
 
     fn order(&self, order: Task<M>) {
@@ -230,6 +240,15 @@ fn run<M: Machine>(
             Task::Load(old) => {
                 drop(old);
                 load(&mut store)
+            }
+            Task::KeepOnly(at) => {
+                // The next checkpoint removes them too, and reports a lasting error.
+                keep_only(&mut store, at).ok();
+                continue;
+            }
+            Task::MakeRoom(newest) => {
+                make_room(&mut store, newest).ok();
+                continue;
             }
             Task::Adopt(at) => adopt(&mut store, at)
                 .map(|()| Done::Adopted(at))
@@ -337,13 +356,24 @@ fn next<T>(incoming: &Receiver<T>, is_aborted: &AtomicBool) -> Option<T> {
 /// Makes the incoming checkpoint the only one, since the log continues from no other.
 pub fn adopt(store: &mut impl CheckpointStore, at: Index) -> io::Result<()> {
     store.adopt(at)?;
-    for other in store.list()? {
-        if other != at {
-            store.remove(other.into())?;
-        }
-    }
+    keep_only(store, at)?;
     tracing::info!(checkpoint = at, "stored a checkpoint from another member");
     Ok(())
+}
+
+/// Leaves two checkpoints before another is received, since a crash may have left a third. `newest`
+/// is the newest valid one, or 0 for none.
+#[doc(hidden)]
+pub fn make_room(store: &mut impl CheckpointStore, newest: Index) -> io::Result<()> {
+    let highest = store.list()?.into_iter().max().unwrap_or(0);
+    keep_two(store, if newest == 0 { highest } else { newest })
+}
+
+/// Removes all checkpoints except this one.
+#[doc(hidden)]
+pub fn keep_only(store: &mut impl CheckpointStore, at: Index) -> io::Result<()> {
+    let mut others = store.list()?.into_iter().filter(|it| *it != at);
+    others.try_for_each(|other| store.remove(other.into()))
 }
 
 /// Removes all checkpoints except this one and its predecessor. The predecessor may be unverified

@@ -138,6 +138,12 @@ impl SimDisk {
         self.state().capacity = bytes;
     }
 
+    /// The total size of all files.
+    #[doc(hidden)]
+    pub fn used_bytes(&self) -> u64 {
+        self.state().used() as u64
+    }
+
     /// Durably corrupts a file. Panics if it does not exist.
     pub fn damage(&mut self, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.state();
@@ -236,11 +242,14 @@ impl State {
         let Some(capacity) = self.capacity else {
             return usize::MAX;
         };
-        let lengths = self.names.values().filter_map(|file| self.files.get(file));
-        let used: usize = lengths.map(|content| content.bytes.len()).sum();
         usize::try_from(capacity)
             .unwrap_or(usize::MAX)
-            .saturating_sub(used)
+            .saturating_sub(self.used())
+    }
+
+    fn used(&self) -> usize {
+        let named = self.names.values().filter_map(|file| self.files.get(file));
+        named.map(|content| content.bytes.len()).sum()
     }
 
     fn check_power(&self) -> io::Result<()> {

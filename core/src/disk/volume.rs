@@ -7,9 +7,12 @@ const INODES_MIN: u64 = 64;
 
 /// A file system at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Volume {
-    pub(crate) free_bytes: u64,
-    pub(crate) total_bytes: u64,
+#[doc(hidden)]
+pub struct Volume {
+    /// What can still be written.
+    pub free_bytes: u64,
+    /// That, and the size of all files.
+    pub total_bytes: u64,
 }
 
 impl Volume {
@@ -25,11 +28,14 @@ impl Volume {
         // Some file systems have no fixed number of inodes.
         let has_inodes = stats.f_files == 0 || stats.f_favail >= INODES_MIN;
         let free_blocks = if has_inodes { stats.f_bavail } else { 0 };
+        let for_root = stats.f_bfree.saturating_sub(stats.f_bavail);
+        let bytes =
+            |blocks: u64| (blocks.saturating_mul(stats.f_frsize)).min(Self::AMPLE.total_bytes);
         Ok(match stats.f_blocks {
             0 => Self::AMPLE,
             blocks => Self {
-                free_bytes: free_blocks.saturating_mul(stats.f_frsize),
-                total_bytes: blocks.saturating_mul(stats.f_frsize),
+                free_bytes: bytes(free_blocks),
+                total_bytes: bytes(blocks.saturating_sub(for_root)),
             },
         })
     }

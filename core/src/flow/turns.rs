@@ -52,6 +52,11 @@ impl<T> Turns<T> {
         (self.waiting).insert((turn, self.arrivals), (flow, bytes, command));
     }
 
+    /// The command whose turn it is, with its flow and size.
+    pub(super) fn peek(&self) -> Option<&(Flow, u64, T)> {
+        self.waiting.values().next()
+    }
+
     pub(super) fn pop(&mut self) -> Option<T> {
         let ((turn, _), (flow, bytes, command)) = self.waiting.pop_first()?;
         let share = bytes / self.flows.len() as u64;

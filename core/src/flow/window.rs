@@ -2,11 +2,12 @@
 //!
 //! Such a command is copied for each follower and for the disk, and delays every later command. So
 //! a member has only as many under way as the cluster commits without a long queue. The rest wait
-//! here, where their clients' requests already account for their memory.
+//! here, where their clients' requests already account for their memory. They also wait for the
+//! [`Pace`] that tight disks allow.
 
 use std::{collections::VecDeque, mem};
 
-use super::{Flow, limit::Limit, turns::Turns};
+use super::{Flow, Rates, limit::Limit, pace::Pace, turns::Turns};
 use crate::{
     allowance::Allowance,
     ids::{NodeId, RequestNumber},
@@ -21,6 +22,8 @@ const PARTS_QUEUE: u64 = 3;
 const QUEUE_COMMANDS_MAX: usize = limits::QUEUED_REQUESTS_MAX / 4 * 3;
 /// Clients repeat a call after a little longer, which would fill the links with copies.
 const WAIT_US_MAX: u64 = 6_000_000;
+/// The deadline of a command that is never rejected.
+const FORCED: u64 = u64::MAX;
 
 /// What happens to a new command.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,7 +32,7 @@ pub enum Admission<T> {
     Start(T),
     /// [`Window::pop`] will return it.
     Queued,
-    /// Too many commands or bytes wait already, or it has waited for too long.
+    /// Too many commands or bytes wait already, it has waited for too long, or the log has no room.
     Rejected(T),
 }
 
@@ -40,6 +43,7 @@ pub struct Window<T> {
     /// The leader for which the limit has adapted.
     leader: Option<NodeId>,
     limit: Limit,
+    pace: Pace,
     /// See [`Window::allow_for_syncs`].
     sync_us: u64,
     pending: VecDeque<Pending>,
@@ -65,6 +69,7 @@ impl<T> Window<T> {
             allowance,
             leader: None,
             limit: Limit::new(allowance.pending_bytes()),
+            pace: Pace::default(),
             sync_us: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
@@ -75,7 +80,9 @@ impl<T> Window<T> {
 
     /// Admits a command of a flow. It never overtakes a command of the same flow.
     pub fn admit(&mut self, flow: Flow, bytes: u64, command: T, now_us: u64) -> Admission<T> {
-        match self.is_waiting() && self.is_backlog_full(flow, bytes) {
+        match self.is_waiting() && self.is_backlog_full(flow, bytes)
+            || self.pace.rejects(flow, bytes)
+        {
             true => Admission::Rejected(command),
             false => self.start_or_queue(flow, bytes, (command, now_us + WAIT_US_MAX)),
         }
@@ -83,11 +90,12 @@ impl<T> Window<T> {
 
     /// Like [`Window::admit`], but never rejects.
     pub fn force(&mut self, flow: Flow, bytes: u64, command: T) -> Admission<T> {
-        self.start_or_queue(flow, bytes, (command, u64::MAX))
+        self.start_or_queue(flow, bytes, (command, FORCED))
     }
 
     fn start_or_queue(&mut self, flow: Flow, bytes: u64, command: (T, u64)) -> Admission<T> {
-        if !self.is_waiting() && self.has_room() {
+        if !self.is_waiting() && self.has_room() && self.pace.allows(flow, bytes) {
+            self.pace.spend(flow, bytes);
             return Admission::Start(command.0);
         }
         self.waiting.push(flow, bytes, command);
@@ -107,11 +115,19 @@ impl<T> Window<T> {
 
     /// Starts or rejects the waiting command whose turn it is, if there is room.
     pub fn pop(&mut self, now_us: u64) -> Option<Admission<T>> {
-        let (command, deadline_us) = self.has_room().then(|| self.waiting.pop())??;
-        Some(match now_us < deadline_us {
-            true => Admission::Start(command),
-            false => Admission::Rejected(command),
-        })
+        let &(flow, bytes, (_, deadline_us)) = self.waiting.peek().filter(|_| self.has_room())?;
+        if now_us >= deadline_us || deadline_us != FORCED && self.pace.rejects(flow, bytes) {
+            return self.waiting.pop().map(|it| Admission::Rejected(it.0));
+        } else if !self.pace.allows(flow, bytes) {
+            return None;
+        }
+        self.pace.spend(flow, bytes);
+        self.waiting.pop().map(|it| Admission::Start(it.0))
+    }
+
+    /// Sets how fast commands may start.
+    pub fn set_rates(&mut self, rates: Rates) {
+        self.pace.set_rates(rates);
     }
 
     /// Starts anew if the leader has changed, since the next one is at another distance.
@@ -163,7 +179,8 @@ impl<T> Window<T> {
     pub fn release(&mut self, now_us: u64, is_pending: impl Fn(RequestNumber) -> bool) {
         let counts = |it: &Pending| now_us < it.counts_until_us || is_pending(it.number);
         // A window that was never full says nothing about a larger one.
-        let was_full = self.is_waiting() || !self.has_room();
+        let was_full = self.can_start() || !self.has_room();
+        self.pace.now_us = now_us;
         while let Some(&ended) = self.pending.front()
             && !counts(&ended)
         {
@@ -191,9 +208,10 @@ impl<T> Window<T> {
         self.waiting.of(flow).is_some()
     }
 
-    /// Whether [`Window::pop`] has a command.
+    /// Whether a waiting command may start. The pace advances with each iteration.
     pub fn can_start(&self) -> bool {
-        self.is_waiting() && self.has_room()
+        let is_allowed = |(flow, bytes, _): &(Flow, u64, _)| self.pace.allows(*flow, *bytes);
+        self.has_room() && self.waiting.peek().is_some_and(is_allowed)
     }
 
     /// Whether one more command may start, of any size.
@@ -257,6 +275,27 @@ mod tests {
         }
     }
 
+    fn with_tight_disk(is_exhausted: bool) -> Window<&'static str> {
+        let (mut window, mut rates) = (Window::new(Allowance::default()), Rates::default());
+        (rates.jobs.bytes_per_second, rates.jobs.is_exhausted) = (2 * JOB, is_exhausted);
+        window.set_rates(rates);
+        window
+    }
+
+    #[test]
+    fn an_exhausted_log_takes_reports_but_few_new_jobs() {
+        let mut window = with_tight_disk(true);
+        let mut started = |flow, seconds: std::ops::Range<u64>| {
+            let starts = |second: &u64| {
+                window.release(second * 1_000_000, |_| false);
+                window.admit(flow, JOB, "", 0) == Admission::Start("")
+            };
+            seconds.filter(starts).count()
+        };
+        assert_eq!(started(Flow::queue("q"), 0..100), 2);
+        assert_eq!(started(Flow::report("q"), 100..200), 100);
+    }
+
     fn full() -> Window<&'static str> {
         let mut window = Window::new(Allowance::new(0, 0));
         assert_eq!(window.admit(Flow::Keys, JOB, "", 0), Admission::Start(""));
@@ -295,6 +334,24 @@ mod tests {
         assert_eq!(window.pop(0), Some(Admission::Start("large")));
         window.force(Flow::queue("other"), 100, "small");
         assert_eq!(window.pop(0), Some(Admission::Start("small")));
+    }
+
+    #[test]
+    fn a_tight_disk_slows_large_jobs_but_no_small_ones_and_rejects_those_that_wait_too_long() {
+        let mut window = with_tight_disk(false);
+        let bulk = |_| window.admit(Flow::queue("bulk"), JOB, "bulk", 0);
+        let mut ended = Vec::from_iter((0..20).map(bulk));
+        for now_us in (10_000..7_000_000).step_by(10_000) {
+            window.release(now_us, |_| false);
+            if now_us == 1_200_000 {
+                window.admit(Flow::queue("other"), 100, "small", now_us);
+                assert_eq!(window.pop(now_us), Some(Admission::Start("small")));
+            }
+            ended.extend(window.pop(now_us));
+        }
+        let count = |end| ended.iter().filter(|it| **it == end).count();
+        let ends = [Admission::Start("bulk"), Admission::Rejected("bulk")];
+        assert_eq!(ends.map(count), [13, 7]);
     }
 
     #[test]

@@ -271,6 +271,13 @@ impl Writes {
         self.changes.iter().any(|change| change.after.is_some())
     }
 
+    /// By how much they enlarge the live keys.
+    pub(crate) fn added_bytes(&self) -> i64 {
+        let size = |record: &Option<Record>| record.as_ref().map_or(0, Record::bytes).cast_signed();
+        let added = |change: &Change| size(&change.after) - size(&change.before);
+        self.changes.iter().map(added).sum()
+    }
+
     /// The changes in order, and whether some key may have been written more than once.
     pub(super) fn into_changes(self) -> (Vec<Change>, bool) {
         (self.changes, self.has_repeats)

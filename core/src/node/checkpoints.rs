@@ -4,19 +4,17 @@ use std::{mem, sync::atomic::Ordering};
 
 use conclave_proto::internal::CheckpointManifest;
 
-use super::{Node, gauge::Gauge, storage, unpoisoned};
+use super::{Node, storage, unpoisoned};
 use crate::{
     checkpoint::{Done, WriteError},
     disk::Disk,
     ids::Index,
     limits,
     machine::Machine,
-    replica::{Fatal, Input, Tightness},
+    replica::{Fatal, Input},
+    space::{Relief, Tightness},
 };
 
-/// See [`Node::shrink_log_if_needed`].
-const SHRUNK_LOG_BYTES: u64 = limits::CHECKPOINT_LOG_BYTES / 2;
-const SHRINK_EVERY_US: u64 = 2_000_000;
 /// The pause after a checkpoint has failed, since each attempt may fill the disk for a moment.
 const RETRY_AFTER_US: u64 = 10_000_000;
 const WARN_EVERY_US: u64 = 60_000_000;
@@ -168,30 +166,25 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
     }
 
-    /// Requests checkpoints while the disk is nearly full and the log takes much of it. With jobs
-    /// rejected, too little may be logged for one ever to become due. It must fit, though.
-    fn shrink_log_if_needed(&mut self) {
-        let state = self.replica.state();
-        let is_large = |bytes| bytes > state.encoded_bytes().max(SHRUNK_LOG_BYTES);
-        let fits = |gauge: &Gauge| state.encoded_bytes() < gauge.free_bytes;
-        let is_needed = match self.replica.disk_tightness().log {
-            Tightness::Ample => false,
-            // A receiver would keep the log anyway.
-            Tightness::InReserve => unpoisoned(self.shared.sent.lock()).is_empty(),
-            Tightness::Full => true,
-        };
-        if is_needed
-            && self.iteration_us >= self.next_shrink_us
-            && is_large(self.shared.log_bytes.load(Ordering::Relaxed))
-            && self.gauge.as_ref().is_some_and(fits)
-        {
-            self.next_shrink_us = self.iteration_us + SHRINK_EVERY_US;
-            (self.shared.wanted).fetch_max(state.applied(), Ordering::Relaxed);
+    pub(super) fn free_space(&mut self, relief: Relief) {
+        let keeps_log_anyway = self.replica.disk_tightness().data < Tightness::Full
+            && !unpoisoned(self.shared.sent.lock()).is_empty();
+        match relief {
+            _ if keeps_log_anyway => {}
+            Relief::Checkpoint => {
+                (self.shared.wanted).fetch_max(self.replica.state().applied(), Ordering::Relaxed);
+            }
+            Relief::DropFallback => {
+                if let Some(kept) = self.schedule.drop_fallback() {
+                    tracing::warn!(kept, "the disk is too full to keep an older checkpoint");
+                    self.checkpoints.keep_only(kept);
+                    self.attempts.retry_us = self.attempts.retry_us.and(Some(0));
+                }
+            }
         }
     }
 
     fn freeze_if_due(&mut self) {
-        self.shrink_log_if_needed();
         self.schedule
             .want(self.shared.wanted.load(Ordering::Relaxed));
         let written_bytes = self.written_bytes;
@@ -221,13 +214,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let sent = unpoisoned(self.shared.sent.lock());
         let needed = (sent.iter()).filter_map(|(to, at)| self.replica.log_needed_after(*to, *at));
         let state_bytes = self.replica.state().bytes();
-        // Even rejected commands are logged, so nothing else would stop the log from filling the disk.
-        let tightness = self.replica.disk_tightness().log;
-        let needed = needed.filter(|_| tightness < Tightness::Full);
-        let retained = match tightness {
-            Tightness::Ample => held,
-            Tightness::InReserve | Tightness::Full => Index::MAX,
-        };
+        let retained = self.replica.log_retained_after();
         let upto = (self.schedule).compact_log(retained, needed, log.bytes(), state_bytes);
         drop(sent);
         if upto > held && !self.is_warned {
@@ -243,7 +230,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             self.replica.compact_log(upto);
             let bytes = log.bytes();
             tracing::info!(upto, bytes, "compacted the log");
-            self.shared.log_bytes.store(bytes, Ordering::Relaxed);
+            self.shared.note_size(log);
         }
         Ok(())
     }

@@ -1,12 +1,12 @@
-//! The thread that measures the free space. It does nothing else, so that it goes on while a write
-//! hangs.
+//! The thread that measures the disks. It does nothing else, so that it goes on while a write hangs.
 
 use std::{
-    io,
-    path::PathBuf,
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::Ordering,
+        atomic::{AtomicU64, Ordering},
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     },
     thread::Builder,
@@ -16,31 +16,91 @@ use std::{
 use super::Node;
 use crate::{
     disk::{Disk, Volume},
+    log::Layout,
     machine::Machine,
-    replica::Volumes,
+    payloads::Store,
+    space::{Measurement, Volumes},
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// How often a measurement is tried, if files are written or deleted during it.
+const ATTEMPTS: usize = 3;
+/// The unit of a file's count of blocks.
+const BLOCK_BYTES: u64 = 512;
 
 /// A handle to the thread, which ends once this is dropped.
 #[derive(Debug)]
 pub(super) struct Gauge {
-    readings: Receiver<Volumes<Volume>>,
-    /// The free space for the log and the checkpoints.
-    pub(super) free_bytes: u64,
+    readings: Receiver<Measurement>,
     _running: Sender<()>,
 }
 
+/// What the thread measures.
+pub(super) struct Sources {
+    pub(super) checkpoints: PathBuf,
+    pub(super) packs: PathBuf,
+    pub(super) store: Arc<Store>,
+    pub(super) old_log_bytes: Arc<AtomicU64>,
+}
+
+impl Sources {
+    fn data_dir(&self) -> &Path {
+        self.checkpoints.parent().unwrap_or(&self.checkpoints)
+    }
+
+    fn measure(&self) -> io::Result<Measurement> {
+        let mut measured = self.measure_once()?;
+        for _ in 1..ATTEMPTS {
+            let free_bytes = Volume::of(self.data_dir())?.free_bytes;
+            if free_bytes.abs_diff(measured.volumes.data.free_bytes) < measured.segment_bytes / 16 {
+                break;
+            }
+            measured = self.measure_once()?;
+        }
+        Ok(measured)
+    }
+
+    fn measure_once(&self) -> io::Result<Measurement> {
+        let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
+        let is_apart = device(&self.packs) != device(self.data_dir());
+        let volumes = Volumes {
+            data: Volume::of(self.data_dir())?,
+            packs: is_apart.then(|| Volume::of(&self.packs).ok()).flatten(),
+        };
+        let usage = self.store.usage();
+        Ok(Measurement {
+            volumes,
+            segment_bytes: Layout::default().segment_bytes,
+            old_log_bytes: self.old_log_bytes.load(Ordering::Relaxed),
+            checkpoint_bytes: bytes_below(&self.checkpoints),
+            pack_bytes: usage.file_bytes,
+            packed_bytes: usage.intact_bytes,
+        })
+    }
+}
+
+/// The space that the files in a tree take. One that is deleted meanwhile takes none.
+fn bytes_below(directory: &Path) -> u64 {
+    let bytes = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(about) if about.is_dir() => bytes_below(&entry.path()),
+        about => about.map_or(0, |it| it.blocks() * BLOCK_BYTES),
+    };
+    fs::read_dir(directory).map_or(0, |entries| entries.flatten().map(bytes).sum())
+}
+
 impl Gauge {
-    /// Starts the thread for a directory of packs and its parent. It calls `wake` after each reading.
-    pub(super) fn start(packs: PathBuf, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
+    /// Starts the thread. It calls `wake` after each reading.
+    pub(super) fn start(sources: Sources, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
         let ((running, stopped), (sender, readings)) = (channel(), channel());
         let measure_all = move || {
+            let mut largest = 0;
             loop {
-                if let Ok(log) = Volume::of(packs.parent().unwrap_or(&packs)) {
-                    let packs = Volume::of(&packs).unwrap_or(log);
+                if let Ok(mut measurement) = sources.measure() {
+                    // A volume in a pool shrinks as the others fill, which does not make it too small.
+                    largest = measurement.volumes.data.total_bytes.max(largest);
+                    measurement.volumes.data.total_bytes = largest;
                     // An error means that the node was dropped.
-                    sender.send(Volumes { log, packs }).ok();
+                    sender.send(measurement).ok();
                     wake();
                 }
                 if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
@@ -52,24 +112,25 @@ impl Gauge {
         thread.spawn(measure_all)?;
         Ok(Self {
             readings,
-            free_bytes: Volume::AMPLE.free_bytes,
             _running: running,
         })
     }
 }
 
 impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
-    /// Passes the newest reading to the replica.
+    /// Passes the newest reading to the replica, and frees space if needed.
     pub(super) fn read_gauge(&mut self) {
-        if let Some(gauge) = &mut self.gauge
-            && let Some(volumes) = gauge.readings.try_iter().last()
-        {
-            gauge.free_bytes = volumes.log.free_bytes;
-            self.replica.disk_measured(volumes);
-            let least = volumes.log.free_bytes.min(volumes.packs.free_bytes);
-            if least < Volume::AMPLE.free_bytes {
-                self.shared.free_bytes.store(least, Ordering::Relaxed);
-            }
+        let newest = |gauge: &Gauge| gauge.readings.try_iter().last();
+        let Some(measurement) = self.gauge.as_ref().and_then(newest) else {
+            return;
+        };
+        if let Some(relief) = self.replica.disk_measured(measurement) {
+            self.free_space(relief);
+        }
+        let free = measurement.volumes.map(|it| it.free_bytes);
+        let least = free.data.min(free.of_packs());
+        if least < Volume::AMPLE.free_bytes {
+            self.shared.free_bytes.store(least, Ordering::Relaxed);
         }
     }
 }

@@ -19,9 +19,8 @@ use crate::{
     ids::{Index, NodeId},
     limits,
     machine::Machine,
-    payloads::DiskRoom,
     replica::{Failure, Input, Status},
-    watch,
+    space, watch,
 };
 
 /// Sends requests to the node and reads its status. Cheap to clone.
@@ -185,22 +184,10 @@ impl<M: Machine> Handle<M> {
         self.shared.log_cache_bytes.load(Ordering::Relaxed)
     }
 
-    /// The state's [projected size](crate::space).
+    /// The use of the quota and the disks.
     #[doc(hidden)]
-    pub fn projected_bytes(&self) -> u64 {
-        self.shared.projected_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Whether large queues may not grow, by this member's quota.
-    #[doc(hidden)]
-    pub fn is_short_of_space(&self) -> bool {
-        self.shared.is_short_of_space.load(Ordering::Relaxed)
-    }
-
-    /// The use of the disk by job bodies, by this member's setting and all members' free space.
-    #[doc(hidden)]
-    pub fn disk_room(&self) -> DiskRoom {
-        *unpoisoned(self.shared.disk_room.lock())
+    pub fn space(&self) -> space::Report {
+        *unpoisoned(self.shared.space.lock())
     }
 
     /// The free space of this member's disk, or of the fuller one if the packs have their own.

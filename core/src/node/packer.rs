@@ -12,13 +12,17 @@ use std::{
     time::Duration,
 };
 
-use super::{Node, boot_us, gauge::Gauge};
+use super::{
+    Node, boot_us,
+    gauge::{Gauge, Sources},
+};
 use crate::{
     disk::{Disk, is_full, is_transient},
     limits,
     machine::Machine,
     payloads::{Cut, Store, Tolerance},
-    replica::{Fatal, Tightness},
+    replica::Fatal,
+    space::Tightness,
 };
 
 /// How often the thread looks for lost files, and verifies some packs.
@@ -208,19 +212,23 @@ fn unless_passing<T: Default>(result: io::Result<T>) -> io::Result<T> {
 
 impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Keeps job bodies in this store, whose files are in `directory`. As the leader, this member
-    /// lets them take `limit_bytes`; with 0, new jobs stay in memory. Fails if a thread cannot be
-    /// started.
+    /// lets them take `limit_bytes`; with 0, new jobs stay in memory. Also measures the disks from now
+    /// on. Fails if a thread cannot be started.
     #[doc(hidden)]
     pub fn keep_payloads(
         &mut self,
         store: Arc<Store>,
         directory: PathBuf,
+        checkpoints: PathBuf,
         limit_bytes: u64,
     ) -> io::Result<()> {
-        self.gauge = Some(Gauge::start(
-            directory.clone(),
-            Arc::clone(&self.shared.wake),
-        )?);
+        let sources = Sources {
+            checkpoints,
+            packs: directory.clone(),
+            store: Arc::clone(&store),
+            old_log_bytes: Arc::clone(&self.shared.old_log_bytes),
+        };
+        self.gauge = Some(Gauge::start(sources, Arc::clone(&self.shared.wake))?);
         let ((cuts, received), (failed, failure)) = (channel(), channel());
         let space = Arc::default();
         let mut worker = Worker {
@@ -266,7 +274,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             // If the thread has ended, its failure says why.
             cuts.send(cut).ok();
         }
-        let is_tight = self.replica.disk_tightness().packs > Tightness::Ample;
+        let is_tight = self.replica.disk_tightness().of_packs() > Tightness::Ample;
         packer.space.is_tight.store(is_tight, Ordering::Relaxed);
         (packer.failure.try_recv()).map_or(Ok(()), |why| Err(Fatal::Storage(why)))
     }

@@ -4,18 +4,19 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use super::inbox::Inbox;
 use crate::{
     allowance::Allowance,
+    disk::Disk,
     ids::{Index, NodeId},
+    log::Log,
     machine::Machine,
-    payloads::DiskRoom,
     replica::Status,
-    watch,
+    space, watch,
 };
 
 /// Shared by the node and its handles.
@@ -30,9 +31,9 @@ pub(super) struct Shared<M: Machine> {
     pub(super) apply_versions: Mutex<BTreeMap<NodeId, u32>>,
     pub(super) log_bytes: AtomicU64,
     pub(super) log_cache_bytes: AtomicU64,
-    pub(super) projected_bytes: AtomicU64,
-    pub(super) is_short_of_space: AtomicBool,
-    pub(super) disk_room: Mutex<DiskRoom>,
+    /// See [`Log::old_bytes`].
+    pub(super) old_log_bytes: Arc<AtomicU64>,
+    pub(super) space: Mutex<space::Report>,
     pub(super) free_bytes: AtomicU64,
     pub(super) holds_back_jobs: AtomicBool,
     pub(super) is_disk_slow: AtomicBool,
@@ -57,7 +58,6 @@ impl<M: Machine> Shared<M> {
     pub(super) fn new(
         allowance: Allowance,
         wake: Arc<dyn Fn() + Send + Sync>,
-        log_bytes: u64,
         checkpoint: Index,
     ) -> Self {
         Self {
@@ -67,11 +67,10 @@ impl<M: Machine> Shared<M> {
             status: Mutex::default(),
             knows_users: AtomicBool::new(false),
             apply_versions: Mutex::default(),
-            log_bytes: AtomicU64::new(log_bytes),
+            log_bytes: AtomicU64::new(0),
             log_cache_bytes: AtomicU64::new(0),
-            projected_bytes: AtomicU64::new(0),
-            is_short_of_space: AtomicBool::new(false),
-            disk_room: Mutex::default(),
+            old_log_bytes: Arc::default(),
+            space: Mutex::default(),
             free_bytes: AtomicU64::new(0),
             holds_back_jobs: AtomicBool::new(false),
             is_disk_slow: AtomicBool::new(false),
@@ -87,5 +86,10 @@ impl<M: Machine> Shared<M> {
             sent: Arc::default(),
             watch_buffer: Mutex::default(),
         }
+    }
+
+    pub(super) fn note_size(&self, log: &Log<impl Disk>) {
+        self.log_bytes.store(log.bytes(), Ordering::Relaxed);
+        self.old_log_bytes.store(log.old_bytes(), Ordering::Relaxed);
     }
 }

@@ -1,5 +1,5 @@
-//! How the queues share the disk. The rule is that of the [quota](crate::space): when little room
-//! is left, a queue may grow only while it is smaller than that room.
+//! The stamped limit for payloads, and how the queues share it in apply version 7: when little room
+//! is left, a queue may grow only while it is smaller than that room. Frozen; see [`crate::space`].
 
 use conclave_proto::internal::{QueueDisk, queue_disk::Bound};
 
@@ -40,7 +40,7 @@ impl DiskRoom {
         self.limits.bound() != Bound::Setting
     }
 
-    /// Whether some member has used half of its reserve, so that no queue may grow.
+    /// Whether some member's disk is so full that no queue may grow.
     pub fn is_full(self) -> bool {
         self.limits.bound() == Bound::Full
     }

@@ -4,16 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use conclave_proto::internal::PeerMessage;
 
-use super::{Failure, LogRead, Replica, Status, Tightness, Volumes, leader};
+use super::{Failure, LogRead, Replica, Status, leader::Limits};
 use crate::{
     checkpoint::Part,
-    disk::Volume,
+    flow::Rates,
     ids::{Index, LogTime, NodeId, RequestNumber},
     log::LogEntry,
     machine::Machine,
-    payloads::{Cut, DiskRoom, Store, Urge},
+    payloads::{Cut, Store, Urge},
     roster::Roster,
-    space::Space,
+    space::{self, Measurement, Relief, Tightness, Volumes},
     state::State,
     watch,
 };
@@ -43,8 +43,8 @@ impl<M: Machine> Replica<M> {
         self.recovery.knows_users(&self.base)
     }
 
-    pub(crate) fn space(&self) -> Space {
-        leader::space(&self.base)
+    pub(crate) fn space(&self) -> space::Report {
+        Limits::of(&self.base, &self.payloads).report()
     }
 
     /// This node's status as of its last iteration.
@@ -200,9 +200,11 @@ impl<M: Machine> Replica<M> {
     }
 
     /// The index after which a member needs this log, once it has the checkpoint at `at`. `None`
-    /// unless this member leads and the receiver is still a member.
+    /// unless this member leads, has room for that log, and the receiver is still a member.
     pub fn log_needed_after(&self, receiver: NodeId, at: Index) -> Option<Index> {
-        if receiver == NodeId::UNKNOWN {
+        if self.disk_tightness().data == Tightness::Full {
+            return None;
+        } else if receiver == NodeId::UNKNOWN {
             return Some(at);
         }
         let (_, stored) = (self.base.consensus.stored()).find(|(id, _)| *id == receiver)?;
@@ -238,18 +240,35 @@ impl<M: Machine> Replica<M> {
         self.payloads.take_cut(&self.saving)
     }
 
-    /// Reports this member's free space. Call it about once per second.
-    pub(crate) fn disk_measured(&mut self, volumes: Volumes<Volume>) {
+    /// Reports this member's disks. Call it about once per second. Returns how the driver should
+    /// free space.
+    #[doc(hidden)]
+    pub fn disk_measured(&mut self, measurement: Measurement) -> Option<Relief> {
         let is_behind = self.is_behind();
-        (self.payloads).disk_measured(&mut self.base, is_behind, volumes);
+        (self.payloads).disk_measured(&mut self.base, is_behind, measurement);
+        measurement.relief(self.base.state.need())
     }
 
-    pub(crate) fn disk_tightness(&self) -> Volumes<Tightness> {
+    /// How full this member's disks are.
+    #[doc(hidden)]
+    pub fn disk_tightness(&self) -> Volumes<Tightness> {
         self.payloads.tightness()
     }
 
-    pub(crate) fn disk_room(&self) -> DiskRoom {
-        self.payloads.room(&self.base)
+    /// How fast this member may add bulk data to the logs.
+    #[doc(hidden)]
+    pub fn bulk_rates(&self) -> Rates {
+        self.payloads.rates()
+    }
+
+    /// The index after which the log is retained for lagging members. A tight disk retains none,
+    /// since even rejected commands are logged.
+    #[doc(hidden)]
+    pub fn log_retained_after(&self) -> Index {
+        match self.disk_tightness().data {
+            Tightness::Ample => self.min_matched(),
+            Tightness::InReserve | Tightness::Full => Index::MAX,
+        }
     }
 
     pub(crate) fn holds_back_jobs(&self) -> bool {

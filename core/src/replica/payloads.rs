@@ -1,12 +1,14 @@
 //! Passes the payloads of applied entries to the store, and tells it which have died. `disk_space`
-//! keeps them from filling the disk.
+//! exchanges reports on the members' disks, and `v7` has their older fields.
 
 mod disk_space;
+mod v7;
 
 use std::sync::Arc;
 
+use conclave_proto::internal::QueueDisk;
+
 use self::disk_space::DiskReports;
-pub(crate) use self::disk_space::{Tightness, Volumes};
 use super::{Fatal, base::Base, saving::Saving};
 use crate::{
     machine::Machine,
@@ -67,6 +69,15 @@ impl Payloads {
             next_cut_us: 0,
             seen: Seen::default(),
         });
+    }
+
+    /// The operator's limits; `None` without a store.
+    pub(super) fn setting(&self) -> Option<QueueDisk> {
+        self.kept.as_ref().map(|kept| QueueDisk {
+            limit_bytes: kept.limit_bytes,
+            inline_bytes_max: kept.inline_bytes_max,
+            ..QueueDisk::default()
+        })
     }
 
     pub(super) fn take_cut(&mut self, saving: &Saving) -> Option<Cut> {

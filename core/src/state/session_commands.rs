@@ -33,9 +33,7 @@ impl<M: Machine> State<M> {
         if let Some(again) = secret.and_then(|secret| self.opened_with(secret)) {
             return again;
         }
-        // At the quota, a worker still needs a session to drain a queue.
-        let reserve = self.system.quota_bytes / limits::QUOTA_PARTS_SESSIONS;
-        if self.system.is_out_of_space() && self.sessions.bytes() >= reserve {
+        if self.lacks_space_for_session() {
             return AnswerBody::NoSpace;
         }
         let session = self.next_session_id();
@@ -58,7 +56,7 @@ impl<M: Machine> State<M> {
         grant: &GrantLease,
         applied: &mut Applied<M>,
     ) -> AnswerBody<M> {
-        if self.system.is_out_of_space() {
+        if self.lacks_space_for_lease() {
             return AnswerBody::NoSpace;
         }
         let session = match grant.session_id {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use conclave_proto::internal::{
-    ChangeMembers, CheckpointSystem, QueueDisk, Stamp, change_members::Decision,
+    ChangeMembers, CheckpointSystem, Marks, QueueDisk, Stamp, change_members::Decision,
 };
 
 use crate::{
@@ -69,6 +69,10 @@ pub struct System {
     pub(crate) ceiling_bytes: u64,
     /// The same for its limits on [payloads](crate::payloads).
     pub(crate) queue_disk: QueueDisk,
+    /// The same for its other marks, and apply version 8.
+    pub(crate) marks: Option<Marks>,
+    /// See [`Context::timer_turn`](crate::machine::Context::timer_turn).
+    pub(crate) timer_turn: Option<usize>,
     /// The number of sessions opened so far, from which ids are derived.
     pub(crate) sessions_opened: u64,
     pub(crate) members: BTreeMap<NodeId, PublishedMember>,
@@ -186,6 +190,7 @@ impl System {
             quota_bytes,
             ceiling_bytes,
             queue_disk,
+            marks,
         } = stamp;
         self.log_time = self.log_time.max(log_time_ms);
         self.wall_ms = match self.apply_version >= WALL_CLOCK_SINCE {
@@ -197,6 +202,7 @@ impl System {
         self.quota_bytes = quota_bytes;
         self.ceiling_bytes = ceiling_bytes;
         self.queue_disk = queue_disk.unwrap_or_default();
+        self.marks = marks;
     }
 
     /// Sets the wall-clock time, even backwards.

@@ -6,6 +6,8 @@ const NAME: &str = "isolation";
 
 /// The longest that a call may take at the leader while a producer saturates the links.
 const SLOWEST_US: u64 = 400_000;
+/// These take several seconds, in which the members reclaim and report their space.
+const REJECTIONS_MAX: u32 = 30;
 
 /// A call of this kind has been open for so long during the saturation.
 pub(crate) fn took(call: &str, us: u64) -> Verdict {
@@ -31,6 +33,22 @@ pub(crate) fn terms(before: u64, after: u64) -> Verdict {
 /// Something that must always have space was rejected.
 pub(crate) fn lacks_space(what: &str) -> Verdict {
     broken(NAME, format!("a backlog has left no space for {what}"))
+}
+
+/// Keys have taken space that jobs or the disks need.
+pub(crate) fn keys_beyond_their_mark(projected_bytes: u64) -> Verdict {
+    broken(
+        NAME,
+        format!("keys grew beyond their mark, to {projected_bytes} bytes"),
+    )
+}
+
+/// A client that has space, or a cycle that needs none, has been rejected so often in a row.
+pub(crate) fn rejected(what: &str, times: u32) -> Verdict {
+    match times < REJECTIONS_MAX {
+        true => Ok(()),
+        false => broken(NAME, format!("{what} was rejected {times} times in a row")),
+    }
 }
 
 #[cfg(test)]

@@ -80,6 +80,10 @@ pub(crate) enum Event {
     },
     /// See [`sickness`](super::sickness).
     Sickness,
+    /// A node's finite disk is due to be measured.
+    Measure {
+        node: usize,
+    },
     /// A checkpoint is written.
     CheckpointWritten {
         node: usize,
@@ -233,7 +237,7 @@ pub(crate) enum CallInfo {
     PlainCandidate,
     /// A server withdraws an etcd lock call whose client is gone.
     Withdrawal(Plain),
-    /// An operator's call that concerns shared locks or their keys, or a member's own call.
+    /// A call that the model of keys does not know, such as an operator's on shared locks.
     Meddling,
     /// A guarded write, which the model of the plain keys does not follow.
     Guarded,

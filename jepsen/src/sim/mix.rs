@@ -55,6 +55,8 @@ pub(crate) enum Workload {
     Backlog,
     /// Sick disks are the only faults, and renewals and writes are timed. It runs with few others.
     Disks,
+    /// Keys and all kinds of jobs fill the quota or finite disks. It runs alone.
+    Space,
 }
 
 /// These are drawn from a stream of their own, and not for the seeds that tests and planted bugs
@@ -63,7 +65,12 @@ const ADDED: [Workload; 3] = [Workload::Succession, Workload::Slots, Workload::B
 const NAMED_SEEDS: u64 = 100;
 
 /// These change the settings, so the full mix lacks them.
-pub(crate) const SPECIAL: [Workload; 3] = [Workload::Alarms, Workload::Isolation, Workload::Disks];
+pub(crate) const SPECIAL: [Workload; 4] = [
+    Workload::Alarms,
+    Workload::Isolation,
+    Workload::Disks,
+    Workload::Space,
+];
 
 /// The workloads that take so little space that they cannot be why a small queue is rejected.
 const BESIDE_ISOLATION: [Workload; 6] = [
@@ -81,6 +88,7 @@ const EACH: u64 = 250_000;
 const ALARMS: u64 = 150_000;
 const ISOLATION: u64 = 80_000;
 const DISKS: u64 = 80_000;
+const SPACE: u64 = 80_000;
 
 /// A set of workloads.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -114,6 +122,10 @@ impl Mix {
         let is_drawn = seed >= NAMED_SEEDS && Rng::new(seed.rotate_left(32)).chance(DISKS);
         if is_drawn && required == Self::default() || required.has(Workload::Disks) {
             mix = Self::from_iter([Workload::Locks, Workload::Backlog, Workload::Disks]);
+        }
+        let is_drawn = seed >= NAMED_SEEDS && Rng::new(seed.rotate_left(16)).chance(SPACE);
+        if is_drawn && required == Self::default() || required.has(Workload::Space) {
+            mix = Self::from_iter([Workload::Space]);
         }
         mix.0 |= required.0;
         let needed = [
@@ -159,7 +171,7 @@ mod tests {
         let mixes = Vec::from_iter((0..300).map(draw));
         for one in Mix::all() {
             assert!(mixes.iter().any(|mix| !mix.has(one)), "{one:?}");
-            let is_apart = |it| [Workload::Isolation, Workload::Disks].contains(&it);
+            let is_apart = |it| it != Workload::Alarms && SPECIAL.contains(&it);
             let meets = |other: &Workload| !is_apart(one) && !is_apart(*other);
             assert!(mixes.iter().any(|mix| mix.has(one)), "{one:?}");
             for other in Mix::all().filter(meets) {

@@ -2,7 +2,7 @@
 //! server's event loop drives it. Syncs, pauses and restarts take simulated time.
 //!
 //! In reading order: [`start`], [`requests`], [`iteration`] with [`streams`] and [`leases`],
-//! [`log_reads`], [`checkpoints`], [`packs`], [`install`], then [`faults`] and [`damage`].
+//! [`log_reads`], [`checkpoints`], [`packs`], [`install`], [`volume`], then [`faults`] and [`damage`].
 
 mod checkpoints;
 mod damage;
@@ -15,6 +15,7 @@ mod packs;
 mod requests;
 mod start;
 mod streams;
+mod volume;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,13 +27,13 @@ use conclave_core::{
     disk::SimDisk,
     flow::Window,
     ids::{Index, NodeId},
-    log::{Batch, Layout, Log},
+    log::{Batch, Log},
     replica::{Input, Now, Replica, Role},
     roster::Roster,
 };
 use conclave_primitives::Coordinator;
 
-use self::{install::Receiving, log_reads::SlowReplay, packs::Packs};
+use self::{install::Receiving, log_reads::SlowReplay, packs::Packs, volume::FiniteDisk};
 pub(crate) use self::{
     install::{Step, run_step},
     log_reads::Reading,
@@ -50,18 +51,14 @@ use crate::checkers::early_expiry::Moment;
 /// The cluster that all nodes belong to.
 pub(crate) const CLUSTER: u64 = 0xC0_9C1A;
 
-/// Small segments, so that compacting the log always has something to remove.
-const LAYOUT: Layout = Layout {
-    segment_bytes: 8 << 10,
-    step_bytes: 2 << 10,
-};
-
 #[derive(Debug)]
 pub(crate) struct Node {
     index: usize,
     disk: SimDisk,
     checkpoints: SimCheckpoints,
     pack_disk: SimDisk,
+    /// What these three share, unless their space is unlimited.
+    finite: Option<FiniteDisk>,
     /// From this entry on, its packs have even the payloads that die later.
     complete_from: Index,
     has_installed: bool,

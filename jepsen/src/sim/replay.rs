@@ -9,6 +9,7 @@ mod guards;
 mod leading;
 mod queues;
 mod sharing;
+mod space;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +20,7 @@ use conclave_core::{
     keyspace::{Event, Keyspace},
     limits,
     log::{EntryKind, LogEntry},
-    machine::Outcome,
+    machine::{Machine as _, Outcome},
     payloads::Live,
     replica::{Answer, AnswerBody},
     roster::Roster,
@@ -224,6 +225,7 @@ impl Replay {
     fn apply(&mut self, entry: &LogEntry, histories: &mut Histories<'_>) -> Verdict {
         let data = &entry.data;
         let before = self.state.keyspace().revision();
+        let projected = self.projected_bytes();
         let applied = self.state.apply(entry.index, entry.term, data, |_| false);
         let applied = match applied {
             Ok(applied) => applied,
@@ -244,6 +246,9 @@ impl Replay {
             leading::check(checkers, &self.state, before, &decoded.commands, &applied)?;
             self.check_guards_and_queues(&decoded.commands, &applied)?;
         }
+        let projected = [projected, self.projected_bytes()];
+        space::check_keys(&decoded, projected)?;
+        let may_stop_keys = space::may_stop_keys(&decoded, projected);
         let mut outcomes = applied.outcomes.into_iter();
         for command in decoded.commands {
             let outcome = command.origin.and_then(|_| outcomes.next());
@@ -251,7 +256,11 @@ impl Replay {
                 Some((_, Outcome::Done(response))) => Some(response),
                 _ => None,
             };
+            let is_stopped =
+                matches!(&response, Some(it) if matches!(it.body, AnswerBody::NoSpace));
+            histories.keys.model.is_out_of_space |= is_stopped && may_stop_keys;
             self.command(entry.term, command, response, histories)?;
+            histories.keys.model.is_out_of_space = !self.alarms.is_empty();
         }
         let is_raised = self.state.system().is_out_of_space();
         if (self.justified).applied(entry.term, self.state.bytes(), is_raised) {
@@ -269,6 +278,11 @@ impl Replay {
                 ),
             ),
         }
+    }
+
+    fn projected_bytes(&self) -> u64 {
+        let uncounted = self.state.machine().footprint().uncounted_bytes;
+        self.state.bytes() - self.state.keyspace().history_bytes() + uncounted
     }
 
     fn check_guards_and_queues(
@@ -326,7 +340,6 @@ impl Replay {
             }
             Body::NoSpace(alarm) => {
                 self.alarm(alarm);
-                histories.keys.model.is_out_of_space = !self.alarms.is_empty();
                 match alarm.raised {
                     true => self.justified.raised(term),
                     false => Ok(()),

@@ -1,7 +1,7 @@
 //! The parameters of a run, derived from its seed. Not every seed enables every fault: some bugs
 //! need faults in one area and none in another.
 
-use conclave_core::{limits, replica::Retention};
+use conclave_core::{limits, log::Layout, replica::Retention};
 
 use super::{
     mix::{Mix, Workload},
@@ -52,6 +52,18 @@ impl NetworkConditions {
     };
 }
 
+/// Finite disks. All their sizes are 1/128 of a server's.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SpaceSettings {
+    /// The size of the first node's disk, and how much larger each further one is.
+    pub(crate) disk_bytes: u64,
+    pub(crate) step_bytes: u64,
+    /// What another program always keeps on each.
+    pub(crate) foreign_bytes: u64,
+    /// Whether anything but one cycle of queues competes for the space.
+    is_crowded: bool,
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     /// The number of nodes, including removed ones.
@@ -76,6 +88,7 @@ pub(crate) struct Settings {
     pub(crate) sick_disks: bool,
     /// At first, all of them at once.
     pub(crate) all_uneven: bool,
+    pub(crate) space: Option<SpaceSettings>,
     /// Members have leader priorities, which change with each start.
     pub(crate) priorities: bool,
     /// The quota for the size of the state.
@@ -112,10 +125,59 @@ impl Settings {
         self.hold_upgrade && self.upgrade_us.is_none_or(|it| now_us < it)
     }
 
+    /// Whether many clients and another program fill finite disks.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.space.is_some_and(|it| it.is_crowded)
+    }
+
+    /// Whether the data could outgrow a member's disk while that member is down.
+    pub(crate) fn has_unequal_disks(&self) -> bool {
+        self.space.is_some_and(|it| it.step_bytes > 0)
+    }
+
+    /// Small segments, so that compacting the log always has something to remove.
+    pub(crate) fn layout(&self) -> Layout {
+        Layout {
+            segment_bytes: self.space.map_or(8 << 10, |_| 128 << 10),
+            step_bytes: 2 << 10,
+        }
+    }
+
+    fn with_finite_disks(self, rng: &mut Rng) -> Self {
+        let (step_bytes, foreign_bytes) = *pick(rng, &[(0, 0), (0, 2 << 20), (2 << 20, 0)]);
+        let space = SpaceSettings {
+            disk_bytes: rng.between(3 << 20, 6 << 20) + foreign_bytes,
+            step_bytes,
+            foreign_bytes,
+            is_crowded: rng.chance(750_000),
+        };
+        Self {
+            space: Some(space),
+            quota_bytes: *pick(rng, &[1, 4]) * flood::QUOTA_BYTES,
+            payload_memory: Some(512 << 10),
+            // The clients need most of the time to fill the space.
+            fault_gap_us: 4 * self.fault_gap_us,
+            network: NetworkConditions::CALM,
+            checkpoint_every: self.checkpoint_every.max(500),
+            // The data could outgrow the smallest disk while its member is away.
+            left_out: if step_bytes == 0 {
+                self.left_out
+            } else {
+                u64::MAX
+            },
+            hold_upgrade: false,
+            slow_leader: false,
+            ..self
+        }
+    }
+
     /// Generates the settings for a seed.
     pub(crate) fn draw(rng: &mut Rng, seed: u64, sim_seconds: u64, required: Mix) -> Self {
         let mix = Mix::draw(rng, seed, required);
         let settings = Self::draw_for(rng, sim_seconds, mix);
+        if mix.has(Workload::Space) {
+            return settings.with_finite_disks(rng);
+        }
         if mix.has(Workload::Disks) {
             return Self {
                 sick_disks: true,
@@ -189,6 +251,7 @@ impl Settings {
             payload_memory: (mix.has(Workload::Backlog)).then(|| *pick(rng, &[8 << 10, 64 << 10])),
             sick_disks: mix.has(Workload::Backlog) && rng.chance(300_000),
             all_uneven: false,
+            space: None,
             heal_us,
             drain_us,
             end_us,

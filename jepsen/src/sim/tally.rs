@@ -58,6 +58,7 @@ counted! {
         SlowLeaderDisk = "slow_leader_disk",
         UnevenLog = "uneven_log",
         HungLog = "hung_log",
+        DiskFilled = "disk_filled",
         UnreadableLog = "unreadable_log",
         UnevenPacks = "uneven_packs",
         HungPacks = "hung_packs",
@@ -241,6 +242,9 @@ counted! {
         PayloadFetched = "payloads_fetched",
         PayloadRepaired = "payloads_repaired",
         SpaceShort = "space_short",
+        WritePostponed = "write_postponed",
+        LockedDuringAlarm = "locked_during_alarm",
+        CycleMoved = "cycle_moved",
         IndexRebuilt = "index_rebuilt",
     }
 }
@@ -338,6 +342,7 @@ impl Tally {
             Operation::AppliedFromDisk,
             Operation::NoSpace,
             Operation::SpaceShort,
+            Operation::WritePostponed,
             Operation::WatchNotified,
             Operation::LeaseExpired,
             Operation::WatchBehind,

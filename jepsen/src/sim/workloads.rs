@@ -25,5 +25,6 @@ pub(super) mod retention;
 pub(super) mod saturation;
 pub(super) mod scheduler;
 pub(super) mod sets;
+pub(crate) mod space;
 pub(super) mod timestamps;
 pub(super) mod watch;

@@ -49,6 +49,7 @@ use super::{
         saturation::Saturation,
         scheduler::Scheduler,
         sets::SetClient,
+        space::{Filler, LockProbe, Style},
         timestamps::TimestampClient,
         watch::WatchClient,
     },
@@ -195,6 +196,11 @@ fn groups_of(workload: Workload) -> &'static [Group] {
         ],
         Workload::Backlog => groups![1..=2 BacklogClient],
         Workload::Disks => groups![1..=1 DiskProbe],
+        Workload::Space => groups![
+            1..=1 LockProbe, 1..=1 Filler(Style::Cycle), 0..=3 Filler(Style::Keys),
+            0..=1 Filler(Style::Results), 0..=1 Filler(Style::Errors), 0..=1 Filler(Style::Replacements),
+            0..=1 Filler(Style::KeptKeys), 0..=1 Filler(Style::Batches), 0..=1 Filler(Style::Pipeline)
+        ],
         Workload::Slots => groups![3..=5 Member, 1..=1 Dispatcher(true)],
     }
 }
@@ -330,6 +336,7 @@ impl World {
                 nodes[node].checkpoint_written(boot, context);
             }
             Event::LogRead { node, reading } => nodes[node].log_read(&reading, context),
+            Event::Measure { node } => nodes[node].measure_again(context),
             Event::Sickness => sickness::step(nodes, context),
             Event::SlowLeaderBegins => slow_leader::begin(nodes, context),
             Event::SlowLeaderEnds { node, term } => {
@@ -554,6 +561,33 @@ mod tests {
             unseen.is_empty()
         });
         assert!(are_all_seen, "{unseen:?}");
+    }
+
+    #[test]
+    #[ignore = ".ci/run seeds"]
+    fn locks_and_cycles_go_on_while_the_quota_and_the_disks_are_full() {
+        let mut unseen = vec![
+            "disk_filled",
+            "write_postponed",
+            "locked_during_alarm",
+            "cycle_moved",
+        ];
+        let are_all_seen = (1..=30).any(|seed| {
+            let outcome = World::new(seed, 60, Mix::from_iter([Workload::Space]), false).run();
+            assert_eq!(outcome.violation, None, "seed {seed}");
+            let missing = outcome.tally.missing();
+            unseen.retain(|it| missing.contains(it));
+            unseen.is_empty()
+        });
+        assert!(are_all_seen, "{unseen:?}");
+    }
+
+    /// In this seed, a crash leaves three checkpoints on a disk without room for a fourth.
+    #[test]
+    #[ignore = ".ci/run seeds"]
+    fn a_member_makes_room_for_the_checkpoint_that_it_fetches() {
+        let outcome = World::new(1_014, 60, Mix::from_iter([Workload::Space]), false).run();
+        assert_eq!(outcome.violation, None);
     }
 
     /// In this seed, its slow disk makes the node need a second checkpoint just before the drain.

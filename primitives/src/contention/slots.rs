@@ -159,7 +159,10 @@ fn slot_bytes(key: &[u8], value: &[u8]) -> u64 {
 }
 
 fn fits(context: &Context<'_>, bytes: u64) -> bool {
-    context.view().bytes() + bytes <= context.quota_bytes()
+    match context.shares() {
+        Some(shares) => shares.admits_locks(bytes),
+        None => context.view().bytes() + bytes <= context.quota_bytes(),
+    }
 }
 
 pub(super) fn leave(

@@ -5,11 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use conclave_core::{ids::Revision, planted};
 use conclave_proto::internal::BatchEnd;
 
-use super::{entry::Entry, index::JobNumber, status::Counts};
+use super::{cost, entry::Entry, index::JobNumber, status::Counts};
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Batches {
     by_name: BTreeMap<String, Batch>,
+    /// About the size of their records.
+    pub(super) record_bytes: u64,
     with_chores: BTreeSet<String>,
     /// The batches that [have failed](Batch::has_failed). A timer records that right after the
     /// command, so this is empty between commands.
@@ -153,9 +155,10 @@ impl Batches {
         !self.with_chores.is_empty()
     }
 
-    pub(super) fn next_chore(&self) -> Option<(&str, Chore)> {
-        let name = self.with_chores.first()?;
-        Some((name, self.by_name.get(name)?.chore()?))
+    /// The next chore of each batch that has any.
+    pub(super) fn chores(&self) -> impl Iterator<Item = (&str, Chore)> {
+        let names = self.with_chores.iter();
+        names.filter_map(|name| Some((name.as_str(), self.by_name.get(name)?.chore()?)))
     }
 
     pub(super) fn first_failed(&self) -> Option<&str> {
@@ -165,6 +168,7 @@ impl Batches {
     fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Batch) -> R) {
         if !self.by_name.contains_key(name) {
             self.by_name.insert(name.to_owned(), Batch::default());
+            self.record_bytes += cost::of_batch_record(name);
         }
         let batch = self.by_name.get_mut(name).expect("just inserted");
         change(batch);
@@ -172,6 +176,7 @@ impl Batches {
         set(&mut self.failed, name, batch.has_failed());
         if batch.is_unused() {
             self.by_name.remove(name);
+            self.record_bytes -= cost::of_batch_record(name);
         }
     }
 }

@@ -161,7 +161,7 @@ impl Commands<'_, '_> {
         (self.context.records).put(key, end.encode_to_vec().into(), None);
     }
 
-    fn is_unfinished(&self, name: &str) -> bool {
+    pub(super) fn is_unfinished(&self, name: &str) -> bool {
         match self.batches.records.get(name) {
             Some(batch) => has_unfinished(batch),
             None => self.context.records.get(&stored::batch_key(name)).is_some(),

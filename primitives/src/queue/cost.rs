@@ -5,7 +5,7 @@
 
 use conclave_core::{limits::RECORD_OVERHEAD_BYTES, planted};
 
-use super::stored::{JOBS, STATES};
+use super::stored::{BATCHES, JOBS, STATES};
 
 /// The index of a queue with jobs or settings.
 pub(super) const QUEUE_BYTES: u64 = 1_280;
@@ -32,6 +32,16 @@ const OUTCOME_BYTES: u64 = 16;
 /// The space that is still reserved for a job whose state record has this size.
 pub(super) fn reserved(state_bytes: u64) -> u64 {
     planted!(ReserveNothingForJobs, 0, STATE_BYTES).saturating_sub(state_bytes)
+}
+
+/// The index and the record of a batch.
+pub(super) fn of_batch(name: &str) -> u64 {
+    BATCH_BYTES + of_batch_record(name)
+}
+
+/// The record alone, with the usual size of its counts.
+pub(super) fn of_batch_record(name: &str) -> u64 {
+    RECORD_OVERHEAD_BYTES + (BATCHES.len() + name.len()) as u64 + 8
 }
 
 /// The index of a job's labels.

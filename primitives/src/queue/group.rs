@@ -84,6 +84,11 @@ impl Group {
         !entry.group().is_empty() && !matches!(entry.status, Status::Done(_)) && !is_ignored
     }
 
+    /// The number of its jobs.
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len() + self.line.len() + self.claimed.len() + self.aside.len()
+    }
+
     pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry) {
         if let Some(turn) = entry.group_turn()
             && self.turn.map(Moment::of) < Some(Moment::of(turn))

@@ -26,15 +26,16 @@ use super::{
     entry::Entry,
     group::Group,
     payload,
+    per_queue::QueueHash,
     queue_index::QueueIndex,
     queue_indexes::QueueIndexes,
-    results::Results,
+    result_index::Results,
     status::Status,
     stored::{
         self, BATCH_ENDS, BATCHES, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS,
         WAITS,
     },
-    timers::{Timer, Timers, WallClockTimer},
+    timers::{Timer, Timers},
 };
 
 /// A job's number, never reused within the cluster.
@@ -54,7 +55,7 @@ pub(super) struct Index {
     pub(super) queues: QueueIndexes,
     /// The waits of all queues.
     waits: u64,
-    timers: Timers,
+    pub(super) timers: Timers,
     /// The waits of requests without an ID, by tag.
     tagged: BTreeMap<u64, Revision>,
     /// Schedules that need more run times.
@@ -127,8 +128,9 @@ impl Index {
                 queue.totals_revision = Some(record.mod_revision)
             });
         } else if key.starts_with(RESULTS) {
-            self.timers.log_time.insert(result_timer(record));
-            self.results.insert(record);
+            let finished = stored::finished(record);
+            (self.timers).set_result(stored::number(key), finished.until_ms, true);
+            self.results.insert(QueueHash::of(&finished.queue), record);
         } else if let Some(name) = stored::name_after(BATCHES, key) {
             self.batches
                 .set_since(name, Some(stored::batch(record).since));
@@ -136,7 +138,9 @@ impl Index {
             let wait = stored::wait(record);
             let (revision, until) = (record.create_revision, wait.wait_until_ms);
             if until != 0 {
-                self.timers.log_time.insert((until, Timer::Wait(revision)));
+                self.timers
+                    .of_workers
+                    .insert((until, Timer::Wait(revision)));
             }
             if wait.request > limits::REQUEST_NUMBER_MAX {
                 self.tagged.insert(wait.request, revision);
@@ -152,7 +156,7 @@ impl Index {
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
             let timer = Timer::Rest(name.into());
             self.timers
-                .log_time
+                .of_workers
                 .insert((stored::throttled_until(record), timer));
             self.queues.change(name, |queue| queue.is_throttled = true);
         } else if let Some(name) = stored::name_after(QUEUES, key) {
@@ -167,8 +171,9 @@ impl Index {
         if key.starts_with(JOBS) {
             return self.remove_job(record);
         } else if key.starts_with(RESULTS) {
-            self.timers.log_time.remove(&result_timer(record));
-            self.results.remove(record);
+            let finished = stored::finished(record);
+            (self.timers).set_result(stored::number(key), finished.until_ms, false);
+            self.results.remove(QueueHash::of(&finished.queue), record);
         } else if let Some(name) = stored::name_after(BATCHES, key) {
             self.batches.set_since(name, None);
         } else if let Some(name) = stored::name_after(TOTALS, key) {
@@ -180,7 +185,7 @@ impl Index {
             let wait = stored::wait(record);
             let revision = record.create_revision;
             let timer = (wait.wait_until_ms, Timer::Wait(revision));
-            self.timers.log_time.remove(&timer);
+            self.timers.of_workers.remove(&timer);
             self.tagged.remove(&wait.request);
             self.waits -= 1;
             self.queues
@@ -189,7 +194,7 @@ impl Index {
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
             let timer = Timer::Rest(name.into());
             self.timers
-                .log_time
+                .of_workers
                 .remove(&(stored::throttled_until(record), timer));
             self.queues.change(name, |queue| queue.is_throttled = false);
         } else if let Some(name) = stored::name_after(QUEUES, key) {
@@ -210,7 +215,7 @@ impl Index {
         self.queues.change(&job.queue, |queue| {
             let mut entry = Entry::new(Arc::clone(&queue.name), &job, decoded.as_ref());
             entry.set_state_bytes(state.map_or(0, Record::bytes));
-            timers.insert_job(number, &entry);
+            timers.set_job(number, &entry, true);
             batches.insert(number, &entry);
             jobs.insert(number, entry);
             queue.admit(number, record.value.len() as u64, payload::bytes(&job));
@@ -240,7 +245,7 @@ impl Index {
         if entry.payload_bytes != 0 {
             self.payloads.remove(number);
         }
-        self.timers.remove_job(number, &entry);
+        self.timers.set_job(number, &entry, false);
         self.batches.remove(number, &entry);
         self.queues.change(&entry.queue, |queue| {
             queue.dismiss(number, record.value.len() as u64, entry.payload_bytes);
@@ -254,14 +259,14 @@ impl Index {
         let (jobs, timers, batches) = (&mut self.jobs, &mut self.timers, &mut self.batches);
         let entry = jobs.get(number)?;
         let (name, before, status) = (Arc::clone(&entry.queue), entry.status, Status::of(state));
-        timers.remove_job(number, entry);
+        timers.set_job(number, entry, false);
         batches.remove(number, entry);
         self.queues.change(&name, |queue| {
             queue.remove(number, jobs.get(number).expect("found above"), jobs);
             let entry = jobs.get_mut(number).expect("found above");
             entry.set_state(state);
             entry.set_state_bytes(record.bytes());
-            timers.insert_job(number, entry);
+            timers.set_job(number, entry, true);
             batches.insert(number, entry);
             queue.insert(number, jobs);
         });
@@ -284,8 +289,8 @@ impl Index {
         self.reached.insert((schedule.reached_ms, name.clone()));
         let next = schedule.dates.first().filter(|_| !waits_for_more);
         self.timers
-            .wall_clock
-            .extend(next.map(|due_ms| (*due_ms, WallClockTimer::Schedule(name))));
+            .schedules
+            .extend(next.map(|due_ms| (*due_ms, name)));
     }
 
     fn remove_schedule(&mut self, record: &Record) {
@@ -297,9 +302,7 @@ impl Index {
         let schedule = stored::schedule(record);
         self.reached.remove(&(schedule.reached_ms, name.clone()));
         if let Some(due_ms) = schedule.dates.first() {
-            self.timers
-                .wall_clock
-                .remove(&(*due_ms, WallClockTimer::Schedule(name)));
+            self.timers.schedules.remove(&(*due_ms, name));
         }
     }
 
@@ -307,14 +310,6 @@ impl Index {
     pub(super) fn first_match(&self) -> Option<(&str, Revision)> {
         let queue = self.queues.first_matched()?;
         Some((&queue.name, *queue.waits.first()?))
-    }
-
-    pub(super) fn first_timer(&self) -> Option<&(LogTime, Timer)> {
-        self.timers.log_time.first()
-    }
-
-    pub(super) fn first_wall_timer(&self) -> Option<&(u64, WallClockTimer)> {
-        self.timers.wall_clock.first()
     }
 
     /// Finds the wait of a request without an ID by its tag.
@@ -349,6 +344,7 @@ impl Index {
         Footprint {
             uncounted_bytes: queues.uncounted_bytes + batches + schedules,
             job_bytes: queues.job_bytes + self.results.bytes(),
+            batch_bytes: self.batches.record_bytes,
             payload_bytes: queues.payload_bytes,
         }
     }
@@ -402,9 +398,4 @@ impl Index {
         let expires = self.entry(number).map_or(0, Entry::expires);
         expires != 0 && expires <= now
     }
-}
-
-fn result_timer(record: &Record) -> (LogTime, Timer) {
-    let number = stored::number(&record.key);
-    (stored::finished(record).until_ms, Timer::Result(number))
 }

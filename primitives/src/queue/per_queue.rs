@@ -1,10 +1,22 @@
-//! What one command has done to each queue so far.
+//! What one command has done to each queue so far, and a short name for a queue in indexes.
 
 use std::ops::Deref;
 
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Stands for a queue where a collision only makes two queues share their turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct QueueHash(u64);
+
+impl QueueHash {
+    pub(super) fn of(name: &str) -> Self {
+        Self(xxh3_64(name.as_bytes()))
+    }
+}
 
 /// Values by queue name, sorted. Most commands affect one queue, which takes no allocation.
+#[derive(Clone)]
 pub(super) struct PerQueue<Name, T>(SmallVec<[(Name, T); 1]>);
 
 impl<Name: Deref<Target = str> + Clone, T: Default> PerQueue<Name, T> {
@@ -15,6 +27,10 @@ impl<Name: Deref<Target = str> + Clone, T: Default> PerQueue<Name, T> {
             at
         });
         &mut self.0[at].1
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&T> {
+        Some(&self.0[self.find(name).ok()?].1)
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {

@@ -161,6 +161,7 @@ impl QueueIndex {
         Footprint {
             uncounted_bytes: own + groups + self.uncounted_bytes,
             job_bytes: self.bytes + self.record_bytes,
+            batch_bytes: 0,
             payload_bytes: self.payload_bytes,
         }
     }

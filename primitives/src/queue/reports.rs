@@ -43,10 +43,11 @@ impl Commands<'_, '_> {
         });
         let mut stale = Vec::new();
         let mut growth = Growth::default();
-        stale.extend(
-            acks.chain(results)
-                .filter_map(|it| self.ack(it, &mut growth).err()),
-        );
+        let mut followed = Vec::new();
+        for ack in acks.chain(results) {
+            followed.extend(ack.claim.filter(|_| !jobs.is_empty()).map(|it| it.number));
+            stale.extend(self.ack(ack, &mut growth).err());
+        }
         stale.extend(
             nacks
                 .iter()
@@ -68,7 +69,9 @@ impl Commands<'_, '_> {
         }
         let reply = match jobs.is_empty() {
             true => Reply::Finished(stale),
-            false if stale.is_empty() => Reply::Numbers(self.put_all(jobs, &mut growth)?),
+            false if stale.is_empty() => {
+                Reply::Numbers(self.put_after(&followed, jobs, &mut growth)?)
+            }
             false => return Err(Rejection::StaleClaims(stale).into()),
         };
         if growth.adds_nothing() {

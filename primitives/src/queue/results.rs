@@ -1,51 +1,72 @@
 //! Finished jobs that are retained for a while, with their results.
 //!
 //! They are separate records, so they do not count as jobs of their queue, and evicting one does
-//! not free its job's key.
+//! not free its job's key. All results together are one consumer of space. When they may not grow,
+//! the queue that has most loses its oldest.
 
-use std::{collections::BTreeSet, ops::Bound};
+use std::collections::{BTreeMap, BTreeSet};
 
-use conclave_core::{
-    apply_version::EVICTIONS_BY_SIZE_SINCE, ids::Revision, keyspace::Record, limits, planted,
-};
+use conclave_core::{limits, planted, space::Room};
 use conclave_proto::internal::{FinishedJob, Job};
 use prost::Message as _;
 
 use super::{
     commands::{Commands, after},
     index::JobNumber,
+    per_queue::QueueHash,
+    result_index::{Holding, Place, Rank, Results},
     stored,
 };
-
-/// The index of retained jobs.
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct Results {
-    oldest_first: BTreeSet<(Revision, JobNumber)>,
-    bytes: u64,
-}
 
 /// How the current command has changed the retained jobs so far.
 #[derive(Debug, Default)]
 pub(super) struct ResultChanges {
-    added_bytes: u64,
-    freed_bytes: u64,
-    evicted: usize,
-    last_evicted: (Revision, JobNumber),
+    pub(super) added_bytes: u64,
+    pub(super) freed_bytes: u64,
+    /// The number of evictions and the last one, up to apply version 7.
+    pub(super) evicted: usize,
+    pub(super) last_evicted: Place,
+    /// Boxed, since most commands have none.
+    holdings: Option<Box<Holdings>>,
 }
 
-impl Results {
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+/// The queues whose results the command has changed or looked at.
+#[derive(Debug, Default)]
+struct Holdings {
+    by_queue: BTreeMap<QueueHash, Holding>,
+    ranks: BTreeSet<Rank>,
+    /// They include all with this rank in the index, or a higher one.
+    down_to: Option<Rank>,
+}
+
+impl Holdings {
+    fn of(&self, queue: QueueHash, index: &Results) -> Holding {
+        (self.by_queue.get(&queue).copied()).unwrap_or_else(|| index.of(queue))
     }
 
-    pub(super) fn insert(&mut self, record: &Record) {
-        self.oldest_first.insert(place(record));
-        self.bytes += size(&record.key, record.value.len());
+    fn set(&mut self, holding: Holding) {
+        if let Some(before) = self.by_queue.insert(holding.queue, holding) {
+            self.ranks.remove(&before.rank());
+        }
+        self.ranks.insert(holding.rank());
     }
 
-    pub(super) fn remove(&mut self, record: &Record) {
-        self.oldest_first.remove(&place(record));
-        self.bytes -= size(&record.key, record.value.len());
+    /// Returns the holding as it was.
+    fn add(&mut self, queue: QueueHash, bytes: u64, index: &Results) -> Holding {
+        let before = self.of(queue, index);
+        let bytes = before.bytes + bytes;
+        self.set(Holding { bytes, ..before });
+        before
+    }
+
+    fn largest(&mut self, index: &Results) -> Option<Holding> {
+        while let Some(rank @ (.., queue)) = index.rank_below(self.down_to)
+            && Some(&rank) > self.ranks.last()
+        {
+            self.down_to = Some(rank);
+            self.set(self.of(queue, index));
+        }
+        self.ranks.last().map(|(.., queue)| self.by_queue[queue])
     }
 }
 
@@ -64,70 +85,77 @@ impl Commands<'_, '_> {
             ..end
         };
         let key = stored::result_key(number);
-        if !self.evict_for(size(&key, finished.encoded_len())) && !finished.result.is_empty() {
-            finished.result.clear();
-            finished.result_dropped = true;
+        let bytes = |finished: &FinishedJob| size(&key, finished.encoded_len());
+        let queue = QueueHash::of(&job.queue);
+        match self.context.shares().map(|it| it.state()) {
+            Some(room) if !self.make_room_for_result(room, queue, bytes(&finished)) => {
+                drop_result(&mut finished);
+                if !self.make_room_for_result(room, queue, bytes(&finished)) {
+                    let holdings = self.turnover.holdings.get_or_insert_default();
+                    holdings.add(queue, bytes(&finished), &self.index.results);
+                }
+            }
+            None if !self.evict_for(bytes(&finished)) => drop_result(&mut finished),
+            _ => {}
         }
         if planted!(LoseTheResult) {
             finished.result.clear();
         }
-        self.turnover.added_bytes += size(&key, finished.encoded_len());
+        self.turnover.added_bytes += bytes(&finished);
         self.context
             .records
             .put(key, finished.encode_to_vec().into(), None);
     }
 
-    /// Evicts the oldest results until these bytes fit, and returns whether they do.
-    fn evict_for(&mut self, bytes: u64) -> bool {
-        // A new leader may have stamped this entry before it had applied the upgrade.
-        if self.context.quota_bytes() == 0 {
-            return false;
-        }
-        let results = &self.index.results;
+    /// Adds these bytes to a queue's holding, and evicts results until they fit. Returns whether they
+    /// do. If not, it changes nothing.
+    fn make_room_for_result(&mut self, room: Room, queue: QueueHash, bytes: u64) -> bool {
+        let (index, records) = (&self.index.results, self.context.view().records);
         let share = self.context.quota_bytes() / limits::QUOTA_PARTS_RESULTS;
-        let budget = share.min(match self.context.space() {
-            _ if self.forbids_growth() => results.bytes,
-            // Like a queue, they may grow until they are as large as the room that is left.
-            Some(space) if space.is_short() => {
-                (results.bytes).max(results.bytes.midpoint(space.room()))
-            }
-            _ => share,
-        });
-        // Otherwise results would fit one by one, but not when a client merges their reports.
-        let needed = match self.has_version(EVICTIONS_BY_SIZE_SINCE) {
-            true => (self.turnover.added_bytes + bytes).div_ceil(limits::RECORD_OVERHEAD_BYTES),
-            false => 0,
-        };
-        let evicted_max = limits::RESULTS_EVICTED_MAX + needed as usize;
-        let turnover = &mut self.turnover;
-        let fits =
-            |it: &ResultChanges| results.bytes + it.added_bytes + bytes - it.freed_bytes <= budget;
-        let newer = (Bound::Excluded(turnover.last_evicted), Bound::Unbounded);
-        for oldest in results.oldest_first.range(newer) {
-            // A result that can never fit must not evict the others.
-            let is_in_vain = bytes > budget && results.bytes - turnover.freed_bytes <= share;
-            if fits(turnover) || is_in_vain || turnover.evicted >= evicted_max {
-                break;
-            }
-            let key = stored::result_key(oldest.1);
-            let record = self
-                .context
-                .records
-                .get(&key)
-                .expect("every indexed result has a record");
-            turnover.freed_bytes += size(&key, record.value.len());
-            turnover.evicted += 1;
-            turnover.last_evicted = *oldest;
-            self.context.records.delete(&key);
+        let (added, mut freed) = (self.turnover.added_bytes + bytes, self.turnover.freed_bytes);
+        let holdings = self.turnover.holdings.get_or_insert_default();
+        let (own, mut evicted) = (holdings.add(queue, bytes, index), Vec::new());
+        while !fits((room, share), index.bytes(), added, freed) {
+            let largest = holdings.largest(index);
+            let Some((holding, oldest)) = largest.and_then(|it| Some((it, it.oldest?))) else {
+                (evicted.into_iter().rev()).for_each(|(before, _)| holdings.set(before));
+                holdings.set(own);
+                return false;
+            };
+            let record = records.get(&stored::result_key(oldest.1));
+            let record = record.expect("every indexed result has a record");
+            freed += record.bytes();
+            holdings.set(Holding {
+                bytes: holding.bytes - record.bytes(),
+                oldest: index.after(holding.queue, oldest),
+                ..holding
+            });
+            evicted.push((holding, &record.key));
         }
-        fits(turnover)
+        self.turnover.freed_bytes = freed;
+        for (_, key) in evicted {
+            self.context.records.delete(key);
+        }
+        true
     }
 }
 
-fn place(record: &Record) -> (Revision, JobNumber) {
-    (record.create_revision, stored::number(&record.key))
+/// Whether results of this total size may change so.
+fn fits((room, share): (Room, u64), size: u64, added: u64, freed: u64) -> bool {
+    let (after, gain) = (size + added - freed, added as i64 - freed as i64);
+    if after > share {
+        // The quota was lowered. They shrink in steps, so that no command takes long.
+        return freed >= 2 * added;
+    }
+    // Like follow-up jobs, a few may pass the threshold, so that a backlog drains with its results.
+    room.admits(size, gain, gain) || room.is_small(after) && room.admits_follow_ups(gain)
 }
 
-fn size(key: &[u8], value_bytes: usize) -> u64 {
+fn drop_result(finished: &mut FinishedJob) {
+    finished.result_dropped |= !finished.result.is_empty();
+    finished.result.clear();
+}
+
+pub(super) fn size(key: &[u8], value_bytes: usize) -> u64 {
     (key.len() + value_bytes) as u64 + limits::RECORD_OVERHEAD_BYTES
 }

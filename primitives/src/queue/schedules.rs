@@ -16,7 +16,6 @@ use super::{
     history::Run,
     room::Growth,
     stored,
-    timers::WallClockTimer,
 };
 use crate::name::validate_name;
 
@@ -112,15 +111,7 @@ impl Commands<'_, '_> {
         self.write_schedule(key, &schedule);
     }
 
-    /// Handles the wall-clock timer of a job or schedule.
-    pub(super) fn fire_wall_timer(&mut self, timer: &WallClockTimer) {
-        match timer {
-            WallClockTimer::Job(number) => self.fire_job_timer(*number),
-            WallClockTimer::Schedule(name) => self.reach_run_time(name),
-        }
-    }
-
-    fn reach_run_time(&mut self, name: &str) {
+    pub(super) fn reach_run_time(&mut self, name: &str) {
         let key = stored::schedule_key(name);
         let record = self
             .context

@@ -1,18 +1,31 @@
 //! The timers of all queues.
+//!
+//! They normally fire in the order of their times. Those of jobs can fall due by the
+//! million, so they are kept by queue, and can then take turns with all others.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use conclave_core::ids::{LogTime, Revision};
 
-use super::{entry::Entry, index::JobNumber};
+use super::{entry::Entry, index::JobNumber, per_queue::QueueHash};
+use crate::primitive::earlier;
+
+/// This many queues take turns, or batches. Further ones wait until one of those is done.
+pub(super) const TURNS_MAX: usize = 32;
 
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Timers {
-    pub(super) log_time: BTreeSet<(LogTime, Timer)>,
-    pub(super) wall_clock: BTreeSet<(u64, WallClockTimer)>,
+    /// Those of waits and throttled queues.
+    pub(super) of_workers: BTreeSet<(LogTime, Timer)>,
+    pub(super) results: BTreeSet<(LogTime, JobNumber)>,
+    /// By the wall clock.
+    pub(super) schedules: BTreeSet<(u64, String)>,
+    /// Jobs by log time, and by the wall clock.
+    delayed: ByQueue,
+    dated: ByQueue,
 }
 
-/// A log-time timer.
+/// A timer. Of those with the same time, the lowest fires first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// A job's current status expires.
@@ -23,33 +36,97 @@ pub(super) enum Timer {
     Rest(Arc<str>),
     /// The retention of a finished job expires.
     Result(JobNumber),
+    /// A schedule enqueues a job.
+    Schedule(Arc<str>),
 }
 
-/// A wall-clock timer.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum WallClockTimer {
-    /// A job becomes ready.
-    Job(JobNumber),
-    /// A schedule enqueues a job.
-    Schedule(String),
+#[derive(Debug, Default, PartialEq)]
+struct ByQueue {
+    all: BTreeSet<(QueueHash, (u64, JobNumber))>,
+    /// The earliest of each queue.
+    heads: BTreeSet<(u64, JobNumber)>,
+}
+
+impl ByQueue {
+    fn set(&mut self, queue: &str, timer: (u64, JobNumber), is_set: bool) {
+        let queue = QueueHash::of(queue);
+        let before = self.head(queue);
+        set(&mut self.all, (queue, timer), is_set);
+        if before.is_none_or(|head| timer <= head) {
+            before.map(|it| self.heads.remove(&it));
+            self.heads.extend(self.head(queue));
+        }
+    }
+
+    fn head(&self, queue: QueueHash) -> Option<(u64, JobNumber)> {
+        let (of, timer) = self.all.range((queue, (0, 0))..).next()?;
+        (*of == queue).then_some(*timer)
+    }
+
+    fn first(&self, queues: usize) -> impl Iterator<Item = (u64, Timer)> {
+        let heads = self.heads.iter().take(queues);
+        heads.map(|(due, number)| (*due, Timer::Job(*number)))
+    }
 }
 
 impl Timers {
-    pub(super) fn insert_job(&mut self, number: JobNumber, entry: &Entry) {
+    #[inline]
+    pub(super) fn set_job(&mut self, number: JobNumber, entry: &Entry, is_set: bool) {
         if let Some(due) = entry.due() {
-            self.log_time.insert((due, Timer::Job(number)));
+            self.delayed.set(&entry.queue, (due, number), is_set);
         }
         if let Some(due_ms) = entry.status.due_ms() {
-            (self.wall_clock).insert((due_ms, WallClockTimer::Job(number)));
+            self.dated.set(&entry.queue, (due_ms, number), is_set);
         }
     }
 
-    pub(super) fn remove_job(&mut self, number: JobNumber, entry: &Entry) {
-        if let Some(due) = entry.due() {
-            self.log_time.remove(&(due, Timer::Job(number)));
-        }
-        if let Some(due_ms) = entry.status.due_ms() {
-            (self.wall_clock).remove(&(due_ms, WallClockTimer::Job(number)));
-        }
+    pub(super) fn set_result(&mut self, number: JobNumber, until: LogTime, is_set: bool) {
+        set(&mut self.results, (until, number), is_set);
     }
+
+    #[inline]
+    pub(super) fn next_due(&self) -> Option<LogTime> {
+        let of_jobs = earlier(time_of(&self.delayed.heads), time_of(&self.results));
+        earlier(time_of(&self.of_workers), of_jobs)
+    }
+
+    #[inline]
+    pub(super) fn next_date(&self) -> Option<u64> {
+        earlier(time_of(&self.dated.heads), time_of(&self.schedules))
+    }
+
+    /// The earliest due timer. Those by log time come first.
+    pub(super) fn first_due(&self, now: LogTime, wall_ms: u64) -> Option<Timer> {
+        let first = self.by_log_time(now, 1).min();
+        Some(first.or_else(|| self.by_wall_clock(wall_ms, 1).min())?.1)
+    }
+
+    /// The due timers that take turns: the earliest of each kind and queue.
+    pub(super) fn contending(&self, now: LogTime, wall_ms: u64) -> impl Iterator<Item = Timer> {
+        let all = (self.by_log_time(now, TURNS_MAX)).chain(self.by_wall_clock(wall_ms, TURNS_MAX));
+        all.map(|(_, timer)| timer)
+    }
+
+    fn by_log_time(&self, now: LogTime, queues: usize) -> impl Iterator<Item = (u64, Timer)> {
+        let result = (self.results.first()).map(|(due, number)| (*due, Timer::Result(*number)));
+        let all = (self.delayed.first(queues)).chain(self.of_workers.first().cloned());
+        all.chain(result).filter(move |(due, _)| *due <= now)
+    }
+
+    fn by_wall_clock(&self, wall_ms: u64, queues: usize) -> impl Iterator<Item = (u64, Timer)> {
+        let run = |(due, name): &(u64, String)| (*due, Timer::Schedule(name[..].into()));
+        let all = (self.dated.first(queues)).chain(self.schedules.first().map(run));
+        all.filter(move |(due, _)| *due <= wall_ms)
+    }
+}
+
+fn time_of<T: Ord>(timers: &BTreeSet<(u64, T)>) -> Option<u64> {
+    timers.first().map(|(due, _)| *due)
+}
+
+fn set<T: Ord>(timers: &mut BTreeSet<T>, timer: T, is_set: bool) {
+    match is_set {
+        true => timers.insert(timer),
+        false => timers.remove(&timer),
+    };
 }

@@ -1,4 +1,4 @@
-//! Tests of jobs whose bodies are stored apart, and of how queues share the disk.
+//! Tests of jobs whose bodies are stored apart, and of how queues share the disk in apply version 7.
 
 use conclave_core::{apply_version::PAYLOADS_SINCE, payloads::Payload};
 use conclave_primitives::queue::{Error, Reply, Shortage, payload};

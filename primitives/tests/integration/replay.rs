@@ -6,7 +6,8 @@
 //!
 //! `log-v1` is what [`history`] records. `log-v5` to `log-v7` are the logs in the data directories
 //! that 0.1.2 to 0.1.4 wrote for `clients/cli/tests/released`. The compressed logs are from the
-//! simulator of their release, with all workloads. These versions are frozen, so the fixtures never
+//! simulator of their release, with all workloads, except that `log-v7-space` has random commands
+//! under changing limits for the quota and the disk. These versions are frozen, so the fixtures never
 //! change: a change that would fail these tests needs a higher apply version.
 
 use std::{env, fs, io, path::PathBuf};
@@ -493,7 +494,7 @@ fn replaying_the_simulated_logs_of_version_6_gives_the_recorded_digests() {
 
 #[test]
 fn replaying_the_simulated_logs_of_version_7_gives_the_recorded_digests() {
-    replay_simulated(7, &["users", "quota", "isolation"]);
+    replay_simulated(7, &["users", "quota", "isolation", "space"]);
 }
 
 /// Converts the log in the data directory `DATA_DIR`, which must be complete, into a fixture.

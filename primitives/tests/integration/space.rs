@@ -1,7 +1,12 @@
 //! Tests of how queues, counters and sequences share the quota.
 
+mod follow_ups;
+mod marks;
+mod results;
+mod timers;
+
 use conclave_core::{
-    apply_version::SHARED_SPACE_SINCE,
+    apply_version::MARKS_SINCE,
     flow::Flow,
     machine::{Machine as _, Outcome},
     replica::AnswerBody,
@@ -23,7 +28,7 @@ use crate::harness::Driver;
 const QUOTA: u64 = 256 << 10;
 
 fn driver() -> Driver {
-    let mut driver = Driver::at_version(SHARED_SPACE_SINCE);
+    let mut driver = Driver::at_version(MARKS_SINCE);
     driver.quota_bytes = QUOTA;
     driver
 }
@@ -67,9 +72,13 @@ impl Driver {
     }
 
     pub(crate) fn claim_all(&mut self, queue: &str) -> Vec<JobClaim> {
+        self.claim(queue, 1_000)
+    }
+
+    fn claim(&mut self, queue: &str, max: u32) -> Vec<JobClaim> {
         let take = QueueTake {
             queue: queue.to_owned(),
-            max: 1_000,
+            max,
             wait_ms: Some(0),
             ..QueueTake::default()
         };
@@ -159,6 +168,18 @@ fn a_runaway_queue_stops_while_smaller_consumers_go_on() {
 }
 
 #[test]
+fn a_runaway_with_batches_stops_no_queue_of_a_third_of_the_quota_and_no_counter() {
+    let mut driver = driver();
+    driver.try_put(job("outbox", QUOTA as usize / 3)).unwrap();
+    driver.fill(|at| NewJob {
+        batch: at.to_string(),
+        ..job("runaway", 2_000)
+    });
+    driver.try_put(job("outbox", 10)).unwrap();
+    assert!(driver.is_admitted(add("counter".to_owned())) && driver.is_admitted(schedule(0)));
+}
+
+#[test]
 fn a_rejection_names_its_cause() {
     let mut driver = driver();
     let configure = QueueConfigure {
@@ -172,7 +193,7 @@ fn a_rejection_names_its_cause() {
     driver.try_put(job("q", 0)).unwrap();
     for (job, cause, limit) in [
         (job("q", 0), "own_limit", None),
-        (job("r", 200_000), "shared_space", Some("quota")),
+        (job("r", 230_000), "shared_space", Some("quota")),
     ] {
         let queue = job.queue.clone();
         let described = driver.try_put(job).unwrap_err().describe();
@@ -193,7 +214,7 @@ fn a_full_backlog_can_fail_and_keeps_both_ends_of_each_error() {
     driver.fill(|_| job("mail", 0));
     driver.fail_all("mail", &error);
     let excerpt = format!("<{}...{}>", "€".repeat(7), "€".repeat(12));
-    assert_eq!(driver.job(2).unwrap().error, excerpt);
+    assert_eq!(driver.job(9).unwrap().error, excerpt);
     driver.assert_below_the_ceiling();
     driver.try_put(job("small", 0)).unwrap();
 }
@@ -259,7 +280,7 @@ fn a_full_queue_can_replace_a_job_with_its_successor() {
             ..QueueFinish::default()
         })
     };
-    assert!(driver.try_queue(finish(200)).is_err());
+    assert!(driver.try_queue(finish(1_500)).is_err());
     driver.try_queue(finish(100)).unwrap();
 }
 
@@ -358,7 +379,7 @@ fn waits_for_jobs_cannot_fill_the_quota() {
         ..QueueTake::default()
     });
     driver.run_all(vec![coordinator::command(of_queue(take.clone())); 4_000]);
-    assert!(driver.state.bytes() < driver.quota_bytes * 2 / 3);
+    assert!(driver.state.bytes() < driver.quota_bytes * 7 / 8);
     assert_eq!(driver.try_queue(take), Err(Rejection::TooManyWaits.into()));
 }
 

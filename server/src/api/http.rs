@@ -122,8 +122,9 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         links: context.peers.reports(),
         queues: &queues,
         slots: &slots,
-        projected_bytes: context.handle.projected_bytes(),
-        is_short_of_space: context.handle.is_short_of_space(),
+        projected_bytes: context.handle.space().projected_bytes,
+        disks_reject_keys: context.handle.space().disks_reject_keys,
+        is_short_of_space: context.handle.space().is_quota_short,
         queue_disk: context.queue_disk(),
         certificates: certificates(&context.settings),
     });

@@ -86,15 +86,17 @@ catalog! {
     QUEUE_DISK_LIMIT_BYTES = gauge "conclave_queue_disk_limit_bytes"
         "Limit for job bodies on disk: the setting, or what all members have room for, in bytes.";
     QUEUE_DISK_SHORT = gauge "conclave_queue_disk_short"
-        "Whether the largest queues may not grow because of that limit.";
+        "Whether the largest queues have reached that limit or a disk's, or are about to.";
     QUEUE_DISK_FILE_BYTES = gauge "conclave_queue_disk_file_bytes"
         "Size of this member's files with job bodies, in bytes.";
     DISK_FREE_BYTES = gauge "conclave_disk_free_bytes"
         "Free space on the disk with this member's job bodies, in bytes.";
+    DISK_REJECTS_KEYS = gauge "conclave_disk_rejects_keys"
+        "Whether keys may not grow because the members' disks are nearly full.";
     JOB_BODIES_MISSING = gauge "conclave_job_bodies_missing"
         "Job bodies that are missing or corrupt on this member.";
     NO_SPACE = gauge "conclave_alarm_nospace"
-        "Whether the state has reached its quota and cannot grow.";
+        "Whether the state has exceeded its quota, so that keys and jobs are rejected.";
     TIMESTAMPS = counter "conclave_timestamps_total"
         "Timestamps issued by this member as the leader.";
     CLOCKS = gauge "conclave_clock_ahead_seconds"

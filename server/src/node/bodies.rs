@@ -22,7 +22,6 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::trickle::Trickle;
 use crate::{
     config::options::Member,
     peers::{FetchError, Peers},
@@ -39,8 +38,6 @@ const EXPORT_RETRIES: u32 = 10;
 const EXPORT_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Each of these takes a connection.
 const REMOTE_READS_MAX: usize = 4;
-/// A few seconds of this, from each member, fit in what is left of a reserve.
-const TRICKLE_BYTES_PER_SECOND: u64 = 2 << 20;
 
 /// The contents of each payload. It is lost only if it is lost on every connected member.
 pub(crate) type Contents = Vec<Result<Bytes, Missing>>;
@@ -48,8 +45,6 @@ pub(crate) type Contents = Vec<Result<Bytes, Missing>>;
 #[derive(Debug)]
 pub(crate) struct Bodies {
     pub(crate) store: Arc<Store>,
-    /// The bodies that may enter the log while a disk is full.
-    pub(crate) trickle: Trickle,
     peers: Arc<Peers>,
     local_reads: Arc<Semaphore>,
     remote_reads: Semaphore,
@@ -60,7 +55,6 @@ impl Bodies {
     pub(crate) fn new(store: Arc<Store>, peers: Arc<Peers>) -> Self {
         Self {
             store,
-            trickle: Trickle::new(TRICKLE_BYTES_PER_SECOND),
             peers,
             local_reads: Arc::new(Semaphore::new(LOCAL_READS_MAX)),
             remote_reads: Semaphore::new(REMOTE_READS_MAX),

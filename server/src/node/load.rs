@@ -74,12 +74,13 @@ pub(crate) fn latencies(metrics: &Metrics) -> Vec<v1::LatencyBucket> {
 }
 
 pub(super) fn queue_disk(handle: &Handle<Coordinator>, payloads: &Store) -> v1::QueueDiskStatus {
-    let (room, usage) = (handle.disk_room(), payloads.usage());
+    let (space, usage) = (handle.space(), payloads.usage());
+    let room = space.payloads;
     v1::QueueDiskStatus {
         used_bytes: room.used_bytes(),
         limit_bytes: room.limit_bytes(),
         limited_by_free_space: room.is_bound_by_free_space(),
-        is_short: room.is_short(),
+        is_short: space.is_disk_short,
         is_full: room.is_full(),
         file_bytes: usage.file_bytes,
         free_bytes: handle.free_bytes(),

@@ -17,13 +17,13 @@ const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
 
 pub(super) async fn warn_while_short(context: Arc<ServiceContext>) {
     loop {
-        let is_short = || context.handle.is_short_of_space();
+        let is_short = || context.handle.space().is_quota_short;
         let (largest_queue, its_bytes) =
             largest_once(&context, is_short, queue_bytes).await.unzip();
         tracing::warn!(
             largest_queue,
             its_bytes,
-            projected_bytes = context.handle.projected_bytes(),
+            projected_bytes = context.handle.space().projected_bytes,
             quota = context.settings.quota_bytes,
             "space is short, so the largest queues are full: drain or purge them, or raise the quota"
         );

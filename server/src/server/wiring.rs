@@ -14,7 +14,7 @@ use crate::{
     peers::{Dialler, Peers},
     random,
     server::error::ServerError,
-    storage::{PAYLOADS, Storage, members},
+    storage::{CHECKPOINTS, PAYLOADS, Storage, members},
 };
 use conclave_core::{
     checkpoint::Writer,
@@ -71,7 +71,8 @@ pub(crate) fn open_node(
         Arc::clone(&storage.payloads),
         settings.data_dir.join(PAYLOADS),
     );
-    (node.keep_payloads(store, directory, settings.queue_disk_bytes()))
+    let checkpoints = settings.data_dir.join(CHECKPOINTS);
+    (node.keep_payloads(store, directory, checkpoints, settings.queue_disk_bytes()))
         .map_err(ServerError::Thread)?;
     let context = ServiceContext::new(Parts {
         payloads: storage.payloads,

@@ -961,7 +961,7 @@ async fn compacting_the_same_revision_twice_is_rejected() {
 }
 
 #[tokio::test]
-async fn above_the_quota_new_locks_are_rejected_until_the_alarm_is_cleared() {
+async fn above_the_quota_locks_go_on_and_the_alarm_stays_until_it_is_cleared() {
     let directory = Scratch::new("server");
     let node = Node::start(&Options {
         quota_backend_bytes: 2_000,
@@ -978,11 +978,8 @@ async fn above_the_quota_new_locks_are_rejected_until_the_alarm_is_cleared() {
             .contains("conclave_alarm_nospace 1")
     };
     eventually("the alarm", alarmed);
-    let rejected = client.acquire(acquire("m", first, None)).await.unwrap_err();
-    assert_eq!(
-        (rejected.code(), reason(&rejected)),
-        (Code::ResourceExhausted, "NO_SPACE".to_owned())
-    );
+    let during = client.acquire(acquire("m", first, None)).await.unwrap();
+    release(&client, "m", first, during).await.unwrap();
     release(&client, "l", first, token).await.unwrap();
     for session_id in others {
         let request = v1::CloseSessionRequest {
@@ -994,7 +991,7 @@ async fn above_the_quota_new_locks_are_rejected_until_the_alarm_is_cleared() {
     let status = client.cluster().status(v1::StatusRequest {}).await;
     assert_eq!(status.unwrap().into_inner().alarms, ["NOSPACE"]);
     client.cluster().disarm(v1::DisarmRequest {}).await.unwrap();
-    client.acquire(acquire("m", first, None)).await.unwrap();
+    assert!(!alarmed());
 }
 
 #[tokio::test]

@@ -20,8 +20,8 @@ Examples:
   conclave compact 100000";
 
 pub(crate) const DISARM_HELP: &str = "\
-The NOSPACE alarm is raised when the state reaches its quota, and blocks writes that
-would grow it. Free space (compact, close sessions) or raise the quota first, or the
+The NOSPACE alarm is raised when the state reaches its quota, and blocks new keys
+and jobs. Free space (compact, close sessions) or raise the quota first, or the
 alarm is raised again immediately. `conclave status` shows alarms.
 
 Example:

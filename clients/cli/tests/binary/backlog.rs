@@ -2,6 +2,8 @@
 
 mod damage;
 mod erasing;
+mod full_disks;
+mod mix;
 mod sick_disks;
 mod snapshots;
 mod space;

@@ -202,7 +202,7 @@ async fn a_restore_frees_shared_locks_sets_and_barriers() {
 }
 
 #[tokio::test]
-async fn at_the_quota_holders_can_still_downgrade_and_release() {
+async fn at_the_quota_locks_can_still_be_taken_downgraded_and_released() {
     let cluster = Cluster::start_with("sets-quota", 1, &["--quota-backend-bytes", "200000"]);
     let (client, [one, two]) = sessions(&cluster).await;
     let writer = one.lock("db").await.unwrap();
@@ -215,7 +215,8 @@ async fn at_the_quota_holders_can_still_downgrade_and_release() {
         async move { kv.put(Put::new(key, vec![0; 50_000])).await.err() }
     })
     .await;
-    assert_eq!(reason(two.lock("c").shared().await), "NO_SPACE");
+    let new = two.lock("c").shared().await.unwrap();
+    new.release().await.unwrap();
     writer.downgrade().await.unwrap();
     set.release().await.unwrap();
     granted(reader).await.release().await.unwrap();

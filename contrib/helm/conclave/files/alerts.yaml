@@ -59,11 +59,15 @@ groups:
         annotations:
           summary: "disk space is short, so large queues reject jobs; the largest is {{ or $labels.queue \"unknown\" }}"
       - alert: ConclaveDiskNearlyFull
-        # Twice the reserve at which bodies are rejected. A file system without a size reports 0.
+        # Well before jobs are rejected. A file system without a size reports 0.
         expr: (conclave_disk_free_bytes > 0) < 512 * 2^20 + 4 * conclave_state_bytes
         for: 5m
         annotations:
           summary: "the disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B free"
+      - alert: ConclaveDiskRejectsKeys
+        expr: max by (job) (conclave_disk_rejects_keys) == 1
+        annotations:
+          summary: "keys and leases are rejected, since disks are nearly full; the members' logs say which"
       - alert: ConclaveJobBodiesMissing
         # A member normally fetches them from the others within seconds.
         expr: conclave_job_bodies_missing > 0

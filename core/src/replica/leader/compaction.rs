@@ -11,6 +11,7 @@ use crate::{
     limits,
     machine::Machine,
     replica::base::own,
+    space::{self, CHECKPOINTS, Mark},
 };
 
 /// The history retention policy: whatever `revisions` or `ms` retains, up to `bytes`.
@@ -22,7 +23,7 @@ pub struct Retention {
     pub ms: u64,
     /// Above this history size ([`crate::keyspace::Record::bytes`]), the older half is dropped
     /// regardless of the other rules. Unless it is `u64::MAX`, history is also dropped to stay
-    /// within the quota.
+    /// within the quota and the disks.
     pub bytes: u64,
 }
 
@@ -124,19 +125,39 @@ impl<M: Machine> Leader<'_, M> {
         }
     }
 
-    /// Drops history when the quota is nearly used up, if the retention policy allows it. Returns
-    /// whether a compaction is under way that may bring the state within the quota.
+    /// Drops history when the quota or a disk is nearly used up, if the retention policy allows it.
+    /// Returns whether a compaction is under way that may bring the state within the quota.
     pub(super) fn compact_for_space(&mut self) -> bool {
-        let (state, compactor) = (&self.base.state, &mut self.own.compactor);
-        let (bytes, quota) = (state.bytes(), self.base.config.quota_bytes);
-        let (free, excess) = (quota.saturating_sub(bytes), bytes.saturating_sub(quota));
-        let keyspace = state.keyspace();
-        let history = keyspace.history_bytes();
-        // History may take half of what the live data leaves. Beyond the quota, the alarm is due.
-        let is_short = free < history.min(quota / limits::QUOTA_PARTS_FREE) && excess <= history;
-        if !is_short {
-            return false;
+        let (bytes, quota) = (self.base.state.bytes(), self.base.config.quota_bytes);
+        let history = self.base.state.keyspace().history_bytes();
+        let free = i128::from(quota) - i128::from(bytes);
+        if is_in_the_way(history, free, quota / limits::QUOTA_PARTS_FREE) {
+            return self.drop_history(bytes.saturating_sub(quota));
         }
+        // Locks go on beyond the quota, and their history must not grow for ever.
+        if free < 0 && history > space::locks_share(quota) / 4 || self.is_history_filling_disks() {
+            self.drop_history(0);
+        }
+        false
+    }
+
+    fn is_history_filling_disks(&self) -> bool {
+        let (state, disks) = (&self.base.state, self.payloads.disks());
+        let (keyspace, need, reserve) = (state.keyspace(), state.need(), disks.reserve_bytes());
+        let versions = keyspace.version_count() - keyspace.len();
+        let history = CHECKPOINTS * space::encoded_bytes(keyspace.history_bytes(), versions);
+        let spare = |mark| i128::from(disks.spare(mark, need).checkpoints);
+        // Less is not worth the revisions of watchers.
+        history > reserve / 64
+            && spare(Mark::Ceiling) < reserve.into()
+            && (is_in_the_way(history, spare(Mark::Ceiling), reserve)
+                || spare(Mark::Keys) < history.min(reserve).into())
+    }
+
+    /// Drops some history, at least `excess` bytes. Returns whether a compaction is under way.
+    fn drop_history(&mut self, excess: u64) -> bool {
+        let (state, compactor) = (&self.base.state, &mut self.own.compactor);
+        let keyspace = state.keyspace();
         if compactor.entry > state.applied() || keyspace.has_superseded() {
             return true;
         }
@@ -160,6 +181,12 @@ impl<M: Machine> Leader<'_, M> {
         let compact = own(command::Body::Compact(Compact { revision }));
         self.propose_once(vec![compact], |it| &mut it.compactor.entry);
     }
+}
+
+/// Whether history takes more than half of what the live data leaves, and less than `ample` is free.
+/// It is not in the way if the live data alone exceeds the limit.
+fn is_in_the_way(history: u64, free: i128, ample: u64) -> bool {
+    free.max(0) < history.min(ample).into() && -free <= history.into()
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use conclave_proto::internal::{
 };
 use prost::Message as _;
 
-use super::{Leader, Leadership, TIMER_RETRY_US, quota, wall_clock::wall_ms};
+use super::{Leader, Leadership, Limits, TIMER_RETRY_US, wall_clock::wall_ms};
 use crate::{
-    apply_version::{PAYLOADS_SINCE, QUOTA_IN_ENTRIES_SINCE, SHARED_SPACE_SINCE, WALL_CLOCK_SINCE},
+    apply_version::{QUOTA_IN_ENTRIES_SINCE, WALL_CLOCK_SINCE},
     ids::{Index, NodeId, SessionId},
     keyspace::reach,
     limits,
@@ -21,6 +21,7 @@ use crate::{
         packing::packed,
         versions::next_version,
     },
+    space::Mark,
     state::State,
 };
 
@@ -92,6 +93,7 @@ impl<M: Machine> Leader<'_, M> {
         let base = &*self.base;
         let (version, quota_bytes) = (base.apply_version(), base.config.quota_bytes);
         let since = |first: u32, value: u64| if version >= first { value } else { 0 };
+        let (ceiling_bytes, queue_disk, marks) = Limits::of(base, self.payloads).stamp();
         Stamp {
             log_time_ms: base.clock.log_time(),
             date_ms: match agreed_date_ms {
@@ -102,8 +104,9 @@ impl<M: Machine> Leader<'_, M> {
                 && base.state.records().bytes() > quota_bytes / 2,
             agreed_date_ms,
             quota_bytes: since(QUOTA_IN_ENTRIES_SINCE, quota_bytes),
-            ceiling_bytes: since(SHARED_SPACE_SINCE, quota::ceiling(base)),
-            queue_disk: (self.payloads.queue_disk()).filter(|_| version >= PAYLOADS_SINCE),
+            ceiling_bytes,
+            queue_disk,
+            marks,
         }
     }
 
@@ -134,15 +137,24 @@ impl<M: Machine> Leader<'_, M> {
 
     /// Proposes an empty entry when timers are due or compacted versions remain; applying it does
     /// the work. While a timer runs, also persists the log time periodically, since a restart
-    /// continues from the last entry's.
+    /// continues from the last entry's. So it does while a log may shrink with another checkpoint, which
+    /// needs a new entry although clients' writes are rejected.
     pub(super) fn propose_due_timers(&mut self) {
         let (state, now) = (&self.base.state, self.base.clock.log_time());
         let saved_by = state.system().log_time() + limits::LOG_TIME_SAVED_EVERY_MS;
-        let is_due = state.next_due().is_some_and(|due| due.min(saved_by) <= now);
+        let is_due = state.next_due().is_some_and(|due| due.min(saved_by) <= now)
+            || saved_by <= now && self.awaits_shorter_logs();
         let timer_ms = state.next_date();
         if is_due || timer_ms.is_some_and(|due| due <= wall_ms(self.base)) {
             self.propose_once(Vec::new(), |it| &mut it.timers_entry);
         }
+    }
+
+    fn awaits_shorter_logs(&self) -> bool {
+        let (rates, need) = (self.payloads.rates(), self.base.state.need());
+        let has_room = |mark| self.payloads.disks().spare(mark, need).checkpoints >= 0;
+        rates.jobs.is_exhausted && has_room(Mark::Ceiling)
+            || rates.others.is_exhausted && has_room(Mark::Keys)
     }
 
     /// Proposes raising the apply version, if possible and not already proposed.

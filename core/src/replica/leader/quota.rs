@@ -6,26 +6,7 @@
 use conclave_proto::internal::{NoSpace, command};
 
 use super::Leader;
-use crate::{
-    machine::Machine,
-    replica::base::{Base, own},
-    space::Space,
-};
-
-/// The ceiling for queues, counters and sequences, by this member's settings.
-pub(super) fn ceiling<M: Machine>(base: &Base<M>) -> u64 {
-    let kept = match base.config.retention.is_some_and(|it| it.yields_to_space()) {
-        true => 0,
-        false => base.state.keyspace().history_bytes(),
-    };
-    Space::ceiling(base.config.quota_bytes, kept)
-}
-
-/// The use of the quota, by this member's settings.
-pub(crate) fn space<M: Machine>(base: &Base<M>) -> Space {
-    let (state, footprint) = (base.state.view(), base.state.machine().footprint());
-    Space::new(state, footprint, base.config.quota_bytes, ceiling(base))
-}
+use crate::{machine::Machine, replica::base::own};
 
 impl<M: Machine> Leader<'_, M> {
     /// Proposes the alarm if needed, unless dropping history will do. A cleared alarm is raised

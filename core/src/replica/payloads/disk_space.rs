@@ -1,91 +1,87 @@
-//! Keeps jobs from filling any member's disk, which would stop that member and its locks.
-//!
-//! Each member reports the total size of payloads that it has room for, and the leader stamps the
-//! lowest on its entries. Unlike a flag, such a limit holds however fast jobs arrive between reports.
+//! Exchanges reports on the members' disks: [what they have room for](crate::space), and whether
+//! their packs keep up and are complete.
 
 use std::collections::BTreeMap;
 
-use conclave_proto::internal::{DiskReport, QueueDisk, peer_message::Message, queue_disk::Bound};
+use conclave_proto::internal::{DiskReport, peer_message::Message};
 
-use super::{Payloads, live_bytes};
+use super::{Payloads, live_bytes, v7};
 use crate::{
-    apply_version::PAYLOADS_SINCE, disk::Volume, ids::NodeId, machine::Machine, payloads::DiskRoom,
+    apply_version::{MARKS_SINCE, PAYLOADS_SINCE},
+    flow::Rates,
+    ids::NodeId,
+    machine::Machine,
     replica::base::Base,
+    space::{Disks, Mark, Measurement, Member, Tightness, Volumes},
 };
 
 /// A member that is down holds back no jobs after this long.
 const REPORT_LASTS_US: u64 = 10_000_000;
-/// Stays free for the log and for merges, besides room for two checkpoints.
-const RESERVE_BYTES: u64 = 256 << 20;
-/// On a small disk, only 1/n stays free.
-const DISK_PARTS_RESERVE: u64 = 4;
-/// For a while, a payload is in the log too.
-const COPIES: u64 = 2;
+const WARN_EVERY_US: u64 = 60_000_000;
 /// What a member reports while it is catching up.
 const UNKNOWN: u64 = u64::MAX;
 
 #[derive(Debug, Default)]
 pub(super) struct DiskReports {
-    measured: Option<Measured>,
+    measured: Option<Measurement>,
+    /// What follows from that, once the member has caught up. It is fixed until the next one.
+    room: Option<DiskReport>,
+    tightness: Volumes<Tightness>,
     own: Option<DiskReport>,
     sent_us: u64,
     /// The others' reports, and when they expire.
     others: BTreeMap<NodeId, (DiskReport, u64)>,
-}
-
-/// A figure for the file system with the log and the checkpoints, and for that with the packs.
-/// They are the same unless the operator has given the packs their own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Volumes<T> {
-    pub(crate) log: T,
-    pub(crate) packs: T,
-}
-
-/// This member's disks at one moment.
-#[derive(Clone, Copy, Debug)]
-struct Measured {
-    volumes: Volumes<Volume>,
-    /// The reserve of a large disk.
-    reserve_bytes: u64,
-    /// The total size of payloads that it has room for; `None` until the member has caught up.
-    capacity_bytes: Option<u64>,
-}
-
-/// How little free space a member has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Tightness {
-    Ample,
-    /// No more than its reserve, so there is no room for payloads.
-    InReserve,
-    /// Less than half of that. Not sooner, since the log swings in size, and small jobs should go on.
-    Full,
-}
-
-impl<T> Volumes<T> {
-    pub(crate) fn map<U>(self, convert: impl Fn(T) -> U) -> Volumes<U> {
-        Volumes {
-            log: convert(self.log),
-            packs: convert(self.packs),
-        }
-    }
-}
-
-impl Measured {
-    fn reserve_of(self, volume: Volume) -> u64 {
-        (self.reserve_bytes).min(volume.total_bytes / DISK_PARTS_RESERVE)
-    }
-
-    fn tightness(self) -> Volumes<Tightness> {
-        self.volumes.map(|volume| match volume.free_bytes {
-            free if free < self.reserve_of(volume) / 2 => Tightness::Full,
-            free if free <= self.reserve_of(volume) => Tightness::InReserve,
-            _ => Tightness::Ample,
-        })
-    }
+    /// What follows from all reports, as of the last tick.
+    disks: Disks,
+    rates: Rates,
+    reject_keys: bool,
+    next_warning_us: u64,
 }
 
 impl DiskReports {
-    fn all(&self) -> impl Iterator<Item = &DiskReport> {
+    fn summarize<M: Machine>(&mut self, base: &Base<M>) {
+        let member = |(id, report): (NodeId, DiskReport)| {
+            let (data, packs) = (report.data?, report.packs);
+            Some(Member {
+                id,
+                votes: base.roster().voters().any(|it| it == id),
+                volumes: Volumes { data, packs },
+            })
+        };
+        let others = self.others.iter().map(|(id, (report, _))| (*id, *report));
+        let all = others.chain(self.own.map(|it| (base.config.node, it)));
+        let older = self.all().filter(|it| it.data.is_none());
+        self.disks = Disks {
+            free_of_older: older.map(|it| v7::free_bytes(base, it)).min(),
+            members: all.filter_map(member).collect(),
+            voters: base.roster().voters().count(),
+        };
+        if let Some(measured) = self.measured {
+            self.rates = self.disks.rates(measured.segment_bytes);
+        }
+    }
+
+    fn check_room_for_keys<M: Machine>(&mut self, base: &Base<M>) {
+        let need = base.state.need();
+        self.reject_keys = base.apply_version() >= MARKS_SINCE
+            && self.disks.spare(Mark::Keys, need).checkpoints < 0;
+        if self.reject_keys && base.now.boot_us >= self.next_warning_us {
+            self.next_warning_us = base.now.boot_us + WARN_EVERY_US;
+            let known = base.state.system().members();
+            let name = |id| {
+                known
+                    .get(&id)
+                    .map_or_else(|| id.to_string(), |it| it.name.clone())
+            };
+            let members = Vec::from_iter(self.disks.beyond(Mark::Keys, need).map(name)).join(",");
+            tracing::warn!(
+                members,
+                "keys cannot grow, since these members' disks are nearly full: free space there, or delete data"
+            );
+        }
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &DiskReport> {
         let others = self.others.values().map(|(report, _)| report);
         others.chain(&self.own)
     }
@@ -96,27 +92,37 @@ impl Payloads {
         (self.reports.others).insert(from, (report, now_us + REPORT_LASTS_US));
     }
 
-    pub(crate) fn expire_reports(&mut self, now_us: u64) {
-        (self.reports.others).retain(|_, (_, until_us)| now_us < *until_us);
+    pub(crate) fn review_reports<M: Machine>(&mut self, base: &Base<M>) {
+        (self.reports.others).retain(|_, (_, until_us)| base.now.boot_us < *until_us);
+        self.reports.summarize(base);
+        self.reports.check_room_for_keys(base);
     }
 
     pub(crate) fn disk_measured<M: Machine>(
         &mut self,
         base: &mut Base<M>,
         is_behind: bool,
-        volumes: Volumes<Volume>,
+        measurement: Measurement,
     ) {
-        self.reports.measured = Some(Measured {
-            volumes,
-            reserve_bytes: RESERVE_BYTES + 2 * base.state.bytes(),
-            capacity_bytes: None,
-        });
+        (self.reports.measured, self.reports.room) = (Some(measurement), None);
+        self.reports.tightness = measurement.report(base.state.need()).map(Tightness::of);
         self.report(base, is_behind);
     }
 
     pub(crate) fn tightness(&self) -> Volumes<Tightness> {
-        let (log, packs) = (Tightness::Ample, Tightness::Ample);
-        (self.reports.measured).map_or(Volumes { log, packs }, Measured::tightness)
+        self.reports.tightness
+    }
+
+    pub(crate) fn disks(&self) -> &Disks {
+        &self.reports.disks
+    }
+
+    pub(crate) fn rates(&self) -> Rates {
+        self.reports.rates
+    }
+
+    pub(crate) fn disks_reject_keys(&self) -> bool {
+        self.reports.reject_keys
     }
 
     /// Whether a member is known to lack no more payloads than one that is about to be removed.
@@ -157,28 +163,32 @@ impl Payloads {
     }
 
     fn report<M: Machine>(&mut self, base: &mut Base<M>, is_behind: bool) {
-        let mut report = DiskReport {
-            capacity_bytes: UNKNOWN,
-            is_full: false,
-            lags: self.lags(),
-            missing: self.missing(is_behind).unwrap_or(UNKNOWN),
-        };
-        let (Some(measured), Some(kept)) = (&mut self.reports.measured, &self.kept) else {
+        let (Some(measured), Some(kept)) = (self.reports.measured, &self.kept) else {
             return;
         };
-        // Otherwise its state does not show what its disk holds, and rejecting jobs would not make
-        // the backlog fit there.
-        if !is_behind {
-            let live_bytes = live_bytes(base);
-            let packs = measured.volumes.packs;
-            let room = packs.free_bytes.saturating_sub(measured.reserve_of(packs));
-            let to_fetch = live_bytes - kept.intake.held_bytes(live_bytes);
-            let capacity = live_bytes + room.saturating_sub(to_fetch) / COPIES;
-            report.capacity_bytes = *measured.capacity_bytes.get_or_insert(capacity);
-            let Volumes { log, packs } = measured.tightness();
-            report.is_full = log.max(packs) == Tightness::Full;
-        }
+        let measured_room = || {
+            let (capacity_bytes, is_full) = v7::room(base, kept, measured.volumes);
+            let Volumes { data, packs } = measured.report(base.state.need());
+            DiskReport {
+                capacity_bytes,
+                is_full,
+                data: Some(data),
+                packs,
+                ..DiskReport::default()
+            }
+        };
+        let mut report = match is_behind {
+            // Its files are incomplete, and rejecting writes would not make the backlog fit there.
+            true => DiskReport {
+                capacity_bytes: UNKNOWN,
+                ..DiskReport::default()
+            },
+            false => *self.reports.room.get_or_insert_with(measured_room),
+        };
+        report.lags = self.lags();
+        report.missing = self.missing(is_behind).unwrap_or(UNKNOWN);
         self.reports.own = Some(report);
+        self.reports.summarize(base);
         self.reports.sent_us = base.now.boot_us;
         if base.apply_version() >= PAYLOADS_SINCE {
             base.broadcast(&Message::DiskReport(report));
@@ -198,29 +208,5 @@ impl Payloads {
     /// Whether another member has reported that its packs have fallen behind.
     pub(crate) fn lags_at(&self, member: NodeId) -> bool {
         (self.reports.others.get(&member)).is_some_and(|(report, _)| report.lags)
-    }
-
-    /// The limits for payloads, by this member's setting and all members' free space.
-    pub(crate) fn queue_disk(&self) -> Option<QueueDisk> {
-        let kept = self.kept.as_ref()?;
-        let capacity = self.reports.all().map(|it| it.capacity_bytes).min();
-        // A limit of 0 would keep new jobs in memory.
-        let capacity = capacity.unwrap_or(u64::MAX).max(1);
-        let bound = match capacity < kept.limit_bytes {
-            _ if kept.limit_bytes == 0 => Bound::Setting,
-            _ if self.reports.all().any(|it| it.is_full) => Bound::Full,
-            true => Bound::FreeSpace,
-            false => Bound::Setting,
-        };
-        Some(QueueDisk {
-            limit_bytes: kept.limit_bytes.min(capacity),
-            bound: bound.into(),
-            inline_bytes_max: kept.inline_bytes_max,
-        })
-    }
-
-    /// The use of the disk within those limits.
-    pub(crate) fn room<M: Machine>(&self, base: &Base<M>) -> DiskRoom {
-        DiskRoom::new(self.queue_disk().unwrap_or_default(), live_bytes(base))
     }
 }

@@ -2,12 +2,16 @@
 
 use std::mem;
 
-use conclave_core::checkpoint::{self, CheckpointStore as _, Part};
+use conclave_core::{
+    checkpoint::{self, CheckpointStore as _, Part},
+    ids::Index,
+};
 
 use super::Node;
 use crate::sim::{
     context::{Event, SimContext},
     sickness::Files,
+    tally::Operation,
 };
 
 /// The most versions and sessions that one event loop iteration copies for a checkpoint. Small, so
@@ -23,7 +27,8 @@ impl Node {
         let written_bytes = running.log.written_bytes();
         let state = running.replica.state();
         let (applied, state_bytes) = (state.applied(), state.bytes());
-        let is_due = running.schedule.is_due(applied, written_bytes, state_bytes);
+        let is_due = running.schedule.is_due(applied, written_bytes, state_bytes)
+            && self.finite.is_none_or(|it| !it.postpones);
         if is_due {
             // The checkpoint thread works in order, so it renames a fetched checkpoint first.
             self.adopt(context);
@@ -44,17 +49,30 @@ impl Node {
         let read = usize::try_from(read).expect("fits in usize");
         running.parts.extend(running.replica.read_frozen_part(read));
         if let Some(Part::Rest(frozen)) = running.parts.last() {
-            let at = frozen.applied();
-            running.checkpoint = Some(at);
-            let parts = mem::take(&mut running.parts);
-            self.checkpoints
-                .begin(at.into(), checkpoint::records(parts.into_iter()));
-            let (node, boot) = (self.index, self.boot);
-            let delay_us = self.health.delay_us(Files::Checkpoints, context);
-            let at_us = context.now_us + context.rng.skewed(200_000) + delay_us;
-            context.schedule(at_us, Event::CheckpointWritten { node, boot });
+            let (at, parts) = (frozen.applied(), mem::take(&mut running.parts));
+            self.write_checkpoint(at, parts, context);
         }
         self.compact_log(context);
+    }
+
+    fn write_checkpoint(&mut self, at: Index, parts: Vec<Part>, context: &mut SimContext) {
+        let records = Vec::from_iter(checkpoint::records(parts.into_iter()));
+        let fits = records.iter().map(|it| it.len() as u64).sum::<u64>() <= self.share_disk();
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        if let Some(disk) = self.finite.as_mut().filter(|_| !fits) {
+            context.did(Operation::WritePostponed);
+            disk.postpones = true;
+            return running.schedule.abandon();
+        }
+        running.checkpoint = Some(at);
+        self.checkpoints.begin(at.into(), records.into_iter());
+        self.share_disk();
+        let (node, boot) = (self.index, self.boot);
+        let delay_us = self.health.delay_us(Files::Checkpoints, context);
+        let at_us = context.now_us + context.rng.skewed(200_000) + delay_us;
+        context.schedule(at_us, Event::CheckpointWritten { node, boot });
     }
 
     /// Compacts the log, unless a sync is in progress.
@@ -66,7 +84,7 @@ impl Node {
         else {
             return;
         };
-        let held = running.replica.min_matched();
+        let held = running.replica.log_retained_after();
         running
             .sent
             .retain(|(.., until_us)| *until_us > context.now_us);
@@ -99,6 +117,7 @@ impl Node {
             if let Err(error) = checkpoint::keep_two(&mut self.checkpoints, at) {
                 context.checks.node_failed(self.index, &error);
             }
+            self.share_disk();
         }
     }
 }

@@ -6,7 +6,7 @@ use conclave_core::{
     log::{Log, LogError, Recovered},
 };
 
-use super::{LAYOUT, Node};
+use super::Node;
 use crate::sim::{context::SimContext, tally::Fault};
 
 /// The probability that a start also tests a corrupted copy of the log, per million.
@@ -87,7 +87,7 @@ impl Node {
             }
             found == whole.recovered
         };
-        let opened = Log::open_with(damaged, LAYOUT);
+        let opened = Log::open_with(damaged, context.settings.layout());
         match opened.map(|it| it.map(|(_, found)| is_same(found))) {
             Err(LogError::Damaged { .. } | LogError::Corrupt { .. }) => {
                 context.tally.fault(Fault::LogDamaged);

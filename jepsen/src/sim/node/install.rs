@@ -269,16 +269,22 @@ impl Node {
             return;
         };
         let is_begun = std::mem::replace(&mut receiving.is_begun, true);
-        if receiving.unbroken == chunk.number {
-            receiving.unbroken += 1;
-            self.import(chunk.payloads, context);
-        }
+        let is_next = receiving.unbroken == chunk.number;
+        receiving.unbroken += usize::from(is_next);
+        let has_payloads = !is_next || self.import(chunk.payloads, context);
         if self.running.is_none() {
             return;
         } else if !is_begun {
             // The checkpoint thread works in order, so it renames the installed one first.
             self.adopt(context);
+            let newest = self.running.as_ref().map_or(0, |it| it.schedule.newest());
+            checkpoint::make_room(&mut self.checkpoints, newest).expect("they are in memory");
             self.checkpoints.begin(Slot::Incoming, std::iter::empty());
+        }
+        let bytes = chunk.records.iter().map(|it| it.len() as u64).sum();
+        if !has_payloads || self.share_disk() < bytes {
+            (self.checkpoints.remove(Slot::Incoming)).expect("it is in memory");
+            return self.fetch_broken(chunk.fetch, context);
         }
         self.checkpoints
             .append(Slot::Incoming, chunk.records.into_iter());

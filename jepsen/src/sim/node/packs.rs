@@ -7,9 +7,11 @@ use std::{io, mem, sync::Arc};
 use conclave_core::{
     disk::{Disk as _, SimDisk},
     ids::Index,
+    limits,
     machine::Machine as _,
     payloads::{Cut, Importer, Payload, PayloadId, Store, Tolerance},
     replica::{AnswerBody, Replica},
+    space::Tightness,
 };
 use conclave_primitives::{
     Coordinator,
@@ -106,14 +108,16 @@ fn import(store: &Arc<Store>, payloads: Vec<Payload>) -> io::Result<()> {
     importer.flush()
 }
 
+fn crashes(chance: u64, context: &mut SimContext) -> bool {
+    context.faults_active() && !context.settings.has_unequal_disks() && context.rng.chance(chance)
+}
+
 /// Sometimes lets the power fail within the next few operations of a disk.
 fn threaten(disk: &mut SimDisk, chance: u64, context: &mut SimContext) {
-    disk.cut_power_after(
-        match context.faults_active() && context.rng.chance(chance) {
-            true => context.rng.below(7),
-            false => u64::MAX,
-        },
-    );
+    disk.cut_power_after(match crashes(chance, context) {
+        true => context.rng.below(7),
+        false => u64::MAX,
+    });
 }
 
 impl Packs {
@@ -121,6 +125,7 @@ impl Packs {
         &mut self,
         disk: &mut SimDisk,
         repaired: Vec<Payload>,
+        is_tight: bool,
         context: &mut SimContext,
     ) -> io::Result<()> {
         let store = &self.store;
@@ -137,10 +142,10 @@ impl Packs {
             context.did(Operation::PayloadRepaired);
         }
         let is_idle = !context.faults_active() || context.rng.chance(300_000);
-        let tolerance = if is_idle {
-            Tolerance::Normal
-        } else {
-            Tolerance::High
+        let tolerance = match is_idle {
+            _ if is_tight => Tolerance::Low,
+            true => Tolerance::Normal,
+            false => Tolerance::High,
         };
         threaten(disk, POWER_FAILS_IN_MERGE, context);
         while store.merge(tolerance)? {
@@ -173,7 +178,8 @@ impl Node {
         let opened = Store::open(disk.clone(), disk.shared_reader(), memory);
         let store =
             (opened.map_err(|error| context.checks.node_failed(self.index, &error))).ok()?;
-        replica.keep_payloads(Arc::clone(&store), u64::MAX, 0);
+        let inline_bytes_max = self.finite.map_or(0, |_| limits::INLINE_BYTES_MAX);
+        replica.keep_payloads(Arc::clone(&store), u64::MAX, inline_bytes_max);
         self.complete_from = self.complete_from.max(saved_commit);
         if self.health.is_unreadable(Files::Packs) {
             // It may delete packs that are ahead of its state, and get those payloads as a repair.
@@ -219,11 +225,7 @@ impl Node {
             replica.state().machine().footprint().payload_bytes,
         );
         let has_deaths = mem::replace(&mut packs.live, live) > live;
-        if cut.is_some()
-            && has_deaths
-            && context.faults_active()
-            && context.rng.chance(CRASHES_AFTER_DEATH)
-        {
+        if cut.is_some() && has_deaths && crashes(CRASHES_AFTER_DEATH, context) {
             // Before the next sync, which would save that they are committed.
             packs.cut = cut;
             self.keep_packs(Vec::new(), context);
@@ -243,32 +245,43 @@ impl Node {
     }
 
     fn keep_packs(&mut self, repaired: Vec<Payload>, context: &mut SimContext) {
+        self.share_disk();
+        let tightness = self.replica().map(|it| it.disk_tightness().of_packs());
+        let is_tight = tightness > Some(Tightness::Ample);
         let Some(packs) = self.running.as_mut().and_then(|it| it.packs.as_mut()) else {
             return;
         };
-        match packs.work(&mut self.pack_disk, repaired, context) {
+        match packs.work(&mut self.pack_disk, repaired, is_tight, context) {
             Err(error) => self.packs_failed(&error, context),
             Ok(()) => self.alarm.set(context.now_us, context),
         }
+        self.share_disk();
     }
 
-    /// Stores payloads that another node has sent before a checkpoint.
-    pub(super) fn import(&mut self, payloads: Vec<Payload>, context: &mut SimContext) {
+    /// Stores payloads that another node has sent before a checkpoint. Returns whether it could.
+    pub(super) fn import(&mut self, payloads: Vec<Payload>, context: &mut SimContext) -> bool {
         let store = self.packs().map(|it| Arc::clone(&it.store));
         let Some(store) = store.filter(|_| !payloads.is_empty()) else {
-            return;
+            return true;
         };
         context.did(Operation::PayloadFetched);
+        self.share_disk();
         threaten(&mut self.pack_disk, POWER_FAILS, context);
-        match import(&store, payloads) {
+        let imported = import(&store, payloads);
+        match &imported {
             Ok(()) => self.pack_disk.cut_power_after(u64::MAX),
-            Err(error) => self.packs_failed(&error, context),
+            Err(error) => self.packs_failed(error, context),
         }
+        imported.is_ok()
     }
 
-    /// A failure without a power cut is a violation.
+    /// A failure without a power cut or a full disk is a violation.
     fn packs_failed(&mut self, error: &io::Error, context: &mut SimContext) {
-        if self.pack_disk.list().is_ok() {
+        let has_power = self.pack_disk.list().is_ok();
+        if has_power && error.kind() == io::ErrorKind::StorageFull {
+            context.did(Operation::WritePostponed);
+            return self.pack_disk.cut_power_after(u64::MAX);
+        } else if has_power {
             return context.checks.node_failed(self.index, error);
         }
         context.tally.fault(Fault::CrashDuringPack);

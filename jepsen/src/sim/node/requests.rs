@@ -85,6 +85,7 @@ impl Node {
         let is_pending =
             |number| replica.is_pending(number) || first_untaken.is_some_and(|it| it <= number);
         running.window.allow_for_syncs(replica.sync_latency_us());
+        running.window.set_rates(replica.bulk_rates());
         running.window.release(now_us, is_pending);
         running.window.follow(replica.status().leader);
         while let Some(admission) = self.running.as_mut().and_then(|it| it.window.pop(now_us)) {

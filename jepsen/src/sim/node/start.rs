@@ -19,7 +19,7 @@ use conclave_core::{
 
 use conclave_primitives::Coordinator;
 
-use super::{CLUSTER, LAYOUT, Node, Running, SlowReplay, id};
+use super::{CLUSTER, FiniteDisk, Node, Running, SlowReplay, id};
 use crate::sim::{
     alarm::{Alarm, Owner},
     clock::{self, Clock},
@@ -63,7 +63,12 @@ impl Node {
             voters: membership.voters().collect(),
             ..Membership::default()
         };
-        if let Err(error) = Log::create_with(disk.clone(), LAYOUT, identity, initial_members) {
+        if let Err(error) = Log::create_with(
+            disk.clone(),
+            context.settings.layout(),
+            identity,
+            initial_members,
+        ) {
             context.checks.node_failed(index, &error);
         }
         let soon = context.now_us + context.rng.below(50_000);
@@ -73,6 +78,7 @@ impl Node {
             disk,
             checkpoints: SimCheckpoints::new(),
             pack_disk: SimDisk::new(),
+            finite: FiniteDisk::new(index, context),
             complete_from: 0,
             has_installed: false,
             membership,
@@ -161,6 +167,7 @@ impl Node {
             slow_replay: SlowReplay::draw(saved_commit.saturating_sub(restored), context),
         });
         self.paused = false;
+        self.measure(context);
         self.alarm.stop();
         self.alarm.set(context.now_us, context);
     }
@@ -181,9 +188,9 @@ impl Node {
         context.checks.starts(self.index, &whole.recovered.entries);
         (context.checks).finds_commit(self.index, whole.recovered.hard_state.commit);
         if context.settings.log_cache_bytes < u64::MAX {
-            return Log::open_lazily(self.disk.clone(), LAYOUT);
+            return Log::open_lazily(self.disk.clone(), context.settings.layout());
         }
-        let opened = Log::open_with(self.disk.clone(), LAYOUT)?;
+        let opened = Log::open_with(self.disk.clone(), context.settings.layout())?;
         Ok(opened.map(|(log, recovered)| (log, recovered, Evicted::default())))
     }
 

@@ -28,7 +28,6 @@ use crate::{
 
 pub(crate) const QUOTA_BYTES: u64 = 2 << 20;
 const QUEUE: &str = "flood-first";
-/// Its name is shorter, so that a successor is never larger, although its time may be.
 const NEXT_STAGE: &str = "flood-next";
 const SMALL_QUEUE: &str = "beside-flood";
 
@@ -125,7 +124,7 @@ fn jobs(queue: &str, count: usize) -> Vec<NewJob> {
     vec![job; count]
 }
 
-fn nack(claim: JobClaim) -> JobNack {
+pub(super) fn nack(claim: JobClaim) -> JobNack {
     JobNack {
         claim: Some(claim),
         error: "e".repeat(1_000),
@@ -153,7 +152,7 @@ fn new_counter(number: u64) -> CallBody {
     }))
 }
 
-fn is_full(reply: &Reply) -> bool {
+pub(super) fn is_full(reply: &Reply) -> bool {
     matches!(reply, Reply::Answer(response) if matches!(
         response.body,
         AnswerBody::Machine(Err(Rejection::Queue(Error::Full(..))))
@@ -237,12 +236,12 @@ impl Paced for SmallQueueClient {
         self.pace.call(body, CallInfo::Other, (), context);
     }
 
-    /// The NOSPACE alarm, which would stop locks and elections, rejects its puts too.
+    /// The NOSPACE alarm, which would stop keys, rejects its puts too.
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {
         if is_full(&reply) {
             context.checks.note(isolation::lacks_space("a small queue"));
         } else if has_no_space(&reply) {
-            context.checks.note(isolation::lacks_space("locks"));
+            context.checks.note(isolation::lacks_space("keys"));
         }
         handle_response(&mut self.pace, reply, 100_000, context);
     }

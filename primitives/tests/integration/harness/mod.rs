@@ -20,7 +20,7 @@ use conclave_primitives::{
     coordinator, queue,
 };
 use conclave_proto::internal::{
-    Caller, Command, Compare, Entry, ExpireSessions, OpenSession, Origin, Put, QueueCommand,
+    Caller, Command, Compare, Entry, ExpireSessions, Marks, OpenSession, Origin, Put, QueueCommand,
     QueueDisk, RaiseApplyVersion, Stamp, Txn, command, compare::Target, queue_command,
 };
 use prost::Message as _;
@@ -39,6 +39,10 @@ pub(crate) struct Driver {
     pub(crate) quota_bytes: u64,
     /// Without limits, all jobs stay in their records.
     pub(crate) queue_disk: Option<QueueDisk>,
+    /// Stamped from apply version 8 on.
+    pub(crate) marks: Option<Marks>,
+    /// The ceiling, if a disk determines it.
+    pub(crate) ceiling_bytes: Option<u64>,
     /// All payloads so far.
     pub(crate) payloads: Vec<Payload>,
 }
@@ -57,6 +61,8 @@ impl Driver {
             epoch_ms: EPOCH_MS,
             quota_bytes: 1 << 30,
             queue_disk: None,
+            marks: Some(Marks::default()),
+            ceiling_bytes: None,
             payloads: Vec::new(),
         }
     }
@@ -230,10 +236,11 @@ impl Driver {
                 _ => 0,
             },
             ceiling_bytes: match self.state.system().apply_version() {
-                7.. => Space::ceiling(self.quota_bytes, 0),
+                7.. => (self.ceiling_bytes).unwrap_or_else(|| Space::ceiling(self.quota_bytes, 0)),
                 _ => 0,
             },
             queue_disk: self.queue_disk,
+            marks: (self.marks).filter(|_| self.state.system().apply_version() >= 8),
             ..Stamp::default()
         };
         let entry = Entry {

@@ -3,7 +3,6 @@
 mod abandoned;
 mod bodies;
 mod convert;
-mod doomed;
 mod find;
 mod largest;
 mod operate;
@@ -129,9 +128,8 @@ pub(crate) async fn put(
         number: request.number,
         guard: request.guard,
     };
-    let mut jobs = new_jobs(request.jobs)?;
+    let jobs = new_jobs(request.jobs)?;
     let count = jobs.len();
-    doomed::trim_put(context, &mut jobs).await;
     if !bodies::wait_for_room(context, &jobs).await {
         return Err(Failure::Overloaded.into());
     }
@@ -231,9 +229,8 @@ pub(crate) async fn finish(
         number: request.number.take(),
         guard: request.guard.take(),
     };
-    let mut finish = reports(request)?;
-    doomed::trim_finish(context, &mut finish).await;
-    // Goes ahead in any case, since a worker would take `OVERLOADED` for a failure of its job.
+    let finish = reports(request)?;
+    // Goes ahead in any case, since a worker may take `OVERLOADED` for a failure of its job.
     bodies::wait_for_room(context, &finish.jobs).await;
     let (header, reply) = execute(context, caller, Command::Finish(finish)).await?;
     let finished = v1::FinishJobsResponse {

@@ -10,13 +10,16 @@ use std::{
     time::Duration,
 };
 
-use conclave_client::Queue;
+use conclave_client::{Put, Queue};
 use tokio::{sync::watch, time};
 
 use super::{
-    TTL, checkpoint, disk_status, drain, move_to_a_new_member, packed, packs, put, queue, work,
+    TTL, checkpoint, disk_status, drain, move_to_a_new_member, packed, packs, put, queue,
+    space::{assert_a_lock_is_granted, fill},
+    work,
 };
 use crate::{
+    queue_policies::ok,
     snapshots::save,
     support::{
         Cluster, Directory, LAST_RELEASE, Process, TIMEOUT, conclave_at, eventually, released,
@@ -130,6 +133,41 @@ async fn packs_survive_an_upgrade_from_the_last_release_that_is_first_rolled_bac
     (0..3).for_each(|node| cluster.kill(node));
     (0..3).for_each(|node| cluster.spawn(node));
     drain(&cluster, 0..next).await;
+    assert_equal(&mut cluster).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run upgrades"]
+async fn a_full_cluster_of_the_last_release_grants_locks_throughout_its_upgrade() {
+    let flags = Box::new(|_, command: &mut Command| {
+        command.arg("--quota-backend-bytes=1048576");
+    });
+    let old = &*released(LAST_RELEASE.0);
+    let mut cluster = Cluster::start_programs(Directory::new("full-upgrade"), &[old; 3], flags);
+    let jobs = fill(&queue(&cluster).await, 0).await;
+    let small = cluster.session(&cluster.client(), TTL).await.queue("small");
+    while small.put_all(["job"; 20]).await.is_ok() {}
+    // That release let keys take the space that these jobs have reserved.
+    cluster
+        .client()
+        .kv()
+        .put(Put::new("key", vec![0; 300_000]))
+        .await
+        .unwrap();
+    for node in 0..3 {
+        replace(&mut cluster, node, env!("CARGO_BIN_EXE_conclave").as_ref()).await;
+        assert_a_lock_is_granted(&cluster).await;
+    }
+    let kv = cluster.client().kv();
+    eventually("the new rule for keys", || async {
+        kv.delete("more").await.unwrap();
+        kv.put(Put::new("more", "")).await.err()
+    })
+    .await;
+    assert_a_lock_is_granted(&cluster).await;
+    drain(&cluster, 0..jobs).await;
+    ok(&cluster, "purge small").await;
+    kv.put(Put::new("more", "")).await.unwrap();
     assert_equal(&mut cluster).await;
 }
 

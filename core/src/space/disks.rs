@@ -1,0 +1,232 @@
+//! What the members' disks have room for, taken together.
+//!
+//! New work follows the tightest member. The other marks follow a majority, so that a disk which
+//! another program has filled costs only its member. They also follow the size of each voter's disk,
+//! so that the cluster's own data never outgrows the smallest.
+
+use conclave_proto::internal::VolumeReport;
+use smallvec::SmallVec;
+
+use super::{Need, Volumes};
+use crate::{
+    flow::{Rate, Rates},
+    ids::NodeId,
+    limits,
+};
+
+/// Bulk data may take 1/n of the free space per second.
+const FREE_PARTS_PER_SECOND: u64 = 16;
+/// It may always take 1/n of a log segment per second: 2 MiB.
+const SEGMENT_PARTS_PER_SECOND: u64 = 8;
+/// Without room for follow-up jobs, a pipeline's next stage may have 1/n of the reserve: 4 MiB.
+const RESERVE_PARTS_STAGE: u64 = 64;
+
+/// A limit that disks can lower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mark {
+    Ceiling,
+    FollowUps,
+    Keys,
+}
+
+impl Mark {
+    /// Where it is on ample disks.
+    pub(crate) fn of_quota(self, quota: u64) -> u64 {
+        match self {
+            Self::Ceiling => quota - quota / limits::QUOTA_PARTS_FREE,
+            Self::FollowUps => quota - quota / (2 * limits::QUOTA_PARTS_FREE),
+            Self::Keys => quota,
+        }
+    }
+
+    fn kept_free(self, volume: VolumeReport) -> u64 {
+        volume.floor_bytes.max(match self {
+            Self::Ceiling => volume.reserve_bytes,
+            Self::FollowUps => volume.reserve_bytes / 2,
+            Self::Keys => volume.reserve_bytes / 4,
+        })
+    }
+}
+
+/// The bytes on disk that are left below a mark; negative beyond it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Spare {
+    pub(crate) checkpoints: i64,
+    pub(crate) payloads: i64,
+}
+
+/// A member that is not behind, and has reported its disks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Member {
+    pub(crate) id: NodeId,
+    pub(crate) votes: bool,
+    pub(crate) volumes: Volumes<VolumeReport>,
+}
+
+impl Member {
+    fn spare(&self, mark: Mark, need: Need) -> Spare {
+        let left = |volume: VolumeReport, needed: u64| {
+            let taken = mark.kept_free(volume).saturating_add(needed);
+            signed(volume.capacity_bytes) - signed(taken)
+        };
+        let state = need.checkpoints();
+        let (checkpoints, payloads) = match self.volumes.packs {
+            Some(packs) => (left(self.volumes.data, state), left(packs, need.payloads)),
+            None => [left(self.volumes.data, state + need.payloads); 2].into(),
+        };
+        Spare {
+            checkpoints,
+            payloads,
+        }
+    }
+
+    /// The same member if its disks had no other files.
+    fn unshared(&self) -> Self {
+        let volumes = self.volumes.map(|it| VolumeReport {
+            slack_bytes: it.slack_bytes.saturating_add(it.foreign_bytes),
+            capacity_bytes: it.capacity_bytes.saturating_add(it.foreign_bytes),
+            ..it
+        });
+        Self { volumes, ..*self }
+    }
+}
+
+/// The latest reports. A member without one sets no limit, and is no part of a majority.
+#[derive(Debug, Default)]
+pub(crate) struct Disks {
+    pub(crate) members: Vec<Member>,
+    /// The number of voters, with or without a report.
+    pub(crate) voters: usize,
+    /// About the least free space among the members that run release 0.1.4.
+    pub(crate) free_of_older: Option<u64>,
+}
+
+impl Disks {
+    /// What is left below a mark, for a state with this need.
+    pub(crate) fn spare(&self, mark: Mark, need: Need) -> Spare {
+        let of = |part: fn(Spare) -> i64| match mark {
+            Mark::Ceiling => self.of_tightest(|it| part(it.spare(mark, need))),
+            Mark::FollowUps | Mark::Keys => self.of_majority(|it| part(it.spare(mark, need))),
+        };
+        Spare {
+            checkpoints: of(|it| it.checkpoints),
+            payloads: of(|it| it.payloads),
+        }
+    }
+
+    /// The members whose checkpoints are beyond a mark.
+    pub(crate) fn beyond(&self, mark: Mark, need: Need) -> impl Iterator<Item = NodeId> {
+        let is_beyond = move |it: &&Member| it.spare(mark, need).checkpoints < 0;
+        self.members.iter().filter(is_beyond).map(|it| it.id)
+    }
+
+    /// The size up to which follow-up jobs may enlarge a queue, if any disk is beyond their mark.
+    pub(crate) fn stage_bytes(&self, need: Need) -> Option<u64> {
+        let limit = |member: &Member| {
+            let spare = member.spare(Mark::FollowUps, need);
+            let bytes = member.volumes.of_packs().reserve_bytes / RESERVE_PARTS_STAGE;
+            (spare.checkpoints.min(spare.payloads) < 0).then_some(bytes.max(1))
+        };
+        self.members.iter().filter_map(limit).min()
+    }
+
+    /// The smallest reserve; 0 if there are no reports.
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        let all = self.members.iter().map(|it| it.volumes.data.reserve_bytes);
+        all.min().unwrap_or(0)
+    }
+
+    /// How fast one member may add bulk data to the logs, which also store rejected commands.
+    pub(crate) fn rates(&self, segment_bytes: u64) -> Rates {
+        let slowest = segment_bytes / SEGMENT_PARTS_PER_SECOND;
+        let rate = |for_log: i64, for_all: i64| Rate {
+            bytes_per_second: (for_all.unsigned_abs() / FREE_PARTS_PER_SECOND).max(slowest),
+            is_exhausted: for_log < signed(segment_bytes),
+        };
+        let for_log = |it: &Member| signed(it.volumes.data.slack_bytes);
+        let for_packs = self.of_tightest(|it| signed(it.volumes.of_packs().slack_bytes));
+        let tightest = (self.of_tightest(for_log)).min(self.free_of_older.map_or(i64::MAX, signed));
+        let majority = self.of_majority(for_log);
+        Rates {
+            jobs: rate(tightest, tightest.min(for_packs)),
+            others: rate(majority, majority),
+        }
+    }
+
+    fn of_tightest(&self, figure: impl Fn(&Member) -> i64) -> i64 {
+        self.members.iter().map(figure).min().unwrap_or(i64::MAX)
+    }
+
+    fn of_majority(&self, figure: impl Fn(&Member) -> i64) -> i64 {
+        let voters = self.members.iter().filter(|it| it.votes);
+        let mut figures = SmallVec::<[i64; 8]>::from_iter(voters.clone().map(&figure));
+        figures.sort_unstable();
+        let majority = figures.get(figures.len().saturating_sub(self.voters / 2 + 1));
+        let unshared = voters.map(|it| figure(&it.unshared()));
+        unshared.chain(majority.copied()).min().unwrap_or(i64::MAX)
+    }
+}
+
+fn signed(bytes: u64) -> i64 {
+    bytes.try_into().unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEED: Need = Need {
+        encoded: 90,
+        reserved: 10,
+        payloads: 200,
+    };
+
+    /// Of three voters, those with these capacities and foreign files have reported.
+    fn disks(reported: &[(u64, u64)]) -> Disks {
+        let member = |&(capacity_bytes, foreign_bytes): &(u64, u64)| Member {
+            id: NodeId(capacity_bytes),
+            votes: true,
+            volumes: Volumes {
+                data: VolumeReport {
+                    slack_bytes: capacity_bytes - 500,
+                    reserve_bytes: 256,
+                    floor_bytes: 20,
+                    capacity_bytes,
+                    foreign_bytes,
+                },
+                packs: None,
+            },
+        };
+        let members = reported.iter().map(member).collect();
+        Disks {
+            members,
+            voters: 3,
+            free_of_older: None,
+        }
+    }
+
+    fn spare(disks: &Disks) -> [i64; 3] {
+        [Mark::Ceiling, Mark::FollowUps, Mark::Keys].map(|it| disks.spare(it, NEED).checkpoints)
+    }
+
+    #[test]
+    fn a_disk_that_another_program_has_filled_stops_only_jobs() {
+        let disks = disks(&[(500, 9_000), (1_000, 0), (2_000, 0)]);
+        assert_eq!(spare(&disks), [-256, 372, 436]);
+        assert_eq!(disks.stage_bytes(NEED), Some(4));
+        let Rates { jobs, others } = disks.rates(16);
+        let rates = [jobs, others].map(|it| (it.bytes_per_second, it.is_exhausted));
+        assert_eq!(rates, [(2, true), (31, false)]);
+    }
+
+    #[test]
+    fn keys_stop_for_a_disk_that_is_too_small_or_that_the_majority_needs() {
+        let too_small = disks(&[(500, 0), (1_000, 0), (2_000, 0)]);
+        let needed = disks(&[(500, 9_000), (2_000, 0)]);
+        for disks in [too_small, needed] {
+            assert_eq!(spare(&disks), [-256, -128, -64]);
+            assert!(disks.beyond(Mark::Keys, NEED).eq([NodeId(500)]));
+        }
+        assert_eq!(spare(&disks(&[])), [i64::MAX; 3]);
+    }
+}

@@ -1,0 +1,213 @@
+//! The two cases in which follow-up jobs may take a queue beyond its threshold, so that full queues
+//! can drain:
+//!
+//! - **The queue is small**, as the next stage of a pipeline is while it has workers.
+//! - **They leave a queue that is at least as large, and grow little.** The largest queue of a cycle
+//!   can thus always move on. If jobs could move to any queue, a stage without workers would take
+//!   all the room, while the stage before it stays small and keeps accepting jobs.
+//!
+//! Beyond their mark, they may add nothing, or only little to a small queue.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use conclave_core::{planted, space::Room};
+use conclave_proto::internal::{NewJob, job_state::State};
+
+use super::{Gain, Growth, growth::Resource};
+use crate::queue::{
+    Error, Numbers, Shortage,
+    commands::Commands,
+    cost,
+    index::{Index, JobNumber},
+    per_queue::PerQueue,
+};
+
+/// Jobs grow little if they are at most 1/n larger than those that they follow.
+const PARTS_LITTLE: i64 = 8;
+
+/// What a command has done before it enqueues its follow-up jobs.
+pub(super) struct Finished {
+    by_queue: PerQueue<Arc<str>, Gain>,
+    /// The groups of the finished jobs that still have others.
+    pub(super) groups: BTreeSet<String>,
+    /// The indexes that the new jobs need for their queues, and for those groups. They replace
+    /// others, which are freed only with their last job.
+    pub(super) moved_indexes: u64,
+    /// The labels of the new jobs.
+    pub(super) new_labels: u64,
+}
+
+/// One resource, after a command has counted all of its follow-up jobs.
+struct Move<'a> {
+    index: &'a Index,
+    growth: &'a Growth,
+    finished: &'a Finished,
+    resource: Resource,
+    room: Room,
+}
+
+impl Commands<'_, '_> {
+    /// Enqueues the jobs of a report that has finished these. Only the whole shows whether it has
+    /// room, since any of its jobs may use the space that it frees.
+    pub(in crate::queue) fn put_after(
+        &mut self,
+        finished: &[JobNumber],
+        jobs: Vec<NewJob>,
+        growth: &mut Growth,
+    ) -> Result<Numbers, Error> {
+        if finished.is_empty() || self.context.shares().is_none() {
+            return self.put_all(jobs, growth);
+        }
+        self.count_ended_batches(finished, &jobs, growth);
+        let groups = self.count_ended_groups(finished, &jobs, growth);
+        growth.finished = Some(Box::new(Finished {
+            by_queue: growth.by_queue.clone(),
+            groups,
+            moved_indexes: 0,
+            new_labels: 0,
+        }));
+        let numbers = self.put_all(jobs, growth)?;
+        self.check_follow_ups(growth)?;
+        // The marks decide, also while the alarm waits for an operator.
+        self.context.gives_back();
+        Ok(numbers)
+    }
+
+    /// Counts the groups that these jobs leave empty, and the next ones do not join. Returns the names
+    /// of their other groups.
+    fn count_ended_groups(
+        &self,
+        finished: &[JobNumber],
+        next: &[NewJob],
+        growth: &mut Growth,
+    ) -> BTreeSet<String> {
+        let mut left = BTreeMap::new();
+        // A job that was replaced runs again, and so has a state that is not final.
+        let has_left = |number: &&JobNumber| {
+            matches!(
+                self.state(**number).state,
+                None | Some(State::DoneUntilMs(_))
+            )
+        };
+        for job in finished
+            .iter()
+            .filter(has_left)
+            .filter_map(|it| self.index.entry(*it))
+        {
+            if let Some(group) = self.index.group_of(job) {
+                let key = (&job.queue, job.group());
+                let jobs = left.entry(key).or_insert_with(|| group.len());
+                *jobs = jobs.saturating_sub(1);
+            }
+        }
+        let grouped = next.iter().filter(|it| !it.group.is_empty());
+        let joined = BTreeSet::from_iter(grouped.map(|it| (&*it.queue, &*it.group)));
+        let ended = left.extract_if(.., |(queue, group), jobs| {
+            *jobs == 0 && !joined.contains(&(&queue[..], *group))
+        });
+        for ((queue, _), _) in ended {
+            growth.add(queue, Gain::overhead(-cost::GROUP_BYTES.cast_signed()));
+        }
+        left.into_keys().map(|(_, it)| it.to_owned()).collect()
+    }
+
+    fn count_ended_batches(&self, finished: &[JobNumber], next: &[NewJob], growth: &mut Growth) {
+        let mut seen =
+            BTreeSet::from_iter(next.iter().map(|it| &*it.batch).filter(|it| !it.is_empty()));
+        for job in finished.iter().filter_map(|it| self.index.entry(*it)) {
+            let batch = job.batch();
+            if !batch.is_empty() && !self.is_unfinished(batch) && seen.insert(batch) {
+                growth.add(
+                    &job.queue,
+                    Gain::overhead(-cost::of_batch(batch).cast_signed()),
+                );
+            }
+        }
+    }
+
+    fn check_follow_ups(&self, growth: &Growth) -> Result<(), Error> {
+        let Some((shares, finished)) = self.context.shares().zip(growth.finished.as_deref()) else {
+            return Ok(());
+        };
+        for resource in Resource::ALL {
+            let moved = Move {
+                index: self.index,
+                growth,
+                finished,
+                resource,
+                room: resource.room(shares),
+            };
+            for (queue, gained) in growth.by_queue.iter() {
+                if !moved.is_admitted(queue, gained) {
+                    let shortage = match moved.room.is_only_for_small() {
+                        true => Shortage::FreeSpace,
+                        false => self.shortage_of(resource, shares),
+                    };
+                    return Err(Error::Full(shortage, queue.to_owned()));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Move<'_> {
+    fn is_admitted(&self, queue: &str, gained: &Gain) -> bool {
+        let (room, resource) = (&self.room, self.resource);
+        let (gain, total) = (resource.of_gain(gained), resource.of_command(self.growth));
+        let before = self.finished.by_queue.get(queue);
+        if gain <= before.map_or(0, |it| resource.of_gain(it)) {
+            // It got no jobs that need this resource.
+            return true;
+        }
+        let size = self.size(queue);
+        if room.is_small(size) {
+            // A single label takes more than an eighth of a small job.
+            let added = total - self.in_memory(self.growth.new_indexes + self.finished.new_labels);
+            return gain <= 0
+                || total <= self.in_memory(self.finished.moved_indexes)
+                || room.admits_follow_ups(total)
+                || room.admits_moves(total) && added <= little(self.freed(|_| true));
+        }
+        // A new payload is written even if it adds nothing, while the pack of the old one stays.
+        if room.is_only_for_small() && resource == Resource::Payloads {
+            return false;
+        }
+        let has_room = room.admits_follow_ups(total) && !room.is_only_for_small();
+        room.admits(size, gain, total) || (has_room || total <= 0) && self.leaves_larger(size)
+    }
+
+    /// Whether the jobs for large queues replace jobs of queues that are at least as large as this.
+    fn leaves_larger(&self, size: u64) -> bool {
+        let freed = self.freed(|it| self.size(it) >= size || planted!(LetAStuckStageGrow));
+        let is_large = |queue: &str| !self.room.is_small(self.size(queue));
+        let gained = self.growth.sum(is_large, |it| self.resource.of_gain(it));
+        let enqueued = gained + self.freed(is_large) - self.in_memory(self.finished.moved_indexes);
+        freed > 0 && enqueued <= freed + planted!(ForbidALongerName, 0, little(freed))
+    }
+
+    /// What the finished jobs of some queues have freed.
+    fn freed(&self, is_selected: impl Fn(&str) -> bool) -> i64 {
+        let selected = (self.finished.by_queue.iter()).filter(|(queue, _)| is_selected(queue));
+        selected.map(|(_, it)| -self.resource.of_gain(it)).sum()
+    }
+
+    /// What these bytes of an index take of the resource.
+    fn in_memory(&self, bytes: u64) -> i64 {
+        match self.resource {
+            Resource::State => bytes.cast_signed(),
+            Resource::Payloads => 0,
+        }
+    }
+
+    fn size(&self, queue: &str) -> u64 {
+        self.resource.of_queue(self.index.queue(queue))
+    }
+}
+
+fn little(freed: i64) -> i64 {
+    freed / PARTS_LITTLE
+}

@@ -1,0 +1,134 @@
+//! The decisions for entries without marks, which were stamped up to apply version 7.
+//!
+//! They are frozen, and pinned by the recorded logs in `tests/fixtures`.
+
+use std::ops::Bound;
+
+use conclave_core::{apply_version::EVICTIONS_BY_SIZE_SINCE, limits};
+
+use super::{Gain, Growth};
+use crate::queue::{
+    Error, Rejection, Shortage,
+    commands::Commands,
+    queue_index::QueueIndex,
+    results::{self, ResultChanges},
+    stored,
+};
+
+impl Commands<'_, '_> {
+    /// Whether the command only moves jobs, from queues that are at least as large as `to`. That lets
+    /// pipelines and cycles run without any room. If jobs could move to a larger queue, a stage
+    /// without workers would take all the room, one job at a time. So would new labels, as long as
+    /// there is room to lose.
+    pub(super) fn only_moves(&self, to: Option<&QueueIndex>, growth: &Growth) -> bool {
+        let size = |index: Option<&QueueIndex>| index.map_or(0, QueueIndex::size);
+        let is_large = |queue: &str| size(self.index.queue(queue)) >= size(to);
+        let adds_labels = growth.projected > growth.new_indexes.cast_signed();
+        let has_room = self.context.space().is_some_and(|space| space.room() > 0);
+        growth.adds_nothing() && !(adds_labels && has_room) && growth.adds_nothing_to(is_large)
+    }
+
+    /// Why the disk has no room for a gain, with which the queue has `gained` this much in all. As
+    /// with the quota, jobs may move to a queue that is no larger than the one that they leave.
+    pub(super) fn disk_shortage(
+        &self,
+        index: Option<&QueueIndex>,
+        gain: Gain,
+        gained: Gain,
+        growth: &Growth,
+    ) -> Option<Shortage> {
+        let room = self.context.disk_room();
+        if gain.payload > 0 && !room.admits_move(payload_bytes(index)) {
+            return Some(Shortage::FreeSpace);
+        }
+        // Records reach the disk too, with each checkpoint, but a pipeline must still drain.
+        let counts_records = room.is_full() && growth.sum(|_| true, |it| it.jobs) > 0;
+        let on_disk = |it: &Gain| it.payload + if counts_records { it.bytes } else { 0 };
+        let gain = u64::try_from(on_disk(&gained)).ok().filter(|it| *it > 0)?;
+        let size = |index: Option<&QueueIndex>| index.map_or(0, QueueIndex::total_bytes);
+        let is_large = |queue: &str| size(self.index.queue(queue)) >= size(index);
+        let total = growth.sum(|_| true, on_disk);
+        let is_admitted = room.admits(payload_bytes(index), gain, total.max(0).cast_unsigned())
+            || total <= 0 && growth.sum(is_large, on_disk) <= 0;
+        (!is_admitted).then(|| match room.is_bound_by_free_space() {
+            true => Shortage::FreeSpace,
+            false => Shortage::DiskLimit,
+        })
+    }
+
+    pub(super) fn has_space(
+        &self,
+        index: Option<&QueueIndex>,
+        gained: Gain,
+        growth: &Growth,
+    ) -> bool {
+        let (Some(space), gain @ 1..) = (self.context.space(), gained.bytes + gained.overhead)
+        else {
+            return true;
+        };
+        let (size, total) = (index.map_or(0, QueueIndex::size), growth.projected.max(0));
+        space.admits(size, gain.cast_unsigned(), total.cast_unsigned())
+    }
+
+    /// Up to apply version 6, no queue grows once the records take half of the quota.
+    pub(in crate::queue) fn check_half_of_quota(&self, growth: &Growth) -> Result<(), Error> {
+        let applies = self.is_at_half_of_quota();
+        match growth.by_queue.iter().next() {
+            Some((queue, _)) if applies && !growth.is_unlimited && !growth.adds_nothing() => {
+                Err(Rejection::Full(queue.to_owned()).into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Evicts the oldest results until these bytes fit, and returns whether they do.
+    pub(in crate::queue) fn evict_for(&mut self, bytes: u64) -> bool {
+        // A new leader may have stamped this entry before it had applied the upgrade.
+        if self.context.quota_bytes() == 0 {
+            return false;
+        }
+        let results = &self.index.results;
+        let share = self.context.quota_bytes() / limits::QUOTA_PARTS_RESULTS;
+        let budget = share.min(match self.context.space() {
+            _ if self.forbids_growth() => results.bytes(),
+            // Like a queue, they may grow until they are as large as the room that is left.
+            Some(space) if space.is_short() => {
+                results.bytes().max(results.bytes().midpoint(space.room()))
+            }
+            _ => share,
+        });
+        // Otherwise results would fit one by one, but not when a client merges their reports.
+        let needed = match self.has_version(EVICTIONS_BY_SIZE_SINCE) {
+            true => (self.turnover.added_bytes + bytes).div_ceil(limits::RECORD_OVERHEAD_BYTES),
+            false => 0,
+        };
+        let evicted_max = limits::RESULTS_EVICTED_MAX + needed as usize;
+        let turnover = &mut self.turnover;
+        let fits = |it: &ResultChanges| {
+            results.bytes() + it.added_bytes + bytes - it.freed_bytes <= budget
+        };
+        let newer = (Bound::Excluded(turnover.last_evicted), Bound::Unbounded);
+        for oldest in results.oldest_first.range(newer) {
+            // A result that can never fit must not evict the others.
+            let is_in_vain = bytes > budget && results.bytes() - turnover.freed_bytes <= share;
+            if fits(turnover) || is_in_vain || turnover.evicted >= evicted_max {
+                break;
+            }
+            let key = stored::result_key(oldest.1);
+            let record = self
+                .context
+                .records
+                .get(&key)
+                .expect("every indexed result has a record");
+            turnover.freed_bytes += results::size(&key, record.value.len());
+            turnover.evicted += 1;
+            turnover.last_evicted = *oldest;
+            self.context.records.delete(&key);
+        }
+        fits(turnover)
+    }
+}
+
+fn payload_bytes(index: Option<&QueueIndex>) -> u64 {
+    index.map_or(0, |it| it.payload_bytes)
+}
