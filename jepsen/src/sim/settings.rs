@@ -62,6 +62,8 @@ pub(crate) struct SpaceSettings {
     pub(crate) foreign_bytes: u64,
     /// Whether anything but one cycle of queues competes for the space.
     is_crowded: bool,
+    /// The reservations of jobs stop keys before those can raise the alarm, so some seeds have none.
+    pub(crate) has_jobs: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -143,6 +145,19 @@ impl Settings {
         }
     }
 
+    /// Makes the quota run out before the disks.
+    fn with_large_disks(self, has_jobs: bool) -> Self {
+        Self {
+            space: self.space.map(|space| SpaceSettings {
+                disk_bytes: 4 * space.disk_bytes,
+                has_jobs,
+                ..space
+            }),
+            quota_bytes: flood::QUOTA_BYTES,
+            ..self
+        }
+    }
+
     fn with_finite_disks(self, rng: &mut Rng) -> Self {
         let (step_bytes, foreign_bytes) = *pick(rng, &[(0, 0), (0, 2 << 20), (2 << 20, 0)]);
         let space = SpaceSettings {
@@ -150,6 +165,7 @@ impl Settings {
             step_bytes,
             foreign_bytes,
             is_crowded: rng.chance(750_000),
+            has_jobs: true,
         };
         Self {
             space: Some(space),
@@ -176,7 +192,12 @@ impl Settings {
         let mix = Mix::draw(rng, seed, required);
         let settings = Self::draw_for(rng, sim_seconds, mix);
         if mix.has(Workload::Space) {
-            return settings.with_finite_disks(rng);
+            let settings = settings.with_finite_disks(rng);
+            return match seed % 10 {
+                0 => settings.with_large_disks(false),
+                5 => settings.with_large_disks(true),
+                _ => settings,
+            };
         }
         if mix.has(Workload::Disks) {
             return Self {

@@ -98,7 +98,8 @@ impl Filler {
             _ => context.rng.chance(600_000),
         };
         let count = 1 + context.rng.index(CALL_BYTES / (self.body_bytes + 200));
-        if puts {
+        let has_jobs = context.settings.space.is_some_and(|it| it.has_jobs);
+        if puts && (has_jobs || self.style == Style::Keys) {
             return (self.put(count, context), Call::Put);
         }
         let take = take(&self.style.queue(self.turn), 0, count as u32);
