@@ -199,11 +199,11 @@ plants! {
     OutrunThePacks "outrun-the-packs" 1,
     BlameTheLinks "blame-the-links" 1,
     IgnoreAStall "ignore-a-stall" 3,
-    TakeAnErrorForALoss "take-an-error-for-a-loss" 2,
+    TakeAnErrorForALoss "take-an-error-for-a-loss" 6,
     NeverShrinkTheLog "never-shrink-the-log" 1,
-    LetKeysTakeTheReserve "let-keys-take-the-reserve" 1,
+    LetKeysTakeTheReserve "let-keys-take-the-reserve" 2,
     StopLocksWithKeys "stop-locks-with-keys" 1,
-    ForbidALongerName "forbid-a-longer-name" 1,
+    ForbidALongerName "forbid-a-longer-name" 24,
 }
 
 /// The planted bugs of payloads.
