@@ -64,9 +64,15 @@ public final class Client implements AutoCloseable {
     return lock(LockSpec.exclusive(name));
   }
 
-  /** Like {@link #lock(String)}, for a shared lock, a semaphore or several locks. */
+  /**
+   * Like {@link #lock(String)}, for a shared lock, a semaphore or several locks. With {@link
+   * LockSpec#atLeast} it does not wait, and fails with {@code LOCK_HELD} instead.
+   */
   public Grant lock(LockSpec locks) throws InterruptedException {
-    return locks.contest(this).enter(Time.FOREVER, Grant::new).orElseThrow();
+    return locks
+        .contest(this)
+        .enter(locks.mayWait() ? Time.FOREVER : 0, Grant::new)
+        .orElseThrow(() -> new ConclaveException("LOCK_HELD", locks.name() + " is held"));
   }
 
   /**
@@ -78,6 +84,9 @@ public final class Client implements AutoCloseable {
 
   /** Like {@link #lock(LockSpec)}, but returns nothing once the wait has passed. */
   public Optional<Grant> tryLock(LockSpec locks, Duration wait) throws InterruptedException {
+    if (!wait.isZero() && !locks.mayWait()) {
+      throw new IllegalArgumentException("a minimum hold needs a wait of zero, not " + wait);
+    }
     return locks.contest(this).enter(Time.millis(wait), Grant::new);
   }
 

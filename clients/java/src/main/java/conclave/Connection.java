@@ -115,6 +115,7 @@ final class Connection {
                 + "\r\nContent-Type: application/json\r\nContent-Length: "
                 + body.length
                 + (token.isEmpty() ? "" : "\r\nAuthorization: " + token)
+                + (Wire.isRenewal(path) ? "\r\n" + Wire.RENEWAL_EVENTS + ": 1" : "")
                 + "\r\n\r\n")
             .getBytes(ISO_8859_1);
     byte[] request = Arrays.copyOf(head, head.length + body.length);

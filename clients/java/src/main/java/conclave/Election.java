@@ -25,8 +25,8 @@ public final class Election {
 
   private static final Duration TRANSFER_WITHIN = Duration.ofSeconds(30);
 
-  /** The longest lock-delay after a leader is forced out. */
-  private static final long DELAY_MAX = 60_000;
+  /** For how long after its deadline a transfer outlasts an outage. */
+  private static final long TRANSFER_PATIENCE = 60_000;
 
   final Client client;
   final String name;
@@ -97,10 +97,11 @@ public final class Election {
 
   /**
    * Asks the leader to step down, and waits until the candidate with the value {@code to} leads.
-   * Naming the leader changes nothing. An interrupt ends the wait, but not the transfer.
+   * Naming the leader only keeps it from being preempted. An interrupt ends the wait, but not the
+   * transfer.
    *
    * @param within at most 24 hours. A leader that has not resigned by then is forced out. Its
-   *     successor then waits until it resigns, or for its TTL, up to a minute.
+   *     successor then waits until it resigns, or for its TTL.
    * @return the new leader
    * @throws ConclaveException with {@code NOT_TRANSFERABLE}, {@code NO_SUCCESSOR} or {@code
    *     TRANSFER_IN_PROGRESS} if it cannot start, and {@code TRANSFER_FAILED} if another candidate
@@ -118,7 +119,8 @@ public final class Election {
    * But if the leader was asked to step down, it resigns and campaigns again.
    *
    * @throws ExecutionException if the service throws during its term, except for an outage's error.
-   *     If the term is lost before the resignation is confirmed, the exception is logged instead.
+   *     If the leader was asked to step down, or the term is lost before the resignation is
+   *     confirmed, the exception is logged instead.
    */
   public void lead(String value, Service service) throws InterruptedException, ExecutionException {
     new LeaderLoop(this, value, service, false).execute();
@@ -153,13 +155,13 @@ public final class Election {
     var body = Wire.object("name", name, "term", term, "to", to, "within_ms", within);
     String method = "election/transfer";
     Transport transport = client.transport;
+    long period = within + TRANSFER_PATIENCE + transport.timeout;
     // Only a term keeps a retry from ending the successor's term too.
     Client.Calls<JsonNode> call =
         term == 0
             ? () -> transport.await(method, () -> body, 0, transport.closed, null)
-            : () -> transport.call(method, () -> body, Transport.Kind.WAITING, transport.closed);
-    long limit = within + DELAY_MAX + transport.timeout;
-    return leaderOf(Time.within(limit, () -> Wire.callNew(call))).orElseThrow();
+            : () -> transport.callWhileReachable(method, body, period);
+    return leaderOf(Wire.callNew(call)).orElseThrow();
   }
 
   private Contest contest(String value) {

@@ -23,7 +23,7 @@ public sealed class Grant implements AutoCloseable permits Leadership {
   volatile Thread thread = Thread.currentThread();
   final CompletableFuture<Loss> ended = new CompletableFuture<>();
   private final CompletableFuture<Loss> lost = new CompletableFuture<>();
-  private final CompletableFuture<Void> released = new CompletableFuture<>();
+  final CompletableFuture<Void> released = new CompletableFuture<>();
   private final AtomicBoolean isClosed = new AtomicBoolean();
   private final String name, releaseMethod;
   private final long token;
@@ -64,7 +64,8 @@ public sealed class Grant implements AutoCloseable permits Leadership {
 
   /**
    * Why it is no longer held. Makes no call. Expiry shows here before the cluster can grant the
-   * lock to another, even after a pause of the JVM; a forced release shows shortly after.
+   * lock to another, even after a pause of the JVM; a forced release shows shortly after, and with
+   * servers of version 0.1.5 always within the TTL.
    */
   public Optional<Loss> loss() {
     return Optional.ofNullable(lost.getNow(ended.getNow(session.loss())));

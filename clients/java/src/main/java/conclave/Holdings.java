@@ -7,6 +7,8 @@ import java.util.HashMap;
 import java.util.HashSet;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.function.Predicate;
 
 /** The grants of a session, and the events about them. */
 final class Holdings {
@@ -30,6 +32,9 @@ final class Holdings {
 
   private final Set<Long> listed = new HashSet<>();
   private long listedRevision;
+
+  /** Of the newest event or list. Lists also come with renewals, so they arrive in any order. */
+  private long knownRevision;
 
   Holdings(Session session) {
     this.session = session;
@@ -67,6 +72,12 @@ final class Holdings {
     grants.values().forEach(it -> it.lose(loss));
   }
 
+  /** Done once the holders have closed those of the current grants that match. */
+  synchronized CompletableFuture<Void> released(Predicate<Grant> filter) {
+    var releases = grants.values().stream().filter(filter).map(it -> it.released);
+    return CompletableFuture.allOf(releases.toArray(CompletableFuture<?>[]::new));
+  }
+
   /** The party of a grant that the current thread has acquired and not released, or null. */
   synchronized String enclosingParty() {
     var own = grants.values().stream().filter(it -> it.thread == Thread.currentThread());
@@ -84,29 +95,33 @@ final class Holdings {
     }
   }
 
-  private synchronized void onLine(String line) {
+  synchronized void onLine(String line) {
     JsonNode event = Wire.decode(line).path("result");
+    long revision = event.path("revision").asLong();
+    knownRevision = Math.max(knownRevision, revision);
     if (event.has("ended")) {
       session.end(Loss.of(event.get("ended")));
     } else if (event.has("grant_lost")) {
       onLoss(event.get("grant_lost"));
     } else if (event.has("step_down")) {
       onStepDown(event.get("step_down"));
-    } else if (event.has("slot_granted")) {
+    } else if (event.has("slot_granted") && revision > listedRevision) {
       onGrant(event.get("slot_granted"));
     } else if (event.has("attached")) {
-      onAttached(event.get("attached"), event.path("revision").asLong());
+      onAttached(event.get("attached"), revision);
     }
   }
 
-  private void onAttached(JsonNode attached, long revision) {
+  /** Handles the list of the session's grants at a revision. */
+  synchronized void onAttached(JsonNode attached, long revision) {
     // These come first because they have the reason, which the list of grants lacks.
     attached.path("forced").forEach(this::onLoss);
-    if (revision < listedRevision) {
+    if (revision < knownRevision) {
       return;
     }
     var held = new ArrayList<JsonNode>();
     attached.path("grants").forEach(held::add);
+    knownRevision = revision;
     listedRevision = revision;
     listed.clear();
     held.forEach(it -> listed.add(it.path("token").asLong()));
@@ -131,7 +146,7 @@ final class Holdings {
     if (grants.get(token) instanceof Leadership leadership) {
       leadership.askToStepDown();
     } else if (request.hasNonNull("within_ms")) {
-      // A slot's request has no deadline, and cannot overtake its grant.
+      // A request without a deadline is for a slot, so it cannot overtake its grant.
       earlyStepDowns.add(token);
     }
   }

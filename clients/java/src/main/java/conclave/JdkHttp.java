@@ -44,6 +44,9 @@ final class JdkHttp {
     if (!token.isEmpty()) {
       request.header("Authorization", token);
     }
+    if (Wire.isRenewal(url)) {
+      request.header(Wire.RENEWAL_EVENTS, "1");
+    }
     request.POST(HttpRequest.BodyPublishers.ofByteArray(body));
     HttpResponse.BodyHandler<String> reader =
         head ->

@@ -115,7 +115,7 @@ public final class LeaderLoop {
         if (failure instanceof ConclaveException e && client.outlasts(e)) {
           throw e;
         }
-        if (!outlastsFailures) {
+        if (!outlastsFailures && !wasAsked) {
           throw new ExecutionException(Failure.of(failure).text().split("\n", 2)[0], failure);
         }
         Failure.of(failure).log("the service of " + election.name + " failed; campaigning again");
@@ -124,7 +124,9 @@ public final class LeaderLoop {
           throw e;
         }
         boolean isExpected =
-            failure instanceof InterruptedException || failure instanceof ConclaveException;
+            failure instanceof InterruptedException
+                || failure instanceof LockLostException
+                || failure instanceof ConclaveException thrown && client.outlasts(thrown);
         Log.warn(
             "not leading " + election.name + "; campaigning again: " + e.getMessage(),
             isExpected ? null : failure);

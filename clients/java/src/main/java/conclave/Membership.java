@@ -3,41 +3,25 @@ package conclave;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.databind.JsonNode;
-import java.util.HashMap;
 import java.util.List;
-import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
-import java.util.function.Function;
 
 /** A member of slots in one session, from its Join to its Leave. One thread must begin both. */
 final class Membership {
-  /**
-   * Its futures are done once no work runs, and once the member has left or its session is lost.
-   */
-  record Departure(CompletableFuture<Void> idle, CompletableFuture<Void> left) {}
-
   final String owner = Contest.newOwner();
   final Session session;
   private final Slots slots;
-  private final Slots.Work work;
+  private final SlotCalls calls;
   private final ContextLoader loader;
-
-  /** Those that have not resigned yet. */
-  private final Set<SlotCall> calls = ConcurrentHashMap.newKeySet();
-
-  /** By index, the end of the latest call. */
-  private final Map<Integer, CompletableFuture<Void>> latest = new HashMap<>();
 
   private long highestToken;
   private boolean isLeaving, hasJoined, wasRefused;
-  private Departure departure;
+  private CompletableFuture<Void> left;
 
-  Membership(Slots slots, Session session, Slots.Work work, ContextLoader loader) {
+  Membership(Slots slots, Session session, SlotCalls calls, ContextLoader loader) {
     this.slots = slots;
     this.session = session;
-    this.work = work;
+    this.calls = calls;
     this.loader = loader;
   }
 
@@ -59,7 +43,7 @@ final class Membership {
     }
   }
 
-  /** Call it in the order of the tokens. Each reconnect of the events repeats the held grants. */
+  /** Call it in the order of the tokens. Reconnects and renewals repeat the held grants. */
   synchronized void onGrant(String election, long token) {
     if (token <= highestToken) {
       return;
@@ -70,15 +54,18 @@ final class Membership {
     session.holdings.add(slot);
     if (isLeaving) {
       // Until the cluster knows of the drain and asks for it, a resigned slot would come back.
-      slot.asked.thenRun(() -> start(slot));
+      slot.asked.thenRun(() -> calls.start(slot, loader));
     } else {
-      start(slot);
+      calls.start(slot, loader);
     }
   }
 
-  /** Asks all slots to step down, and leaves once they have. It does not block, and acts once. */
-  Departure leave() {
-    if (departure == null) {
+  /**
+   * Asks all slots to step down, and leaves once they have. It does not block, and acts once. The
+   * result is done once the member has left, or can no longer do so.
+   */
+  CompletableFuture<Void> leave() {
+    if (left == null) {
       List<SlotCall> last = stopServing();
       // As a release, it would queue behind the resignations.
       CompletableFuture<?> draining =
@@ -93,34 +80,18 @@ final class Membership {
             sendLeave();
           };
       // Other loops wait for cleanups when they stop, so a cleanup must not wait for the work.
-      CompletableFuture<Void> left =
-          all(last, it -> it.resigned)
+      var resigned = last.stream().map(it -> it.resigned).toArray(CompletableFuture<?>[]::new);
+      left =
+          CompletableFuture.allOf(resigned)
               .thenCompose(it -> session.cleanUp(Background.THREADS, leaving));
-      departure = new Departure(all(last, it -> it.returned), left);
     }
-    return departure;
-  }
-
-  void interruptCalls() {
-    calls.forEach(it -> it.interruption.request());
-  }
-
-  boolean hasCallOnThisThread() {
-    return calls.stream().anyMatch(it -> it.interruption.isOnThisThread());
-  }
-
-  private synchronized void start(Slot slot) {
-    var call = new SlotCall(slot);
-    calls.add(call);
-    call.resigned.thenRun(() -> calls.remove(call));
-    CompletableFuture<Void> earlier = latest.put(slot.index(), call.returned);
-    call.start(work, loader, earlier != null ? earlier : CompletableFuture.completedFuture(null));
+    return left;
   }
 
   /** Returns the last calls that may run the work. */
   private synchronized List<SlotCall> stopServing() {
     isLeaving = true;
-    return List.copyOf(calls);
+    return calls.of(owner);
   }
 
   /** It acknowledges the Join's request ID, so a Join that is still under way cannot follow it. */
@@ -141,10 +112,5 @@ final class Membership {
       throws InterruptedException {
     var body = Wire.with(Wire.object("name", slots.name, "owner", owner), fields);
     return Wire.callNew(() -> session.ask(method, body, kind));
-  }
-
-  private static CompletableFuture<Void> all(
-      List<SlotCall> calls, Function<SlotCall, CompletableFuture<Void>> step) {
-    return CompletableFuture.allOf(calls.stream().map(step).toArray(CompletableFuture<?>[]::new));
   }
 }

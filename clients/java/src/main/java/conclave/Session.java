@@ -88,12 +88,19 @@ final class Session {
     boolean isLive = loss() == null;
     end(CLOSED);
     if (isLive) {
-      Time.within(
-          Math.min(transport.timeout, ttl),
-          () ->
-              transport.call(
-                  "session/close", this::identity, Transport.Kind.RELEASE, transport.closed));
+      sendClose();
     }
+  }
+
+  /**
+   * Tries to close a lost session in the background, since its expiry would bench its members of
+   * slots. Closing skips lock-delays, so it waits for the holders of its locks and leaderships.
+   */
+  void closeLost() {
+    var slots = holdings.released(it -> it instanceof Slot);
+    var others = holdings.released(it -> !(it instanceof Slot));
+    CompletableFuture.allOf(Background.completeAfter(SlotCall.GRACE, slots), others)
+        .thenRun(() -> Background.run(this::sendClose));
   }
 
   Map<String, Object> identity() {
@@ -158,6 +165,14 @@ final class Session {
     if (loss() == null) {
       end(new Loss(Loss.Reason.ABANDONED, String.valueOf(rejection.getMessage())));
     }
+  }
+
+  private void sendClose() throws InterruptedException {
+    Time.within(
+        Math.min(transport.timeout, ttl),
+        () ->
+            transport.call(
+                "session/close", this::identity, Transport.Kind.RELEASE, transport.closed));
   }
 
   private SessionLostException lost(boolean mayHaveApplied) {
@@ -235,7 +250,12 @@ final class Session {
     long sent = Uptime.SYSTEM.now();
     boolean hasWon = false;
     try {
-      transport.attempt(route, "session/renew", identity(), Math.min(ttl / 2, 15_000), ended, null);
+      long limit = Math.min(ttl / 2, 15_000);
+      JsonNode renewed = transport.attempt(route, "session/renew", identity(), limit, ended, null);
+      if (renewed.hasNonNull("attached")) {
+        // The stream of events may be silent, and the renewal must not prolong a lost grant.
+        holdings.onAttached(renewed.get("attached"), renewed.at("/header/revision").asLong());
+      }
       confirm(sent);
       hasWon = winner.complete(route);
     } catch (SessionLostException e) {

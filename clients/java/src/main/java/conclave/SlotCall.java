@@ -1,13 +1,18 @@
 package conclave;
 
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Semaphore;
 
 /** The work for one grant of a slot, and the resignation that follows it. */
 final class SlotCall {
+  /** How long the work of a lost slot may delay what follows it. */
+  static final long GRACE = 1_000;
+
   final Slot slot;
   final Interruption interruption = new Interruption();
 
-  /** Done once the next call for its index may start. */
+  /** Done once its work has ended, or will never start. */
   final CompletableFuture<Void> returned = new CompletableFuture<>();
 
   final CompletableFuture<Void> resigned = new CompletableFuture<>();
@@ -17,10 +22,10 @@ final class SlotCall {
     slot.ended.thenRun(interruption::request);
   }
 
-  /** Runs the work on another thread, once the earlier call for its index has returned. */
-  void start(Slots.Work work, ContextLoader loader, CompletableFuture<?> earlier) {
+  /** Runs a step of the call on another thread, or ends the call if there is none. */
+  void launch(Executor threads, Runnable step) {
     try {
-      loader.execute(() -> run(work, earlier));
+      threads.execute(step);
     } catch (OutOfMemoryError noThread) {
       // The slot must not stay owned with nobody serving it.
       slot.session.abandon(noThread);
@@ -29,11 +34,15 @@ final class SlotCall {
     }
   }
 
-  private void run(Slots.Work work, CompletableFuture<?> earlier) {
+  /** Runs the work once it has the only permit for its index, and then resigns. */
+  void run(Slots.Work work, Semaphore turn) {
     try {
-      Time.outwait(earlier);
-      if (!slot.isSteppingDown()) {
-        afterWork(interruption.run(() -> work.serve(slot)));
+      if (Time.uninterruptibly(() -> Time.acquire(turn, GRACE))) {
+        Throwable failure = slot.isSteppingDown() ? null : interruption.run(() -> work.serve(slot));
+        turn.release();
+        afterWork(failure);
+      } else {
+        Log.warn("giving up " + slot.name() + ", since its earlier call is still running");
       }
     } finally {
       returned.complete(null);
@@ -50,7 +59,7 @@ final class SlotCall {
       Time.uninterruptibly(() -> Failure.of(failure)).log("the work of " + slot.name() + " failed");
     }
     if (!isLost) {
-      // Unless it was asked for, the slot is granted again at once.
+      // Unless it was asked for, the slot may be granted again at once.
       Time.outwait(Background.completeAfter(Client.RETRY_PAUSE, slot.asked.copy()));
     }
   }

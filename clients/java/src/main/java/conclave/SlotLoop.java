@@ -11,6 +11,7 @@ public final class SlotLoop {
   private final Client client;
   private final String value;
   private final Slots.Work work;
+  private final SlotCalls calls;
   private final ContextLoader creator = ContextLoader.current();
   private final AtomicBoolean hasRun = new AtomicBoolean();
   private final Interruption stopping = new Interruption();
@@ -22,12 +23,13 @@ public final class SlotLoop {
   private final CompletableFuture<Void> left = new CompletableFuture<>();
 
   /** The current or the last one, if any. */
-  private volatile Membership membership;
+  private Membership membership;
 
   SlotLoop(Slots slots, String value, Slots.Work work) {
     this.slots = slots;
     this.value = Objects.requireNonNull(value, "value");
     this.work = Objects.requireNonNull(work, "work");
+    calls = new SlotCalls(work);
     client = slots.client;
     // This cancels the timers of stops.
     left.thenRun(() -> overdue.complete(null));
@@ -36,7 +38,9 @@ public final class SlotLoop {
   /**
    * Joins, and calls the work on a thread of its own for each owned slot. A slot is resigned only
    * after its call has ended, and the calls for one index never overlap. If a call returns or
-   * throws by itself, its slot is resigned after a second, and granted again. A failure is logged.
+   * throws by itself, its slot is resigned after a second, and the cluster benches the value. A
+   * failure is logged. A slot is also resigned if the earlier call for its index still runs a
+   * second after the grant.
    *
    * <p>It outlasts outages and lost sessions, and returns after a {@link #stop}. An interrupt is a
    * stop with a timeout of zero. In any case, it ends only after all calls have. A loop runs once.
@@ -79,8 +83,7 @@ public final class SlotLoop {
       return true;
     }
     Background.completeAfter(millis, overdue);
-    Membership last = membership;
-    if (last != null && last.hasCallOnThisThread()) {
+    if (calls.hasOneOnThisThread()) {
       return false;
     } else if (Time.await(left, millis)) {
       return true;
@@ -103,11 +106,11 @@ public final class SlotLoop {
           throw e;
         }
         Log.warn("failed to join " + slots.name + "; retrying: " + e.getMessage());
+        if (membership != null) {
+          await(CompletableFuture.anyOf(membership.leave(), membership.session.ended));
+        }
+        Time.await(client.transport.closed, Client.RETRY_PAUSE);
       }
-      if (membership != null) {
-        await(membership.leave().left());
-      }
-      Time.await(client.transport.closed, Client.RETRY_PAUSE);
     }
   }
 
@@ -115,11 +118,15 @@ public final class SlotLoop {
   private void serveIn(Session session) throws InterruptedException {
     ContextLoader loader =
         ContextLoader.current().or(creator).or(client.loader).or(ContextLoader.of(work));
-    membership = new Membership(slots, session, work, loader);
+    if (membership != null && membership.session != session) {
+      // The new session shows that the cluster can be reached again.
+      membership.session.closeLost();
+    }
+    membership = new Membership(slots, session, calls, loader);
     membership.join(value);
     await(session.ended);
     if (session.loss() != Session.CLOSED) {
-      Log.warn("lost the slots of " + slots.name + "; joining again once their work has ended");
+      Log.warn("lost the slots of " + slots.name + "; joining again");
     }
   }
 
@@ -128,14 +135,15 @@ public final class SlotLoop {
       left.complete(null);
       return;
     }
-    Membership.Departure departure = membership.leave();
-    departure.left().whenComplete((value, e) -> left.complete(null));
-    overdue.thenRun(membership::interruptCalls);
+    CompletableFuture<Void> departure = membership.leave();
+    CompletableFuture<Void> idle = calls.returned();
+    CompletableFuture.allOf(departure, idle).whenComplete((value, e) -> left.complete(null));
+    overdue.thenRun(calls::interrupt);
     try {
-      Time.await(departure.idle(), Time.FOREVER);
+      Time.await(idle, Time.FOREVER);
     } finally {
       overdue.complete(null);
-      Time.outwait(departure.idle());
+      Time.outwait(idle);
       // The program may exit next, and would then keep its slots for the TTL.
       Time.outwait(Background.completeAfter(Time.limit(client.transport.timeout), left.copy()));
     }

@@ -3,6 +3,7 @@ package conclave;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import java.time.Duration;
 import java.util.List;
 
 /** A member of {@link Slots}, at the time of the listing. */
@@ -39,6 +40,21 @@ public final class SlotMember {
   /** Whether it is about to leave. */
   public boolean isDraining() {
     return fields.path("draining").asBoolean();
+  }
+
+  /** Whether its value is drained; see {@link Slots#drain}. */
+  public boolean isDrained() {
+    return fields.path("drained").asBoolean();
+  }
+
+  /** For how much longer it gets no new slots because it has failed; zero if it is not benched. */
+  public Duration benched() {
+    return Duration.ofMillis(fields.path("benched_ms").asLong());
+  }
+
+  /** Why it is benched, as text for people; empty if it is not. */
+  public String benchReason() {
+    return fields.path("bench_reason").asText();
   }
 
   @Override

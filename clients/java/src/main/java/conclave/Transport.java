@@ -28,6 +28,7 @@ final class Transport {
   private static final long LINGER = 500;
 
   private static final long PROBE_AFTER = 2_000;
+  private static final Map<String, Object> PROBE = Wire.object("name", "probe", "token", 1);
 
   /** Calls queue only behind others of their kind. */
   enum Kind {
@@ -206,6 +207,20 @@ final class Transport {
     }
   }
 
+  /** A wait of unknown length. After each period, it continues only if the cluster responds. */
+  JsonNode callWhileReachable(String method, Map<String, Object> body, long period)
+      throws InterruptedException {
+    while (true) {
+      try {
+        return Time.within(period, () -> call(method, () -> body, Kind.WAITING, closed));
+      } catch (UnavailableException overdue) {
+        if (!isReachable()) {
+          throw overdue;
+        }
+      }
+    }
+  }
+
   /** One attempt of a wait or a stream. It ends early if the client moves on, or it is silent. */
   JsonNode await(
       String method,
@@ -344,15 +359,18 @@ final class Transport {
     }
   }
 
+  private boolean isReachable() throws InterruptedException {
+    try {
+      call("lock/check", PROBE);
+      return true;
+    } catch (ConclaveException e) {
+      return !(e instanceof UnavailableException);
+    }
+  }
+
   private void probe(CompletableFuture<?> end) throws InterruptedException {
     try {
-      attempt(
-          route(),
-          "lock/check",
-          Wire.object("name", "probe", "token", 1),
-          ATTEMPT_TIMEOUT,
-          end,
-          null);
+      attempt(route(), "lock/check", PROBE, ATTEMPT_TIMEOUT, end, null);
     } catch (ConclaveException e) {
       // Any other rejection shows that the server works.
       if (e instanceof UnavailableException) {

@@ -18,6 +18,9 @@ import java.util.Map;
 
 /** The JSON of requests, responses and errors. */
 final class Wire {
+  /** The header that asks for a session's recent events in the response to its renewal. */
+  static final String RENEWAL_EVENTS = "conclave-renewal-events";
+
   private static final ObjectMapper JSON = new ObjectMapper();
   private static final int DEADLINE_EXCEEDED = 4,
       INTERNAL = 13,
@@ -25,6 +28,10 @@ final class Wire {
       UNAUTHENTICATED = 16;
 
   private Wire() {}
+
+  static boolean isRenewal(String url) {
+    return url.endsWith("/session/renew");
+  }
 
   /** An object of alternating names and values. Null values are left out. */
   static Map<String, Object> object(Object... fields) {

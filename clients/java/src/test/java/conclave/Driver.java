@@ -14,6 +14,7 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicBoolean;
 
 /**
  * Runs the conformance scenarios' commands; docs/reference/clients.md has the protocol. The client
@@ -87,6 +88,13 @@ final class Driver {
       case "try" -> Client.within(millis(words[2]), () -> tryLock(name));
       case "result" ->
           new String(client.queue("any").result(Long.parseLong(name), millis(words[2])), UTF_8);
+      case "transfer" -> client.election(name).transfer(words[2], millis(words[3])).term();
+      case "move" -> slots(words).transfer(Integer.parseInt(words[3]), words[4]).term();
+      case "hold" -> {
+        try (Grant grant = client.lock(LockSpec.exclusive(name).atLeast(millis(words[2])))) {
+          yield grant.token();
+        }
+      }
       case "fill" -> client.queue(name).put(NewJob.of(new byte[Integer.parseInt(words[2])]));
       default -> {
         perform(id, name, words);
@@ -115,6 +123,14 @@ final class Driver {
                     count(name);
                     leadership.onLoss().get();
                   });
+      case "preside" -> ranked(words).lead(words[2], it -> own(it, words[2], false));
+      case "slots" -> {
+        var hangs = new AtomicBoolean(words[3].startsWith("hang"));
+        Slots.Work work = it -> own(it, words[3], it.index() == 0 && hangs.getAndSet(false));
+        slots(words).serve(words[3], work);
+      }
+      case "drain" -> slots(words).drain(words[3]);
+      case "resume" -> slots(words).resume(words[3]);
       case "nest" -> {
         try (Grant outer = client.lock(name)) {
           add(words[3]);
@@ -125,6 +141,36 @@ final class Driver {
       }
       default -> throw new IllegalArgumentException("unknown command " + words[0]);
     }
+  }
+
+  private Slots slots(String[] words) {
+    return client.slots(words[1], Integer.parseInt(words[2]));
+  }
+
+  private Election ranked(String[] words) {
+    Election election = client.election(words[1]);
+    int priority = Integer.parseInt(words[3]);
+    return words.length > 4
+        ? election.withPriority(priority, millis(words[4]))
+        : election.withPriority(priority);
+  }
+
+  private void own(Leadership leadership, String value, boolean hangs) throws IOException {
+    countDespiteInterrupts(value + "-started");
+    if (value.startsWith("fail")) {
+      throw new IOException("failed at the start");
+    } else if (hangs) {
+      new Semaphore(0).acquireUninterruptibly();
+    }
+    Time.uninterruptibly(() -> leadership.awaitSteppingDown(Duration.ofDays(1)));
+    countDespiteInterrupts(value + "-ended");
+    if (value.startsWith("throw")) {
+      throw new IOException("failed while stepping down");
+    }
+  }
+
+  private void countDespiteInterrupts(String name) {
+    Time.outwait(Background.run(() -> count(name)));
   }
 
   private long keep(String id, Grant grant) {

@@ -27,6 +27,22 @@ class LocksTest {
   private int unprotected;
 
   @Test
+  void aMinimumHoldNeedsOneExclusiveLockAndNeverWaits(Client client) throws Exception {
+    Duration day = Duration.ofDays(1);
+    LockSpec lock = LockSpec.exclusive("daily").atLeast(day).lockDelay(Duration.ZERO);
+    var invalid = IllegalArgumentException.class;
+    assertThrows(invalid, () -> lock.atLeast(day.plusNanos(1)));
+    assertThrows(invalid, () -> lock.atLeast(day.negated()));
+    assertThrows(invalid, () -> LockSpec.shared("a").atLeast(Duration.ofNanos(1)));
+    assertThrows(invalid, () -> LockSpec.semaphore("a", 1, 1).atLeast(day));
+    assertThrows(invalid, () -> LockSpec.exclusive("a").and(lock));
+    assertThrows(invalid, () -> client.tryLock(lock, day));
+    client.lock(lock).close();
+    assertTrue(client.tryLock(lock, Duration.ZERO).isEmpty());
+    assertTrue(assertThrows(ConclaveException.class, () -> client.lock(lock)).is("LOCK_HELD"));
+  }
+
+  @Test
   void threadsExcludeEachOtherAndTokensIncrease(Client client) throws Exception {
     ExecutorService threads =
         Runtime.version().feature() < 21

@@ -9,6 +9,7 @@ import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Optional;
 import java.util.Set;
@@ -147,21 +148,84 @@ class SlotsTest {
   }
 
   @Test
-  void aLostSlotIsServedAgainOnlyAfterItsCall(Client other) throws Exception {
-    Slots slots = client.slots("lost", 1);
-    run(() -> slots.serve("", this::ignoreRequests));
-    Slot first = started.take();
-    forceRelease(other, "lost/0");
-    eventually(() -> slots.owner(0).filter(it -> it.term() > first.token()).isPresent());
-    assertEquals(Loss.Reason.FORCED, first.onLoss().get().reason());
+  void aHungCallBlocksOnlyItsIndexAndTheStop(Client other) throws Exception {
+    Slots slots = client.slots("lost", 2);
+    Slots.Work work =
+        slot -> {
+          started.add(slot);
+          if (slot.index() == 0) {
+            gate.acquireUninterruptibly();
+          }
+          slot.awaitSteppingDown();
+        };
+    SlotLoop loop = slots.loop("", work);
+    run(loop::run);
+    started.take();
+    revoke(other, started.take());
+    assertEquals(1, started.take().index());
+    var terms = new HashSet<Long>();
+    eventually(
+        () -> {
+          slots.owner(0).ifPresent(it -> terms.add(it.term()));
+          return terms.size() == 2;
+        });
     assertNull(started.poll());
     gate.release();
-    Slot second = started.take();
-    revoke(other, second);
-    second.awaitSteppingDown();
-    assertEquals(List.of(), slots.members());
+    Slot again = started.take();
+    assertEquals(0, again.index());
+    revoke(other, again);
+    eventually(() -> slots.members().size() == 1);
+    var stop = call(() -> loop.stop(LONG));
+    eventually(() -> slots.members().isEmpty());
+    assertFalse(stop.task().isDone());
+    gate.release();
+    assertTrue(stop.get());
+  }
+
+  @Test
+  void aLostSessionIsClosedOnlyAfterItsLocks(Client other) throws Exception {
+    Slots slots = client.slots("closed", 1);
+    Grant lock = client.lock("beside-slots");
+    run(() -> slots.serve("a", Slot::awaitSteppingDown));
+    eventually(() -> slots.members().size() == 1);
+    lock.session.end(new Loss(Loss.Reason.SESSION_EXPIRED));
+    eventually(() -> slots.members().size() == 2);
+    assertTrue(other.tryLock("beside-slots", Duration.ZERO).isEmpty());
+    assertThrows(LockLostException.class, lock::close);
+    eventually(() -> slots.members().size() == 1 && slots.members().get(0).benched().isZero());
+  }
+
+  @Test
+  void operatorsMoveDrainAndResume(Client other) throws Exception {
+    Slots slots = other.slots("operated", 1);
+    run(() -> client.slots("operated", 1).serve("a", this::ignoreRequests));
+    Slot first = started.take();
+    run(() -> slots.serve("b", Slot::awaitSteppingDown));
+    eventually(() -> slots.members().size() == 2);
+    var transfer = call(() -> slots.transfer(0, "b", Duration.ZERO));
+    assertEquals(Loss.Reason.FORCED, first.onLoss().get().reason());
+    assertEquals(Optional.empty(), slots.owner(0));
     gate.release(2);
-    assertNotSame(second.session, started.take().session);
+    assertEquals("b", transfer.get().value());
+    SlotMember forced = slots.members().get(0);
+    assertFalse(forced.benched().isZero() || forced.benchReason().isEmpty());
+    slots.resume("a");
+    assertEquals(Duration.ZERO, slots.members().get(0).benched());
+    relay.inject(LOSE_RESPONSE, "slots/drain", 1);
+    client.slots("operated", 1).drain("b");
+    assertTrue(slots.members().get(1).isDrained());
+    assertEquals(0, shares(slots).get(1));
+  }
+
+  @Test
+  void aDrainOutlastsTheTimeoutButNotAnOutage() throws Exception {
+    Semaphore attempts = relay.inject(HANG, "slots/drain");
+    try (Client operator = relay.settings().timeout(Duration.ofSeconds(2)).connect()) {
+      var drain = run(() -> operator.slots("slow", 1).drain("a"));
+      attempts.acquire(2);
+      relay.inject(HANG, "lock/check");
+      assertInstanceOf(UnavailableException.class, drain.failure());
+    }
   }
 
   @Test

@@ -87,6 +87,21 @@ class SuccessionTest {
   }
 
   @Test
+  void leadOutlastsAFailureDuringAHandover(Client client) throws Exception {
+    Election election = client.election("failing");
+    Election.Service service =
+        leadership -> {
+          leadership.awaitSteppingDown();
+          throw new IllegalStateException("broken");
+        };
+    var leading = run(() -> election.lead("a", service));
+    contenders(client, "failing", 1);
+    election.withPriority(1, Duration.ZERO).campaign("b").close();
+    eventually(() -> leading.task().isDone() || election.leader().isPresent());
+    leading.assertInterruptible();
+  }
+
+  @Test
   void theSuccessorOfAForcedLeaderWaitsForItsService(Client other, TestCluster cluster)
       throws Exception {
     var interrupted = new CountDownLatch(1);
@@ -176,7 +191,10 @@ class SuccessionTest {
   void anOldMemberRejectsOnlyWhatIsNew(TestCluster cluster) throws Exception {
     try (var relay = new Relay(cluster);
         Client client = relay.settings().connect()) {
-      relay.edit(it -> it.replaceAll("priority|preempt_|transfer|slots/jo|slots/li", "unknown_"));
+      relay.edit(
+          it ->
+              it.replaceAll(
+                  "priority|preempt_|transfer|slots/jo|slots/li|slots/dr|at_least", "unknown_"));
       Election election = client.election("old");
       Slots slots = client.slots("old", 1);
       election.withPriority(0, LONG).campaign("").close();
@@ -184,6 +202,11 @@ class SuccessionTest {
       assertEquals("UPGRADE_UNFINISHED", reason(election::transfer));
       assertEquals("UPGRADE_UNFINISHED", reason(() -> slots.serve("", slot -> {})));
       assertEquals("UPGRADE_UNFINISHED", reason(slots::members));
+      assertEquals("UPGRADE_UNFINISHED", reason(() -> slots.drain("a")));
+      assertEquals("UPGRADE_UNFINISHED", reason(() -> slots.resume("a")));
+      LockSpec lock = LockSpec.exclusive("old-lock");
+      client.lock(lock.atLeast(Duration.ZERO)).close();
+      assertEquals("UPGRADE_UNFINISHED", reason(() -> client.lock(lock.atLeast(LONG))));
     }
   }
 
