@@ -14,6 +14,7 @@ import java.io.IOException;
 import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.Collections;
 import java.util.HashSet;
 import java.util.List;
@@ -96,6 +97,20 @@ class ReadmeTest {
     assertTrue(client.election("shop").leader().isEmpty());
     assertEquals(List.of(), client.slots("carts", 16).members());
     assertEquals(List.of(0L, 0L), List.of(orders.stats().claimed(), orders.stats().dead()));
+  }
+
+  @Test
+  void theShedLockPage(TestCluster cluster, Client client) throws Exception {
+    String page = Files.readString(Path.of("../../docs/integrations/shedlock.md"));
+    Path source =
+        Files.writeString(directory.resolve("Billing.java"), page.split("```(java)?\n")[1]);
+    String path = System.getProperty("java.class.path");
+    runTool("javac", "-proc:none", "-cp", path, "-d", directory.toString(), source.toString());
+    launch(cluster, "-cp", directory + File.pathSeparator + path, "billing.Billing");
+    assertTrue(process.inputReader().lines().anyMatch("sending invoices"::equals));
+    process.destroy();
+    process.waitFor();
+    assertTrue(client.tryLock("billing/invoices", Duration.ZERO).isEmpty());
   }
 
   /** Packs the compiled classes as Spring Boot's build plugin does. */
