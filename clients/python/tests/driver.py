@@ -4,6 +4,7 @@ import asyncio
 import os
 import sys
 from contextlib import suppress
+from functools import partial
 
 import conclave
 from conclave import aio
@@ -25,6 +26,7 @@ class Driver:
         self.grants: dict[str, aio.Grant | aio.Leadership] = {}
         self.commands: dict[str, asyncio.Task[None]] = {}
         self.workers: dict[str, tuple[asyncio.Event, asyncio.Task[None]]] = {}
+        self.hung: set[str] = set()
 
     async def reply(self, command: str, *words: str) -> None:
         try:
@@ -74,6 +76,24 @@ class Driver:
                 return await self.result(int(number), int(millis) / 1000)
             case ["lead", name]:
                 await self.client.election(name).lead(self.term)
+            case ["preside", name, value, priority, *preempt]:
+                after = int(preempt[0]) / 1000 if preempt else None
+                await self.client.election(name).lead(
+                    partial(self.own, value), value, priority=int(priority), preempt_after=after
+                )
+            case ["slots", name, count, value]:
+                await self.client.slots(name, int(count)).serve(partial(self.own, value), value)
+            case ["transfer", name, value, millis]:
+                return (await self.client.election(name).transfer(value, int(millis) / 1000)).term
+            case ["move", name, count, index, value]:
+                return (await self.client.slots(name, int(count)).transfer(int(index), value)).term
+            case ["drain", name, count, value]:
+                await self.client.slots(name, int(count)).drain(value)
+            case ["resume", name, count, value]:
+                await self.client.slots(name, int(count)).resume(value)
+            case ["hold", name, millis]:
+                async with self.client.lock(name, at_least=int(millis) / 1000) as held:
+                    return held.token
             case ["nest", outer, inner, counter]:
                 async with self.client.lock(outer):
                     await self.client.counter(counter).add()
@@ -145,9 +165,7 @@ class Driver:
             case [b"garble"]:
                 raise Garbled
             case [b"hang"]:
-                while True:
-                    with suppress(asyncio.CancelledError):
-                        await asyncio.Event().wait()
+                await hang()
             case _:
                 raise ValueError("the job failed")
         return None
@@ -170,11 +188,34 @@ class Driver:
         await self.count(leadership.name)
         await leadership.wait_lost()
 
+    async def own(self, value: str, grant: aio.Leadership) -> None:
+        # A cancellation must not cost a count.
+        started = asyncio.shield(self.count(f"{value}-started"))
+        if value.startswith("fail"):
+            await started
+            raise ValueError("the work failed")
+        if value.startswith("hang") and grant.name.endswith("/0") and value not in self.hung:
+            self.hung.add(value)
+            await hang()
+        try:
+            await started
+            await grant.wait_stepping_down()
+        finally:
+            await asyncio.shield(self.count(f"{value}-ended"))
+            if value.startswith("throw") and grant.stepping_down:
+                raise ValueError("the work failed while it was stepping down")
+
     async def count(self, name: str) -> None:
         while True:
             with suppress(conclave.SessionLost, conclave.Unavailable):
                 await self.client.counter(name).add()
                 return
+
+
+async def hang() -> None:
+    while True:
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
 
 
 def describe(loss: conclave.Loss | None) -> str:

@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from conclave import Job, Queue, connect
+from conclave import Job, Queue, Slot, Slots, connect
 from conclave.testing import Cluster
 
 WAIT = 40.0
@@ -213,6 +213,20 @@ def working(
         finally:
             stop.set()
             worker.result(WAIT)
+
+
+@contextmanager
+def serving(
+    slots: Slots, work: Callable[[Slot], object], value: str = ""
+) -> Iterator[threading.Event]:
+    stop, threads = threading.Event(), ThreadPoolExecutor()
+    member = threads.submit(slots.serve, work, value, stop=stop)
+    threads.shutdown(wait=False)
+    try:
+        yield stop
+    finally:
+        stop.set()
+    member.result(WAIT)
 
 
 def free_port() -> int:

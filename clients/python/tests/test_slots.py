@@ -4,34 +4,19 @@ import asyncio
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 from queue import SimpleQueue
 
 import pytest
-from harness import WAIT, Proxy, contenders, line, python, rejection, run, until
+from harness import WAIT, Proxy, contenders, line, python, rejection, run, serving, until
 
 import conclave
 from conclave import Client, Slot, Slots, aio
+from conclave._alarms import Alarm
 from conclave.testing import Cluster
 
 EXAMPLE = Path(__file__).parent.parent / "examples/shards.py"
-
-
-@contextmanager
-def serving(
-    slots: Slots, work: Callable[[Slot], object], value: str = ""
-) -> Iterator[threading.Event]:
-    stop, threads = threading.Event(), ThreadPoolExecutor()
-    member = threads.submit(slots.serve, work, value, stop=stop)
-    threads.shutdown(wait=False)
-    try:
-        yield stop
-    finally:
-        stop.set()
-    member.result(WAIT)
 
 
 class Work:
@@ -214,7 +199,7 @@ def test_moves_leave_nothing_behind_while_another_call_waits(
             with serving(other.slots(name, 2), Work()):
                 until(lambda: shares(shards) == [1, 1])
         session = client._inner._engine.opened_session()
-        assert session and not session.holdings and not session._early_step_downs
+        assert session and not session.holdings and not session.holdings._early_step_downs
 
 
 def test_bad_slots_are_rejected(client: Client, name: str) -> None:
@@ -251,6 +236,27 @@ def test_one_process_serves_1024_slots(cluster: Cluster, name: str) -> None:
             while (started := len(work.running)) < 1024:
                 until(lambda: len(work.running) > started)
         assert not work.running and shards.members() == [] and not session.lost
+
+
+def test_a_crowd_of_threads_wakes_in_turns(
+    client: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    timed_out: set[int] = set()
+    rung, ring = threading.Event(), Alarm.ring
+
+    def record(alarm: Alarm) -> None:
+        rung.set()
+        ring(alarm)
+
+    def work(slot: Slot) -> None:
+        if not slot.wait_stepping_down(0.5):
+            timed_out.add(slot.index)
+        slot.wait_stepping_down()
+
+    monkeypatch.setattr(Alarm, "ring", record)
+    with serving(client.slots(name, 200), work):
+        until(lambda: len(timed_out) == 200)
+    assert rung.is_set()
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])

@@ -259,10 +259,10 @@ class Election(Blocking[aio.Election]):
         """Campaigns, and calls `serve` in each term that it wins. Outlasts outages.
 
         `serve` must return once its leadership is `stepping_down`, or at the latest `lost`; this
-        then resigns and campaigns again. If it returns unasked or raises, this resigns and does the
-        same, except that it campaigns again after an error of an outage, such as `Unavailable`.
-        Once `stop` is set, the leadership is `stepping_down`, and no further term begins. See
-        `campaign` for the rest.
+        then resigns and campaigns again, and logs any error. If it returns or raises unasked, this
+        resigns and does the same, except that it campaigns again after an error of an outage, such
+        as `Unavailable`. Once `stop` is set, the leadership is `stepping_down`, and no further term
+        begins. See `campaign` for the rest.
         """
         _check_blocking(serve)
         request = self._inner._request(value, priority, preempt_after)
@@ -276,7 +276,7 @@ class Election(Blocking[aio.Election]):
                 if not was_asked:
                     return
             except Exception as error:
-                if not candidacy.should_retry(error, leadership.lost if leadership else None):
+                if not candidacy.should_retry(error, leadership._inner if leadership else None):
                     raise
 
     transfer = blocking(aio.Election.transfer)
@@ -297,8 +297,8 @@ class Slots(Blocking[aio.Slots]):
         """Joins as a member, and calls `work` in a thread for each slot it owns. Outlasts outages.
 
         `work` must return once its slot is `stepping_down`, since only then does the slot move. If
-        it ends earlier, that is logged, and the slot is given up after a second, to be granted
-        again. Each slot proclaims `value`.
+        it ends earlier, that is logged, and the slot is given up after a second, which benches this
+        instance. Each slot proclaims `value`, which should differ between instances.
 
         On Ctrl-C, or once `stop` is set, this asks all slots to step down, waits for their work and
         leaves. A second Ctrl-C ends the wait.
@@ -319,6 +319,9 @@ class Slots(Blocking[aio.Slots]):
 
     owner = blocking(aio.Slots.owner)
     members = blocking(aio.Slots.members)
+    transfer = blocking(aio.Slots.transfer)
+    drain = blocking(aio.Slots.drain)
+    resume = blocking(aio.Slots.resume)
 
 
 class Job(Blocking[aio.Job], JobFields):

@@ -11,7 +11,7 @@ from ._engine import Engine, Link, Remote, remote
 from ._grants import Contention
 from ._jobs import NewJob, Submitted
 from ._keys import Keys
-from ._locks import Grant, LockSpec, encode_spec
+from ._locks import Grant, LockSpec, MinimumHold, encode_spec
 from ._losses import OnLost
 from ._queues import BatchProgress, Queue, batch_progress, put_jobs
 from ._services import Service
@@ -19,7 +19,7 @@ from ._session import Session as SessionState
 from ._settings import Endpoints, Options, resolve
 from ._slots import Slots
 from ._tasks import wait_for
-from ._wire import Fence, Seconds, invalid, millis, seconds
+from ._wire import Fence, Json, Seconds, invalid, millis, seconds
 from .errors import Loss
 
 
@@ -83,6 +83,7 @@ class Client(Remote):
         lock_delay: Seconds = 0,
         owner: str | None = None,
         reentrant: bool = False,
+        at_least: Seconds = 0,
     ) -> Contention[Grant]:
         """A lock, or several that are granted together. Enter it, or call `acquire`.
 
@@ -90,6 +91,9 @@ class Client(Remote):
         `wait` seconds, acquiring raises `WaitTimeout`. If the holder is lost, the lock stays
         blocked for `lock_delay` seconds. A `reentrant` lock can be acquired again by its `owner`.
         Threads and tasks never share an empty `owner`.
+
+        With `at_least`, nobody gets the lock again for so many seconds after the grant, even if it
+        is released. That needs one exclusive lock and at most 24 hours, and implies `wait=0`.
         """
         if not isinstance(owner, str | None):
             raise TypeError(f"the owner must be a str, not {type(owner).__name__}")
@@ -99,8 +103,10 @@ class Client(Remote):
             it if isinstance(it, LockSpec) else LockSpec(it, shared, limit, permits)
             for it in (name, *others)
         ]
-        locks = [encode_spec(spec) for spec in specs]
-        body = {"locks": locks, "lock_delay_ms": millis(lock_delay), "reentrant": reentrant}
+        body: Json = {"lock_delay_ms": millis(lock_delay), "reentrant": reentrant}
+        if at_least_ms := millis(at_least):
+            return MinimumHold(self._link, specs, body | {"at_least_ms": at_least_ms}, owner, wait)
+        body["locks"] = [encode_spec(spec) for spec in specs]
         first = specs[0].name
         return Contention(self._link, Grant, "acquire_set", first, body, owner=owner, wait=wait)
 

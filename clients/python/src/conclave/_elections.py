@@ -1,6 +1,5 @@
 """Leader election."""
 
-import math
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
@@ -27,8 +26,10 @@ from ._wire import (
 from .errors import Error, Loss
 
 PRIORITY_MAX = 2**32 - 1
-# The cluster's default for a transfer's deadline, and its longest lock-delay after that.
-TRANSFER_WITHIN, TRANSFER_DELAY_MAX = 30.0, 60.0
+# The cluster's default for a transfer's deadline.
+TRANSFER_WITHIN = 30.0
+# For how long a transfer that is due, or a drain, outlasts an outage.
+HANDOVER_PATIENCE = 60.0
 
 
 @dataclass(frozen=True)
@@ -112,12 +113,13 @@ class Candidacy(Campaign):
                 return
         leadership._holding.step_down()
 
-    def should_retry(self, error: Exception, loss: Loss | None) -> bool:
-        """Whether to go on after a campaign, or a term that ended with `loss`, raised `error`."""
+    def should_retry(self, error: Exception, term: Leadership | None) -> bool:
+        """Whether to go on after a campaign, or the `term` that it won, raised `error`."""
         if isinstance(error, Error) and error.reason == "CLIENT_CLOSED":
             return False
-        was_lost = loss not in (None, Loss("released"), Loss("forked"))
-        if not was_lost and not self._engine.is_transient(error):
+        was_lost = term and term.lost not in (None, Loss("released"), Loss("forked"))
+        was_asked = term and term._holding.was_asked and not (self.is_stopped or term._is_inherited)
+        if not (was_lost or was_asked or self._engine.is_transient(error)):
             return False
         if not self.is_stopped:
             details = None if isinstance(error, Error) else error
@@ -165,10 +167,10 @@ class Election(Remote):
         """Campaigns, and runs `serve` in each term that it wins. Outlasts outages.
 
         `serve` should return once its leadership is `stepping_down`; this then resigns and
-        campaigns again. It is cancelled when its term ends. If it returns unasked or raises, this
-        resigns and does the same, except that it campaigns again after an error of an outage, such
-        as `Unavailable`. Once `stop` is set, the leadership is `stepping_down`, and no further term
-        begins. See `campaign` for the rest.
+        campaigns again, and logs any error. It is cancelled when its term ends. If it returns or
+        raises unasked, this resigns and does the same, except that it campaigns again after an
+        error of an outage, such as `Unavailable`. Once `stop` is set, the leadership is
+        `stepping_down`, and no further term begins. See `campaign` for the rest.
         """
         check_handler(serve)
         candidacy = Candidacy(self._link, self._request(value, priority, preempt_after), stop)
@@ -184,7 +186,7 @@ class Election(Remote):
                 if not was_asked:
                     return
             except Exception as error:
-                if not candidacy.should_retry(error, leadership.lost if leadership else None):
+                if not candidacy.should_retry(error, leadership):
                     raise
 
     @remote
@@ -197,20 +199,16 @@ class Election(Remote):
         """
         target = None if to is None else encode(to)
         body = present(name=self.name, to=target, within_ms=millis(within))
-        leader = await self.leader()
-        # The term keeps a retry from ending the successor's term too.
-        body["term"] = leader.term if leader else 0
-        call = self._engine.transport.call(
-            "/v1/election/transfer",
-            body,
-            idempotent=leader is not None,
-            waits=True,
-            retry_timeout=math.inf if leader else None,
-        )
-        longest = (TRANSFER_WITHIN if within is None else seconds(within)) + TRANSFER_DELAY_MAX
+        path, subject = "/v1/election/transfer", f"the transfer of {self.name!r}"
+        patience = (TRANSFER_WITHIN if within is None else seconds(within)) + HANDOVER_PATIENCE
+        transport, waits = self._engine.transport, self._engine.waits
+        if leader := await self.leader():
+            # The term keeps a retry from ending the successor's term too.
+            call = waits.see_through(path, body | {"term": leader.term}, patience, subject)
+        else:
+            call = transport.call(path, body, idempotent=False, waits=True)
         with needing_upgrade("transfers"):
-            subject = f"the transfer of {self.name!r}"
-            successor = _leader(await self._engine.waits.supervise(call, longest, subject))
+            successor = _leader(await call)
         assert successor is not None
         return successor
 

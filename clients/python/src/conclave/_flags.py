@@ -5,9 +5,14 @@ import math
 import threading
 from contextlib import suppress
 
+from ._alarms import Alarm, new_alarm
 from ._clock import now
 from ._tasks import SIGNAL_POLL
-from ._threads import Callback, from_any_thread
+from ._threads import Callback, active_gevent, from_any_thread
+
+# So many threads may wake at once. Further ones wait for an `Alarm`.
+CROWD = 64
+_waiting: set[int] = set()
 
 
 class Flag(asyncio.Event):
@@ -27,13 +32,31 @@ class Flag(asyncio.Event):
     def wait_blocking(self, timeout: float | None) -> None:
         end = math.inf if timeout is None else now() + timeout
         is_main = threading.current_thread() is threading.main_thread()
-        longest = SIGNAL_POLL if is_main else 3600
+        is_crowded = not is_main and len(_waiting) >= CROWD and not active_gevent()
+        try:
+            _waiting.add(threading.get_ident())
+            while not self.is_set() and (left := end - now()) > 0:
+                left = min(left, SIGNAL_POLL if is_main else 3600)
+                if is_crowded and (alarm := new_alarm()):
+                    self._wait_in_crowd(alarm, left)
+                else:
+                    self._wait_alone(left)
+        finally:
+            _waiting.discard(threading.get_ident())
+
+    def _wait_alone(self, timeout: float) -> None:
         pending = threading.Lock()
         pending.acquire()
         wake = from_any_thread(pending.release)
         try:
             self._threads.add(wake)
-            while not self.is_set() and (left := end - now()) > 0:
-                pending.acquire(timeout=min(left, longest))
+            if not self.is_set():
+                pending.acquire(timeout=timeout)
         finally:
             self._threads.discard(wake)
+
+    def _wait_in_crowd(self, alarm: Alarm, timeout: float) -> None:
+        self._threads.add(alarm.set)
+        alarm.set(0 if self.is_set() else now() + timeout)
+        alarm.wait()
+        self._threads.discard(alarm.set)

@@ -12,8 +12,9 @@ from weakref import ref
 from ._blocks import Block, Blocks, begin, enclosing, paired
 from ._decorators import within_async
 from ._engine import Engine, Link, Remote, Resource, remote
+from ._holdings import RELEASED
 from ._losses import OnLost
-from ._session import RELEASED, Session
+from ._session import Session
 from ._tasks import wait_for
 from ._wire import Json, Seconds, millis, revision_of, seconds
 from .errors import DeadlineExceeded, Error, LockLost, Loss, PermissionDenied, SessionLost
@@ -112,7 +113,7 @@ class Held(Resource):
     def _start_release(self) -> asyncio.Task[None]:
         if self._releasing is None:
             self._releasing = self._engine.cleanups.spawn(self._release(self.lost))
-            self._session.holdings.discard(self._holding)
+            self._session.holdings.remove(self._holding)
             self._holding.lose(self.lost or RELEASED)
         return self._releasing
 

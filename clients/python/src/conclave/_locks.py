@@ -2,9 +2,11 @@
 
 from dataclasses import dataclass
 
-from ._engine import remote
-from ._grants import Held
-from ._wire import Json, present
+from ._engine import Link, remote
+from ._grants import Contention, Held
+from ._wire import Json, Seconds, invalid, millis, needing_upgrade, present
+
+AT_LEAST_MS_MAX = 24 * 3600 * 1000
 
 
 @dataclass(frozen=True)
@@ -34,3 +36,29 @@ class Grant(Held):
     def _release_body(self) -> Json:
         # By default the latest reentrant acquire is undone, which may yet be cancelled.
         return self._identity | {"entry": self._request}
+
+
+class MinimumHold(Contention[Grant]):
+    """A try for a lock with `at_least_ms` among its `options`."""
+
+    def __init__(
+        self,
+        link: Link,
+        specs: list[LockSpec],
+        options: Json,
+        owner: str | None,
+        wait: Seconds | None,
+    ) -> None:
+        name = specs[0].name
+        if specs != [LockSpec(name)]:
+            raise invalid("at_least needs a single exclusive lock")
+        if millis(wait):
+            raise invalid("a lock with at_least cannot wait")
+        if options["at_least_ms"] > AT_LEAST_MS_MAX:
+            raise invalid("at_least must be at most 24 hours")
+        body = options | {"name": name}
+        super().__init__(link, Grant, "acquire", name, body, owner=owner, wait=0)
+
+    async def _acquire(self, owner: str, outer: list[Held]) -> Grant:
+        with needing_upgrade("at_least"):
+            return await super()._acquire(owner, outer)

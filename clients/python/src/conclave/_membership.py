@@ -2,21 +2,25 @@
 
 import asyncio
 import secrets
+from collections import defaultdict
 from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Protocol
 
-from ._clock import sleep
+from ._clock import now, sleep
 from ._elections import Leadership
 from ._engine import Engine
-from ._session import RELEASED, Session
-from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, Tasks, log, until
+from ._holdings import RELEASED
+from ._session import Session
+from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, Tasks, acquire, log, until
 from ._threads import Callback
 from ._wire import Json, needing_upgrade
 from .errors import Error, LockLost, PermissionDenied, SessionLost
 
 # A worker outlasts these, but a join would be refused until someone steps in.
 _FINAL = {"TOO_MANY_LOCKS", "UPGRADE_UNFINISHED"}
+# How long a new grant waits for the earlier call for its index.
+EARLIER_CALL_GRACE = 1.0
 
 
 class Slot(Leadership):
@@ -45,27 +49,40 @@ class Member:
         # May be set from any thread.
         self.is_stopping = False
         self.failure: RuntimeError | None = None
+        # These outlive a session, as its calls may.
+        self.serving = Tasks()
+        self.turns: defaultdict[int, asyncio.Semaphore] = defaultdict(asyncio.Semaphore)
+        self.next_start: dict[int, float] = {}
+        self._session: Session | None = None
 
     async def run(self) -> None:
         """Serves in one session after another, until told to stop or refused by the cluster."""
         while not self._should_stop():
-            try:
-                await self._serve()
-            except Error as error:
-                if error.reason in _FINAL or not self.engine.is_transient(error):
-                    raise
-                if not self._should_stop() and not self.engine.is_closed:
-                    log.warning("not serving %r; joining again: %s", self.request["name"], error)
-                    await self._until_stopped(sleep(RETRY_PAUSE))
+            await self._serve()
+        await self.serving.join()
         if self.failure:
             raise self.failure
+
+    async def session(self) -> Session:
+        earlier, self._session = self._session, await self.engine.session()
+        if earlier and earlier is not self._session:
+            # Otherwise it keeps its slots until it expires, and the next join counts as a crash.
+            self.engine.background.spawn(earlier.close_lost())
+        return self._session
 
     async def _serve(self) -> None:
         membership = _Membership(self)
         try:
-            await self._until_stopped(membership.serve())
-        finally:
-            await membership.leave()
+            try:
+                await self._until_stopped(membership.serve())
+            finally:
+                await membership.leave()
+        except Error as error:
+            if error.reason in _FINAL or not self.engine.is_transient(error):
+                raise
+            if not self._should_stop() and not self.engine.is_closed:
+                log.warning("not serving %r; joining again: %s", self.request["name"], error)
+                await self._until_stopped(sleep(0 if membership.has_joined else RETRY_PAUSE))
 
     async def _until_stopped(self, work: Awaitable[None]) -> None:
         with suppress(Interrupted):
@@ -88,39 +105,39 @@ class _Membership:
     def __init__(self, member: Member) -> None:
         self._member, self._engine = member, member.engine
         self._identity = {"name": member.request["name"], "owner": secrets.token_hex(8)}
-        self._may_have_joined = False
+        self.has_joined = self._may_have_joined = False
         self._highest_token = 0
-        self._slots: set[Slot] = set()
-        self._serving = Tasks()
-        self._latest: dict[int, asyncio.Task[None]] = {}
+        self._slots: dict[Slot, asyncio.Task[None]] = {}
         self._starting = asyncio.Lock()
         self._drain: asyncio.Task[Json] | None = None
         self._draining = Tasks()
 
     async def serve(self) -> None:
         """Joins, and raises once the session has ended. `leave` must follow in any case."""
-        session = self._session = await self._engine.session()
-        session.members[self._identity["owner"]] = self._on_grant
+        session = self._session = await self._member.session()
+        session.holdings.members[self._identity["owner"]] = self._on_grant
         self._may_have_joined = True
         try:
             with needing_upgrade("slots"):
                 await session.execute("/v1/slots/join", self._member.request | self._identity)
         except Error as error:
             self._may_have_joined = error.may_have_applied
-            del session.members[self._identity["owner"]]
+            del session.holdings.members[self._identity["owner"]]
             raise
+        self.has_joined = True
         await session.ended.wait()
         raise session.error(may_have_applied=False)
 
     async def leave(self) -> None:
         """Waits for the calls, while the slots of those that have ended already move on."""
-        if not self._may_have_joined:
+        if not self._may_have_joined or self._session.loss:
             return
         self._drain = self._draining.spawn(self._send_leave(drain=True))
         for slot in self._slots:
             slot._holding.step_down()
-        await self._serving.join()
-        self._session.members.pop(self._identity["owner"], None)
+        if self._slots:
+            await asyncio.wait(self._slots.values())
+        self._session.holdings.members.pop(self._identity["owner"], None)
         self._draining.cancel()
         try:
             # This acknowledges an interrupted join, which therefore cannot apply later.
@@ -144,9 +161,7 @@ class _Membership:
             self._draining.spawn(self._decline(grant, revision, self._drain))
             return
         slot = self._hold(grant, revision)
-        self._slots.add(slot)
-        earlier = self._latest.get(slot.index)
-        self._latest[slot.index] = self._serving.spawn(self._serve(slot, earlier))
+        self._slots[slot] = self._member.serving.spawn(self._serve(slot))
 
     def _hold(self, grant: Json, revision: int) -> Slot:
         contender = self._identity | {"name": grant["lock"]}
@@ -158,20 +173,31 @@ class _Membership:
         await asyncio.shield(drain)
         await self._resign(self._hold(grant, revision))
 
-    async def _serve(self, slot: Slot, earlier: asyncio.Task[None] | None) -> None:
-        if earlier:
-            await asyncio.wait([earlier])
+    async def _serve(self, slot: Slot) -> None:
+        turn = self._member.turns[slot.index]
         try:
+            if await acquire(turn, EARLIER_CALL_GRACE):
+                await self._use_turn(slot, turn)
+            else:
+                log.warning("the earlier work on %r is still running; giving it up", slot.name)
+            await self._resign(slot)
+        finally:
+            del self._slots[slot]
+
+    async def _use_turn(self, slot: Slot, turn: asyncio.Semaphore) -> None:
+        try:
+            if (pause := self._member.next_start.pop(slot.index, 0) - now()) > 0:
+                await slot.wait_stepping_down(pause)
             await self._call(slot)
         except RuntimeError as error:
             # Other members may have the threads that this one lacks.
             self._member.failure, self._member.is_stopping = error, True
-        # A slot that nobody asked for is granted again at once.
+        finally:
+            turn.release()
+        # A slot that nobody asked for may be granted again at once.
         if slot.lost == RELEASED and not slot._holding.was_asked:
-            await sleep(RETRY_PAUSE)
+            self._member.next_start[slot.index] = now() + RETRY_PAUSE
         await slot.wait_stepping_down(RETRY_PAUSE)
-        self._slots.remove(slot)
-        await self._resign(slot)
 
     async def _call(self, slot: Slot) -> None:
         calls, ended = self._member.calls, asyncio.Event()

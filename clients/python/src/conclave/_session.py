@@ -11,46 +11,21 @@ from typing import Self
 
 from ._batches import Batches
 from ._clock import now, sleep
-from ._flags import Flag
+from ._holdings import Holding, Holdings, loss_of
 from ._losses import LossCallbacks
 from ._pools import Pool
 from ._requests import Request, Requests
-from ._tasks import Interrupted, Scopes, Tasks, log, wait_for
-from ._transport import Transport
-from ._wire import SESSION_ENDS, Json, encode, is_unknown_field, millis, present
+from ._tasks import STOP_POLL, Interrupted, Scopes, Tasks, log, wait_for
+from ._transport import RENEW, Transport
+from ._wire import SESSION_ENDS, Json, encode, is_unknown_field, millis, present, revision_of
 from .errors import Error, Loss, PermissionDenied, SessionLost, Unauthenticated, Unavailable
 
 # The part of the TTL for which a renewal is trusted; the rest allows for clock drift.
 TRUSTED = 0.85
 NAME_BYTES_MAX = 256
 RENEWAL_TIMEOUT_MAX = 15.0
-RELEASED = Loss("released")
 
 Send = Callable[[], Awaitable[Json]]
-
-
-class Holding:
-    """A grant as its session tracks it. It was made at or before `revision`."""
-
-    def __init__(self, token: int, revision: int) -> None:
-        self.token, self.revision = token, revision
-        self.loss: Loss | None = None
-        self.ended = asyncio.Event()
-        self.on_lost = LossCallbacks()
-        self.was_asked = False
-        # Set once it was asked to step down, or has ended.
-        self.stepping_down = Flag()
-
-    def step_down(self) -> None:
-        self.was_asked = True
-        self.stepping_down.set()
-
-    def lose(self, loss: Loss) -> None:
-        self.loss = self.loss or loss
-        self.ended.set()
-        self.stepping_down.set()
-        if self.loss != RELEASED:
-            self.on_lost.notify(self.loss)
 
 
 class Session:
@@ -64,10 +39,8 @@ class Session:
         self.ended = asyncio.Event()
         self.on_lost = LossCallbacks()
         self.was_closed_here = False
-        self.holdings: set[Holding] = set()
-        # The members of slots, by owner. They get grants, perhaps repeatedly, with a revision.
-        self.members: dict[str, Callable[[Json, int], None]] = {}
         self.requests = Requests()
+        self.holdings = Holdings(self.requests)
         self.puts = Batches(lambda jobs: self.execute("/v1/queue/submit", {"jobs": jobs}))
         self.results = Batches(lambda it: self.execute("/v1/queue/complete", {"results": it}))
         # Whether a key or counter may end with the session.
@@ -77,9 +50,6 @@ class Session:
         self._confirmed = sent
         self._loss: Loss | None = None
         self._closing: asyncio.Task[None] | None = None
-        self._early_losses: dict[int, Loss] = {}
-        self._early_step_downs: set[int] = set()
-        self._listed: tuple[int, set[int]] = (0, set())
         self._calls = Scopes()
         self._tasks = Tasks()
         self._tasks.spawn(self._keep_alive()).add_done_callback(self._on_renewals_ended)
@@ -103,7 +73,7 @@ class Session:
                 return renewal
 
             try:
-                await transport.call("/v1/session/renew", stamped)
+                await transport.call(RENEW, stamped)
             except SessionLost as error:
                 raise Unavailable("the session expired while it was being opened") from error
         return cls(transport, cleanups, opened, sent)
@@ -149,15 +119,23 @@ class Session:
         if self._closing and not self._closing.done():
             await asyncio.shield(self._closing)
 
+    async def close_lost(self) -> None:
+        """Closes a session that was given up here, but that the cluster may still have.
+
+        That starts no lock-delay, so the session is left to expire while a grant is in use.
+        """
+        expiry = now() + self._ttl
+        while self.holdings and now() < expiry:
+            await sleep(STOP_POLL)
+        if not self.holdings and self.loss == Loss("session_expired"):
+            await self._send_close()
+
     def hold(self, token: int, revision: int) -> Holding:
         """Tracks a grant. Events about it may have arrived before its response."""
         holding = Holding(token, revision)
         self.holdings.add(holding)
-        if token in self._early_step_downs:
-            holding.step_down()
-        if loss := self._early_losses.get(token) or self.loss:
+        if loss := self.loss:
             holding.lose(loss)
-        self._check_listed(holding)
         return holding
 
     async def execute(self, path: str, body: Json, begun: Request | None = None) -> Json:
@@ -252,8 +230,7 @@ class Session:
     def _number(self, request: Request) -> int:
         if not request.number:
             if not self.requests.unfinished:
-                self._early_losses.clear()
-                self._early_step_downs.clear()
+                self.holdings.forget_early()
             self.requests.begin(request)
         return request.number
 
@@ -313,10 +290,13 @@ class Session:
     async def _renew_at(self, server: int, pool: Pool) -> None:
         sent, body, limit = now(), {"session_id": self.id}, min(self._ttl / 2, RENEWAL_TIMEOUT_MAX)
         try:
-            await self._transport.attempt(server, "/v1/session/renew", body, limit, pool=pool)
+            response = await self._transport.attempt(server, RENEW, body, limit, pool=pool)
         except SessionLost as error:
             self.end(Loss(SESSION_ENDS[error.reason]))
             raise
+        if "attached" in response and not self.loss:
+            # The stream may be silent, and a lost grant must not be trusted for another TTL.
+            self.holdings.apply(response, revision_of(response))
         if not self.loss:
             self._confirmed = max(self._confirmed, sent)
 
@@ -331,55 +311,9 @@ class Session:
 
     async def _on_event(self, event: Json) -> None:
         if ended := event.get("ended"):
-            self.end(_loss_of(ended))
-        elif lost := event.get("grant_lost"):
-            self._on_loss(lost)
-        elif step_down := event.get("step_down"):
-            self._on_step_downs([step_down])
-        elif grant := event.get("slot_granted"):
-            self._on_grant(grant, int(event["revision"]))
-        elif attached := event.get("attached"):
-            self._on_attached(attached, int(event["revision"]))
-
-    def _on_attached(self, attached: Json, revision: int) -> None:
-        # These come first because they have the reason, which the list of grants lacks.
-        for lost in attached["forced"]:
-            self._on_loss(lost)
-        if revision >= self._listed[0]:
-            self._listed = revision, {int(grant["token"]) for grant in attached["grants"]}
-            for holding in self.holdings:
-                self._check_listed(holding)
-        for grant in sorted(attached["grants"], key=lambda it: int(it["token"])):
-            self._on_grant(grant, revision)
-        self._on_step_downs(attached.get("step_downs", []))
-
-    def _on_grant(self, grant: Json, revision: int) -> None:
-        if member := self.members.get(grant["owner"]):
-            member(grant, revision)
-
-    def _on_step_downs(self, step_downs: list[Json]) -> None:
-        tokens = {int(it["token"]) for it in step_downs}
-        # A slot's request has no deadline, and cannot overtake its grant.
-        early = {int(it["token"]) for it in step_downs if "within_ms" in it}
-        for holding in self.holdings:
-            if holding.token in tokens:
-                holding.step_down()
-                early.discard(holding.token)
-        if self.requests.unfinished:
-            self._early_step_downs |= early
-
-    def _on_loss(self, lost: Json) -> None:
-        token, loss = int(lost["grant"]["token"]), _loss_of(lost)
-        if self.requests.unfinished:
-            self._early_losses.setdefault(token, loss)
-        for holding in self.holdings:
-            if holding.token == token:
-                holding.lose(loss)
-
-    def _check_listed(self, holding: Holding) -> None:
-        revision, tokens = self._listed
-        if holding.revision <= revision and holding.token not in tokens:
-            holding.lose(Loss("key_deleted"))
+            self.end(loss_of(ended))
+        else:
+            self.holdings.apply(event, int(event["revision"]))
 
 
 def _default_name() -> str:
@@ -394,8 +328,3 @@ def _leaves_wait(error: Error) -> bool:
         return True
     # An error without a reason comes from a proxy or an old server.
     return error.reason in ("", "REQUEST_TOO_LARGE")
-
-
-def _loss_of(message: Json) -> Loss:
-    reason = str(message["reason"]).removeprefix("LOSS_REASON_").lower()
-    return Loss(reason, message.get("detail", ""))

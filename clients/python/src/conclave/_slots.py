@@ -6,13 +6,15 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from ._deadlines import no_deadline
-from ._elections import Election, Leader
+from ._elections import HANDOVER_PATIENCE, Election, Leader
 from ._engine import Link, Remote, remote, waker
 from ._handlers import check_handler
 from ._membership import Calls, Member, Slot
 from ._slot_calls import TaskCalls
 from ._tasks import SIGNAL_POLL, Stop, wait_for
-from ._wire import Data, Json, decode, encode, invalid, needing_upgrade
+from ._wire import Data, Json, Seconds, decode, encode, invalid, needing_upgrade
+
+_DRAIN = "/v1/slots/drain"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,6 +30,12 @@ class SlotMember:
     """Those of them that it has been asked to give up."""
     draining: bool
     """Whether it is about to leave."""
+    benched: float = 0.0
+    """For how many more seconds it gets no new slots, because it has failed."""
+    bench_reason: str = ""
+    """Why it is benched, as text for people."""
+    drained: bool = False
+    """Whether its value is drained; see `Slots.drain`."""
 
 
 class Slots(Remote):
@@ -52,7 +60,8 @@ class Slots(Remote):
 
         `work` must return once its slot is `stepping_down`, since only then does the slot move. It
         is cancelled if the slot is lost. If it ends earlier, that is logged, and the slot is given
-        up after a second, to be granted again. Each slot proclaims `value`.
+        up after a second, which benches this instance. Each slot proclaims `value`, which should
+        differ between instances.
 
         Setting `stop` asks all slots to step down, and cancelling this call cancels their work.
         Either way, this waits for the work and leaves.
@@ -76,9 +85,7 @@ class Slots(Remote):
     @remote
     async def owner(self, index: int) -> Leader | None:
         """The owner of a slot, if any. Linearizable."""
-        if not 0 <= (index := operator.index(index)) < self.count:
-            raise invalid(f"the index must be between 0 and {self.count - 1}, but is {index}")
-        return await Election(self._link, f"{self.name}/{index:d}").leader()
+        return await self._election(index).leader()
 
     @remote
     async def members(self) -> list[SlotMember]:
@@ -86,6 +93,39 @@ class Slots(Remote):
         with needing_upgrade("slots"):
             response = await self._engine.transport.call("/v1/slots/list", {"name": self.name})
         return [_slot_member(it) for slots in response["slots"] for it in slots["members"]]
+
+    @remote
+    async def transfer(
+        self, index: int, to: Data | None = None, within: Seconds | None = None
+    ) -> Leader:
+        """Moves a slot, and returns its new owner. See `Election.transfer`.
+
+        It goes to the member whose value is `to`, or else to the other member with the fewest.
+        """
+        return await self._election(index).transfer(to, within)
+
+    @remote
+    async def drain(self, value: Data) -> None:
+        """Moves all slots away from the members with this value, and waits until they own none.
+
+        They get none until `resume`, even if they restart. Interrupting this call does not undo
+        it, and it is safe to repeat.
+        """
+        body, subject = {"name": self.name, "value": encode(value)}, f"the drain of {value!r}"
+        with needing_upgrade("drains"):
+            await self._engine.waits.see_through(_DRAIN, body, HANDOVER_PATIENCE, subject)
+
+    @remote
+    async def resume(self, value: Data) -> None:
+        """Ends the drain and the bench of this value. Does not wait for slots to move."""
+        body = {"name": self.name, "value": encode(value), "resume": True}
+        with needing_upgrade("drains"):
+            await self._engine.transport.call(_DRAIN, body)
+
+    def _election(self, index: int) -> Election:
+        if not 0 <= (index := operator.index(index)) < self.count:
+            raise invalid(f"the index must be between 0 and {self.count - 1}, but is {index}")
+        return Election(self._link, f"{self.name}/{index:d}")
 
     def _member(self, calls: Calls, value: Data, stop: Stop | None) -> Member:
         request = {"name": self.name, "count": self.count, "value": encode(value)}
@@ -100,4 +140,8 @@ def _slot_member(member: Json) -> SlotMember:
         slots=tuple(member["slots"]),
         stepping_down=tuple(member["stepping_down"]),
         draining=member["draining"],
+        # Old servers lack these.
+        benched=int(member.get("benched_ms", 0)) / 1000,
+        bench_reason=member.get("bench_reason", ""),
+        drained=member.get("drained", False),
     )

@@ -36,15 +36,16 @@ MEMBER_MISSED, MEMBER_HUNG = 5.0, 15.0
 # How long to assume that the cluster still lacks a feature.
 LACKS_FOR = 60.0
 LARGE_BODY = 16 * 1024
+RENEW = "/v1/session/renew"
 REPORTS = {"/v1/queue/complete", "/v1/queue/finish"}
 # These never queue behind ordinary calls. Reports have their own slots, so they delay no release.
 URGENT = REPORTS | {
+    RENEW,
     "/v1/election/cancel",
     "/v1/election/resign",
     "/v1/lock/cancel",
     "/v1/lock/release",
     "/v1/session/close",
-    "/v1/session/renew",
     "/v1/session/withdraw",
     "/v1/slots/leave",
 }
@@ -86,6 +87,11 @@ class Transport:
     def cause(self) -> str:
         """Why a call has no response: the last failure, unless a server has responded since."""
         return self._failure or f"{self.settings.urls[self.current]}: no response"
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether an attempt has failed since the last success. Waiting calls are probed."""
+        return bool(self._failure)
 
     async def close(self) -> None:
         for pool in (self._pool, self.renewals, self.unused):
@@ -324,6 +330,8 @@ class Transport:
         headers = {"Content-Type": "application/json"}
         if token:
             headers["Authorization"] = token
+        if path == RENEW:
+            headers["Conclave-Renewal-Events"] = "1"
         data = json.dumps(body).encode()
         return pool.post(
             self.settings.urls[server] + path,

@@ -10,7 +10,7 @@ from ._clock import now, sleep
 from ._tasks import Interrupted, Scopes, acquire, log
 from ._transport import Transport
 from ._wire import Json, millis
-from .errors import Unavailable, WaitTimeout
+from .errors import DeadlineExceeded, Unavailable, WaitTimeout
 
 LOG_AFTER = 5.0
 # The least time between the tries of one wait without a slot, and between those of all.
@@ -70,6 +70,16 @@ class Waits:
         finally:
             if notice:
                 notice.cancel()
+
+    async def see_through(self, path: str, body: Json, patience: float, subject: str) -> Json:
+        """An idempotent wait without a limit. After `patience` seconds, an outage may end it."""
+        while True:
+            call = self._transport.call(path, body, waits=True, retry_timeout=math.inf)
+            try:
+                return await self.supervise(call, patience, subject)
+            except DeadlineExceeded:
+                if self._transport.is_failing:
+                    raise
 
     async def attend(self, send: Callable[[], Awaitable[Json]], wait: float | None) -> Json:
         """For a barrier, where trying is useless because a party counts only while it waits.

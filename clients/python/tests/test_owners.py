@@ -1,0 +1,155 @@
+"""Holders that hear nothing, hang or fail, and the minimum hold."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
+from datetime import timedelta
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+from harness import WAIT, Proxy, contenders, rejection, serving, until
+
+import conclave
+from conclave import Client, Leadership, Loss, Slot
+from conclave.testing import Cluster
+
+
+def test_renewals_replace_a_silent_stream(cluster: Cluster, name: str) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint, ttl=9) as client:
+        proxy.reject.add(b"/v1/session/watch")
+        proxy.rejection_delay = WAIT
+        kept, both = client.lock(name + "k").acquire(), client.lock(name + "a", name).acquire()
+        client.force_release(name, "stuck")
+        started = threading.Event()
+        with serving(client.slots(name + "s", 1), lambda _: started.set()):
+            assert both.wait_lost(WAIT) == Loss("forced", "stuck")
+            assert started.wait(WAIT) and not kept.lost
+
+
+def test_a_hung_call_costs_only_its_own_slot_after_a_lost_session(
+    client: Client, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    calls, finish = [0, 0], threading.Event()
+
+    def work(slot: Slot) -> None:
+        calls[slot.index] += 1
+        slot.wait_stepping_down()
+        if slot.index == 0:
+            finish.wait(2 * WAIT)
+
+    with serving(client.slots(name, 2), work):
+        until(lambda: calls == [1, 1])
+        client.session().close()
+        until(lambda: calls == [1, 2] and f"{name}/0' is still running" in caplog.text)
+        finish.set()
+        until(lambda: calls == [2, 2])
+
+
+def test_a_slot_loop_closes_its_lost_session_once_no_grant_is_in_use(
+    cluster: Cluster, name: str
+) -> None:
+    with cluster.connect(ttl=600) as client:
+        shards, lock = client.slots(name, 1), client.lock(name + "l").acquire()
+        with serving(shards, Slot.wait_stepping_down, "a"):
+            until(shards.members)
+            client._inner._engine.post(client.session()._inner._state.end, Loss("session_expired"))
+            until(lambda: len(shards.members()) == 2)
+            assert client.is_held(lock.name, lock.token)
+            with pytest.raises(conclave.LockLost):
+                lock.release()
+            until(lambda: [it.benched for it in shards.members()] == [0])
+
+
+def test_members_show_benches_and_drains(client: Client, other: Client, name: str) -> None:
+    shards = client.slots(name, 1)
+    with serving(shards, Slot.wait_stepping_down, "a"):
+        until(lambda: shards.owner(0))
+        with serving(other.slots(name, 1), Slot.wait_stepping_down, "b"):
+            until(lambda: len(shards.members()) == 2)
+            client.force_release(f"{name}/0", "stuck")
+            shards.drain("a")
+            first = shards.members()[0]
+            assert first.benched > 0 and first.bench_reason and first.drained
+            shards.resume("a")
+            until(lambda: shards.owner(0))
+            assert shards.transfer(0).value == b"a"
+
+
+def test_an_error_ends_a_leader_loop_at_a_stop_but_not_at_a_handover(
+    cluster: Cluster, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    terms, stop = SimpleQueue[int](), threading.Event()
+
+    def serve(leadership: Leadership) -> None:
+        terms.put(leadership.token)
+        leadership.wait_stepping_down()
+        raise ValueError("broken")
+
+    with ThreadPoolExecutor() as threads, cluster.connect() as client:
+        loop = threads.submit(client.election(name).lead, serve, stop=stop)
+        terms.get(timeout=WAIT)
+        client.election(name).lead(id, priority=1, preempt_after=0)
+        terms.get(timeout=WAIT)
+        assert "ValueError: broken" in caplog.text
+        stop.set()
+        assert isinstance(loop.exception(WAIT), ValueError)
+
+
+def test_a_transfer_outlasts_a_long_delay(
+    cluster: Cluster, other: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The client adds its timeout to this.
+    monkeypatch.setattr("conclave._elections.HANDOVER_PATIENCE", -WAIT + 0.2)
+    with ThreadPoolExecutor() as threads, cluster.connect(timeout=WAIT) as client:
+        stuck = other.election(name).campaign().acquire()
+        threads.submit(client.election(name).campaign("new").acquire)
+        until(lambda: contenders(cluster, name) == 2)
+        transfer = threads.submit(client.election(name).transfer, within=0)
+        assert stuck.wait_lost(WAIT) and not wait([transfer], timeout=0.5).done
+        with pytest.raises(conclave.LockLost):
+            stuck.release()
+        assert transfer.result(WAIT).value == b"new"
+
+
+def test_loops_outlast_a_full_cluster(
+    cluster: Cluster, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with (
+        ThreadPoolExecutor() as threads,
+        Proxy(cluster.endpoints[0]) as proxy,
+        conclave.connect(proxy.endpoint) as client,
+    ):
+        proxy.reject |= {b"/v1/slots/join", b"/v1/election/campaign"}
+        proxy.rejection = rejection(429, 8, "NO_SPACE")
+        loop, shards = threads.submit(client.election(name + "e").lead, id), client.slots(name, 1)
+        with serving(shards, Slot.wait_stepping_down):
+            until(lambda: "joining again" in caplog.text and "campaigning again" in caplog.text)
+            proxy.reject.clear()
+            until(shards.members)
+        loop.result(WAIT)
+
+
+def test_a_minimum_hold_is_a_try_for_one_exclusive_lock(client: Client, name: str) -> None:
+    bad = {"shared": True}, {"limit": 2}, {"wait": 1}, {"at_least": -1}, {"at_least": 86_400.001}
+    for option in bad:
+        options: dict[str, Any] = {"at_least": 1, **option}
+        with pytest.raises(conclave.InvalidArgument):
+            client.lock(name, **options)
+    with pytest.raises(conclave.InvalidArgument):
+        client.lock(name, "other", at_least=1)
+    with client.lock(name + "outer"), client.lock(name, at_least=timedelta(hours=24)):
+        pass
+    with pytest.raises(conclave.WaitTimeout):
+        client.lock(name, at_least=1).acquire()
+
+
+def test_an_old_member_gets_a_minimum_hold_only_if_there_is_one(
+    cluster: Cluster, name: str
+) -> None:
+    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
+        proxy.reject_text.add(b"at_least_ms")
+        message = "invalid request: unrecognized field name 'at_least_ms'"
+        proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
+        with client.lock(name + "outer", at_least=0), pytest.raises(conclave.Error) as raised:
+            client.lock(name, at_least=0.0001).acquire()
+        assert raised.value.reason == "UPGRADE_UNFINISHED"
