@@ -28,7 +28,7 @@ export interface CampaignOptions extends CallOptions {
 }
 
 export interface TransferOptions extends CallOptions {
-  /** The value of the successor; by default, the first waiter. Naming the leader changes nothing. */
+  /** The value of the successor; by default, the first waiter. Naming the leader only prevents preemption. */
   to?: Data;
   /** How long the leader may take to resign: at most 24 hours, and 30 s by default. */
   withinMs?: number;

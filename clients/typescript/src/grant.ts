@@ -185,6 +185,7 @@ export abstract class Grant implements AsyncDisposable {
   #checkSession(): void {
     const loss = this.#granted.session.check();
     if (loss) this.#lose(loss);
+    else this.#granted.session.catchUp();
   }
 
   #lose(loss: Loss): void {

@@ -13,9 +13,15 @@ export interface WireGrant {
   token: string;
 }
 
+export interface Snapshot {
+  grants: WireGrant[];
+  forced: GrantLost[];
+  step_downs?: StepDown[];
+}
+
 export interface SessionEvent {
   revision: string;
-  attached?: { grants: WireGrant[]; forced: GrantLost[]; step_downs?: StepDown[] };
+  attached?: Snapshot;
   ended?: WireLoss;
   grant_lost?: GrantLost;
   step_down?: StepDown;
@@ -33,25 +39,34 @@ export function decodeLoss({ reason, detail = "" }: WireLoss): Loss {
   return { reason: reason.replace("LOSS_REASON_", "").toLowerCase() as Loss["reason"], detail };
 }
 
-/** Passes a session's events to its grants. They may arrive before the grant itself. */
+/** Passes a session's events to its grants. Responses, events and snapshots may arrive in any order. */
 export class Holdings {
   /** The session's members of slots, by owner. Each gets its grants in the order of tokens, possibly again. */
   readonly members = new Map<string, (grant: WireGrant, revision: bigint) => void>();
-  readonly #held = new Set<Holding>();
+  /** By token, which reentrant grants share. */
+  readonly #held = new Map<string, Set<Holding>>();
   readonly #early = new Map<string, Loss>();
   readonly #leaders = new Map<string, () => void>();
   readonly #earlyStepDowns = new Set<string>();
   #listed = { revision: 0n, tokens: new Set<string>() };
+  /** The revision of the newest snapshot or event. */
+  #heardAt = 0n;
+
+  get isEmpty(): boolean {
+    return this.#held.size === 0;
+  }
 
   add(holding: Holding): void {
-    this.#held.add(holding);
+    this.#held.set(holding.token, (this.#held.get(holding.token) ?? new Set<Holding>()).add(holding));
     const loss = this.#early.get(holding.token);
     if (loss) holding.lose(loss);
     this.#checkListed(holding);
   }
 
   delete(holding: Holding): void {
-    this.#held.delete(holding);
+    const sharing = this.#held.get(holding.token);
+    sharing?.delete(holding);
+    if (sharing?.size === 0) this.#held.delete(holding.token);
   }
 
   /** Calls `callback` when a leader is asked to step down, which may be now. Returns a function that unsubscribes. */
@@ -68,33 +83,48 @@ export class Holdings {
   }
 
   loseAll(loss: Loss): void {
-    for (const holding of this.#held) holding.lose(loss);
+    for (const holding of this.#all()) holding.lose(loss);
   }
 
   apply(event: SessionEvent): void {
-    const { revision, attached, step_down, slot_granted } = event;
-    this.#applyLosses(event);
-    const granted = slot_granted ? [slot_granted] : (attached?.grants ?? []);
-    for (const grant of granted.sort((a, b) => Number(BigInt(a.token) - BigInt(b.token)))) {
-      this.members.get(grant.owner)?.(grant, BigInt(revision));
-    }
-    for (const { token, within_ms } of step_down ? [step_down] : (attached?.step_downs ?? [])) {
-      const leader = this.#leaders.get(token);
-      if (leader) leader();
-      // A slot's request has no deadline, and cannot overtake its grant.
-      else if (within_ms !== undefined) this.#earlyStepDowns.add(token);
-    }
+    const revision = BigInt(event.revision);
+    if (event.grant_lost) this.#onLoss(event.grant_lost);
+    else if (event.step_down) this.#onStepDown(event.step_down);
+    else if (event.slot_granted && revision > this.#listed.revision) this.#onGrant(event.slot_granted, revision);
+    else if (event.attached && revision >= this.#heardAt) this.#onSnapshot(event.attached, revision);
+    if (revision > this.#heardAt) this.#heardAt = revision;
   }
 
-  #applyLosses({ revision, attached, grant_lost }: SessionEvent): void {
+  #onSnapshot({ grants, forced, step_downs = [] }: Snapshot, revision: bigint): void {
     // These come first because they have the reason, which the list of grants lacks.
-    for (const lost of grant_lost ? [grant_lost] : (attached?.forced ?? [])) {
-      this.#early.set(lost.grant.token, decodeLoss(lost));
-      for (const holding of this.#held) if (holding.token === lost.grant.token) holding.lose(decodeLoss(lost));
-    }
-    if (!attached || BigInt(revision) < this.#listed.revision) return;
-    this.#listed = { revision: BigInt(revision), tokens: new Set(attached.grants.map((it) => it.token)) };
-    for (const holding of this.#held) this.#checkListed(holding);
+    for (const lost of forced) this.#onLoss(lost);
+    this.#listed = { revision, tokens: new Set(grants.map((it) => it.token)) };
+    for (const holding of this.#all()) this.#checkListed(holding);
+    grants.sort((a, b) => Number(BigInt(a.token) - BigInt(b.token)));
+    for (const grant of grants) this.#onGrant(grant, revision);
+    this.#earlyStepDowns.clear();
+    for (const stepDown of step_downs) this.#onStepDown(stepDown);
+  }
+
+  #onGrant(grant: WireGrant, revision: bigint): void {
+    this.members.get(grant.owner)?.(grant, revision);
+  }
+
+  #onStepDown({ token, within_ms }: StepDown): void {
+    const leader = this.#leaders.get(token);
+    if (leader) leader();
+    // A request without a deadline is for a slot, and cannot overtake its grant.
+    else if (within_ms !== undefined) this.#earlyStepDowns.add(token);
+  }
+
+  #onLoss(lost: GrantLost): void {
+    const [{ token }, loss] = [lost.grant, decodeLoss(lost)];
+    this.#early.set(token, loss);
+    for (const holding of this.#held.get(token) ?? []) holding.lose(loss);
+  }
+
+  *#all(): Generator<Holding> {
+    for (const sharing of this.#held.values()) yield* sharing;
   }
 
   #checkListed(holding: Holding): void {

@@ -4,6 +4,8 @@ import { invalid, WaitTimeout } from "./errors.js";
 import { contend, Grant, type WaitOptions } from "./grant.js";
 import { millis } from "./wire.js";
 
+const AT_LEAST_MAX = 24 * 3600 * 1000;
+
 export interface LockMode {
   /** Exclusive by default. */
   mode?: "exclusive" | "shared";
@@ -20,6 +22,11 @@ export type LockNames = string | readonly (string | (LockMode & { name: string }
 export interface LockOptions extends LockMode, WaitOptions {
   /** If the lock is lost and not released, nobody gets it for this long, so that work in flight can end. */
   lockDelayMs?: number;
+  /**
+   * Nobody gets the lock again for this long after the grant, even if it is released. It needs one exclusive lock,
+   * at most 24 hours and servers of 0.1.5, and implies `waitMs: 0`.
+   */
+  atLeastMs?: number;
   /**
    * Makes the lock reentrant among this client's calls with the same owner. Others exclude each other, and
    * so do calls whose owner is empty or `null`.
@@ -41,7 +48,7 @@ export async function acquire(
   names: LockNames,
   options: LockOptions & { ifAvailable?: boolean },
 ): Promise<Lock | null> {
-  const { signal, ifAvailable, waitMs, lockDelayMs, owner: given, ...more } = checkOptions(options);
+  const { signal, ifAvailable, waitMs, lockDelayMs, atLeastMs, owner: given, ...more } = checkOptions(options);
   // The text "false" must not run the callback without the lock.
   if (ifAvailable && !/^(true|1)$/.test(String(ifAvailable))) throw invalid("ifAvailable must be a boolean");
   requireString("the owner", given ?? "");
@@ -56,15 +63,26 @@ export async function acquire(
   const body = {
     ...(isPlain ? { name } : { locks }),
     lock_delay_ms: millis(lockDelayMs),
+    at_least_ms: encodeAtLeast(atLeastMs, isPlain, waitMs),
     reentrant: owner !== undefined,
   };
   const request = { service: "lock", method: isPlain ? "acquire" : "acquire_set", name, body, owner } as const;
   try {
-    return await contend(engine, Lock, request, { signal, waitMs: ifAvailable ? 0 : waitMs });
+    return await contend(engine, Lock, request, { signal, waitMs: ifAvailable || body.at_least_ms ? 0 : waitMs });
   } catch (error) {
     if (ifAvailable && error instanceof WaitTimeout) return null;
     throw error;
   }
+}
+
+/** Older members reject the field, so zero is omitted. */
+function encodeAtLeast(atLeastMs: number | undefined, isPlain: boolean, waitMs?: number): number | undefined {
+  const ms = millis(atLeastMs);
+  if (!ms) return undefined;
+  if (!isPlain) throw invalid("atLeastMs needs a single exclusive lock");
+  if (millis(waitMs)) throw invalid("a lock with atLeastMs cannot wait");
+  if (ms > AT_LEAST_MAX) throw invalid("atLeastMs must be at most 24 hours");
+  return ms;
 }
 
 function knownMode({ mode, limit, permits, ...unknown }: LockMode): LockMode {

@@ -4,19 +4,38 @@ import type { Engine } from "./engine.js";
 import { ConclaveError, hasReason } from "./errors.js";
 import type { WireGrant } from "./holdings.js";
 import { isAbort, Slot } from "./leadership.js";
+import { Semaphore } from "./semaphore.js";
 import type { Session } from "./session.js";
 import { onAbort, pause, scoped } from "./signals.js";
 import { rejectTooOld } from "./wire.js";
 
 export const RETRY_PAUSE = 1000;
+// How long a new grant waits for the earlier call for its index.
+const EARLIER_CALL_GRACE = 1000;
+
+/** Keeps the calls for one index apart. */
+interface Lane {
+  turn: Semaphore;
+  /** The pause after a call that has ended early. */
+  rest?: Promise<void>;
+}
+
+/** What one `serve` keeps from session to session, since its calls may outlive one. */
+export interface Member {
+  readonly work: (slot: Slot) => unknown;
+  readonly lanes: Map<number, Lane>;
+  /** For each slot, until it has been given up. */
+  readonly serving: Map<Slot, Promise<void>>;
+  session?: Session;
+}
 
 /** Serves slots from one join to its leave. */
 export class Membership {
+  hasJoined = false;
   readonly #owner = randomUUID();
   /** Calls start with the values of the caller of `serve`, and not with those of the stream of events. */
   readonly #context = new Context();
-  /** The latest call for each index, which ends after the earlier ones. */
-  readonly #calls = new Map<number, Promise<void>>();
+  readonly #slots = new Set<Slot>();
   readonly #draining = new AbortController();
   readonly #declined: Slot[] = [];
   #highestToken = 0n;
@@ -25,7 +44,7 @@ export class Membership {
     private readonly engine: Engine,
     private readonly session: Session,
     private readonly name: string,
-    private readonly work: (slot: Slot) => unknown,
+    private readonly member: Member,
     private readonly stop: AbortSignal,
   ) {}
 
@@ -38,6 +57,7 @@ export class Membership {
     );
     try {
       await session.ask("/v1/slots/join", { name, owner: this.#owner, ...join }, stop);
+      this.hasJoined = true;
       await scoped([stop, session.signal], Infinity, (it) => pause(Infinity, it));
       session.signal.throwIfAborted();
     } catch (error) {
@@ -53,7 +73,7 @@ export class Membership {
     // This goes ahead of the resignations, so that their slots do not return. If it fails, slots only move later.
     this.#leave(true).catch(() => {});
     this.#draining.abort(this.stop.reason);
-    await Promise.all(this.#calls.values());
+    if (!this.session.check()) await Promise.all([...this.#slots].map((it) => this.member.serving.get(it)));
     for (const slot of this.#declined) slot.giveUp();
     void this.session.giveBack(this.#leave(false));
   }
@@ -67,7 +87,7 @@ export class Membership {
   }
 
   #accept({ lock: name, owner, token }: WireGrant, revision: bigint): void {
-    // A new stream repeats the grants, and tokens increase.
+    // A snapshot repeats the grants, and tokens increase.
     if (BigInt(token) <= this.#highestToken) return;
     this.#highestToken = BigInt(token);
     const { engine, session } = this;
@@ -83,7 +103,7 @@ export class Membership {
       revision,
     });
     if (this.#draining.signal.aborted) this.#decline(slot);
-    else this.#calls.set(slot.index, this.#serve(slot, this.#calls.get(slot.index)));
+    else this.member.serving.set(slot, this.#serve(slot));
   }
 
   /** Gives up a slot that was granted just before the drain. Until that has applied, it would be granted again. */
@@ -92,18 +112,26 @@ export class Membership {
     onAbort(slot.stepDownSignal, () => slot.giveUp());
   }
 
-  async #serve(slot: Slot, previous?: Promise<void>): Promise<void> {
-    const draining = this.#draining.signal;
+  async #serve(slot: Slot): Promise<void> {
+    const [draining, { lanes, serving }] = [this.#draining.signal, this.member];
     const unsubscribe = onAbort(draining, () => slot.interrupt(draining.reason));
-    await previous;
-    if (!slot.steppingDown) await this.#call(slot);
+    const lane = lanes.get(slot.index) ?? { turn: new Semaphore(1) };
+    lanes.set(slot.index, lane);
+    this.#slots.add(slot);
+    const hadTurn = await lane.turn.runWithin(EARLIER_CALL_GRACE, undefined, () => this.#call(slot, lane));
+    if (hadTurn) await lane.rest;
+    else this.engine.logger.warn(`the earlier work on slot ${JSON.stringify(slot.name)} still runs; giving it up`);
     unsubscribe();
     slot.giveUp();
+    this.#slots.delete(slot);
+    serving.delete(slot);
   }
 
-  /** If the work ends early, this pauses, since the slot will be granted again. */
-  async #call(slot: Slot): Promise<void> {
-    const { engine, work } = this;
+  /** If the work ends early, its lane rests, since the slot may be granted again. */
+  async #call(slot: Slot, lane: Lane): Promise<void> {
+    const [{ engine }, { work }] = [this, this.member];
+    await lane.rest;
+    if (slot.steppingDown) return;
     const failure: unknown[] = [];
     try {
       await work(slot);
@@ -114,7 +142,7 @@ export class Membership {
     const wasLost = (slot.lost?.reason ?? "released") !== "released";
     if (!wasLost && !slot.wasAskedToStepDown && !this.stop.aborted && !this.#draining.signal.aborted) {
       engine.logger.warn(`${subject} ended early; giving it up`, ...failure);
-      await pause(RETRY_PAUSE, this.#draining.signal);
+      lane.rest = pause(RETRY_PAUSE, this.#draining.signal);
     } else if (failure.some((it) => !isAbort(it, slot.signal))) {
       engine.logger.warn(`${subject} failed while it was stopping`, ...failure);
     }

@@ -7,6 +7,7 @@ import { now } from "./clock.js";
 import { lookup } from "./names.js";
 import { onAbort } from "./signals.js";
 import { after } from "./timers.js";
+import { RENEW } from "./wire.js";
 
 export interface Request {
   url: string;
@@ -81,7 +82,7 @@ export class Pool {
       this.#agents.get(url) ?? new protocol.Agent({ keepAlive: this.kind !== "fresh", maxCachedSessions: 0 });
     this.#agents.set(url, agent);
     return new Promise((resolve, reject) => {
-      const options = { method: "POST", agent, headers: headers(token), secureContext: this.tls(), lookup };
+      const options = { method: "POST", agent, headers: headers(path, token), secureContext: this.tls(), lookup };
       const request = protocol.request(url + path, options, (it) => resolve({ status: it.statusCode ?? 0, body: it }));
       const unsubscribe = onAbort(signal, () => request.destroy(new Error("aborted")));
       request.on("socket", (socket) => {
@@ -115,7 +116,7 @@ export class Pool {
 
 function postHttp2(connection: http2.ClientHttp2Session, { path, token, body, signal }: Request): Promise<Response> {
   return new Promise((resolve, reject) => {
-    const stream = connection.request({ ":method": "POST", ":path": path, ...headers(token) });
+    const stream = connection.request({ ":method": "POST", ":path": path, ...headers(path, token) });
     const unsubscribe = onAbort(signal, () => {
       reject(signal.reason);
       stream.destroy(new Error("aborted"));
@@ -130,8 +131,12 @@ function postHttp2(connection: http2.ClientHttp2Session, { path, token, body, si
   });
 }
 
-function headers(token: string): Record<string, string> {
-  return { "content-type": "application/json", ...(token && { authorization: token }) };
+function headers(path: string, token: string): Record<string, string> {
+  return {
+    "content-type": "application/json",
+    ...(token && { authorization: token }),
+    ...(path === RENEW && { "conclave-renewal-events": "1" }),
+  };
 }
 
 /** Reads a body to its end. A truncated one is not valid JSON, so it needs no error here. */

@@ -1,19 +1,25 @@
 // The program of the thread that renews a client's sessions, even while the main event loop is blocked.
 
-import { parentPort, workerData } from "node:worker_threads";
+import { type MessagePort, parentPort, workerData } from "node:worker_threads";
 import { now } from "./clock.js";
 import { describe, type Loss, SessionLost } from "./errors.js";
+import type { SessionEvent, Snapshot } from "./holdings.js";
 import { Lease } from "./lease.js";
 import { addressesOf, known } from "./names.js";
 import type { Notice, Order } from "./renewer.js";
 import { pause } from "./signals.js";
 import { Transport } from "./transport.js";
-import { SESSION_ENDS } from "./wire.js";
+import { RENEW, SESSION_ENDS } from "./wire.js";
 
 const transport = new Transport(workerData);
 const [usual, fresh] = [transport.pool("reused"), transport.pool("fresh")];
 const never = new AbortController().signal;
 const notify = (notice: Notice): void => parentPort?.postMessage(notice);
+
+interface Renewed {
+  header: { revision: string };
+  attached?: Snapshot;
+}
 
 class Renewals {
   #loss: Loss = { reason: "session_expired", detail: "" };
@@ -21,6 +27,7 @@ class Renewals {
   constructor(
     private readonly id: string,
     private readonly lease: Lease,
+    private readonly news: MessagePort,
   ) {}
 
   async run(): Promise<void> {
@@ -51,7 +58,7 @@ class Renewals {
     try {
       // Behind one address, only a new connection can lead to another member.
       const pool = isRepeat ? fresh : usual;
-      await transport.attempt(server, pool, "/v1/session/renew", { session_id: this.id }, limit, never);
+      this.#passOn(await transport.attempt(server, pool, RENEW, { session_id: this.id }, limit, never));
     } catch (error) {
       if (this.lease.remainingMs === 0) return;
       this.#loss.detail = describe(error);
@@ -70,6 +77,13 @@ class Renewals {
     }
     renewed.abort();
   }
+
+  /** The stream of events may be silent, and a lost grant must not be trusted for another TTL. */
+  #passOn({ header, attached }: Renewed): void {
+    if (!attached) return;
+    this.news.postMessage({ revision: header.revision, attached } satisfies SessionEvent);
+    notify({ kind: "news" });
+  }
 }
 
 parentPort?.on("message", (order: Order) => {
@@ -80,6 +94,6 @@ parentPort?.on("message", (order: Order) => {
   for (const { hostname } of transport.settings.urls.map((it) => new URL(it))) {
     if (!hostname.startsWith("[")) addressesOf(hostname).catch(() => {});
   }
-  void new Renewals(order.id, new Lease(order.ttlMs, order.memory)).run();
+  void new Renewals(order.id, new Lease(order.ttlMs, order.memory), order.news).run();
 });
 notify({ kind: "ready" });

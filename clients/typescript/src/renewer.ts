@@ -1,4 +1,4 @@
-import { Worker } from "node:worker_threads";
+import { type MessagePort, Worker } from "node:worker_threads";
 import { ConclaveError, describe, type Loss } from "./errors.js";
 import { known } from "./names.js";
 import { program } from "./renewal-program.js";
@@ -9,12 +9,14 @@ export interface Order {
   id: string;
   ttlMs: number;
   memory: SharedArrayBuffer;
+  news: MessagePort;
   server: number;
   login: string | undefined;
   known: typeof known;
 }
 
-export type Notice = { kind: "ready" } | { kind: "moved"; server: number } | { kind: "lost"; id: string; loss: Loss };
+export type Notice =
+  { kind: "ready" } | { kind: "news" } | { kind: "moved"; server: number } | { kind: "lost"; id: string; loss: Loss };
 
 /** Controls the thread that renews a client's session. */
 export class Renewer {
@@ -31,6 +33,7 @@ export class Renewer {
     this.ready = new Promise((resolve, reject) => {
       this.#thread.on("message", (notice: Notice) => {
         if (notice.kind === "ready") resolve();
+        else if (notice.kind === "news") this.#session?.catchUp();
         else if (notice.kind === "moved") transport.move(notice.server);
         else if (notice.id === this.#session?.id) this.#session.end(notice.loss);
       });
@@ -52,10 +55,11 @@ export class Renewer {
   /** Renews the session until its lease ends. */
   renew(session: Session): void {
     const [{ ttlMs, memory }, { current, credentials }] = [session.lease, this.transport];
-    const order: Order = { id: session.id, ttlMs, memory, server: current, login: credentials.login, known };
+    const news = session.news.port2;
+    const order: Order = { id: session.id, ttlMs, memory, news, server: current, login: credentials.login, known };
     this.#session = session;
     if (this.hasFailed) this.#abandon();
-    else this.#thread.postMessage(order);
+    else this.#thread.postMessage(order, [news]);
   }
 
   async close(): Promise<void> {

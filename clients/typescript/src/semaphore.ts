@@ -29,7 +29,11 @@ export class Semaphore {
   }
 
   /** Like `run`, but gives nothing if its turn does not come within `ms`. */
-  async runWithin<T>(ms: number, signal: AbortSignal, work: () => Promise<T>): Promise<{ value: T } | undefined> {
+  async runWithin<T>(
+    ms: number,
+    signal: AbortSignal | undefined,
+    work: () => Promise<T>,
+  ): Promise<{ value: T } | undefined> {
     if (!this.isFull || ms === Infinity) return { value: await this.run(signal, work) };
     let hadTurn = false;
     const turn = async (): Promise<{ value: T }> => {
@@ -37,7 +41,7 @@ export class Semaphore {
       return { value: await work() };
     };
     return scoped([signal], ms, (it) => this.run(it, turn)).catch((error) => {
-      if (hadTurn || signal.aborted) throw error;
+      if (hadTurn || signal?.aborted) throw error;
       return undefined;
     });
   }

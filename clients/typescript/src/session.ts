@@ -1,4 +1,5 @@
 import { randomBytes } from "node:crypto";
+import { MessageChannel, receiveMessageOnPort } from "node:worker_threads";
 import { now } from "./clock.js";
 import { describe, hasReason, type Loss, SessionLost, Unavailable } from "./errors.js";
 import { decodeLoss, Holdings, type SessionEvent } from "./holdings.js";
@@ -6,7 +7,7 @@ import { Lease } from "./lease.js";
 import type { Logger } from "./settings.js";
 import { backoff, pause, scoped } from "./signals.js";
 import type { Body, Transport } from "./transport.js";
-import { SESSION_ENDS } from "./wire.js";
+import { RENEW, SESSION_ENDS } from "./wire.js";
 
 // A retry that fails like this has not reached the wait that an earlier attempt began.
 const REJECTED_EARLY = ["", "PERMISSION_DENIED", "LOGIN_NEEDED", "LOGIN_OVER", "LOGIN_FAILED", "UNROUTED"];
@@ -16,10 +17,13 @@ export class Session {
   readonly holdings = new Holdings();
   /** Releases, reports and cancellations that continue without their callers. */
   readonly cleanups = new Set<Promise<unknown>>();
+  /** The renewal thread posts snapshots to `port2` before it extends the lease. */
+  readonly news = new MessageChannel();
   readonly #ended = new AbortController();
   readonly #unfinished = new Set<number>();
   #lastRequest = 0;
   #loss?: Loss;
+  #isApplying = false;
 
   private constructor(
     private readonly transport: Transport,
@@ -41,7 +45,7 @@ export class Session {
     };
     // A retry does not renew the session, so much of its TTL may be gone.
     if (now() - sent > ttlMs / 3) {
-      await transport.call("/v1/session/renew", renewal, signal).catch((error) => {
+      await transport.call(RENEW, renewal, signal).catch((error) => {
         throw error instanceof SessionLost ? new Unavailable("the session expired while it was being opened") : error;
       });
     }
@@ -61,11 +65,35 @@ export class Session {
     return this.#loss;
   }
 
+  /** Applies the renewals' snapshots. It needs no turn of the event loop, which the holder may be blocking. */
+  catchUp(): void {
+    // Applying an event reads grants, which calls this.
+    while (!this.#isApplying && !this.#loss) {
+      const received = receiveMessageOnPort(this.news.port1);
+      if (!received) return;
+      this.#apply(received.message);
+    }
+  }
+
+  /**
+   * Closes a session that was given up here, but that the cluster may still have. That starts no lock-delay, so
+   * the session is left to expire while a grant is in use.
+   */
+  async closeLost(signal: AbortSignal): Promise<void> {
+    if (this.#loss?.reason !== "session_expired") return;
+    await scoped([signal], this.lease.ttlMs, async (it) => {
+      while (!this.holdings.isEmpty && !it.aborted) await pause(50, it);
+      it.throwIfAborted();
+      await this.transport.call("/v1/session/close", { session_id: this.id }, it);
+    }).catch(() => {});
+  }
+
   /** Stops renewing, and fails the session's calls and grants. The first reason wins. */
   end(loss: Loss): void {
     if (this.#loss) return;
     this.#loss = loss;
     this.lease.end();
+    this.news.port1.close();
     const cause = loss.detail || (loss.reason === "session_expired" ? this.transport.cause : "");
     const message = `the session was lost: ${loss.reason}${cause && ` (${cause})`}`;
     if (loss.reason !== "session_closed") this.logger.warn(message);
@@ -181,8 +209,17 @@ export class Session {
     }
   }
 
+  #apply(event: SessionEvent): void {
+    this.#isApplying = true;
+    try {
+      this.holdings.apply(event);
+    } finally {
+      this.#isApplying = false;
+    }
+  }
+
   async #followEvents(): Promise<void> {
-    const deliver = (it: SessionEvent): void => (it.ended ? this.end(decodeLoss(it.ended)) : this.holdings.apply(it));
+    const deliver = (it: SessionEvent): void => (it.ended ? this.end(decodeLoss(it.ended)) : this.#apply(it));
     while (!this.#loss) {
       // Renewals meet the same rejection, and report it.
       await this.transport.stream("/v1/session/watch", { session_id: this.id }, this.signal, deliver).catch(() => {});

@@ -1,9 +1,9 @@
 import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
-import { Election, type Leader } from "./election.js";
+import { Election, type Leader, type TransferOptions } from "./election.js";
 import { type CallOptions, type Engine, STOP_TIMEOUT } from "./engine.js";
 import { ConclaveError, describe, hasReason, invalid } from "./errors.js";
 import type { Slot } from "./leadership.js";
-import { Membership, RETRY_PAUSE } from "./membership.js";
+import { type Member, Membership, RETRY_PAUSE } from "./membership.js";
 import { pause, scoped } from "./signals.js";
 import { type Data, encode, rejectTooOld } from "./wire.js";
 
@@ -18,6 +18,12 @@ export interface SlotMember {
   steppingDown: number[];
   /** It is about to leave. */
   draining: boolean;
+  /** For this much longer it gets no new slots, because it has failed. */
+  benchedMs: number;
+  /** Why it is benched, as text for people. */
+  benchReason: string;
+  /** Its value is drained; see `Slots.drain`. */
+  drained: boolean;
 }
 
 interface WireMember {
@@ -27,6 +33,9 @@ interface WireMember {
   slots: number[];
   stepping_down: number[];
   draining: boolean;
+  benched_ms?: string;
+  bench_reason?: string;
+  drained?: boolean;
 }
 
 /** A fixed number of fenced shards, which the cluster spreads evenly over the members that serve them. */
@@ -53,8 +62,8 @@ export class Slots {
    * in each. Outlasts outages and lost sessions, but rejects if the cluster rejects the member, as for another count.
    *
    * `work` must return once `slot.steppingDown` is true, since the slot moves only then. If it returns or throws
-   * earlier, that is logged, and the slot is given up after a second and granted again. Calls for one index never
-   * overlap. When `signal` is aborted, so is that of each slot; this then awaits the calls, leaves and resolves.
+   * earlier, that is logged, and the slot is given up after a second, which benches this `value`. Calls for one index
+   * never overlap. When `signal` is aborted, so is that of each slot; this then awaits the calls, leaves and resolves.
    */
   async serve(work: (slot: Slot) => unknown, options: CallOptions & { value?: Data } = {}): Promise<void> {
     requireFunction("work", work);
@@ -62,7 +71,12 @@ export class Slots {
     rejectUnknown(unknown);
     const [engine, encoded] = [this.#engine, encode(value)];
     const loop = async (stop: AbortSignal): Promise<void> => {
-      for (; !stop.aborted; await pause(RETRY_PAUSE, stop)) await this.#join(work, encoded, stop);
+      const member: Member = { work, lanes: new Map(), serving: new Map() };
+      try {
+        while (!stop.aborted) await this.#join(member, encoded, stop);
+      } finally {
+        await Promise.all(member.serving.values());
+      }
       await engine.settle(STOP_TIMEOUT);
     };
     if (signal?.aborted) return;
@@ -71,10 +85,7 @@ export class Slots {
 
   /** The owner of a slot, if it has one. Linearizable. */
   async owner(index: number, options: CallOptions = {}): Promise<Leader | undefined> {
-    if (!Number.isInteger(index) || index < 0 || index >= this.count) {
-      throw invalid(`the index must be an integer from 0 to ${this.count - 1}`);
-    }
-    return new Election(this.#engine, `${this.name}/${index}`).leader(options);
+    return this.#election(index).leader(options);
   }
 
   /** The members, in the order in which they joined. Linearizable. */
@@ -85,16 +96,50 @@ export class Slots {
     return slots.flatMap((it) => it.members.map(decodeMember));
   }
 
+  /** Moves a slot, by default to the other member with the fewest, and returns its owner. See `Election.transfer`. */
+  async transfer(index: number, options: TransferOptions = {}): Promise<Leader> {
+    return this.#election(index).transfer(options);
+  }
+
+  /**
+   * Moves all slots away from the members with this value, and waits until they own none. They get none until
+   * `resume`, even if they restart. The wait outlasts outages; if the signal is aborted, the drain continues.
+   */
+  async drain(value: Data, options: CallOptions = {}): Promise<void> {
+    const body = { name: this.name, value: encode(value) };
+    const send = (it: AbortSignal): Promise<unknown> => this.#engine.transport.wait("/v1/slots/drain", body, it);
+    await this.#engine.run(onlySignal(options), Infinity, send).catch(rejectTooOld);
+  }
+
+  /** Ends the drain and the bench of this value. Does not wait for slots to move. */
+  async resume(value: Data, options: CallOptions = {}): Promise<void> {
+    const body = { name: this.name, value: encode(value), resume: true };
+    await this.#engine.call("/v1/slots/drain", body, onlySignal(options)).catch(rejectTooOld);
+  }
+
+  #election(index: number): Election {
+    if (!Number.isInteger(index) || index < 0 || index >= this.count) {
+      throw invalid(`the index must be an integer from 0 to ${this.count - 1}`);
+    }
+    return new Election(this.#engine, `${this.name}/${index}`);
+  }
+
   /** Serves in one session. Throws only if joining again would not help. */
-  async #join(work: (slot: Slot) => unknown, value: string, stop: AbortSignal): Promise<void> {
+  async #join(member: Member, value: string, stop: AbortSignal): Promise<void> {
     const engine = this.#engine;
+    let membership: Membership | undefined;
     try {
       const session = await engine.run(stop, Infinity, (it) => engine.session(it));
-      await new Membership(engine, session, this.name, work, stop).run({ count: this.count, value });
+      // Otherwise the lost session keeps its slots until it expires, and this join counts as a crash.
+      if (member.session !== session) void member.session?.closeLost(engine.closed);
+      member.session = session;
+      membership = new Membership(engine, session, this.name, member, stop);
+      await membership.run({ count: this.count, value });
     } catch (error) {
       if (stop.aborted) return;
       if (hasReason(error, "UPGRADE_UNFINISHED") || !engine.isTransient(error)) throw error;
       engine.logger.warn(`joining the slots ${JSON.stringify(this.name)} again: ${describe(error)}`);
+      if (!membership?.hasJoined) await pause(RETRY_PAUSE, stop);
     }
   }
 }
@@ -107,5 +152,8 @@ function decodeMember(it: WireMember): SlotMember {
     slots: it.slots,
     steppingDown: it.stepping_down,
     draining: it.draining,
+    benchedMs: Number(it.benched_ms ?? 0),
+    benchReason: it.bench_reason ?? "",
+    drained: it.drained ?? false,
   };
 }

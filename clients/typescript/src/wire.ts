@@ -25,6 +25,7 @@ export interface Guard {
   readonly allowShared?: boolean;
 }
 
+export const RENEW = "/v1/session/renew";
 export const SESSION_ENDS: Record<string, Loss["reason"]> = {
   SESSION_NOT_FOUND: "session_expired",
   SESSION_EXPIRED: "session_expired",

@@ -9,6 +9,7 @@ import {
   ConclaveError,
   type Grant,
   type Job,
+  type Leadership,
   SessionLost,
   Unavailable,
   WaitTimeout,
@@ -78,6 +79,22 @@ async function handle(job: Job): Promise<unknown> {
   return sleep(Number(ms), "done", { signal: job.signal }).catch(() => count(`${job.queue}-ended`));
 }
 
+/** The function of a leader loop or a slot loop. */
+function owner(value: string): (grant: Leadership) => Promise<void> {
+  let mayHang = value.startsWith("hang");
+  return async (grant) => {
+    await count(`${value}-started`);
+    if (value.startsWith("fail")) throw new Error("the work failed");
+    if (mayHang && grant.name.endsWith("/0")) {
+      mayHang = false;
+      await new Promise(() => {});
+    }
+    await grant.waitSteppingDown();
+    await count(`${value}-ended`);
+    if (value.startsWith("throw")) throw new Error("the work failed while it was stepping down");
+  };
+}
+
 function keep(id: string, grant: Grant): bigint {
   grants.set(id, grant);
   return grant.token;
@@ -115,6 +132,21 @@ function actions(id: string, signal: AbortSignal): Record<string, (...words: str
       return despite([SessionLost], () => client.lock(name, limits, (lock) => lock.token));
     },
     lead: (name) => client.election(name).lead((it) => count(name).then(() => ended(it)), { signal }),
+    async preside(name, value, priority, ms) {
+      const rank = { priority: Number(priority), preemptAfterMs: ms ? Number(ms) : undefined };
+      await client.election(name).lead(owner(value), { value, ...rank, signal });
+      signal.throwIfAborted();
+    },
+    async slots(name, total, value) {
+      await client.slots(name, Number(total)).serve(owner(value), { value, signal });
+      signal.throwIfAborted();
+    },
+    transfer: async (name, to, ms) => (await client.election(name).transfer({ to, withinMs: Number(ms), signal })).term,
+    move: async (name, total, index, to) =>
+      (await client.slots(name, Number(total)).transfer(Number(index), { to, signal })).term,
+    drain: (name, total, value) => client.slots(name, Number(total)).drain(value, { signal }),
+    resume: (name, total, value) => client.slots(name, Number(total)).resume(value, { signal }),
+    hold: (name, ms) => client.lock(name, { atLeastMs: Number(ms), signal }, (lock) => lock.token),
     nest: (outer, inner, counter) =>
       client.lock(outer, { signal }, async () => {
         await add(counter);
@@ -131,6 +163,7 @@ async function reply(id: string, command: string, words: string[]): Promise<stri
     return `ok ${(await actions(id, controller.signal)[command](...words)) ?? ""}`;
   } catch (error) {
     if (controller.signal.aborted) return "error ABORTED";
+    if (command === "preside" && !(error instanceof ConclaveError)) return "error UNKNOWN";
     if (!(error instanceof ConclaveError)) throw error;
     if (command === "result" && error instanceof WaitTimeout) return "error WAIT_TIMEOUT";
     const reason = error instanceof Unavailable ? "UNAVAILABLE" : error.reason || "UNKNOWN";
