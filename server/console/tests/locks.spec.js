@@ -130,3 +130,17 @@ test("semaphores, sets and lock-delays are explained and released", async ({ ui,
   await ui.act("Force release delayed", "delayed", { Reason: "test" });
   await expect(ui.main).toContainText("This lock is free");
 });
+
+test("a minimum hold is shown, outlasts its holder, and can be ended", async ({ ui, cluster }) => {
+  const ann = await cluster.session("ann");
+  await cluster.lock("report", ann, { wait_ms: 0, at_least_ms: 7_200_000 });
+  await ui.open("locks");
+  await expect(ui.row("report")).toContainText(/ann.*at least [12] h/s);
+  await ui.follow("report");
+  await expect(ui.card("Holders")).toContainText(/ann.*Minimum hold.* for [12] h/s);
+  await expect(ui.card("Waiters")).toContainText("Nobody is waiting");
+  await cluster.call("v1/session/close", { session_id: ann });
+  await expect(ui.card("Holders")).toContainText(/no session.*Minimum hold/s);
+  await ui.act("Force release report", "report", { Reason: "run it again" });
+  await expect(ui.main).toContainText("This lock is free");
+});

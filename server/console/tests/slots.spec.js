@@ -6,7 +6,7 @@ const cells = (ui, title) => ui.main.getByTitle(title);
 test("slots are a picture of who owns what", async ({ ui, cluster }) => {
   const ann = await cluster.join("shards", 8, "ann", "host-1");
   await ui.open("slots");
-  await expect(ui.row("shards").getByRole("cell")).toHaveText(["shards", "8", "1", "0", "0"]);
+  await expect(ui.row("shards").getByRole("cell")).toHaveText(["shards", "8", "1", "0", "0", "0"]);
   await ui.follow("shards");
   await expect(ui.row("host-1")).toHaveText(/A\s*host-1\s*ann\s*8 slots · 100%\s*0–7/);
 
@@ -56,4 +56,87 @@ test("many slots flood no other page, and hide no lock", async ({ ui, cluster })
   await expect(ui.main.locator("tbody tr")).toHaveText([/shards\s*at least 100/]);
   await ui.follow("shards");
   await expect(cells(ui, "A, host-1")).toHaveCount(1024);
+});
+
+/** Joins `ann` as host-1, who gets the only slot, and then the others as host-2 and so on. */
+const joinOneSlot = async (cluster, ...others) => {
+  const ann = await cluster.join("shards", 1, "ann", "host-1");
+  await expect.poll(async () => (await slotsOf(cluster, "shards")).owned).toBe(1);
+  for (const [at, label] of others.entries()) await cluster.join("shards", 1, label, `host-${at + 2}`);
+  return ann;
+};
+
+test("a slot moves to the chosen member, by force after the deadline", async ({ ui, cluster }) => {
+  await joinOneSlot(cluster, "bob", "eve");
+  await ui.open("election", { name: "shards/0" });
+  await ui.click("Move shards/0");
+  await expect(ui.dialog.getByRole("option")).toHaveText([/the fewest/, /host-2/, /host-3/]);
+  await ui.submit({ Successor: "host-3 (0 slots)", Deadline: "3600" });
+  await expect(ui.dialog.getByRole("status")).toContainText("to resign");
+  await ui.audit();
+  await cluster.resign("shards/0");
+  await expect(ui.dialog).toHaveCount(0);
+  await expect(ui.card("Leader")).toContainText("eve");
+
+  await ui.click("Move shards/0");
+  await ui.submit({ Deadline: "0" });
+  await expect(ui.dialog.getByRole("status")).toContainText("The lock-delay ends in");
+  await ui.page.keyboard.press("Escape");
+  await ui.follow("shards");
+  await expect(ui.row("shards/0/", "Blocked slots")).toContainText("the lock-delay ends in");
+});
+
+test("an instance stays drained while it is absent, until it is resumed", async ({ ui, cluster }) => {
+  const ann = await joinOneSlot(cluster, "bob");
+  await ui.open("slot-map", { name: "shards" });
+  await ui.click("Drain host-1");
+  await ui.submit();
+  await expect(ui.dialog.getByRole("status")).toContainText("It still owns 1 slot");
+  await expect(ui.row("host-1")).toContainText("draining");
+  await cluster.resign("shards/0");
+  await expect(ui.dialog).toHaveCount(0);
+  await expect(ui.row("host-1")).toContainText(/drained.*Resume/s);
+
+  ui.expectsFailedRequests = true;
+  await ui.click("Drain host-2");
+  await ui.submit();
+  await expect(ui.dialog.getByRole("alert")).not.toBeEmpty();
+  await ui.page.keyboard.press("Escape");
+
+  await cluster.call("v1/session/close", { session_id: ann });
+  await expect(ui.row("host-1", "Drained and absent")).toBeVisible();
+  await ui.act("Resume host-1", "host-1");
+  await expect(ui.card("Drained and absent")).toHaveCount(0);
+});
+
+test("a bench shows its time and reason, and those who may write can end it", async ({ ui, cluster }) => {
+  await joinOneSlot(cluster, "bob");
+  await cluster.resign("shards/0");
+  await cluster.enableAuth();
+  await cluster.addUser("ann", { READ: ["shards/"] });
+  await ui.openAs("ann");
+  await ui.go("Slots");
+  await expect(ui.row("shards").locator("[data-label=Benched]")).toHaveText("1");
+  await ui.open("election", { name: "shards/0" });
+  await expect(ui.card("Leader")).toContainText("bob");
+  await expect(ui.card("Leader").getByRole("button")).toHaveCount(0);
+  await ui.follow("shards");
+  await expect(ui.row("host-1")).toContainText(/benched for \d.*gave up slot 0/);
+  await expect(ui.main.getByRole("button")).toHaveCount(0);
+
+  await cluster.grant("ann", "READWRITE", "shards/");
+  await expect(ui.row("host-1").getByRole("button")).toHaveText(["Drain", "Resume"]);
+  await ui.audit();
+  await ui.act("Resume host-1", "host-1");
+  await expect(ui.main).not.toContainText("benched");
+});
+
+test("a blocked slot leads to its key", async ({ ui, cluster }) => {
+  await cluster.put("shards/1/offset", "42");
+  await cluster.join("shards", 2, "ann", "host-1");
+  await ui.open("slot-map", { name: "shards" });
+  await expect(cells(ui, "Slot 1: no owner, blocked")).toBeVisible();
+  await expect(ui.card("Blocked slots").getByRole("cell")).toHaveText(["1", "shards/1/offset", "the key is deleted"]);
+  await ui.follow("shards/1/offset");
+  await expect(ui.main.getByRole("button", { name: "Delete" })).toBeVisible();
 });

@@ -110,3 +110,13 @@ test("a transfer is offered to those who may write, for waiters that it can name
     await expect(ui.card("Leader")).toContainText(label);
   }
 });
+
+test("a candidate that has restarted is shown as benched", async ({ ui, cluster }) => {
+  await cluster.campaign("primary", "ann", "host-1");
+  for (const label of ["crashed", "second"]) await cluster.campaign("primary", label, "host-2", { priority: 5 });
+  const { bench_reason } = (await cluster.election("primary")).candidates.find((it) => it.session_name === "second");
+  await ui.open("election", { name: "primary" });
+  await expect(ui.row("second", "Successors")).toContainText(/benched for \d/);
+  await expect(ui.row("second", "Successors")).toContainText(bench_reason);
+  await expect(ui.card("Leader")).not.toContainText("benched");
+});

@@ -37,6 +37,14 @@ export const mode = (it) => {
   return badge("neutral", it.candidate ? "election" : "exclusive");
 };
 
+/** Members before 0.1.5 send no bench. @type {(it: Contender | Api<"SlotMember">) => boolean} */
+export const isBenched = (it) => Number(it.benched_ms) > 0;
+
+/** @type {(it: Contender | Api<"SlotMember">) => View} */
+export const bench = (it) =>
+  isBenched(it) &&
+  html`<div>${badge("warning", `benched for ${duration(it.benched_ms)}`)} ${muted(it.bench_reason)}</div>`;
+
 /** The age of an etcd client's key is unknown. @type {(it: Contender) => View} */
 export const age = (it) => (it.since_ms === "0" ? muted("–") : duration(it.since_ms));
 
@@ -79,8 +87,8 @@ export const releaseButton = (lock, holder) =>
 const forceRelease = (lock, holder) => {
   const isDelay = holder.delay_left_ms !== undefined;
   const effect = isDelay
-    ? "Its holder is gone, and this ends the lock-delay. Work that the holder had begun may still be running."
-    : "It is told the reason, but may not stop at once: only resources that check fencing tokens are safe from it. The next waiter takes over, after the lock-delay if there is one. Locks that it acquired together with this one stay blocked until it releases them, or you do.";
+    ? "Its holder is gone, and this ends the lock-delay or minimum hold. Work that the holder had begun may still be running."
+    : "It is told the reason, but may not stop at once: only resources that check fencing tokens are safe from it. The next waiter takes over, after any lock-delay or minimum hold. Locks that it acquired together with this one stay blocked until it releases them, or you do.";
   ask({
     title: html`Take ${name(lock)} from ${name(labelOf(holder))}${holder.owner && [" (", name(holder.owner, 40), ")"]}?`,
     body: [

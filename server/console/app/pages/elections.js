@@ -5,7 +5,8 @@ import { count, quoted } from "../text/format.js";
 import { badge, link, mono, name, named } from "../widgets/basics.js";
 import { card, empty, emptyList, findings, header, pager, panel, search, table } from "../widgets/layout.js";
 import { preview, valueView } from "../widgets/value.js";
-import { age, holdersTable, party, releaseButton } from "./contenders.js";
+import { age, bench, holdersTable, party, releaseButton } from "./contenders.js";
+import { moveButton } from "./slot-actions.js";
 import { findSlots } from "./slot-names.js";
 import { handoverFindings, priority, successors } from "./succession.js";
 import { loadTimeline, timelineLink, timelineView } from "./timeline.js";
@@ -53,7 +54,7 @@ const electionTable = (rows) =>
     ["Candidates", (it) => count(it.candidates_total), "number"],
   ]);
 
-/** `slots` names those that the election belongs to. @type {Page<{info?: Api<"ElectionInfo">, slots?: string, timeline?: import("./timeline.js").Timeline}>} */
+/** `slots` are those that the election belongs to. @type {Page<{info?: Api<"ElectionInfo">, slots?: Api<"SlotsInfo">, timeline?: import("./timeline.js").Timeline}>} */
 export const election = {
   section: "elections",
   title: (params) => params.name ?? "Election",
@@ -69,9 +70,9 @@ export const election = {
   view: ({ info, slots, timeline }, { name: id = "", ...params }) => [
     header({
       title: name(id),
-      trail: slots ? [link("slots", {}, "Slots"), named("slot-map", slots)] : [link("elections", {}, "Elections")],
+      trail: slots ? [link("slots", {}, "Slots"), named("slot-map", slots.name)] : [link("elections", {}, "Elections")],
     }),
-    info ? contested(info, Boolean(slots)) : panel(vacant(id, Boolean(slots))),
+    info ? contested(info, slots) : panel(vacant(id, Boolean(slots))),
     timelineView(timeline, params),
   ],
 };
@@ -79,22 +80,25 @@ export const election = {
 /** @type {(id: string, isSlot: boolean) => View} */
 const vacant = (id, isSlot) =>
   isSlot
-    ? empty("This slot has no owner", "It goes to the member that has the fewest, unless all are leaving.")
+    ? empty("This slot has no owner", "It goes to the member that has the fewest, unless all are leaving or drained.")
     : empty(
         "This election has no candidates",
         "To run for a minute:",
         `conclave elect ${quoted(id)} host-1 -- sleep 60`,
       );
 
-/** A slot needs no standby. @type {(info: Api<"ElectionInfo">, isSlot: boolean) => View} */
-const contested = (info, isSlot) => {
+/** A slot needs no standby. @type {(info: Api<"ElectionInfo">, slots?: Api<"SlotsInfo">) => View} */
+const contested = (info, slots) => {
   const [first, next] = info.candidates;
   return [
     findings(handoverFindings(info)),
     info.leader
-      ? [card("Leader", leaderTable(info)), card("Proclaimed value", valueView(info.leader.value, "Proclaimed value"))]
+      ? [
+          card("Leader", leaderTable(info), slots && moveButton(info, slots.members)),
+          card("Proclaimed value", valueView(info.leader.value, "Proclaimed value")),
+        ]
       : card(`No leader: blocked by ${obstacle(first)}`, holdersTable(info.name, [first], 1)),
-    (next || !isSlot) && card("Successors, in order", successors(info)),
+    (next || !slots) && card("Successors, in order", successors(info)),
   ];
 };
 
@@ -104,7 +108,7 @@ const obstacle = (first) => (first?.delay_left_ms === undefined ? "a lock" : "a 
 /** @type {(info: Api<"ElectionInfo">) => View} */
 const leaderTable = ({ name: id, candidates: [leader] }) => [
   table([leader], (it) => it.key, [
-    ["Leader", party],
+    ["Leader", (it) => [party(it), bench(it)], "text"],
     ["Priority", priority, "number"],
     ["Term", (it) => mono(it.token), "medium"],
     ["Held for", age, "medium"],

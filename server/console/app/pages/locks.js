@@ -1,7 +1,8 @@
 import { call } from "../api.js";
+import { html } from "../html.js";
 import { loadNames } from "../paging.js";
-import { count, quoted } from "../text/format.js";
-import { link, mono, muted, name, named } from "../widgets/basics.js";
+import { count, duration, quoted } from "../text/format.js";
+import { badge, link, mono, muted, name, named } from "../widgets/basics.js";
 import { card, empty, emptyList, findings, header, pager, panel, search, table } from "../widgets/layout.js";
 import { age, deadlockFindings, holdersTable, mode, party, waitersTable } from "./contenders.js";
 import { loadTimeline, timelineLink, timelineView } from "./timeline.js";
@@ -47,11 +48,14 @@ const lockTable = (rows) =>
       "Holder",
       (it) => [party(it.holder), it.other_holders_total !== "0" && muted(` and ${count(it.other_holders_total)} more`)],
     ],
-    ["Mode", (it) => mode(it.holder), "medium"],
+    ["Mode", (it) => minimumHold(it) || mode(it.holder), "medium"],
     ["Token", (it) => mono(it.holder.token), "medium"],
     ["Age", (it) => age(it.holder), "number"],
     ["Waiters", (it) => (it.waiters_total === "0" ? muted("0") : count(it.waiters_total)), "number"],
   ]);
+
+/** @type {(info: Api<"LockInfo">) => View} */
+const minimumHold = ({ at_least_left_ms: left }) => left !== undefined && badge("info", `at least ${duration(left)}`);
 
 /** @type {Page<{info?: Api<"LockInfo">, deadlocks: Api<"Deadlock">[], timeline?: import("./timeline.js").Timeline}>} */
 export const lock = {
@@ -82,7 +86,11 @@ export const lock = {
 
 /** @type {(info: Api<"LockInfo">, deadlocks: Api<"Deadlock">[]) => View} */
 const contended = (info, deadlocks) => [
-  card("Holders", holdersTable(info.name, [info.holder, ...info.other_holders], 1 + Number(info.other_holders_total))),
+  card("Holders", [
+    holdersTable(info.name, [info.holder, ...info.other_holders], 1 + Number(info.other_holders_total)),
+    info.at_least_left_ms !== undefined &&
+      html`<p class="caption">Minimum hold: this lock is not granted again for ${duration(info.at_least_left_ms)}, even after a release.</p>`,
+  ]),
   card(
     "Waiters, in order",
     info.waiters_total === "0" ? empty("Nobody is waiting") : waitersTable(info.waiters, Number(info.waiters_total)),

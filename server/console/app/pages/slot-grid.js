@@ -38,9 +38,10 @@ const lettersOf = (mark) =>
 export const swatch = ({ mark }) => html`<span class="cell color-${mark % COLORS}">${lettersOf(mark)}</span>`;
 
 /** If a member is `selected`, only its slots stand out. @type {(slots: Api<"SlotsInfo">, members: Member[], selected?: Member) => View} */
-export const slotGrid = ({ name, count }, members, selected) => {
+export const slotGrid = ({ name, count, blocked = [] }, members, selected) => {
   /** @type {Look[]} */
   const looks = Array(count).fill({ letters: "", classes: "unowned", title: "no owner" });
+  for (const { index } of blocked) looks[index] = { ...looks[index], title: "no owner, blocked" };
   for (const member of members) {
     const look = lookOf(member, selected !== undefined && member !== selected);
     const leaving = { ...look, classes: `${look.classes} stepping-down`, title: `${look.title}, stepping down` };

@@ -21,5 +21,8 @@ export const loadSlotsOf = async () => {
   };
 };
 
-/** Makes no call for a name that cannot be a slot's. @type {(election: string) => Promise<string | undefined>} */
-export const findSlots = async (election) => (SLOT.test(election) ? (await loadSlotsOf())(election) : undefined);
+/** With their members. Makes no call for a name that cannot be a slot's. @type {(election: string) => Promise<Api<"SlotsInfo"> | undefined>} */
+export const findSlots = async (election) => {
+  const name = SLOT.test(election) && (await loadSlotsOf())(election);
+  return name ? (await listSlots({ name }))?.slots.at(0) : undefined;
+};

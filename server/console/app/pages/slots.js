@@ -1,11 +1,13 @@
 import { html } from "../html.js";
 import { loadNames } from "../paging.js";
 import { changed, href } from "../route.js";
-import { count, counted, quoted, ranges } from "../text/format.js";
+import { keyText } from "../text/bytes.js";
+import { count, counted, duration, quoted, ranges } from "../text/format.js";
 import { badge, link, muted, name, named } from "../widgets/basics.js";
 import { card, empty, emptyList, header, pager, panel, search, table, tiles } from "../widgets/layout.js";
 import { preview } from "../widgets/value.js";
-import { party } from "./contenders.js";
+import { bench, isBenched, party } from "./contenders.js";
+import { memberButtons, resumeButton } from "./slot-actions.js";
 import { marked, slotGrid, swatch } from "./slot-grid.js";
 import { listSlots } from "./slot-names.js";
 
@@ -54,6 +56,7 @@ const slotsTable = (rows) => {
     ["Name", (it) => named("slot-map", it.name)],
     ["Slots", (it) => count(it.count), "number"],
     ["Members", (it) => count(it.members_total), "number"],
+    ["Benched", (it) => unsettled(it.members_benched), "short"],
     ["No owner", (it) => unsettled(it.count - it.owned), "short"],
     ["Stepping down", (it) => unsettled(it.stepping_down), "short"],
   ]);
@@ -90,7 +93,7 @@ const ownership = (info, members, selectedId) => {
   return [
     tiles([
       ["Slots", count(info.count)],
-      ["Members", count(info.members_total)],
+      ["Members", count(info.members_total), info.members_benched > 0 && `${count(info.members_benched)} benched`],
       ["No owner", count(info.count - info.owned)],
       ["Stepping down", count(info.stepping_down)],
     ]),
@@ -102,26 +105,61 @@ const ownership = (info, members, selectedId) => {
     card("Members", [
       legend(info, selected ? [selected] : members, selected !== undefined),
       selected && html`<p class="caption">All its slots: ${ranges(selected.slots).join(", ") || "none"}</p>`,
+      members.some(isBenched) &&
+        html`<p class="caption">Benched: it has failed recently, and gets no new slots unless all members are benched.</p>`,
     ]),
+    absentCard(info),
+    blockedCard(info),
   ];
 };
+
+/** Members before 0.1.5 send no such list. @type {(info: Api<"SlotsInfo">) => View} */
+const absentCard = ({ name: id, drained_absent: values = [] }) =>
+  values.length > 0 &&
+  card("Drained and absent", [
+    table(values, (it) => it, [
+      ["Value", preview],
+      ["Actions", (it) => resumeButton(id, it), "action"],
+    ]),
+    html`<p class="caption">A member that joins with such a value gets no slots.</p>`,
+  ]);
+
+/** Members before 0.1.5 send no such list. @type {(info: Api<"SlotsInfo">) => View} */
+const blockedCard = ({ name: id, blocked = [] }) =>
+  blocked.length > 0 &&
+  card(
+    "Blocked slots",
+    table(blocked, (it) => String(it.index), [
+      ["Slot", (it) => link("election", { name: `${id}/${it.index}` }, String(it.index)), "short"],
+      ["Key", (it) => link("key", { key: keyText(it.key) }, name(keyText(it.key)))],
+      ["Until", blockedUntil, "time"],
+    ]),
+  );
+
+/** @type {(slot: Api<"BlockedSlot">) => string} */
+const blockedUntil = ({ delay_left_ms: left }) =>
+  left === undefined ? "the key is deleted" : `the lock-delay ends in ${duration(left)}`;
 
 /** @type {(info: Api<"SlotsInfo">, members: Member[], isSelected: boolean) => View} */
 const legend = (info, members, isSelected) =>
   table(members, (it) => it.id, [
     ["Value", (it) => [swatch(it), preview(it.value)]],
     ["Session", party],
-    ["Share", (it) => share(it, info.count), "medium"],
-    ["Slots", (it) => firstRanges(it.slots), "text"],
-    ["Actions", (it) => !isSelected && html`<a href=${changed({ member: it.id })}>Highlight</a>`, "action"],
+    ["Share", (it) => [share(it, info.count), bench(it)], "text"],
+    ["Slots", (it) => [firstRanges(it.slots), !isSelected && highlightLink(it)], "text"],
+    ["Actions", (it) => memberButtons(info.name, it), "buttons"],
   ]);
 
+/** @type {(member: Member) => View} */
+const highlightLink = ({ id }) => html`<div><a href=${changed({ member: id })}>Highlight</a></div>`;
+
 /** @type {(member: Member, total: number) => View} */
-const share = ({ slots: owned, stepping_down, draining }, total) => [
+const share = ({ slots: owned, stepping_down, draining, drained }, total) => [
   counted(owned.length, "slot"),
   muted(` · ${Number(((100 * owned.length) / total).toPrecision(3))}%`),
   stepping_down.length > 0 && html`<div>${badge("warning", `${count(stepping_down.length)} stepping down`)}</div>`,
   draining && html`<div>${badge("neutral", "leaving")}</div>`,
+  drained && html`<div>${badge("info", owned.length > 0 ? "draining" : "drained")}</div>`,
 ];
 
 /** @type {(indexes: number[]) => View} */

@@ -5,7 +5,7 @@ import { count, duration } from "../text/format.js";
 import { badge, mono, muted } from "../widgets/basics.js";
 import { empty, table } from "../widgets/layout.js";
 import { preview } from "../widgets/value.js";
-import { age, mode, omitted, party, placed, SHOWN } from "./contenders.js";
+import { age, bench, isBenched, mode, omitted, party, placed, SHOWN } from "./contenders.js";
 import { canBeChosen, mayTransfer, transferButton } from "./transfer.js";
 
 /** @import { Contender } from "./contenders.js" */
@@ -33,7 +33,7 @@ export const successors = (election) => {
   if (waiters.length === 0) return empty("No standby", "If the leader fails, nobody takes over.");
   return [
     table(waiters, (it) => it.key, [
-      ["Waiter", (it) => [placed(it), it.chosen && [" ", badge("good", "chosen")]], "text"],
+      ["Waiter", (it) => [placed(it), it.chosen && [" ", badge("good", "chosen")], bench(it)], "text"],
       ["Value", candidateValue],
       ["Priority", priority, "number"],
       ["Preempts", preemption, "medium"],
@@ -42,6 +42,8 @@ export const successors = (election) => {
       ["Actions", (it) => transferButton(election, it), "action"],
     ]),
     omitted(waiters.length, Number(election.candidates_total) - 1),
+    waiters.some(isBenched) &&
+      html`<p class="caption">Benched: it has failed recently, so it waits without its priority.</p>`,
     mayTransfer(election) &&
       waiters.some((it) => !canBeChosen(election, it)) &&
       html`<p class="caption">A transfer goes to the first waiter or, among up to 256 candidates, to one with a unique value of up to 1 KiB.</p>`,

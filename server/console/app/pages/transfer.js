@@ -1,12 +1,13 @@
 // Moves the leadership of an election to a waiter, and says how far that has come.
 
 import { mayWrite } from "../access.js";
-import { ApiError, call, callWaiting, messageOf, needsLogin } from "../api.js";
+import { call, callWaiting } from "../api.js";
 import { html } from "../html.js";
 import { isSince } from "../member.js";
 import { duration } from "../text/format.js";
+import { waitWithProgress } from "../waiting.js";
 import { button, mono, name } from "../widgets/basics.js";
-import { ask, field, integer, Stopped } from "../widgets/dialog.js";
+import { ask, field, integer } from "../widgets/dialog.js";
 import { preview } from "../widgets/value.js";
 import { labelOf } from "./contenders.js";
 
@@ -18,8 +19,6 @@ const TRANSFERS_SINCE_VERSION = 7;
 const CANDIDATES_MAX = 256;
 const WITHIN_S_DEFAULT = 30;
 const WITHIN_S_MAX = 86_400;
-const PAUSE_MS = 1000;
-const GATEWAY_TIMEOUT = 504;
 
 /** @type {(election: Election) => boolean} */
 export const mayTransfer = (election) =>
@@ -42,7 +41,7 @@ export const transferButton = (election, waiter) =>
   election.candidates.slice(1).every((it) => it === waiter || !it.chosen) &&
   button("Transfer", () => transfer(election, waiter), { about: `to ${labelOf(waiter)}` });
 
-/** The term ensures that a later leader is not hit instead. @type {(election: Election, waiter: Contender) => void} */
+/** @type {(election: Election, waiter: Contender) => void} */
 const transfer = (election, waiter) => {
   const { name: id, leader, candidates, step_down } = election;
   const to = isNamedByValue(election, waiter) ? waiter.value : undefined;
@@ -51,30 +50,34 @@ const transfer = (election, waiter) => {
     body: [
       html`<p>
         The leader of term ${mono(leader.term)} is asked to finish its work and resign. At the deadline it is forced out,
-        and then the successor waits for a lock-delay of up to a minute.
+        and then the successor waits for a lock-delay of up to the leader's TTL.
         ${step_down && "It has been asked already, and its deadline can only be brought forward."}
       </p>`,
       to === undefined
         ? html`<p>No value identifies this candidate, so the successor is whoever waits first.</p>`
         : html`<p>The successor's value: ${preview(to)}</p>`,
-      field("Deadline in seconds", "within", { value: String(WITHIN_S_DEFAULT) }),
+      deadlineField(),
     ],
     confirm: "Transfer",
-    async run(entered, progress) {
-      const request = { name: id, term: leader.term, to, within_ms: withinMs(entered("within")) };
-      const left = new AbortController();
-      try {
-        const { term } = await reporting(nextLeader(request, left.signal), id, progress);
-        return `Transferred ${id}: term ${term} has begun.`;
-      } catch (error) {
-        if (error instanceof Stopped) return "Stopped waiting. A transfer that has begun continues.";
-        throw error;
-      } finally {
-        // A browser has few connections to a member, and the polls need them.
-        left.abort();
-      }
-    },
+    run: (entered, progress) => runTransfer(election, to, entered, progress),
   });
+};
+
+export const deadlineField = () => field("Deadline in seconds", "within", { value: String(WITHIN_S_DEFAULT) });
+
+/**
+ * The action of a dialog with a `deadlineField`. The term ensures that a later leader is not hit instead.
+ * @type {(election: Election, to: string | undefined, entered: (name: string) => string, progress: (text: string) => void) => Promise<string>}
+ */
+export const runTransfer = async ({ name: id, leader }, to, entered, progress) => {
+  const request = { name: id, term: leader.term, to, within_ms: withinMs(entered("within")) };
+  const response = await waitWithProgress(
+    (left) => callWaiting("election/transfer", request, left),
+    () => stageOf(id),
+    progress,
+  );
+  if (!response) return "Stopped waiting. A transfer that has begun continues.";
+  return `Transferred ${id}: term ${response.leader.term} has begun.`;
 };
 
 /** @type {(text: string) => string} */
@@ -86,40 +89,10 @@ const withinMs = (text) => {
   return String(seconds * 1000n);
 };
 
-/** A proxy may cut a long wait. With a term, the call is safe to repeat. @type {(request: RequestOf<"election/transfer">, left: AbortSignal) => Promise<Api<"Leader">>} */
-const nextLeader = async (request, left) => {
-  for (;;) {
-    try {
-      return (await callWaiting("election/transfer", request, left)).leader;
-    } catch (error) {
-      const isCut = error instanceof ApiError && error.status === GATEWAY_TIMEOUT && error.code === undefined;
-      if (!isCut) throw error;
-      await pause();
-    }
-  }
-};
-
-/** Reports progress until there is an outcome. @type {(outcome: Promise<Api<"Leader">>, id: string, progress: (text: string) => void) => Promise<Api<"Leader">>} */
-const reporting = async (outcome, id, progress) => {
-  for (;;) {
-    const leader = await Promise.race([outcome, pause()]);
-    if (leader) return leader;
-    progress(await stageOf(id));
-  }
-};
-
-/** @type {() => Promise<void>} */
-const pause = () => new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
-
-/** A failed poll does not end the transfer. @type {(id: string) => Promise<string>} */
+/** @type {(id: string) => Promise<string>} */
 const stageOf = async (id) => {
-  try {
-    const election = (await call("election/list", { name: id })).elections.at(0);
-    const [within, delay] = [election?.step_down?.within_ms, election?.candidates[0].delay_left_ms];
-    if (within !== undefined) return `The leader has ${duration(within)} to resign…`;
-    return delay === undefined ? "Waiting…" : `The lock-delay ends in ${duration(delay)}…`;
-  } catch (error) {
-    if (needsLogin(error)) throw error;
-    return messageOf(error);
-  }
+  const election = (await call("election/list", { name: id })).elections.at(0);
+  const [within, delay] = [election?.step_down?.within_ms, election?.candidates[0].delay_left_ms];
+  if (within !== undefined) return `The leader has ${duration(within)} to resign…`;
+  return delay === undefined ? "Waiting…" : `The lock-delay ends in ${duration(delay)}…`;
 };
