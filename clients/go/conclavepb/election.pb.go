@@ -454,8 +454,9 @@ type TransferRequest struct {
 	// The term to end, which makes the call safe to retry: once that term is over, the call only
 	// reports who leads. 0: the current term.
 	Term uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
-	// The value of the candidate that should lead. Absent: the first waiter. Naming the leader
-	// changes nothing. If another candidate ends up leading, the call fails with TRANSFER_FAILED.
+	// The value of the candidate that should lead. Absent: the first waiter, or for a slot the other
+	// member with the fewest. Naming the leader only keeps it from being preempted. If another
+	// candidate ends up leading, the call fails with TRANSFER_FAILED.
 	To []byte `protobuf:"bytes,3,opt,name=to,proto3,oneof" json:"to,omitempty"`
 	// How long the leader may take to resign; at most 24 h. Absent: 30 s. A later call can only
 	// bring the deadline forward.

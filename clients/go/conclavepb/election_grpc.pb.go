@@ -63,8 +63,8 @@ type ElectionClient interface {
 	List(ctx context.Context, in *ListElectionsRequest, opts ...grpc.CallOption) (*ListElectionsResponse, error)
 	// Asks the leader to step down, and waits until its successor leads. The leader gets a
 	// `step_down` event. If it has not resigned by the deadline, it is forced out, and the successor
-	// waits for a lock-delay of the leader's TTL, up to a minute, or until the leader resigns.
-	// Dropping the call does not stop the transfer. Since apply version 7.
+	// waits for a lock-delay of the leader's TTL, or until the leader resigns. Dropping the call does
+	// not stop the transfer. Since apply version 7, and for the election of a slot since version 8.
 	Transfer(ctx context.Context, in *TransferRequest, opts ...grpc.CallOption) (*TransferResponse, error)
 }
 
@@ -199,8 +199,8 @@ type ElectionServer interface {
 	List(context.Context, *ListElectionsRequest) (*ListElectionsResponse, error)
 	// Asks the leader to step down, and waits until its successor leads. The leader gets a
 	// `step_down` event. If it has not resigned by the deadline, it is forced out, and the successor
-	// waits for a lock-delay of the leader's TTL, up to a minute, or until the leader resigns.
-	// Dropping the call does not stop the transfer. Since apply version 7.
+	// waits for a lock-delay of the leader's TTL, or until the leader resigns. Dropping the call does
+	// not stop the transfer. Since apply version 7, and for the election of a slot since version 8.
 	Transfer(context.Context, *TransferRequest) (*TransferResponse, error)
 	mustEmbedUnimplementedElectionServer()
 }

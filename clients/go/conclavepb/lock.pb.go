@@ -47,7 +47,12 @@ type AcquireRequest struct {
 	// under another owner names that grant's party. At most 256 bytes. Ignored until all members of a
 	// cluster are upgraded to apply version 6. With a party, the lock is a set of one: overwriting its
 	// key ends the grant, and etcd's Lock cannot join it.
-	Party         string `protobuf:"bytes,8,opt,name=party,proto3" json:"party,omitempty"`
+	Party string `protobuf:"bytes,8,opt,name=party,proto3" json:"party,omitempty"`
+	// A minimum hold: the lock is not granted again until this long after this grant, even if it is
+	// released or its session ends. May end late while the cluster has no leader, never early. At most
+	// 24 h; 0: none. It needs a `wait_ms` of 0, and `party` is ignored. Since apply version 8: older
+	// members ignore this field in a unary gRPC call, so use JSON, or `Lock/Acquire@8` on a channel.
+	AtLeastMs     uint64 `protobuf:"varint,9,opt,name=at_least_ms,json=atLeastMs,proto3" json:"at_least_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -136,6 +141,13 @@ func (x *AcquireRequest) GetParty() string {
 		return x.Party
 	}
 	return ""
+}
+
+func (x *AcquireRequest) GetAtLeastMs() uint64 {
+	if x != nil {
+		return x.AtLeastMs
+	}
+	return 0
 }
 
 // A lock and the mode in which it is requested. The default is exclusive.
@@ -1022,8 +1034,10 @@ type LockInfo struct {
 	// The other contenders at place 0, which share the lock with `holder`.
 	OtherHolders      []*Contender `protobuf:"bytes,5,rep,name=other_holders,json=otherHolders,proto3" json:"other_holders,omitempty"`
 	OtherHoldersTotal uint64       `protobuf:"varint,6,opt,name=other_holders_total,json=otherHoldersTotal,proto3" json:"other_holders_total,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// What remains of a minimum hold. Once its grant has ended, `holder` is a lock-delay.
+	AtLeastLeftMs *uint64 `protobuf:"varint,7,opt,name=at_least_left_ms,json=atLeastLeftMs,proto3,oneof" json:"at_least_left_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockInfo) Reset() {
@@ -1098,6 +1112,13 @@ func (x *LockInfo) GetOtherHoldersTotal() uint64 {
 	return 0
 }
 
+func (x *LockInfo) GetAtLeastLeftMs() uint64 {
+	if x != nil && x.AtLeastLeftMs != nil {
+		return *x.AtLeastLeftMs
+	}
+	return 0
+}
+
 type Contender struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
@@ -1133,7 +1154,11 @@ type Contender struct {
 	Priority       uint32  `protobuf:"varint,17,opt,name=priority,proto3" json:"priority,omitempty"`
 	PreemptAfterMs *uint64 `protobuf:"varint,18,opt,name=preempt_after_ms,json=preemptAfterMs,proto3,oneof" json:"preempt_after_ms,omitempty"`
 	// A transfer chose this candidate, so it leads next, and is not preempted during that term.
-	Chosen        bool `protobuf:"varint,19,opt,name=chosen,proto3" json:"chosen,omitempty"`
+	Chosen bool `protobuf:"varint,19,opt,name=chosen,proto3" json:"chosen,omitempty"`
+	// For this much longer it waits without its priority, because it has failed; 0 if it is not benched.
+	BenchedMs uint64 `protobuf:"varint,20,opt,name=benched_ms,json=benchedMs,proto3" json:"benched_ms,omitempty"`
+	// Why it is benched, as text for people.
+	BenchReason   string `protobuf:"bytes,21,opt,name=bench_reason,json=benchReason,proto3" json:"bench_reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1299,6 +1324,20 @@ func (x *Contender) GetChosen() bool {
 		return x.Chosen
 	}
 	return false
+}
+
+func (x *Contender) GetBenchedMs() uint64 {
+	if x != nil {
+		return x.BenchedMs
+	}
+	return 0
+}
+
+func (x *Contender) GetBenchReason() string {
+	if x != nil {
+		return x.BenchReason
+	}
+	return ""
 }
 
 type CheckRequest struct {
@@ -1613,7 +1652,7 @@ var File_conclave_v1_lock_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\n" +
-	"\x16conclave/v1/lock.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\x8f\x02\n" +
+	"\x16conclave/v1/lock.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\xaf\x02\n" +
 	"\x0eAcquireRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -1623,7 +1662,8 @@ const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\await_ms\x18\x05 \x01(\x04H\x00R\x06waitMs\x88\x01\x01\x12\"\n" +
 	"\rlock_delay_ms\x18\x06 \x01(\x04R\vlockDelayMs\x12\x1c\n" +
 	"\treentrant\x18\a \x01(\bR\treentrant\x12\x14\n" +
-	"\x05party\x18\b \x01(\tR\x05partyB\n" +
+	"\x05party\x18\b \x01(\tR\x05party\x12\x1e\n" +
+	"\vat_least_ms\x18\t \x01(\x04R\tatLeastMsB\n" +
 	"\n" +
 	"\b_wait_ms\"\x86\x01\n" +
 	"\bLockSpec\x12\x12\n" +
@@ -1697,14 +1737,16 @@ const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\x11ListLocksResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12+\n" +
 	"\x05locks\x18\x02 \x03(\v2\x15.conclave.v1.LockInfoR\x05locks\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x92\x02\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xd5\x02\n" +
 	"\bLockInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x06holder\x18\x02 \x01(\v2\x16.conclave.v1.ContenderR\x06holder\x120\n" +
 	"\awaiters\x18\x03 \x03(\v2\x16.conclave.v1.ContenderR\awaiters\x12#\n" +
 	"\rwaiters_total\x18\x04 \x01(\x04R\fwaitersTotal\x12;\n" +
 	"\rother_holders\x18\x05 \x03(\v2\x16.conclave.v1.ContenderR\fotherHolders\x12.\n" +
-	"\x13other_holders_total\x18\x06 \x01(\x04R\x11otherHoldersTotal\"\xc4\x04\n" +
+	"\x13other_holders_total\x18\x06 \x01(\x04R\x11otherHoldersTotal\x12,\n" +
+	"\x10at_least_left_ms\x18\a \x01(\x04H\x00R\ratLeastLeftMs\x88\x01\x01B\x13\n" +
+	"\x11_at_least_left_ms\"\x86\x05\n" +
 	"\tContender\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1d\n" +
 	"\n" +
@@ -1726,7 +1768,10 @@ const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\x05value\x18\x10 \x01(\fH\x01R\x05value\x88\x01\x01\x12\x1a\n" +
 	"\bpriority\x18\x11 \x01(\rR\bpriority\x12-\n" +
 	"\x10preempt_after_ms\x18\x12 \x01(\x04H\x02R\x0epreemptAfterMs\x88\x01\x01\x12\x16\n" +
-	"\x06chosen\x18\x13 \x01(\bR\x06chosenB\x10\n" +
+	"\x06chosen\x18\x13 \x01(\bR\x06chosen\x12\x1d\n" +
+	"\n" +
+	"benched_ms\x18\x14 \x01(\x04R\tbenchedMs\x12!\n" +
+	"\fbench_reason\x18\x15 \x01(\tR\vbenchReasonB\x10\n" +
 	"\x0e_delay_left_msB\b\n" +
 	"\x06_valueB\x13\n" +
 	"\x11_preempt_after_ms\"8\n" +
@@ -1855,6 +1900,7 @@ func file_conclave_v1_lock_proto_init() {
 	file_conclave_v1_lock_proto_msgTypes[0].OneofWrappers = []any{}
 	file_conclave_v1_lock_proto_msgTypes[1].OneofWrappers = []any{}
 	file_conclave_v1_lock_proto_msgTypes[2].OneofWrappers = []any{}
+	file_conclave_v1_lock_proto_msgTypes[14].OneofWrappers = []any{}
 	file_conclave_v1_lock_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -759,9 +759,13 @@ func (x *RenewSessionRequest) GetAttachment() uint64 {
 }
 
 type RenewSessionResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	TtlMs         uint64                 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	TtlMs  uint64                 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// The session's grants at the header's revision. Present if the request asked for events, and the
+	// session may have lost a grant, got a slot or been asked to step down within the last TTL. Handle
+	// it like the event of Watch before you count the renewal.
+	Attached      *SessionAttached `protobuf:"bytes,3,opt,name=attached,proto3" json:"attached,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -808,6 +812,13 @@ func (x *RenewSessionResponse) GetTtlMs() uint64 {
 		return x.TtlMs
 	}
 	return 0
+}
+
+func (x *RenewSessionResponse) GetAttached() *SessionAttached {
+	if x != nil {
+		return x.Attached
+	}
+	return nil
 }
 
 type CloseSessionRequest struct {
@@ -1347,7 +1358,7 @@ type StepDown struct {
 	// The election, or the slot's election.
 	Name  string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Token uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
-	// The time left until the leader is forced out. Absent for a slot, which has no deadline.
+	// The time left until the leader is forced out. Absent for a slot, unless a transfer moves it.
 	WithinMs      *uint64 `protobuf:"varint,3,opt,name=within_ms,json=withinMs,proto3,oneof" json:"within_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1814,10 +1825,11 @@ const file_conclave_v1_session_proto_rawDesc = "" +
 	"session_id\x18\x01 \x01(\x03R\tsessionId\x12\x1e\n" +
 	"\n" +
 	"attachment\x18\x02 \x01(\x04R\n" +
-	"attachment\"b\n" +
+	"attachment\"\x9c\x01\n" +
 	"\x14RenewSessionResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x15\n" +
-	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\"T\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x04R\x05ttlMs\x128\n" +
+	"\battached\x18\x03 \x01(\v2\x1c.conclave.v1.SessionAttachedR\battached\"T\n" +
 	"\x13CloseSessionRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x03R\tsessionId\x12\x1e\n" +
@@ -1968,42 +1980,43 @@ var file_conclave_v1_session_proto_depIdxs = []int32{
 	22, // 5: conclave.v1.AttachSessionResponse.grants:type_name -> conclave.v1.Grant
 	21, // 6: conclave.v1.AttachSessionResponse.places:type_name -> conclave.v1.Place
 	1,  // 7: conclave.v1.RenewSessionResponse.header:type_name -> conclave.v1.ResponseHeader
-	1,  // 8: conclave.v1.CloseSessionResponse.header:type_name -> conclave.v1.ResponseHeader
-	1,  // 9: conclave.v1.ListSessionsResponse.header:type_name -> conclave.v1.ResponseHeader
-	16, // 10: conclave.v1.ListSessionsResponse.sessions:type_name -> conclave.v1.SessionInfo
-	26, // 11: conclave.v1.SessionInfo.metadata:type_name -> conclave.v1.SessionInfo.MetadataEntry
-	20, // 12: conclave.v1.SessionEvent.attached:type_name -> conclave.v1.SessionAttached
-	23, // 13: conclave.v1.SessionEvent.ended:type_name -> conclave.v1.SessionEnded
-	24, // 14: conclave.v1.SessionEvent.grant_lost:type_name -> conclave.v1.GrantLost
-	19, // 15: conclave.v1.SessionEvent.step_down:type_name -> conclave.v1.StepDown
-	22, // 16: conclave.v1.SessionEvent.slot_granted:type_name -> conclave.v1.Grant
-	22, // 17: conclave.v1.SessionAttached.grants:type_name -> conclave.v1.Grant
-	24, // 18: conclave.v1.SessionAttached.forced:type_name -> conclave.v1.GrantLost
-	21, // 19: conclave.v1.SessionAttached.places:type_name -> conclave.v1.Place
-	19, // 20: conclave.v1.SessionAttached.step_downs:type_name -> conclave.v1.StepDown
-	22, // 21: conclave.v1.Place.contends:type_name -> conclave.v1.Grant
-	0,  // 22: conclave.v1.SessionEnded.reason:type_name -> conclave.v1.LossReason
-	22, // 23: conclave.v1.GrantLost.grant:type_name -> conclave.v1.Grant
-	0,  // 24: conclave.v1.GrantLost.reason:type_name -> conclave.v1.LossReason
-	6,  // 25: conclave.v1.Session.Open:input_type -> conclave.v1.OpenSessionRequest
-	10, // 26: conclave.v1.Session.Renew:input_type -> conclave.v1.RenewSessionRequest
-	8,  // 27: conclave.v1.Session.Attach:input_type -> conclave.v1.AttachSessionRequest
-	12, // 28: conclave.v1.Session.Close:input_type -> conclave.v1.CloseSessionRequest
-	2,  // 29: conclave.v1.Session.Withdraw:input_type -> conclave.v1.WithdrawRequest
-	14, // 30: conclave.v1.Session.List:input_type -> conclave.v1.ListSessionsRequest
-	17, // 31: conclave.v1.Session.Watch:input_type -> conclave.v1.WatchSessionsRequest
-	7,  // 32: conclave.v1.Session.Open:output_type -> conclave.v1.OpenSessionResponse
-	11, // 33: conclave.v1.Session.Renew:output_type -> conclave.v1.RenewSessionResponse
-	9,  // 34: conclave.v1.Session.Attach:output_type -> conclave.v1.AttachSessionResponse
-	13, // 35: conclave.v1.Session.Close:output_type -> conclave.v1.CloseSessionResponse
-	3,  // 36: conclave.v1.Session.Withdraw:output_type -> conclave.v1.WithdrawResponse
-	15, // 37: conclave.v1.Session.List:output_type -> conclave.v1.ListSessionsResponse
-	18, // 38: conclave.v1.Session.Watch:output_type -> conclave.v1.SessionEvent
-	32, // [32:39] is the sub-list for method output_type
-	25, // [25:32] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	20, // 8: conclave.v1.RenewSessionResponse.attached:type_name -> conclave.v1.SessionAttached
+	1,  // 9: conclave.v1.CloseSessionResponse.header:type_name -> conclave.v1.ResponseHeader
+	1,  // 10: conclave.v1.ListSessionsResponse.header:type_name -> conclave.v1.ResponseHeader
+	16, // 11: conclave.v1.ListSessionsResponse.sessions:type_name -> conclave.v1.SessionInfo
+	26, // 12: conclave.v1.SessionInfo.metadata:type_name -> conclave.v1.SessionInfo.MetadataEntry
+	20, // 13: conclave.v1.SessionEvent.attached:type_name -> conclave.v1.SessionAttached
+	23, // 14: conclave.v1.SessionEvent.ended:type_name -> conclave.v1.SessionEnded
+	24, // 15: conclave.v1.SessionEvent.grant_lost:type_name -> conclave.v1.GrantLost
+	19, // 16: conclave.v1.SessionEvent.step_down:type_name -> conclave.v1.StepDown
+	22, // 17: conclave.v1.SessionEvent.slot_granted:type_name -> conclave.v1.Grant
+	22, // 18: conclave.v1.SessionAttached.grants:type_name -> conclave.v1.Grant
+	24, // 19: conclave.v1.SessionAttached.forced:type_name -> conclave.v1.GrantLost
+	21, // 20: conclave.v1.SessionAttached.places:type_name -> conclave.v1.Place
+	19, // 21: conclave.v1.SessionAttached.step_downs:type_name -> conclave.v1.StepDown
+	22, // 22: conclave.v1.Place.contends:type_name -> conclave.v1.Grant
+	0,  // 23: conclave.v1.SessionEnded.reason:type_name -> conclave.v1.LossReason
+	22, // 24: conclave.v1.GrantLost.grant:type_name -> conclave.v1.Grant
+	0,  // 25: conclave.v1.GrantLost.reason:type_name -> conclave.v1.LossReason
+	6,  // 26: conclave.v1.Session.Open:input_type -> conclave.v1.OpenSessionRequest
+	10, // 27: conclave.v1.Session.Renew:input_type -> conclave.v1.RenewSessionRequest
+	8,  // 28: conclave.v1.Session.Attach:input_type -> conclave.v1.AttachSessionRequest
+	12, // 29: conclave.v1.Session.Close:input_type -> conclave.v1.CloseSessionRequest
+	2,  // 30: conclave.v1.Session.Withdraw:input_type -> conclave.v1.WithdrawRequest
+	14, // 31: conclave.v1.Session.List:input_type -> conclave.v1.ListSessionsRequest
+	17, // 32: conclave.v1.Session.Watch:input_type -> conclave.v1.WatchSessionsRequest
+	7,  // 33: conclave.v1.Session.Open:output_type -> conclave.v1.OpenSessionResponse
+	11, // 34: conclave.v1.Session.Renew:output_type -> conclave.v1.RenewSessionResponse
+	9,  // 35: conclave.v1.Session.Attach:output_type -> conclave.v1.AttachSessionResponse
+	13, // 36: conclave.v1.Session.Close:output_type -> conclave.v1.CloseSessionResponse
+	3,  // 37: conclave.v1.Session.Withdraw:output_type -> conclave.v1.WithdrawResponse
+	15, // 38: conclave.v1.Session.List:output_type -> conclave.v1.ListSessionsResponse
+	18, // 39: conclave.v1.Session.Watch:output_type -> conclave.v1.SessionEvent
+	33, // [33:40] is the sub-list for method output_type
+	26, // [26:33] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_session_proto_init() }

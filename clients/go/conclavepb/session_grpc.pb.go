@@ -39,7 +39,8 @@ type SessionClient interface {
 	Open(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
 	// Renews a session for its full TTL. Acknowledged only once a quorum has confirmed the renewing
 	// server's leadership after the request arrived. Measure the new deadline from when the request
-	// was SENT.
+	// was SENT. With the header `conclave-renewal-events: 1`, also on a channel, the response repeats
+	// recent events in `attached`, so a client learns of them even if its Watch has gone silent.
 	Renew(ctx context.Context, in *RenewSessionRequest, opts ...grpc.CallOption) (*RenewSessionResponse, error)
 	// Takes over a session from an earlier attachment after a client restart. All further requests
 	// from that attachment are rejected, including renewals. Only one process may act for a session
@@ -150,7 +151,8 @@ type SessionServer interface {
 	Open(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
 	// Renews a session for its full TTL. Acknowledged only once a quorum has confirmed the renewing
 	// server's leadership after the request arrived. Measure the new deadline from when the request
-	// was SENT.
+	// was SENT. With the header `conclave-renewal-events: 1`, also on a channel, the response repeats
+	// recent events in `attached`, so a client learns of them even if its Watch has gone silent.
 	Renew(context.Context, *RenewSessionRequest) (*RenewSessionResponse, error)
 	// Takes over a session from an earlier attachment after a client restart. All further requests
 	// from that attachment are rejected, including renewals. Only one process may act for a session

@@ -276,6 +276,112 @@ func (x *LeaveSlotsResponse) GetHeader() *ResponseHeader {
 	return nil
 }
 
+type DrainSlotsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The value that the members joined with; not empty.
+	Value []byte `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// Ends the value's drain and its bench instead, without waiting.
+	Resume        bool `protobuf:"varint,3,opt,name=resume,proto3" json:"resume,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainSlotsRequest) Reset() {
+	*x = DrainSlotsRequest{}
+	mi := &file_conclave_v1_slots_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainSlotsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainSlotsRequest) ProtoMessage() {}
+
+func (x *DrainSlotsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_slots_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainSlotsRequest.ProtoReflect.Descriptor instead.
+func (*DrainSlotsRequest) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DrainSlotsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *DrainSlotsRequest) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *DrainSlotsRequest) GetResume() bool {
+	if x != nil {
+		return x.Resume
+	}
+	return false
+}
+
+type DrainSlotsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainSlotsResponse) Reset() {
+	*x = DrainSlotsResponse{}
+	mi := &file_conclave_v1_slots_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainSlotsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainSlotsResponse) ProtoMessage() {}
+
+func (x *DrainSlotsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_slots_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainSlotsResponse.ProtoReflect.Descriptor instead.
+func (*DrainSlotsResponse) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *DrainSlotsResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
 type ListSlotsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One name, with its members; empty: all names, sorted, without their members.
@@ -290,7 +396,7 @@ type ListSlotsRequest struct {
 
 func (x *ListSlotsRequest) Reset() {
 	*x = ListSlotsRequest{}
-	mi := &file_conclave_v1_slots_proto_msgTypes[4]
+	mi := &file_conclave_v1_slots_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -302,7 +408,7 @@ func (x *ListSlotsRequest) String() string {
 func (*ListSlotsRequest) ProtoMessage() {}
 
 func (x *ListSlotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_slots_proto_msgTypes[4]
+	mi := &file_conclave_v1_slots_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -315,7 +421,7 @@ func (x *ListSlotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSlotsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{4}
+	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListSlotsRequest) GetName() string {
@@ -351,7 +457,7 @@ type ListSlotsResponse struct {
 
 func (x *ListSlotsResponse) Reset() {
 	*x = ListSlotsResponse{}
-	mi := &file_conclave_v1_slots_proto_msgTypes[5]
+	mi := &file_conclave_v1_slots_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -363,7 +469,7 @@ func (x *ListSlotsResponse) String() string {
 func (*ListSlotsResponse) ProtoMessage() {}
 
 func (x *ListSlotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_slots_proto_msgTypes[5]
+	mi := &file_conclave_v1_slots_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -376,7 +482,7 @@ func (x *ListSlotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSlotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSlotsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{5}
+	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListSlotsResponse) GetHeader() *ResponseHeader {
@@ -409,14 +515,20 @@ type SlotsInfo struct {
 	SteppingDown uint32 `protobuf:"varint,4,opt,name=stepping_down,json=steppingDown,proto3" json:"stepping_down,omitempty"`
 	MembersTotal uint32 `protobuf:"varint,5,opt,name=members_total,json=membersTotal,proto3" json:"members_total,omitempty"`
 	// In the order in which they joined.
-	Members       []*SlotMember `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`
+	Members []*SlotMember `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`
+	// How many of the members are benched.
+	MembersBenched uint32 `protobuf:"varint,7,opt,name=members_benched,json=membersBenched,proto3" json:"members_benched,omitempty"`
+	// Only for one name: the first 256 slots that no member can get.
+	Blocked []*BlockedSlot `protobuf:"bytes,8,rep,name=blocked,proto3" json:"blocked,omitempty"`
+	// Only for one name: the first 256 drained values that have no member at present.
+	DrainedAbsent [][]byte `protobuf:"bytes,9,rep,name=drained_absent,json=drainedAbsent,proto3" json:"drained_absent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SlotsInfo) Reset() {
 	*x = SlotsInfo{}
-	mi := &file_conclave_v1_slots_proto_msgTypes[6]
+	mi := &file_conclave_v1_slots_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -428,7 +540,7 @@ func (x *SlotsInfo) String() string {
 func (*SlotsInfo) ProtoMessage() {}
 
 func (x *SlotsInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_slots_proto_msgTypes[6]
+	mi := &file_conclave_v1_slots_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -441,7 +553,7 @@ func (x *SlotsInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotsInfo.ProtoReflect.Descriptor instead.
 func (*SlotsInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{6}
+	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SlotsInfo) GetName() string {
@@ -486,6 +598,89 @@ func (x *SlotsInfo) GetMembers() []*SlotMember {
 	return nil
 }
 
+func (x *SlotsInfo) GetMembersBenched() uint32 {
+	if x != nil {
+		return x.MembersBenched
+	}
+	return 0
+}
+
+func (x *SlotsInfo) GetBlocked() []*BlockedSlot {
+	if x != nil {
+		return x.Blocked
+	}
+	return nil
+}
+
+func (x *SlotsInfo) GetDrainedAbsent() [][]byte {
+	if x != nil {
+		return x.DrainedAbsent
+	}
+	return nil
+}
+
+type BlockedSlot struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Index uint32                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	// The first key of the slot's election, truncated to 2 KiB.
+	Key []byte `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	// Present if that key is a lock-delay, such as that of an owner which was forced out.
+	DelayLeftMs   *uint64 `protobuf:"varint,3,opt,name=delay_left_ms,json=delayLeftMs,proto3,oneof" json:"delay_left_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BlockedSlot) Reset() {
+	*x = BlockedSlot{}
+	mi := &file_conclave_v1_slots_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BlockedSlot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BlockedSlot) ProtoMessage() {}
+
+func (x *BlockedSlot) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_slots_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BlockedSlot.ProtoReflect.Descriptor instead.
+func (*BlockedSlot) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *BlockedSlot) GetIndex() uint32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *BlockedSlot) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *BlockedSlot) GetDelayLeftMs() uint64 {
+	if x != nil && x.DelayLeftMs != nil {
+		return *x.DelayLeftMs
+	}
+	return 0
+}
+
 type SlotMember struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	SessionId   int64                  `protobuf:"varint,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
@@ -497,14 +692,20 @@ type SlotMember struct {
 	// Those of them that it has been asked to give up.
 	SteppingDown []uint32 `protobuf:"varint,6,rep,packed,name=stepping_down,json=steppingDown,proto3" json:"stepping_down,omitempty"`
 	// It is about to leave.
-	Draining      bool `protobuf:"varint,7,opt,name=draining,proto3" json:"draining,omitempty"`
+	Draining bool `protobuf:"varint,7,opt,name=draining,proto3" json:"draining,omitempty"`
+	// The time left on its bench; 0 if it is not benched.
+	BenchedMs uint64 `protobuf:"varint,8,opt,name=benched_ms,json=benchedMs,proto3" json:"benched_ms,omitempty"`
+	// Why it is benched, as text for people, such as "gave up slot 7".
+	BenchReason string `protobuf:"bytes,9,opt,name=bench_reason,json=benchReason,proto3" json:"bench_reason,omitempty"`
+	// Its value is drained; see Slots.Drain.
+	Drained       bool `protobuf:"varint,10,opt,name=drained,proto3" json:"drained,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SlotMember) Reset() {
 	*x = SlotMember{}
-	mi := &file_conclave_v1_slots_proto_msgTypes[7]
+	mi := &file_conclave_v1_slots_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +717,7 @@ func (x *SlotMember) String() string {
 func (*SlotMember) ProtoMessage() {}
 
 func (x *SlotMember) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_slots_proto_msgTypes[7]
+	mi := &file_conclave_v1_slots_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +730,7 @@ func (x *SlotMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotMember.ProtoReflect.Descriptor instead.
 func (*SlotMember) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{7}
+	return file_conclave_v1_slots_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SlotMember) GetSessionId() int64 {
@@ -581,6 +782,27 @@ func (x *SlotMember) GetDraining() bool {
 	return false
 }
 
+func (x *SlotMember) GetBenchedMs() uint64 {
+	if x != nil {
+		return x.BenchedMs
+	}
+	return 0
+}
+
+func (x *SlotMember) GetBenchReason() string {
+	if x != nil {
+		return x.BenchReason
+	}
+	return ""
+}
+
+func (x *SlotMember) GetDrained() bool {
+	if x != nil {
+		return x.Drained
+	}
+	return false
+}
+
 var File_conclave_v1_slots_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_slots_proto_rawDesc = "" +
@@ -604,6 +826,12 @@ const file_conclave_v1_slots_proto_rawDesc = "" +
 	"\x06number\x18\x04 \x01(\v2\x1a.conclave.v1.RequestNumberR\x06number\x12\x14\n" +
 	"\x05drain\x18\x05 \x01(\bR\x05drain\"I\n" +
 	"\x12LeaveSlotsResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"U\n" +
+	"\x11DrainSlotsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
+	"\x06resume\x18\x03 \x01(\bR\x06resume\"I\n" +
+	"\x12DrainSlotsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"R\n" +
 	"\x10ListSlotsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
@@ -612,14 +840,22 @@ const file_conclave_v1_slots_proto_rawDesc = "" +
 	"\x11ListSlotsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12,\n" +
 	"\x05slots\x18\x02 \x03(\v2\x16.conclave.v1.SlotsInfoR\x05slots\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\xc8\x01\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xcc\x02\n" +
 	"\tSlotsInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\rR\x05count\x12\x14\n" +
 	"\x05owned\x18\x03 \x01(\rR\x05owned\x12#\n" +
 	"\rstepping_down\x18\x04 \x01(\rR\fsteppingDown\x12#\n" +
 	"\rmembers_total\x18\x05 \x01(\rR\fmembersTotal\x121\n" +
-	"\amembers\x18\x06 \x03(\v2\x17.conclave.v1.SlotMemberR\amembers\"\xd1\x01\n" +
+	"\amembers\x18\x06 \x03(\v2\x17.conclave.v1.SlotMemberR\amembers\x12'\n" +
+	"\x0fmembers_benched\x18\a \x01(\rR\x0emembersBenched\x122\n" +
+	"\ablocked\x18\b \x03(\v2\x18.conclave.v1.BlockedSlotR\ablocked\x12%\n" +
+	"\x0edrained_absent\x18\t \x03(\fR\rdrainedAbsent\"p\n" +
+	"\vBlockedSlot\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\rR\x05index\x12\x10\n" +
+	"\x03key\x18\x02 \x01(\fR\x03key\x12'\n" +
+	"\rdelay_left_ms\x18\x03 \x01(\x04H\x00R\vdelayLeftMs\x88\x01\x01B\x10\n" +
+	"\x0e_delay_left_ms\"\xad\x02\n" +
 	"\n" +
 	"SlotMember\x12\x1d\n" +
 	"\n" +
@@ -629,11 +865,17 @@ const file_conclave_v1_slots_proto_rawDesc = "" +
 	"\x05value\x18\x04 \x01(\fR\x05value\x12\x14\n" +
 	"\x05slots\x18\x05 \x03(\rR\x05slots\x12#\n" +
 	"\rstepping_down\x18\x06 \x03(\rR\fsteppingDown\x12\x1a\n" +
-	"\bdraining\x18\a \x01(\bR\bdraining2\xdf\x01\n" +
+	"\bdraining\x18\a \x01(\bR\bdraining\x12\x1d\n" +
+	"\n" +
+	"benched_ms\x18\b \x01(\x04R\tbenchedMs\x12!\n" +
+	"\fbench_reason\x18\t \x01(\tR\vbenchReason\x12\x18\n" +
+	"\adrained\x18\n" +
+	" \x01(\bR\adrained2\xa9\x02\n" +
 	"\x05Slots\x12E\n" +
 	"\x04Join\x12\x1d.conclave.v1.JoinSlotsRequest\x1a\x1e.conclave.v1.JoinSlotsResponse\x12H\n" +
 	"\x05Leave\x12\x1e.conclave.v1.LeaveSlotsRequest\x1a\x1f.conclave.v1.LeaveSlotsResponse\x12E\n" +
-	"\x04List\x12\x1d.conclave.v1.ListSlotsRequest\x1a\x1e.conclave.v1.ListSlotsResponseb\x06proto3"
+	"\x04List\x12\x1d.conclave.v1.ListSlotsRequest\x1a\x1e.conclave.v1.ListSlotsResponse\x12H\n" +
+	"\x05Drain\x12\x1e.conclave.v1.DrainSlotsRequest\x1a\x1f.conclave.v1.DrainSlotsResponseb\x06proto3"
 
 var (
 	file_conclave_v1_slots_proto_rawDescOnce sync.Once
@@ -647,38 +889,45 @@ func file_conclave_v1_slots_proto_rawDescGZIP() []byte {
 	return file_conclave_v1_slots_proto_rawDescData
 }
 
-var file_conclave_v1_slots_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_conclave_v1_slots_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_conclave_v1_slots_proto_goTypes = []any{
 	(*JoinSlotsRequest)(nil),   // 0: conclave.v1.JoinSlotsRequest
 	(*JoinSlotsResponse)(nil),  // 1: conclave.v1.JoinSlotsResponse
 	(*LeaveSlotsRequest)(nil),  // 2: conclave.v1.LeaveSlotsRequest
 	(*LeaveSlotsResponse)(nil), // 3: conclave.v1.LeaveSlotsResponse
-	(*ListSlotsRequest)(nil),   // 4: conclave.v1.ListSlotsRequest
-	(*ListSlotsResponse)(nil),  // 5: conclave.v1.ListSlotsResponse
-	(*SlotsInfo)(nil),          // 6: conclave.v1.SlotsInfo
-	(*SlotMember)(nil),         // 7: conclave.v1.SlotMember
-	(*RequestNumber)(nil),      // 8: conclave.v1.RequestNumber
-	(*ResponseHeader)(nil),     // 9: conclave.v1.ResponseHeader
+	(*DrainSlotsRequest)(nil),  // 4: conclave.v1.DrainSlotsRequest
+	(*DrainSlotsResponse)(nil), // 5: conclave.v1.DrainSlotsResponse
+	(*ListSlotsRequest)(nil),   // 6: conclave.v1.ListSlotsRequest
+	(*ListSlotsResponse)(nil),  // 7: conclave.v1.ListSlotsResponse
+	(*SlotsInfo)(nil),          // 8: conclave.v1.SlotsInfo
+	(*BlockedSlot)(nil),        // 9: conclave.v1.BlockedSlot
+	(*SlotMember)(nil),         // 10: conclave.v1.SlotMember
+	(*RequestNumber)(nil),      // 11: conclave.v1.RequestNumber
+	(*ResponseHeader)(nil),     // 12: conclave.v1.ResponseHeader
 }
 var file_conclave_v1_slots_proto_depIdxs = []int32{
-	8,  // 0: conclave.v1.JoinSlotsRequest.number:type_name -> conclave.v1.RequestNumber
-	9,  // 1: conclave.v1.JoinSlotsResponse.header:type_name -> conclave.v1.ResponseHeader
-	8,  // 2: conclave.v1.LeaveSlotsRequest.number:type_name -> conclave.v1.RequestNumber
-	9,  // 3: conclave.v1.LeaveSlotsResponse.header:type_name -> conclave.v1.ResponseHeader
-	9,  // 4: conclave.v1.ListSlotsResponse.header:type_name -> conclave.v1.ResponseHeader
-	6,  // 5: conclave.v1.ListSlotsResponse.slots:type_name -> conclave.v1.SlotsInfo
-	7,  // 6: conclave.v1.SlotsInfo.members:type_name -> conclave.v1.SlotMember
-	0,  // 7: conclave.v1.Slots.Join:input_type -> conclave.v1.JoinSlotsRequest
-	2,  // 8: conclave.v1.Slots.Leave:input_type -> conclave.v1.LeaveSlotsRequest
-	4,  // 9: conclave.v1.Slots.List:input_type -> conclave.v1.ListSlotsRequest
-	1,  // 10: conclave.v1.Slots.Join:output_type -> conclave.v1.JoinSlotsResponse
-	3,  // 11: conclave.v1.Slots.Leave:output_type -> conclave.v1.LeaveSlotsResponse
-	5,  // 12: conclave.v1.Slots.List:output_type -> conclave.v1.ListSlotsResponse
-	10, // [10:13] is the sub-list for method output_type
-	7,  // [7:10] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	11, // 0: conclave.v1.JoinSlotsRequest.number:type_name -> conclave.v1.RequestNumber
+	12, // 1: conclave.v1.JoinSlotsResponse.header:type_name -> conclave.v1.ResponseHeader
+	11, // 2: conclave.v1.LeaveSlotsRequest.number:type_name -> conclave.v1.RequestNumber
+	12, // 3: conclave.v1.LeaveSlotsResponse.header:type_name -> conclave.v1.ResponseHeader
+	12, // 4: conclave.v1.DrainSlotsResponse.header:type_name -> conclave.v1.ResponseHeader
+	12, // 5: conclave.v1.ListSlotsResponse.header:type_name -> conclave.v1.ResponseHeader
+	8,  // 6: conclave.v1.ListSlotsResponse.slots:type_name -> conclave.v1.SlotsInfo
+	10, // 7: conclave.v1.SlotsInfo.members:type_name -> conclave.v1.SlotMember
+	9,  // 8: conclave.v1.SlotsInfo.blocked:type_name -> conclave.v1.BlockedSlot
+	0,  // 9: conclave.v1.Slots.Join:input_type -> conclave.v1.JoinSlotsRequest
+	2,  // 10: conclave.v1.Slots.Leave:input_type -> conclave.v1.LeaveSlotsRequest
+	6,  // 11: conclave.v1.Slots.List:input_type -> conclave.v1.ListSlotsRequest
+	4,  // 12: conclave.v1.Slots.Drain:input_type -> conclave.v1.DrainSlotsRequest
+	1,  // 13: conclave.v1.Slots.Join:output_type -> conclave.v1.JoinSlotsResponse
+	3,  // 14: conclave.v1.Slots.Leave:output_type -> conclave.v1.LeaveSlotsResponse
+	7,  // 15: conclave.v1.Slots.List:output_type -> conclave.v1.ListSlotsResponse
+	5,  // 16: conclave.v1.Slots.Drain:output_type -> conclave.v1.DrainSlotsResponse
+	13, // [13:17] is the sub-list for method output_type
+	9,  // [9:13] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_slots_proto_init() }
@@ -687,13 +936,14 @@ func file_conclave_v1_slots_proto_init() {
 		return
 	}
 	file_conclave_v1_session_proto_init()
+	file_conclave_v1_slots_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_slots_proto_rawDesc), len(file_conclave_v1_slots_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

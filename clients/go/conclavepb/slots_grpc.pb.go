@@ -22,6 +22,7 @@ const (
 	Slots_Join_FullMethodName  = "/conclave.v1.Slots/Join"
 	Slots_Leave_FullMethodName = "/conclave.v1.Slots/Leave"
 	Slots_List_FullMethodName  = "/conclave.v1.Slots/List"
+	Slots_Drain_FullMethodName = "/conclave.v1.Slots/Drain"
 )
 
 // SlotsClient is the client API for Slots service.
@@ -32,12 +33,16 @@ const (
 //
 // Slot 7 of the slots N is the election N/7. Its owner is the leader, so it can use Election.Resign,
 // Election.Proclaim and guards, and anyone finds it with Election.Leader or Election.Observe.
-// Lock.ForceRelease frees a slot whose owner does not step down.
+// Election.Transfer moves a slot, and Lock.ForceRelease frees one whose owner does not step down.
 //
 // A member learns of its slots on Session.Watch: from `slot_granted` events, and from the `grants`
 // of `attached` that have its `owner`. Tokens increase, so a grant is new if its token is the
 // highest so far. After `step_down`, the member stops the slot's work and resigns. Only then does
 // the slot move.
+//
+// Since apply version 8, an instance that fails is benched for a while, and gets no new slots unless
+// all members are benched. It is known by its value. It has failed if it resigns unasked, loses a slot
+// by force, or joins again without having left.
 type SlotsClient interface {
 	// Adds a member, until it leaves, its session ends, or another process attaches to that session.
 	// Joins are gathered for two seconds before slots move.
@@ -47,6 +52,12 @@ type SlotsClient interface {
 	Leave(ctx context.Context, in *LeaveSlotsRequest, opts ...grpc.CallOption) (*LeaveSlotsResponse, error)
 	// Lists the slots that have members. Linearizable.
 	List(ctx context.Context, in *ListSlotsRequest, opts ...grpc.CallOption) (*ListSlotsResponse, error)
+	// Moves all slots away from the members with a value, and waits until they own none. They get no
+	// slots until the value is resumed, even if they restart. Dropping the call does not undo it, and
+	// it is safe to retry. Fails with INVALID_VALUE if the value is unknown, with NO_SUCCESSOR if no
+	// other member could take the slots, and with TRANSFER_FAILED if the value is resumed meanwhile.
+	// Since apply version 8.
+	Drain(ctx context.Context, in *DrainSlotsRequest, opts ...grpc.CallOption) (*DrainSlotsResponse, error)
 }
 
 type slotsClient struct {
@@ -87,6 +98,16 @@ func (c *slotsClient) List(ctx context.Context, in *ListSlotsRequest, opts ...gr
 	return out, nil
 }
 
+func (c *slotsClient) Drain(ctx context.Context, in *DrainSlotsRequest, opts ...grpc.CallOption) (*DrainSlotsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DrainSlotsResponse)
+	err := c.cc.Invoke(ctx, Slots_Drain_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // SlotsServer is the server API for Slots service.
 // All implementations must embed UnimplementedSlotsServer
 // for forward compatibility.
@@ -95,12 +116,16 @@ func (c *slotsClient) List(ctx context.Context, in *ListSlotsRequest, opts ...gr
 //
 // Slot 7 of the slots N is the election N/7. Its owner is the leader, so it can use Election.Resign,
 // Election.Proclaim and guards, and anyone finds it with Election.Leader or Election.Observe.
-// Lock.ForceRelease frees a slot whose owner does not step down.
+// Election.Transfer moves a slot, and Lock.ForceRelease frees one whose owner does not step down.
 //
 // A member learns of its slots on Session.Watch: from `slot_granted` events, and from the `grants`
 // of `attached` that have its `owner`. Tokens increase, so a grant is new if its token is the
 // highest so far. After `step_down`, the member stops the slot's work and resigns. Only then does
 // the slot move.
+//
+// Since apply version 8, an instance that fails is benched for a while, and gets no new slots unless
+// all members are benched. It is known by its value. It has failed if it resigns unasked, loses a slot
+// by force, or joins again without having left.
 type SlotsServer interface {
 	// Adds a member, until it leaves, its session ends, or another process attaches to that session.
 	// Joins are gathered for two seconds before slots move.
@@ -110,6 +135,12 @@ type SlotsServer interface {
 	Leave(context.Context, *LeaveSlotsRequest) (*LeaveSlotsResponse, error)
 	// Lists the slots that have members. Linearizable.
 	List(context.Context, *ListSlotsRequest) (*ListSlotsResponse, error)
+	// Moves all slots away from the members with a value, and waits until they own none. They get no
+	// slots until the value is resumed, even if they restart. Dropping the call does not undo it, and
+	// it is safe to retry. Fails with INVALID_VALUE if the value is unknown, with NO_SUCCESSOR if no
+	// other member could take the slots, and with TRANSFER_FAILED if the value is resumed meanwhile.
+	// Since apply version 8.
+	Drain(context.Context, *DrainSlotsRequest) (*DrainSlotsResponse, error)
 	mustEmbedUnimplementedSlotsServer()
 }
 
@@ -128,6 +159,9 @@ func (UnimplementedSlotsServer) Leave(context.Context, *LeaveSlotsRequest) (*Lea
 }
 func (UnimplementedSlotsServer) List(context.Context, *ListSlotsRequest) (*ListSlotsResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method List not implemented")
+}
+func (UnimplementedSlotsServer) Drain(context.Context, *DrainSlotsRequest) (*DrainSlotsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Drain not implemented")
 }
 func (UnimplementedSlotsServer) mustEmbedUnimplementedSlotsServer() {}
 func (UnimplementedSlotsServer) testEmbeddedByValue()               {}
@@ -204,6 +238,24 @@ func _Slots_List_Handler(srv interface{}, ctx context.Context, dec func(interfac
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Slots_Drain_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DrainSlotsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SlotsServer).Drain(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Slots_Drain_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SlotsServer).Drain(ctx, req.(*DrainSlotsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Slots_ServiceDesc is the grpc.ServiceDesc for Slots service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -222,6 +274,10 @@ var Slots_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "List",
 			Handler:    _Slots_List_Handler,
+		},
+		{
+			MethodName: "Drain",
+			Handler:    _Slots_Drain_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
