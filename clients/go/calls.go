@@ -7,6 +7,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 )
 
@@ -30,6 +31,8 @@ type caller struct {
 	// alias, if set, is the only name under which the request may be sent, on a channel.
 	alias string
 	lane  lane
+	// headers are pairs of a name and a value, for a call that is not multiplexed.
+	headers []string
 	// prepare runs before each attempt, with the failure of the previous one.
 	prepare func(*Error)
 	// onSent, if set, runs whenever an attempt is queued on a channel. Later calls are sent after it.
@@ -233,8 +236,11 @@ func (c caller) transmit(ctx context.Context, l *link, token, method string, req
 	} else {
 		conn = l.conn(c.lane)
 	}
+	if ctx = withToken(ctx, token); c.headers != nil {
+		ctx = metadata.AppendToOutgoingContext(ctx, c.headers...)
+	}
 	var reached peer.Peer
-	if err := conn.Invoke(withToken(ctx, token), method, request, response, grpc.Peer(&reached)); err != nil {
+	if err := conn.Invoke(ctx, method, request, response, grpc.Peer(&reached)); err != nil {
 		return fromStatus(err, reached.Addr != nil)
 	}
 	return nil

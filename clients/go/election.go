@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"log/slog"
 	"time"
@@ -37,6 +38,9 @@ func (sc scope) Election(name string) Election { return Election{scope: sc, name
 // WithPriority returns a handle whose campaigns overtake waiters with a lower priority. The default
 // is 0, and ties are FIFO. Until all members run 0.1.4, a campaign with another priority fails with
 // [ErrUpgradeUnfinished], which Lead logs and outlasts.
+//
+// Give each process its own value: one that restarts without closing its session is benched, and waits
+// without its priority for a while.
 func (e Election) WithPriority(priority uint32) Election {
 	e.priority = priority
 	return e
@@ -80,9 +84,9 @@ func (e Election) send(ctx context.Context, r request, owner string, value []byt
 }
 
 // Lead runs an active/standby service. It calls serve whenever it is elected, with a context that
-// ends with ctx or the leadership. After a loss it waits for serve to return and campaigns again,
-// also through outages. If serve returns while it leads, Lead resigns and returns its error. When
-// ctx ends, it waits for serve, resigns and returns nil.
+// ends with ctx or the leadership. After a loss it waits for serve, logs its error if it has one, and
+// campaigns again, also through outages. If serve returns while it leads, Lead resigns and returns its
+// error. When ctx ends, it waits for serve, resigns and returns nil.
 //
 // A request to step down does not end the context; see [Leadership.SteppingDown]. Lead waits for
 // serve, logs its error if it has one, resigns and campaigns again.
@@ -101,7 +105,7 @@ func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Con
 			case ctx.Err() != nil && errors.Is(err, ctx.Err()):
 				return nil
 			case l.isLost() || e.wasDeposed(ctx, l, err):
-				err = context.Cause(l.life)
+				err = l.explainLoss(err)
 			case ctx.Err() != nil || !l.wasAskedToStepDown():
 				return err
 			case err == nil:
@@ -120,6 +124,15 @@ func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Con
 		}
 	}
 	return nil
+}
+
+// explainLoss returns why the term has ended, with the error of serve if that says more.
+func (l *Leadership) explainLoss(served error) error {
+	cause := context.Cause(l.life)
+	if served == nil || served == context.Canceled || served == cause {
+		return cause
+	}
+	return fmt.Errorf("%w; the function failed: %w", cause, served)
 }
 
 // wasDeposed detects a loss that serve noticed through a guard before its event arrived.

@@ -30,10 +30,12 @@ const (
 	ErrDependencyCycle Reason = "DEPENDENCY_CYCLE"
 	// ErrNotTransferable means that the election has no leader, or one that cannot be asked to step down.
 	ErrNotTransferable Reason = "NOT_TRANSFERABLE"
-	// ErrNoSuccessor means that a transfer has no target, or an ambiguous or blocked one.
+	// ErrNoSuccessor means that a transfer has no target, or an ambiguous or blocked one, or that
+	// a drain would leave no member.
 	ErrNoSuccessor        Reason = "NO_SUCCESSOR"
 	ErrTransferInProgress Reason = "TRANSFER_IN_PROGRESS"
-	// ErrTransferFailed means that the term is over, but another candidate leads, or none.
+	// ErrTransferFailed means that the term is over, but another candidate leads, or none. For a drain,
+	// it means that the value was resumed.
 	ErrTransferFailed Reason = "TRANSFER_FAILED"
 	// ErrUpgradeUnfinished means that the request uses a feature that not all members have.
 	ErrUpgradeUnfinished Reason = "UPGRADE_UNFINISHED"

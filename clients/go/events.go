@@ -17,13 +17,18 @@ import (
 // grants tracks which of a session's grants are held. Responses and events travel separately, so
 // a loss or a request to step down can arrive before the response that makes the grant.
 type grants struct {
-	held   map[*grant]struct{}
+	// held is by token, which the entries of a reentrant lock share.
+	held   map[uint64][]*grant
 	losses map[uint64]loss // by token
 	// stepDowns has, by token, the latest request whose response could carry the leadership.
 	stepDowns map[uint64]uint64
 	// listed are the tokens that the session held at revision listedAt.
 	listed   []uint64
 	listedAt uint64
+	// heardAt is the highest revision of any event so far.
+	heardAt uint64
+	// finished is the request up to which events were last forgotten.
+	finished uint64
 }
 
 type loss struct {
@@ -35,9 +40,9 @@ type loss struct {
 // add tracks a grant, which may be lost already.
 func (gs *grants) add(g *grant) {
 	if gs.held == nil {
-		gs.held = map[*grant]struct{}{}
+		gs.held = map[uint64][]*grant{}
 	}
-	gs.held[g] = struct{}{}
+	gs.held[g.token] = append(gs.held[g.token], g)
 	if early, ok := gs.losses[g.token]; ok {
 		g.end(early.cause)
 	}
@@ -47,9 +52,16 @@ func (gs *grants) add(g *grant) {
 	gs.checkListed(g)
 }
 
+func (gs *grants) remove(g *grant) {
+	gs.held[g.token] = slices.DeleteFunc(gs.held[g.token], func(other *grant) bool { return other == g })
+	if len(gs.held[g.token]) == 0 {
+		delete(gs.held, g.token)
+	}
+}
+
 func (gs *grants) askToStepDown(token, lastRequest uint64) {
-	for g := range gs.held {
-		if g.token == token && g.stepDown != nil {
+	for _, g := range gs.held[token] {
+		if g.stepDown != nil {
 			g.stepDown(errAskedToStepDown)
 			return
 		}
@@ -61,10 +73,8 @@ func (gs *grants) askToStepDown(token, lastRequest uint64) {
 }
 
 func (gs *grants) lose(token uint64, l loss) {
-	for g := range gs.held {
-		if g.token == token {
-			g.end(l.cause)
-		}
+	for _, g := range gs.held[token] {
+		g.end(l.cause)
 	}
 	if gs.losses == nil {
 		gs.losses = map[uint64]loss{}
@@ -72,18 +82,17 @@ func (gs *grants) lose(token uint64, l loss) {
 	gs.losses[token] = l
 }
 
-// list reveals the losses that happened while no stream was open.
+// list reveals the losses that no stream has delivered.
 func (gs *grants) list(revision uint64, listed []*pb.Grant) {
-	if revision < gs.listedAt {
-		return
-	}
 	gs.listedAt, gs.listed = revision, nil
 	for _, g := range listed {
 		gs.listed = append(gs.listed, g.Token)
 	}
 	slices.Sort(gs.listed)
-	for g := range gs.held {
-		gs.checkListed(g)
+	for _, entries := range gs.held {
+		for _, g := range entries {
+			gs.checkListed(g)
+		}
 	}
 }
 
@@ -95,6 +104,10 @@ func (gs *grants) checkListed(g *grant) {
 
 // forget drops the events that no outstanding response can refer to.
 func (gs *grants) forget(finished uint64) {
+	if finished == gs.finished {
+		return // Behind a long wait, each of many releases would scan all events.
+	}
+	gs.finished = finished
 	maps.DeleteFunc(gs.losses, func(_ uint64, l loss) bool { return l.lastRequest <= finished })
 	maps.DeleteFunc(gs.stepDowns, func(_, lastRequest uint64) bool { return lastRequest <= finished })
 }
@@ -122,31 +135,25 @@ func (s *Session) watch() {
 	}
 }
 
-// deliver applies an event, and reports whether more can follow.
+// deliver applies an event, and reports whether more can follow. Those of the stream and of renewals
+// overtake each other.
 func (s *Session) deliver(event *pb.SessionEvent) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	lose := func(lost *pb.GrantLost) {
-		s.grants.lose(lost.GetGrant().GetToken(), loss{lossCause(lost.Reason, lost.Detail), s.requests.last})
-	}
+	s.grants.heardAt = max(s.grants.heardAt, event.Revision)
 	switch e := event.Event.(type) {
 	case *pb.SessionEvent_Attached:
-		// These come first because they carry the reason, which the list lacks.
-		for _, lost := range e.Attached.Forced {
-			lose(lost)
+		if event.Revision == s.grants.heardAt {
+			s.applySnapshot(event.Revision, e.Attached)
 		}
-		s.grants.list(event.Revision, e.Attached.Grants)
-		// This comes first, so that no work starts on a slot that is to be given up.
-		for _, asked := range e.Attached.StepDowns {
-			s.grants.askToStepDown(asked.Token, s.requests.last)
-		}
-		s.offerSlots(event.Revision, e.Attached.Grants...)
 	case *pb.SessionEvent_StepDown:
 		s.grants.askToStepDown(e.StepDown.Token, s.requests.last)
 	case *pb.SessionEvent_SlotGranted:
-		s.offerSlots(event.Revision, e.SlotGranted)
+		if event.Revision > s.grants.listedAt {
+			s.offerSlots(event.Revision, e.SlotGranted)
+		}
 	case *pb.SessionEvent_GrantLost:
-		lose(e.GrantLost)
+		s.applyLoss(e.GrantLost)
 	case *pb.SessionEvent_Ended:
 		cause := lossCause(e.Ended.Reason, "")
 		if !cause.Is(ErrSessionLost) {
@@ -156,6 +163,25 @@ func (s *Session) deliver(event *pb.SessionEvent) bool {
 		return false
 	}
 	return true
+}
+
+// applySnapshot needs the mutex.
+func (s *Session) applySnapshot(revision uint64, snapshot *pb.SessionAttached) {
+	// These come first because they carry the reason, which the list lacks.
+	for _, lost := range snapshot.Forced {
+		s.applyLoss(lost)
+	}
+	s.grants.list(revision, snapshot.Grants)
+	// This comes first, so that no work starts on a slot that is to be given up.
+	for _, asked := range snapshot.StepDowns {
+		s.grants.askToStepDown(asked.Token, s.requests.last)
+	}
+	s.offerSlots(revision, snapshot.Grants...)
+}
+
+// applyLoss needs the mutex.
+func (s *Session) applyLoss(lost *pb.GrantLost) {
+	s.grants.lose(lost.GetGrant().GetToken(), loss{lossCause(lost.Reason, lost.Detail), s.requests.last})
 }
 
 func lossCause(reason pb.LossReason, detail string) *Error {

@@ -168,7 +168,7 @@ func (g *grant) release(ctx context.Context, call func(request) error) error {
 		s.checkDeadline()
 		g.giveUp()
 		s.mu.Lock()
-		delete(s.grants.held, g)
+		s.grants.remove(g)
 		s.mu.Unlock()
 		// A lost grant is released too: that ends its lock-delay and frees the rest of its set.
 		g.released = s.client.background(func() error {

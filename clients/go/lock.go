@@ -8,6 +8,8 @@ import (
 	pb "conclave.example/conclave/conclavepb"
 )
 
+const atLeastMax = 24 * time.Hour
+
 // Lock is the grant of one or more locks. It is held until its context ends, which can happen
 // before it is returned. Call Unlock even after a loss: the rest of a set stays blocked until then.
 type Lock struct{ *grant }
@@ -19,11 +21,31 @@ type lockRequest struct {
 	locks       []*pb.LockSpec
 	owner       string
 	delay       time.Duration
+	atLeast     time.Duration
 	isReentrant bool
 }
 
 // last is the lock that an option for the mode applies to.
 func (r *lockRequest) last() *pb.LockSpec { return r.locks[len(r.locks)-1] }
+
+// isMutex reports whether the request is for one exclusive lock.
+func (r *lockRequest) isMutex() bool {
+	return len(r.locks) == 1 && !r.last().Shared && r.last().Limit == nil
+}
+
+func (r *lockRequest) validate() error {
+	switch {
+	case r.isReentrant && r.owner == "":
+		return newError("INVALID_OWNER", "a reentrant lock needs an owner")
+	case r.delay < 0:
+		return newError("INVALID_LOCK_DELAY", "the lock-delay is negative")
+	case r.atLeast < 0 || r.atLeast > atLeastMax:
+		return newError(ErrInvalid, "a minimum hold must be between 0 and 24 h")
+	case r.atLeast > 0 && !r.isMutex():
+		return newError(ErrInvalid, "a minimum hold needs one exclusive lock")
+	}
+	return nil
+}
 
 // Shared lets other shared holders hold the lock at the same time.
 func Shared() LockOption { return func(r *lockRequest) { r.last().Shared = true } }
@@ -43,6 +65,12 @@ func And(name string) LockOption {
 // flight can finish. At most one minute.
 func LockDelay(delay time.Duration) LockOption { return func(r *lockRequest) { r.delay = delay } }
 
+// AtLeast sets a minimum hold: the lock is not granted again until this long after the grant, even if
+// it is unlocked or its session ends. At most 24 h; 0 means none. It needs one exclusive lock, and the
+// call fails with [ErrLockHeld] instead of waiting. Until all members run 0.1.5, it fails with
+// [ErrUpgradeUnfinished].
+func AtLeast(hold time.Duration) LockOption { return func(r *lockRequest) { r.atLeast = hold } }
+
 // Reentrant lets the same owner in the same session acquire the lock again while it holds it. The
 // lock is free once all are unlocked. Without it, every request is a contender of its own.
 func Reentrant(owner string) LockOption {
@@ -52,12 +80,12 @@ func Reentrant(owner string) LockOption {
 // Lock waits for a lock, in FIFO order. Goroutines exclude each other like processes do. If ctx ends
 // first, the request is withdrawn; ctx has no effect on a lock that was returned.
 func (sc scope) Lock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
-	return acquire(ctx, name, options, sc.contend)
+	return sc.acquire(ctx, name, options, sc.contend)
 }
 
 // TryLock is like Lock, but fails with [ErrLockHeld] instead of waiting.
 func (sc scope) TryLock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
-	return acquire(ctx, name, options, sc.try)
+	return sc.acquire(ctx, name, options, sc.try)
 }
 
 // WithLock runs work while it holds a lock. The context of work ends with ctx, or when the lock is
@@ -86,17 +114,17 @@ func (sc scope) WithLock(ctx context.Context, name string, work func(context.Con
 // contention is scope.contend or scope.try.
 type contention func(context.Context, subject, func(request, *grant) error) (*grant, error)
 
-func acquire(ctx context.Context, name string, options []LockOption, contend contention) (*Lock, error) {
+func (sc scope) acquire(ctx context.Context, name string, options []LockOption, contend contention) (*Lock, error) {
 	wanted := lockRequest{locks: []*pb.LockSpec{{Name: name}}}
 	for _, option := range options {
 		if option != nil {
 			option(&wanted)
 		}
 	}
-	if wanted.isReentrant && wanted.owner == "" {
-		return nil, newError("INVALID_OWNER", "a reentrant lock needs an owner")
-	} else if wanted.delay < 0 {
-		return nil, newError("INVALID_LOCK_DELAY", "the lock-delay is negative")
+	if err := wanted.validate(); err != nil {
+		return nil, err
+	} else if wanted.atLeast > 0 {
+		contend = sc.try
 	}
 	g, err := contend(ctx, subject{kind: kindLock, name: name, owner: wanted.owner}, func(r request, g *grant) error {
 		response, err := wanted.send(ctx, r, g)
@@ -105,16 +133,21 @@ func acquire(ctx context.Context, name string, options []LockOption, contend con
 	})
 	if err != nil {
 		return nil, err
+	} else if wanted.delay > 0 {
+		g.session.noteLockDelay(wanted.delay)
 	}
 	return &Lock{g}, nil
 }
 
 func (w *lockRequest) send(ctx context.Context, r request, g *grant) (*pb.AcquireResponse, error) {
+	if w.atLeast > 0 {
+		r.caller = r.onlyAs("Lock/Acquire@8")
+	}
 	// Members from before shared locks know only Acquire.
-	if only := w.locks[0]; len(w.locks) == 1 && !only.Shared && only.Limit == nil {
+	if w.isMutex() {
 		return pb.NewLockClient(r).Acquire(ctx, &pb.AcquireRequest{
-			Name: only.Name, SessionId: r.session.id, Owner: g.owner, Party: g.party, Number: r.number,
-			WaitMs: r.waitMs, LockDelayMs: millis(w.delay), Reentrant: w.isReentrant,
+			Name: g.name, SessionId: r.session.id, Owner: g.owner, Party: g.party, Number: r.number,
+			WaitMs: r.waitMs, LockDelayMs: millis(w.delay), Reentrant: w.isReentrant, AtLeastMs: millis(w.atLeast),
 		})
 	}
 	return pb.NewLockClient(r).AcquireSet(ctx, &pb.AcquireSetRequest{

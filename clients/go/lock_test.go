@@ -274,3 +274,28 @@ func TestSessionIsNamedAfterItsProcess(t *testing.T) {
 	held := must(pb.NewLockClient(client.Conn()).List(ctx, &pb.ListLocksRequest{Name: name}))(t).Locks[0]
 	equal(t, held.Holder.SessionName, must(os.Hostname())(t)+"/"+strconv.Itoa(os.Getpid()))
 }
+
+func TestMinimumHoldOutlastsTheReleaseAndNeverWaits(t *testing.T) {
+	ctx, name := begin(t)
+	client, _ := lasting(t, shared.Config)
+	outer := must(client.Lock(ctx, name+"-outer"))(t)
+	ok(t, must(client.Lock(outer.Context(), name, conclave.AtLeast(24*time.Hour)))(t).Unlock(ctx))
+	is(t, errOf(client.Lock(ctx, name, conclave.AtLeast(time.Nanosecond))), conclave.ErrLockHeld)
+}
+
+func TestMinimumHoldRejectsBadInput(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	for _, option := range []conclave.LockOption{
+		conclave.Shared(), conclave.Semaphore(1, 2), conclave.And("other"), conclave.AtLeast(-1), conclave.AtLeast(24*time.Hour + 1),
+	} {
+		is(t, errOf(client.Lock(ctx, name, conclave.AtLeast(time.Hour), option)), conclave.ErrInvalid)
+	}
+}
+
+func TestMinimumHoldIsNeverDroppedByAnOldMember(t *testing.T) {
+	ctx, name := begin(t)
+	client := connectToOldMember(t, "8")
+	is(t, errOf(client.Lock(ctx, name, conclave.AtLeast(time.Nanosecond))), conclave.ErrUpgradeUnfinished)
+	must(client.TryLock(ctx, name, conclave.AtLeast(0)))(t)
+}

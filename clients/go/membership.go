@@ -9,40 +9,59 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	pb "conclave.example/conclave/conclavepb"
 )
+
+// overlapWait is how long a new grant of a slot waits for the call of an earlier one.
+const overlapWait = time.Second
+
+// slotWork is what the memberships of one Serve share, since a call can outlast its session.
+type slotWork struct {
+	call  func(context.Context, *Slot) error
+	calls sync.WaitGroup
+	// turns has, by index, a channel that is full while a call runs.
+	turns sync.Map
+}
+
+// takeTurn waits for the index's earlier call. ok is false if that still runs after overlapWait.
+func (w *slotWork) takeTurn(index int) (end func(), ok bool) {
+	stored, _ := w.turns.LoadOrStore(index, make(chan struct{}, 1))
+	turn := stored.(chan struct{})
+	select {
+	case turn <- struct{}{}:
+		return func() { <-turn }, true
+	case <-time.After(overlapWait):
+		return nil, false
+	}
+}
 
 // membership serves slots from one join to its leave.
 type membership struct {
 	slots   Slots
 	session *Session
 	owner   string
-	work    func(context.Context, *Slot) error
+	work    *slotWork
 	// serving ends with the context of Serve, or with the session.
 	serving context.Context
 	stop    context.CancelCauseFunc
-	calls   sync.WaitGroup
+	calls   tally
 	// ended is closed when no more slots are accepted.
 	ended chan struct{}
 
 	// The session's mutex guards the rest.
 	highestToken uint64
-	// latest has, by index, a channel that is closed when its latest call has ended.
-	latest     map[int]chan struct{}
-	isDraining bool
+	isDraining   bool
 }
 
-func newMembership(ctx context.Context, of Slots, s *Session, work func(context.Context, *Slot) error) *membership {
-	m := &membership{
-		slots: of, session: s, owner: "go-" + rand.Text(), work: work,
-		ended: make(chan struct{}), latest: map[int]chan struct{}{},
-	}
+func newMembership(ctx context.Context, of Slots, s *Session, work *slotWork) *membership {
+	m := &membership{slots: of, session: s, owner: "go-" + rand.Text(), work: work, ended: make(chan struct{})}
 	m.serving, m.stop = within(ctx, s.life)
 	return m
 }
 
-// run returns why the membership has ended, once all of its calls have.
+// run returns why the membership has ended, once all of its calls have, or its session has.
 func (m *membership) run(value []byte) error {
 	defer m.stop(nil)
 	defer m.listen()()
@@ -54,7 +73,11 @@ func (m *membership) run(value []byte) error {
 		return err
 	}
 	m.drain()
-	m.calls.Wait()
+	select {
+	case <-m.calls.zero():
+	case <-m.session.life.Done():
+		return err
+	}
 	_ = m.session.client.background(func() error {
 		m.abandonIfRefused(m.leave(laneReleases, false))
 		return nil
@@ -152,14 +175,10 @@ func (m *membership) accept(g *grant) {
 		go m.decline(slot)
 		return
 	}
-	previous, done := m.latest[index], make(chan struct{})
-	m.latest[index] = done
-	m.calls.Go(func() {
+	m.calls.add(1)
+	m.work.calls.Go(func() {
+		defer m.calls.add(-1)
 		defer func() { go m.resign(slot) }()
-		defer close(done)
-		if previous != nil {
-			<-previous
-		}
 		m.serve(slot)
 	})
 }
@@ -180,12 +199,18 @@ func (m *membership) resign(slot *Slot) {
 	}
 }
 
-// serve calls work, unless the slot is already to be given up.
+// serve calls work, unless the slot is already to be given up, or its earlier call hangs.
 func (m *membership) serve(slot *Slot) {
+	endTurn, ok := m.work.takeTurn(slot.index)
+	if !ok {
+		m.session.client.config.Logger.Warn("conclave: the earlier work on a slot still runs; giving it up", "slot", slot.name)
+		return
+	}
 	ctx, cancel := within(m.serving, slot.life)
 	defer cancel(nil)
 	defer slot.stepDownWith(m.serving)()
 	if ctx.Err() != nil || slot.IsSteppingDown() {
+		endTurn()
 		return
 	}
 	var err error
@@ -195,12 +220,13 @@ func (m *membership) serve(slot *Slot) {
 			err = errors.New(crashed.message() + crashed.place)
 		}
 		cancel(nil)
+		endTurn()
 		m.review(slot, err)
 	}()
-	err = m.work(ctx, slot)
+	err = m.work.call(ctx, slot)
 }
 
-// review logs how work has ended. If that was early, it pauses, since the slot will be granted again.
+// review logs how work has ended. If that was early, it pauses, since the slot may come right back.
 func (m *membership) review(slot *Slot, err error) {
 	log, isInterrupted := m.session.client.config.Logger, m.serving.Err() != nil || slot.isLost()
 	if !isInterrupted && !slot.wasAskedToStepDown() {

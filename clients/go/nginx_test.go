@@ -131,3 +131,17 @@ func TestLoopsOutlastAProxys404(t *testing.T) {
 	put(t, ctx, shared.Client(t).Queue(name), "")
 	receive(t, started)
 }
+
+func TestRenewalsReplaceAStreamThatIsSilentFromItsStart(t *testing.T) {
+	ctx, name := begin(t)
+	hung := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	defer hung.Close()
+	deaf := behindNginx(t, fmt.Sprintf("location /conclave.v1.Session/Watch { grpc_pass grpc://%s; }", hung.Addr()))
+	s := newShards(t)
+	s.serve(ctx, deaf.Slots(name+"-slots", 2), "", nil)
+	outer := must(deaf.Lock(ctx, name, conclave.Reentrant("a")))(t)
+	ok(t, must(deaf.Lock(ctx, name, conclave.Reentrant("a")))(t).Unlock(ctx))
+	ok(t, shared.Client(t).ForceRelease(ctx, name, outer.Token(), "stuck"))
+	is(t, causeOf(t, outer.Context()), conclave.ErrForced)
+	s.await(2, 2)
+}

@@ -181,7 +181,9 @@ func (a ageing) Write(data []byte) (int, error) {
 	for _, method := range []string{"Put", "Finish", "Schedule", "SetPolicy", "ShowBatch"} {
 		data = bytes.ReplaceAll(data, []byte("Queue/"+method+"@"+a.version), []byte("Queue/"+method+"@9"))
 	}
-	data = bytes.ReplaceAll(data, []byte("Election/Campaign@"+a.version), []byte("Election/Campaign@9"))
+	for _, method := range []string{"Election/Campaign", "Lock/Acquire"} {
+		data = bytes.ReplaceAll(data, []byte(method+"@"+a.version), []byte(method+"@9"))
+	}
 	return a.Writer.Write(data)
 }
 

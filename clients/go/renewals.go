@@ -14,6 +14,9 @@ const (
 	clockPoll = 250 * time.Millisecond
 )
 
+// renewalHeaders ask for recent events, in case the session's stream has gone silent.
+var renewalHeaders = []string{"conclave-renewal-events", "1"}
+
 type renewal struct {
 	link    *link
 	sent    time.Duration
@@ -66,9 +69,15 @@ func (s *Session) renew(l *link, limit time.Duration, ended chan<- renewal) {
 	defer cancel()
 	r := renewal{link: l, sent: now()}
 	request := &pb.RenewSessionRequest{SessionId: s.id, Attachment: attachment}
-	r.failure = s.client.control().send(ctx, l, pb.Session_Renew_FullMethodName, request, &pb.RenewSessionResponse{})
-	if r.failure != nil {
+	conn, response := s.client.control(), &pb.RenewSessionResponse{}
+	conn.headers = renewalHeaders
+	if r.failure = conn.send(ctx, l, pb.Session_Renew_FullMethodName, request, response); r.failure != nil {
 		s.noteError(r.failure)
+	} else if response.Attached != nil {
+		// Before the renewal counts, so that it extends no grant that is lost.
+		s.deliver(&pb.SessionEvent{
+			Revision: response.GetHeader().GetRevision(), Event: &pb.SessionEvent_Attached{Attached: response.Attached},
+		})
 	}
 	select {
 	case ended <- r:

@@ -54,6 +54,8 @@ type Session struct {
 	grants   grants
 	// memberships are those in slots, by owner.
 	memberships map[string]*membership
+	// longestDelay is the longest lock-delay of any grant so far.
+	longestDelay time.Duration
 
 	closing sync.Once
 	closed  func(context.Context) error
@@ -157,6 +159,27 @@ func (s *Session) shutDown() error {
 	}
 	s.end(context.Cause(s.life))
 	conn.timeout -= min(time.Since(started), conn.timeout/2)
+	return s.sendClose(conn)
+}
+
+// closeLost closes a lost session that the cluster may still keep, which ends the bench of a member
+// that has joined again. Its holders first get the time to stop that an expiry would leave them.
+func (s *Session) closeLost() {
+	s.mu.Lock()
+	grace := s.remaining() + s.ttl/100*15 + s.longestDelay
+	s.mu.Unlock()
+	if sleep(s.client.life, grace) {
+		_ = s.sendClose(s.client.control()) // Otherwise it expires.
+	}
+}
+
+func (s *Session) noteLockDelay(delay time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.longestDelay = max(s.longestDelay, delay)
+}
+
+func (s *Session) sendClose(conn caller) error {
 	request := &pb.CloseSessionRequest{SessionId: s.id, Attachment: attachment}
 	_, err := pb.NewSessionClient(conn).Close(context.Background(), request)
 	if errors.Is(err, ErrSessionLost) {

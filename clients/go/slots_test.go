@@ -206,8 +206,84 @@ func TestSlotsRejectBadInput(t *testing.T) {
 		is(t, client.Slots(name, count).Serve(ctx, nil, idle), conclave.Reason("INVALID_COUNT"))
 	}
 	is(t, slots.Serve(ctx, nil, nil), conclave.ErrInvalid)
+	is(t, errOf(slots.Transfer(ctx, 2)), conclave.ErrInvalid)
+	is(t, slots.Drain(ctx, nil), conclave.ErrInvalid)
+	is(t, slots.Drain(ctx, []byte("nobody")), conclave.ErrInvalid)
 	is(t, errOf(slots.Owner(ctx, 2)), conclave.ErrInvalid)
 	is(t, errOf(slots.Owner(ctx, -1)), conclave.ErrInvalid)
 	is(t, errOf(client.Slots("", 2).Members(ctx)), conclave.ErrInvalid)
 	awaitShares(t, ctx, slots, 2)
+}
+
+func TestSlotsRejoinBesideAHungCall(t *testing.T) {
+	ctx, name := begin(t)
+	client, log := lasting(t, shared.Config)
+	s := newShards(t)
+	busy, finish := context.WithCancel(ctx)
+	defer finish()
+	stop := s.serve(ctx, client.Slots(name, 2), "", func(slot *conclave.Slot) {
+		if slot.Index() == 0 {
+			<-busy.Done()
+		}
+	})
+	s.await(2, 2)
+	ok(t, must(client.Session(ctx))(t).Close(ctx))
+	s.await(2, 3)
+	eventually(t, func() bool { return log.count("slot="+name+"/0") > 0 })
+	stopped := spawn(stop)
+	awaitShares(t, ctx, client.Slots(name, 2))
+	equal(t, len(stopped), 0)
+	finish()
+	ok(t, receive(t, stopped))
+}
+
+func TestSlotsCloseALostSession(t *testing.T) {
+	ctx, name := begin(t)
+	client, _ := lasting(t, shared.Config)
+	s := newShards(t)
+	s.serve(ctx, client.Slots(name, 2), "a", nil)
+	s.await(2, 2)
+	must(client.Session(ctx))(t).MissRenewals()
+	s.await(2, 4)
+	eventually(t, func() bool {
+		members := must(client.Slots(name, 2).Members(ctx))(t)
+		return len(members) == 1 && members[0].Benched == 0
+	})
+}
+
+func TestSlotThatIsForcedOutMovesOnceItsCallEnds(t *testing.T) {
+	ctx, name := begin(t)
+	client, _ := lasting(t, shared.Config)
+	s, slots := newShards(t), client.Slots(name, 1)
+	busy, finish := context.WithCancel(ctx)
+	defer finish()
+	s.serve(ctx, slots, "a", func(*conclave.Slot) { <-busy.Done() })
+	s.await(1, 1)
+	s.serve(ctx, slots, "b", nil)
+	awaitShares(t, ctx, slots, 1, 0)
+	moved := spawn(func() error { return errOf(slots.Transfer(ctx, 0, conclave.TransferWithin(0))) })
+	is(t, causeOf(t, s.slot(0).Context()), conclave.ErrForced)
+	equal(t, must(slots.Owner(ctx, 0))(t), nil)
+	finish()
+	ok(t, receive(t, moved))
+	awaitShares(t, ctx, slots, 0, 1)
+}
+
+func TestSlotMembersShowBenchesAndDrains(t *testing.T) {
+	ctx, name := begin(t)
+	client, _ := lasting(t, shared.Config)
+	s, slots := newShards(t), client.Slots(name, 1)
+	first := func() conclave.SlotMember { return must(slots.Members(ctx))(t)[0] }
+	s.serve(ctx, slots, "a", nil)
+	s.await(1, 1)
+	is(t, slots.Drain(ctx, []byte("a")), conclave.ErrNoSuccessor)
+	ok(t, client.ForceRelease(ctx, name+"/0", 0, "stuck"))
+	s.await(1, 2)
+	same(t, []bool{first().Benched > 0, first().BenchReason != "", first().Drained}, true, true, false)
+	s.serve(ctx, slots, "b", nil)
+	eventually(t, func() bool { return len(must(slots.Members(ctx))(t)) == 2 })
+	ok(t, slots.Drain(ctx, []byte("a")))
+	same(t, []bool{first().Drained, len(first().Slots) == 0}, true, true)
+	ok(t, slots.Resume(ctx, []byte("a")))
+	same(t, []bool{first().Benched > 0, first().Drained}, false, false)
 }

@@ -94,6 +94,25 @@ func TestStepDownThatArrivesBeforeTheGrant(t *testing.T) {
 	}
 }
 
+func TestSnapshotsAndEventsArriveInAnyOrder(t *testing.T) {
+	m := &membership{}
+	s := &Session{memberships: map[string]*membership{"m": m}}
+	// The grants have no slot's name, so the membership only notes their tokens.
+	snapshot := func(revision uint64, held ...*pb.Grant) {
+		s.deliver(&pb.SessionEvent{Revision: revision, Event: &pb.SessionEvent_Attached{Attached: &pb.SessionAttached{Grants: held}}})
+	}
+	snapshot(10)
+	snapshot(9, &pb.Grant{Owner: "m", Token: 9})
+	s.deliver(&pb.SessionEvent{Revision: 10, Event: &pb.SessionEvent_SlotGranted{SlotGranted: &pb.Grant{Owner: "m", Token: 10}}})
+	s.deliver(&pb.SessionEvent{Revision: 12, Event: &pb.SessionEvent_GrantLost{GrantLost: &pb.GrantLost{Grant: &pb.Grant{Token: 11}}}})
+	if snapshot(11, &pb.Grant{Owner: "m", Token: 11}); m.highestToken != 0 {
+		t.Fatalf("the stale grant %d was accepted", m.highestToken)
+	}
+	if snapshot(12, &pb.Grant{Owner: "m", Token: 12}); m.highestToken != 12 {
+		t.Fatal("a current snapshot was ignored")
+	}
+}
+
 func TestNestedContextChecksTheOuterDeadline(t *testing.T) {
 	s := &Session{}
 	s.deadline.Store(math.MaxInt64)

@@ -31,7 +31,7 @@ func (l *Leadership) stepDownWith(ctx context.Context) (stop func() bool) {
 	return context.AfterFunc(ctx, func() { l.stepDown(nil) })
 }
 
-// TransferOption configures [Election.Transfer].
+// TransferOption configures [Election.Transfer] and [Slots.Transfer].
 type TransferOption func(*transfer)
 
 type transfer struct {
@@ -39,8 +39,8 @@ type transfer struct {
 	within *time.Duration
 }
 
-// TransferTo names the successor by its value. The default is the first waiter. Naming the leader
-// changes nothing.
+// TransferTo names the successor by its value. The default is the first waiter, or for a slot the
+// other member with the fewest. Naming the leader only keeps it from being preempted.
 func TransferTo(value []byte) TransferOption {
 	return func(t *transfer) { t.to = append([]byte{}, value...) } // nil would mean any successor.
 }

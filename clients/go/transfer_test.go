@@ -130,3 +130,18 @@ func TestOfflineSlotStepsDown(t *testing.T) {
 	receive(t, slot.SteppingDown())
 	ok(t, slot.Context().Err())
 }
+
+func TestLeadLogsAnErrorAfterALoss(t *testing.T) {
+	ctx, name := begin(t)
+	client, log := lasting(t, shared.Config)
+	terms := 0
+	ok(t, client.Election(name).Lead(ctx, nil, func(held context.Context, l *conclave.Leadership) error {
+		if terms++; terms > 1 {
+			return nil
+		}
+		ok(t, client.ForceRelease(ctx, name, l.Token(), "stuck"))
+		<-held.Done()
+		return errors.New("cannot flush")
+	}))
+	same(t, []int{terms, log.count("stuck"), log.count("cannot flush")}, 2, 1, 1)
+}

@@ -160,7 +160,7 @@ func (d *driver) run(ctx context.Context, id, verb string, arguments []string) (
 		d.command(name).abort()
 		return "", nil
 	}
-	return nil, fmt.Errorf("unknown command %q", verb)
+	return d.runOwners(ctx, verb, name, arguments[1:])
 }
 
 func (d *driver) serve(ctx context.Context, c *command, queue string, jobs int) error {
