@@ -219,6 +219,12 @@ impl Error {
         matches!(self, Error::Server { reason, .. } if reason == UPGRADE_UNFINISHED)
     }
 
+    /// Whether the cluster has no space for the call.
+    #[doc(hidden)]
+    pub fn is_no_space(&self) -> bool {
+        matches!(self, Error::Server { reason, .. } if reason == "NO_SPACE")
+    }
+
     fn older_server() -> Error {
         Error::Server {
             reason: UPGRADE_UNFINISHED.to_owned(),

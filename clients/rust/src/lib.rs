@@ -102,9 +102,9 @@ pub use client::{Client, ServerStatus};
 pub use conclave_proto::v1::history_event::Subject as HistorySubject;
 pub use conclave_proto::v1::job_info::Status as JobStatus;
 pub use conclave_proto::v1::{
-    BarrierInfo, BatchOutcome, CallerLoad, Clock, Contender, CounterInfo, Deadlock, DeadlockWait,
-    ElectionInfo, HistoryEvent, HistoryGap, HistoryHolder, JobInfo, Leader, LockInfo, Member,
-    QueueDiskStatus, QueueInfo, QueueOrdering, QueuePolicy, QueueSettings, QueueTotals,
+    BarrierInfo, BatchOutcome, BlockedSlot, CallerLoad, Clock, Contender, CounterInfo, Deadlock,
+    DeadlockWait, ElectionInfo, HistoryEvent, HistoryGap, HistoryHolder, JobInfo, Leader, LockInfo,
+    Member, QueueDiskStatus, QueueInfo, QueueOrdering, QueuePolicy, QueueSettings, QueueTotals,
     ScheduleInfo, SessionInfo, SetQueuePolicyRequest, SlotMember, SlotsInfo, StatusResponse,
     StepDown, TakenJob,
 };

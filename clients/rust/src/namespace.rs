@@ -258,6 +258,7 @@ strip_fields! {
     v1::BarrierInfo: name;
     v1::ElectionInfo: name, leader, candidates, step_down;
     v1::StepDown: name;
-    v1::SlotsInfo: name;
+    v1::SlotsInfo: name, blocked;
+    v1::BlockedSlot: key;
     v1::CounterInfo: name;
 }

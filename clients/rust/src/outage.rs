@@ -15,8 +15,8 @@ use crate::{
 
 /// The pause between attempts to open a session, each of which retries for five seconds.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The pause between campaigns that a member is too old for.
-const UPGRADE_PAUSE: Duration = Duration::from_secs(5);
+/// The pause between requests that a member is too old for, or that the cluster has no space for.
+pub(crate) const REJECTED_PAUSE: Duration = Duration::from_secs(5);
 /// How long a loop that has ended waits for its session to close. It expires otherwise.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -55,23 +55,24 @@ impl Client {
         self.transport.failure_since(0)
     }
 
-    /// Like [`Client::session`], but retries for as long as the cluster is unavailable, and logs
-    /// that once.
+    /// Like [`Client::session`], but retries for as long as the cluster is unavailable or has no
+    /// space for a session, and logs that once.
     ///
     /// # Errors
     /// Those that a retry cannot change, such as an invalid option or a wrong password.
     pub async fn session_when_available(&self, options: SessionOptions) -> Result<Session, Error> {
         let mut is_logged = false;
         loop {
-            match self.session(options.clone()).await {
-                Err(error) if error.is_retryable() || matches!(error, Error::SessionLost(_)) => {
-                    if !std::mem::replace(&mut is_logged, true) {
-                        tracing::warn!(%error, "failed to open a session; retrying");
-                    }
-                    sleep(PAUSE).await;
-                }
+            let (error, pause) = match self.session(options.clone()).await {
+                Err(error) if error.is_no_space() => (error, REJECTED_PAUSE),
+                Err(error) if error.is_retryable() => (error, PAUSE),
+                Err(error @ Error::SessionLost(_)) => (error, PAUSE),
                 opened => return opened,
+            };
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!(%error, "failed to open a session; retrying");
             }
+            sleep(pause).await;
         }
     }
 
@@ -82,8 +83,8 @@ impl Client {
     }
 
     /// Like [`stand_by`], but outlasts outages. It opens a session with these options, and a new
-    /// one whenever that is lost; `campaign` creates the campaign for each. A campaign with a
-    /// priority is retried until all members run 0.1.4 or later.
+    /// one whenever that is lost; `campaign` creates the campaign for each. A campaign is retried
+    /// while the cluster has no space, and one with a priority until all members run 0.1.4 or later.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -118,10 +119,10 @@ impl Client {
                 ) => {
                     tracing::warn!(%error, "campaigning again in a new session");
                 }
-                Err(error) if error.is_upgrade_unfinished() => {
+                Err(error) if error.is_upgrade_unfinished() || error.is_no_space() => {
                     tracing::warn!(%error, "campaigning again after a pause");
                     timeout(CLOSE_TIMEOUT, session.close()).await.ok();
-                    sleep(UPGRADE_PAUSE).await;
+                    sleep(REJECTED_PAUSE).await;
                 }
                 done => {
                     timeout(CLOSE_TIMEOUT, session.close()).await.ok();

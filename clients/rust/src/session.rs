@@ -14,7 +14,7 @@ pub mod state;
 pub(crate) mod window;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
@@ -462,9 +462,10 @@ impl Core {
         timeout(CALL_TIMEOUT, none).await.ok();
     }
 
-    pub(crate) fn grant_lost(&self, token: u64, reason: LossReason) {
+    /// Makes a change that may lose grants, and wakes the tasks that wait for a loss.
+    pub(crate) fn lose_grants(&self, change: impl FnOnce(&mut Grants)) {
         let mut life = self.life();
-        life.grants.lost(token, reason);
+        change(&mut life.grants);
         if life.requests.is_idle() {
             life.grants.no_response_outstanding();
         }
@@ -475,11 +476,6 @@ impl Core {
     /// Accesses the grants, for what needs no notification of a loss.
     pub(crate) fn with_grants<T>(&self, access: impl FnOnce(&mut Grants) -> T) -> T {
         access(&mut self.life().grants)
-    }
-
-    pub(crate) fn attached(&self, revision: u64, tokens: BTreeSet<u64>) {
-        self.life().grants.attached(revision, tokens);
-        self.losses.notify_waiters();
     }
 
     /// Ends the session if the error reports its loss, and returns the error.
@@ -562,8 +558,12 @@ impl Renewable for Core {
             session_id: self.id,
             attachment: self.attachment,
         };
-        let renewed = self.transport.call_at(server, limit, request).await;
-        renewed.map(drop)
+        let renewed = self.transport.call_at(server, limit, request).await?;
+        // Before the renewal counts, or it would extend a grant that is lost.
+        if let (Some(attached), Some(header)) = (renewed.attached, renewed.header) {
+            events::deliver_list(self, attached, header.revision);
+        }
+        Ok(())
     }
 
     fn on_loss(&self) {

@@ -1,6 +1,7 @@
 //! Reads the configuration in a range, and explains unreadable revisions.
 
 use bytes::Bytes;
+use conclave_proto::FORCED_OUT_VALUE;
 
 use crate::{
     config::ConfigError,
@@ -78,5 +79,5 @@ pub(super) async fn oldest_revision(kv: &Kv, key: &Bytes, compacted: i64) -> Res
 pub(super) fn is_transient(kv: &KeyValue) -> bool {
     /// The last field in the value of a lock's key.
     const LOCK_MARK: &[u8] = b"\x45\x7e\x1a\x9c\xc0";
-    kv.lease != 0 || kv.value.ends_with(LOCK_MARK)
+    kv.lease != 0 || kv.value.ends_with(LOCK_MARK) || kv.value == FORCED_OUT_VALUE
 }

@@ -31,7 +31,7 @@ use crate::{
     session_state::LossReason,
     transport::{
         ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, impl_with_header,
-        multiplexer::{Call, decode_response, named, named_calls},
+        multiplexer::{Renamed, named_calls},
     },
 };
 
@@ -74,24 +74,10 @@ pub(crate) struct CampaignOptions {
     pub(crate) preempt_after_ms: Option<u64>,
 }
 
-/// A campaign with a priority. Old members reject its method name instead of dropping the priority.
-struct Ranked(CampaignRequest);
-
-impl Call for Ranked {
-    type Response = CampaignResponse;
-
-    fn into_request(self) -> v1::call::Request {
-        named("Election/Campaign@7", &self.0)
-    }
-
-    fn decode_response(outcome: v1::reply::Outcome) -> Option<CampaignResponse> {
-        decode_response(outcome)
-    }
-}
-
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LockOptions {
     pub(crate) lock_delay_ms: u64,
+    pub(crate) at_least_ms: u64,
     pub(crate) is_reentrant: bool,
 }
 
@@ -290,7 +276,10 @@ impl Pending {
                     lock_delay_ms: terms.lock_delay_ms,
                     reentrant: terms.is_reentrant,
                     party: self.contended.party.clone(),
+                    at_least_ms: terms.at_least_ms,
                 };
+                let method = (terms.at_least_ms != 0).then_some("Lock/Acquire@8");
+                let request = Renamed(method, request);
                 let response = long_poll(self.core.transport(), wait, left, request).await?;
                 let AcquireResponse { header, key, token } = response;
                 Ok(granted(header, key, token))
@@ -321,11 +310,9 @@ impl Pending {
                     priority: terms.priority,
                     preempt_after_ms: terms.preempt_after_ms.filter(|_| terms.priority != 0),
                 };
-                let transport = self.core.transport();
-                let response = match terms.priority {
-                    0 => long_poll(transport, wait, left, request).await?,
-                    _ => long_poll(transport, wait, left, Ranked(request)).await?,
-                };
+                let method = (terms.priority != 0).then_some("Election/Campaign@7");
+                let request = Renamed(method, request);
+                let response = long_poll(self.core.transport(), wait, left, request).await?;
                 let CampaignResponse { header, key, term } = response;
                 Ok(granted(header, key, term))
             }
@@ -505,7 +492,7 @@ impl Held {
     /// Resigns a leadership that others still refer to. They see it as lost.
     pub(crate) async fn resign_shared(&self) -> Result<(), Error> {
         let core = self.session.core();
-        core.grant_lost(self.granted.token, LossReason::KeyDeleted);
+        core.lose_grants(|grants| grants.lost(self.granted.token, LossReason::KeyDeleted));
         let attempt = |number| {
             let request = ResignRequest {
                 name: self.contended.name.clone(),

@@ -86,6 +86,9 @@ impl Campaign {
     /// Sets the priority; the default is 0. Waiting candidates with a higher one lead first, and
     /// ties are FIFO. No candidate overtakes one that uses etcd's API. An election with priorities
     /// allows 256 other candidates. All members must run 0.1.4 or later.
+    ///
+    /// Give each instance its own [value](Campaign::value). If a value campaigns again after a
+    /// crash, it is benched: it waits without its priority for two TTLs, and longer after a relapse.
     pub fn priority(mut self, priority: u32) -> Campaign {
         self.options.priority = priority;
         self
@@ -203,7 +206,7 @@ impl Leadership {
     }
 
     /// The time left to resign before a transfer forces the leader out, which a later transfer may
-    /// shorten. `None` without such a request, and for a slot, which has no deadline.
+    /// shorten. `None` without such a request, as for a slot that moves to even out the shares.
     pub fn step_down_within(&self) -> Option<Duration> {
         let deadline = self.step_down.borrow().filter(|it| *it != NO_DEADLINE)?;
         Some(Duration::from_micros(deadline.saturating_sub(clock::now())))
@@ -295,7 +298,7 @@ impl Proclamation {
 ///
 /// A transfer or a candidate with a higher priority may ask the leader to step down. `active` should
 /// then finish its work and return; see [`Leadership::stepping_down`]. `stand_by` discards that
-/// result, resigns and campaigns again.
+/// result, even an error, resigns and campaigns again. So log errors within `active`.
 ///
 /// When leadership is lost, `stand_by` drops the future that `active` returned; tasks it spawned
 /// must stop on their own. The future may keep running briefly until the executor drops it, so a
@@ -334,7 +337,7 @@ where
             }
             done = &mut active => {
                 if leadership.is_asked() || leadership.is_told.load(Ordering::Relaxed) {
-                    tracing::info!(election = leadership.name(), "stepping down");
+                    tracing::info!(election = leadership.name(), "stepping down; discarding the result");
                     if let Err(error) = leadership.hand_over().await {
                         tracing::debug!(%error, "failed to resign the leadership");
                     }

@@ -18,6 +18,8 @@ impl_with_header! {
     Native, v1: DeadlocksResponse,
 }
 
+const AT_LEAST_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+
 /// A lock request. Await it to acquire the lock. Created by [`Session::lock`].
 ///
 /// Dropping the request cancels it in the background, and releases the lock if it was already
@@ -192,6 +194,19 @@ impl LockRequest {
         self
     }
 
+    /// Sets a minimum hold: nobody gets the lock again until this long after the grant, even if it
+    /// is released or the session ends. A short job that several hosts start at about the same time
+    /// then runs once. Time without a cluster leader lengthens the hold. Zero means none.
+    ///
+    /// It implies [`LockRequest::try_now`]. The request fails with [`Error::InvalidArgument`] above
+    /// 24 h, with a nonzero wait, or unless it is for one exclusive lock. All members must run
+    /// 0.1.5 or later.
+    pub fn at_least(mut self, time: Duration) -> LockRequest {
+        let ms = time.as_nanos().div_ceil(1_000_000);
+        self.terms.at_least_ms = ms.try_into().unwrap_or(u64::MAX);
+        self
+    }
+
     /// Shares the lock with other reentrant requests from the same session and owner. While the
     /// lock is held, they are granted immediately with the same token; the lock is free once all
     /// their guards are released. At most 64 requests can share a lock. A request fails with
@@ -224,9 +239,29 @@ impl LockRequest {
             true => Claim::Set(std::iter::once(lock).chain(others).collect(), terms),
             false => Claim::Lock(terms),
         };
+        let wait = effective_wait(&claim, terms.at_least_ms, wait)?;
         let held = contend(session, contended, claim, wait).await?;
         Ok(LockGuard(held))
     }
+}
+
+/// Checks a minimum hold, which makes the request a try.
+fn effective_wait(
+    claim: &Claim,
+    at_least_ms: u64,
+    wait: Option<Duration>,
+) -> Result<Option<Duration>, Error> {
+    let problem = match claim {
+        _ if at_least_ms == 0 => return Ok(wait),
+        Claim::Set(..) => "needs one exclusive lock",
+        _ if at_least_ms > AT_LEAST_MS_MAX => "is at most 24 h",
+        _ if wait.is_some_and(|it| !it.is_zero()) => "cannot be combined with a wait",
+        _ => return Ok(Some(Duration::ZERO)),
+    };
+    Err(Error::InvalidArgument {
+        reason: "INVALID_ARGUMENT".to_owned(),
+        message: format!("a minimum hold {problem}"),
+    })
 }
 
 impl IntoFuture for LockRequest {

@@ -19,21 +19,30 @@ use self::{call::Work, member::Member};
 use crate::{
     client::Client,
     error::Error,
-    primitives::election::Leadership,
+    primitives::{election::Leadership, transfer::Transfer},
     queue::failure,
     session::SessionOptions,
-    transport::{CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header, pages},
+    transport::{
+        CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header,
+        multiplexer::{Alone, named_calls},
+        pages,
+    },
 };
+
+named_calls! {
+    "Slots/Drain": DrainSlotsRequest => DrainSlotsResponse,
+}
 
 impl_with_header! {
     Native, v1: ListSlotsResponse,
+    DrainSlotsResponse,
 }
 
 /// The slots of one name. Created by [`Client::slots`].
 ///
 /// Each instance of a service calls [`Slots::serve`]. The cluster gives every slot to one of them,
 /// and moves as few as it can when instances come and go. A slot moves only after its work has
-/// ended, its session has expired, or an operator has force-released it.
+/// ended, its session has expired, or an operator has taken it by force.
 ///
 /// ```no_run
 /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -99,14 +108,16 @@ impl Slots {
     }
 
     /// Joins as a member, and runs `work` in a task for each slot that it owns. `value`, of at most
-    /// 1 KiB, is proclaimed in those slots. Outlasts outages: it joins again in a new session.
+    /// 1 KiB, is proclaimed in those slots. It identifies the instance, so give each its own.
+    /// Outlasts outages and a lack of space: after a lost session, it joins again at once.
     ///
     /// - `work` should return once its slot [is stepping down](Leadership::stepping_down). The
-    ///   slot moves only then, and there is no deadline.
+    ///   slot moves only then, or at the deadline of a [transfer](Slots::transfer).
     /// - If the slot is lost, `work` is dropped; tasks it spawned must stop on their own.
-    /// - If `work` returns or panics by itself, the slot is resigned after a second and granted
-    ///   again. A failure is logged.
-    /// - Two calls for the same index never overlap.
+    /// - If `work` returns or panics by itself, the slot is resigned after a second, and a failure
+    ///   is logged. The cluster benches the instance: for a while, new slots go to the others.
+    /// - Two calls for the same index never overlap. If the earlier one still runs a second after
+    ///   a new grant, that is logged, and the slot is resigned.
     ///
     /// Dropping the future drops all work, and leaves in the background. For a graceful stop, use
     /// [`Slots::serve_until`].
@@ -150,25 +161,30 @@ impl Slots {
         mut stop: Pin<&mut impl Future<Output = ()>>,
         work: Work,
     ) -> Result<(), Error> {
-        loop {
-            let session = tokio::select! {
-                biased;
-                () = &mut stop => return Ok(()),
-                opened = self.client.session_when_available(self.options.clone()) => opened?,
-            };
-            let mut member = Member::new(self, session, Arc::clone(&work));
-            let served = tokio::select! {
-                biased;
-                () = &mut stop => Ok(()),
-                error = member.serve(self.count, &value) => Err(error),
-            };
-            let Err(error @ Error::SessionLost(_)) = served else {
-                member.leave().await;
-                return served;
-            };
-            tracing::warn!(%error, slots = self.name, "joining again in a new session");
-            member.calls_ended().await;
-        }
+        let open = || self.client.session_when_available(self.options.clone());
+        let session = tokio::select! {
+            biased;
+            () = &mut stop => return Ok(()),
+            opened = open() => opened?,
+        };
+        let mut member = Member::new(self, session, work);
+        let serving = async {
+            loop {
+                let error = member.serve(self.count, &value).await;
+                if !matches!(error, Error::SessionLost(_)) {
+                    return Err(error);
+                }
+                tracing::warn!(%error, slots = self.name, "joining again in a new session");
+                member.replace_session(open().await?).await;
+            }
+        };
+        let served = tokio::select! {
+            biased;
+            () = stop => Ok(()),
+            failed = serving => failed,
+        };
+        member.leave().await;
+        served
     }
 
     /// Returns the owner of a slot, if it has one. Linearizable. To follow it,
@@ -177,6 +193,49 @@ impl Slots {
     /// # Errors
     /// [`Error::InvalidArgument`] if the index is not below the count.
     pub async fn owner(&self, index: u32) -> Result<Option<Leader>, Error> {
+        self.client.leader(&self.election(index)?).await
+    }
+
+    /// Moves a slot, once awaited, and returns its new owner. The cluster may then move another
+    /// slot to even out the shares. All members of the cluster must run 0.1.5 or later.
+    ///
+    /// # Errors
+    /// As [`Client::transfer`], and [`Error::InvalidArgument`] if the index is not below the count.
+    pub fn transfer(&self, index: u32) -> Transfer {
+        Transfer::new(&self.client, self.election(index))
+    }
+
+    /// Moves all slots away from the instance with this value, and waits until it owns none. It gets
+    /// no slots until [`Slots::resume`], even if it restarts. Safe to retry; dropping the future
+    /// does not undo it. All members of the cluster must run 0.1.5 or later.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the value is unknown. [`Error::Server`] with the reason
+    /// `NO_SUCCESSOR` if no other instance could take the slots, or `TRANSFER_FAILED` if the value
+    /// is resumed meanwhile.
+    pub async fn drain(&self, value: impl Into<Bytes>) -> Result<(), Error> {
+        let (client, request) = (&self.client, self.drain_request(value.into(), false));
+        let drained = client.await_handover(&self.name, request, Duration::ZERO, true);
+        Box::pin(drained).await.map(drop)
+    }
+
+    /// Ends the drain and the bench of the instance with this value. Does not wait for its slots.
+    pub async fn resume(&self, value: impl Into<Bytes>) -> Result<(), Error> {
+        let request = self.drain_request(value.into(), true);
+        let transport = &self.client.transport;
+        let resumed = transport.retry_call(CALL_TIMEOUT, || Alone(request.clone()));
+        resumed.await.map(drop)
+    }
+
+    fn drain_request(&self, value: Bytes, resume: bool) -> v1::DrainSlotsRequest {
+        v1::DrainSlotsRequest {
+            name: self.client.namespace.name(&self.name),
+            value,
+            resume,
+        }
+    }
+
+    fn election(&self, index: u32) -> Result<String, Error> {
         let Slots { name, count, .. } = self;
         if index >= *count {
             return Err(Error::InvalidArgument {
@@ -184,10 +243,11 @@ impl Slots {
                 message: format!("index {index} is not below the count, {count}"),
             });
         }
-        self.client.leader(&format!("{name}/{index}")).await
+        Ok(format!("{name}/{index}"))
     }
 
-    /// Lists the members with their slots, in the order in which they joined. Linearizable.
+    /// Lists the members with their slots, benches and drains, in the order in which they joined.
+    /// Linearizable.
     pub async fn members(&self) -> Result<Vec<SlotMember>, Error> {
         let info = self.client.slots_info(&self.name).await?;
         Ok(info.unwrap_or_default().members)

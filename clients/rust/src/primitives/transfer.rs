@@ -1,4 +1,4 @@
-//! Planned handovers of a leadership.
+//! Planned handovers of a leadership or a slot.
 
 use std::{future::IntoFuture, pin::Pin, time::Duration};
 
@@ -11,8 +11,8 @@ use crate::{
     error::{Error, Failure, incomplete},
     session::idempotent::long_poll,
     transport::{
-        Backoff, Failed, impl_with_header,
-        multiplexer::{Alone, named_calls},
+        Backoff, CALL_TIMEOUT, Failed, WithHeader, impl_with_header,
+        multiplexer::{Alone, Call, named_calls},
     },
 };
 
@@ -25,11 +25,13 @@ impl_with_header! {
 }
 
 const WITHIN_DEFAULT: Duration = Duration::from_secs(30);
-/// How long after the deadline the successor may come to lead: the longest lock-delay, which a new
-/// leader of the cluster may restart.
-const DELAY_MAX: Duration = Duration::from_secs(120);
+/// How long a handover may overrun before its server is assumed to hang and the call is repeated.
+const OVERRUN_MAX: Duration = Duration::from_secs(120);
+/// How long to repeat a call whose attempts fail without waiting, although reads succeed.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A planned handover. Await it to get the new leader. Created by [`Client::transfer`].
+/// A planned handover. Await it to get the new leader. Created by [`Client::transfer`] and
+/// [`Slots::transfer`](crate::Slots::transfer).
 ///
 /// Dropping the future does not stop a transfer that has started.
 ///
@@ -43,7 +45,8 @@ const DELAY_MAX: Duration = Duration::from_secs(120);
 #[must_use = "a request does nothing unless awaited"]
 pub struct Transfer {
     client: Client,
-    name: String,
+    /// The election, or why a slot has none.
+    name: Result<String, Error>,
     to: Option<Bytes>,
     within: Duration,
 }
@@ -58,64 +61,81 @@ impl Client {
     /// ended but the successor did not take over. [`Error::OutcomeUnknown`] if the cluster became
     /// unavailable.
     pub fn transfer(&self, name: impl Into<String>) -> Transfer {
-        Transfer {
-            client: self.clone(),
-            name: name.into(),
-            to: None,
-            within: WITHIN_DEFAULT,
+        Transfer::new(self, Ok(name.into()))
+    }
+
+    /// Sends a call that waits for a handover in `name`, which should take at most `expected`. It
+    /// may take hours longer, so the call is repeated while the cluster is available.
+    pub(super) async fn await_handover<C: Call<Response: WithHeader> + Clone>(
+        &self,
+        name: &str,
+        request: C,
+        expected: Duration,
+        is_idempotent: bool,
+    ) -> Result<C::Response, Error> {
+        let limit = Some(expected.saturating_add(OVERRUN_MAX));
+        let (mut backoff, mut failing_since) = (Backoff::default(), Instant::now());
+        let mut may_have_applied = false;
+        loop {
+            let sent = Instant::now();
+            let attempt = long_poll(&self.transport, limit, limit, Alone(request.clone()));
+            let Failed { failure, moved } = match attempt.await {
+                Ok(response) => return Ok(response),
+                Err(failed) => failed,
+            };
+            may_have_applied |= matches!(failure, Failure::Unknown { .. });
+            if sent.elapsed() > CALL_TIMEOUT {
+                failing_since = Instant::now();
+            }
+            if matches!(failure, Failure::Rejected(_))
+                || (may_have_applied && !is_idempotent)
+                || failing_since.elapsed() >= RETRY_TIMEOUT
+                || self.leader(name).await.is_err()
+            {
+                return Err(failure.into_error(may_have_applied));
+            }
+            backoff.pause(moved).await;
         }
     }
 }
 
 impl Transfer {
-    /// Chooses the candidate with this value; the default is the first waiting one. Naming the
-    /// leader changes nothing.
+    pub(super) fn new(client: &Client, name: Result<String, Error>) -> Transfer {
+        Transfer {
+            client: client.clone(),
+            name,
+            to: None,
+            within: WITHIN_DEFAULT,
+        }
+    }
+
+    /// Chooses the candidate with this value. The default is the first waiting one, or for a slot
+    /// the other member with the fewest. Naming the leader only keeps it from being preempted.
     pub fn to(mut self, value: impl Into<Bytes>) -> Transfer {
         self.to = Some(value.into());
         self
     }
 
     /// Sets how long the leader may take to resign: at most 24 h, and 30 s by default. It is then
-    /// forced out, and the successor waits until it resigns, or else for its TTL, up to a minute.
+    /// forced out, and the successor waits until it resigns, or else for its TTL.
     pub fn within(mut self, limit: Duration) -> Transfer {
         self.within = limit;
         self
     }
 
     async fn run(self) -> Result<Leader, Error> {
-        let client = &self.client;
+        let (client, name) = (&self.client, self.name?);
         let request = TransferRequest {
-            name: client.namespace.name(&self.name),
+            name: client.namespace.name(&name),
             // With the term, a retry cannot depose the successor.
-            term: client.leader(&self.name).await?.map_or(0, |it| it.term),
-            to: self.to.clone(),
+            term: client.leader(&name).await?.map_or(0, |it| it.term),
+            to: self.to,
             within_ms: Some(self.within.as_millis().try_into().unwrap_or(u64::MAX)),
         };
-        let (began, limit) = (Instant::now(), self.within.saturating_add(DELAY_MAX));
-        let mut backoff = Backoff::default();
-        let mut may_have_applied = false;
-        loop {
-            let left = limit.saturating_sub(began.elapsed());
-            let call = Alone(request.clone());
-            let attempt = long_poll(&client.transport, Some(limit), Some(left), call);
-            let Failed { failure, moved } = match attempt.await {
-                Ok(response) => {
-                    let leader = client.namespace.stripped(response.leader);
-                    return leader.ok_or_else(|| incomplete("leader"));
-                }
-                Err(failed) => failed,
-            };
-            may_have_applied |= matches!(failure, Failure::Unknown { .. });
-            // An attempt may last for hours, so a read decides whether the cluster is available.
-            if matches!(failure, Failure::Rejected(_))
-                || (may_have_applied && request.term == 0)
-                || began.elapsed() >= limit
-                || client.leader(&self.name).await.is_err()
-            {
-                return Err(failure.into_error(may_have_applied));
-            }
-            backoff.pause(moved).await;
-        }
+        let is_idempotent = request.term != 0;
+        let response = client.await_handover(&name, request, self.within, is_idempotent);
+        let leader = client.namespace.stripped(response.await?.leader);
+        leader.ok_or_else(|| incomplete("leader"))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The stream of session events, such as the loss of a lock, shared by all sessions of a client.
 //! When it breaks, the client reconnects and the server lists each session's grants, which reveals
-//! any missed losses, slots and requests to step down.
+//! any missed losses, slots and requests to step down. A stream that goes silent is not noticed, so
+//! renewals carry that list too.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -27,7 +28,9 @@ use crate::{
         renewals::Renewable as _,
     },
     session_state::LossReason,
-    transport::{ATTEMPT_TIMEOUT, Backoff, Transport, connections::Api, login::Channel},
+    transport::{
+        ATTEMPT_TIMEOUT, Backoff, RESPONSE_BYTES_MAX, Transport, connections::Api, login::Channel,
+    },
 };
 
 /// How often to check whether the stream must move to another server or has no sessions left.
@@ -79,7 +82,7 @@ impl Events {
         let mut backoff = Backoff::default();
         while let Some(requests) = self.requests_of_new_stream() {
             let (index, connection, channel) = transport.connection(Api::Native);
-            let client = SessionClient::new(channel);
+            let client = SessionClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
             let streamed = self.stream(&transport, index, client, requests, &mut backoff);
             let Some(Err(status)) = connection.abandoned.run_until_cancelled(streamed).await else {
                 backoff = Backoff::default();
@@ -157,10 +160,11 @@ impl Events {
             // An older attachment ended: `ended.attachment`, no newer than ours, replaced it.
             Event::Ended(ended) if (1..=core.attachment()).contains(&ended.attachment) => {}
             Event::Ended(ended) => core.ended(loss_reason(ended.reason(), String::new())),
-            Event::GrantLost(lost) => deliver_loss(&core, lost),
+            Event::GrantLost(lost) => core.lose_grants(|grants| lose(grants, lost)),
             Event::StepDown(asked) => core.with_grants(|grants| step_down(grants, &asked)),
             Event::SlotGranted(slot) => core.with_grants(|it| it.offer_slot(slot, event.revision)),
         }
+        core.with_grants(|grants| grants.note_event(event.revision));
     }
 
     fn following(&self) -> MutexGuard<'_, Following> {
@@ -170,15 +174,19 @@ impl Events {
     }
 }
 
-fn deliver_list(core: &Core, mut attached: v1::SessionAttached, revision: u64) {
-    // Deliver these first: they carry the reason, which the list of grants lacks.
-    for lost in attached.forced {
-        deliver_loss(core, lost);
-    }
-    let tokens = attached.grants.iter().map(|grant| grant.token);
-    core.attached(revision, tokens.collect::<BTreeSet<u64>>());
+/// Handles a list of the session's grants, from the stream or from a renewal.
+pub(super) fn deliver_list(core: &Core, mut attached: v1::SessionAttached, revision: u64) {
     attached.grants.sort_by_key(|grant| grant.token);
-    core.with_grants(|grants| {
+    let tokens = BTreeSet::from_iter(attached.grants.iter().map(|grant| grant.token));
+    core.lose_grants(|grants| {
+        if grants.is_outdated(revision) {
+            return;
+        }
+        // Deliver these first: they carry the reason, which the list of grants lacks.
+        for lost in attached.forced {
+            lose(grants, lost);
+        }
+        grants.attached(revision, tokens);
         for grant in attached.grants {
             grants.offer_slot(grant, revision);
         }
@@ -193,10 +201,10 @@ fn step_down(grants: &mut Grants, asked: &v1::StepDown) {
     grants.step_down(asked.token, asked.within_ms.map_or(NO_DEADLINE, deadline));
 }
 
-fn deliver_loss(core: &Core, lost: v1::GrantLost) {
+fn lose(grants: &mut Grants, lost: v1::GrantLost) {
     let reason = loss_reason(lost.reason(), lost.detail);
     if let Some(grant) = lost.grant {
-        core.grant_lost(grant.token, reason);
+        grants.lost(grant.token, reason);
     }
 }
 

@@ -1,8 +1,9 @@
 //! A session's grants (locks and leaderships): which are held, and why others were lost. Responses
 //! and events arrive on different streams, so the loss of a grant can arrive before the response
-//! that grants it. After the event stream reconnects, the server lists the grants the session still
-//! holds; a missing one was lost in the meantime. A request to step down can arrive early too. A slot
-//! has no response at all: an event or that list grants it.
+//! that grants it. After the event stream reconnects, and in renewals that follow an event, the
+//! server lists the grants the session still holds; a missing one was lost in the meantime. Lists
+//! and events arrive in any order. A request to step down can arrive early too. A slot has no
+//! response at all: an event or a list grants it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +24,8 @@ pub(crate) struct Grants {
     /// The same for requests to step down, with their deadlines.
     early_step_downs: BTreeMap<u64, Micros>,
     attached: Attached,
+    /// The revision of the newest event or list.
+    revision: u64,
     member: Option<Member>,
 }
 
@@ -87,11 +90,17 @@ impl Grants {
         receiver
     }
 
+    /// Notes the revision of an event, which outdates earlier lists.
+    pub(crate) fn note_event(&mut self, revision: u64) {
+        self.revision = self.revision.max(revision);
+    }
+
     /// Adds a grant that was held at this revision, if it is a new slot of the member. Grants must
     /// be offered in the order of their tokens.
     pub(crate) fn offer_slot(&mut self, grant: Grant, revision: u64) {
         let token = grant.token;
         if let Some(member) = &mut self.member
+            && !self.attached.lacks(token, revision)
             && member.owner == grant.owner
             && member.highest_token < token
             && member.slots.send(grant).is_ok()
@@ -147,11 +156,14 @@ impl Grants {
         }
     }
 
-    /// Reconciles the held grants with the cluster's list at `revision`. Ignores outdated lists.
+    /// Whether a list at this revision is older than a list or event that was already handled.
+    pub(crate) fn is_outdated(&self, revision: u64) -> bool {
+        revision < self.revision
+    }
+
+    /// Reconciles the held grants with the cluster's list at `revision`, which is not outdated.
     pub(crate) fn attached(&mut self, revision: u64, tokens: BTreeSet<u64>) {
-        if revision < self.attached.revision {
-            return;
-        }
+        self.revision = revision;
         self.attached = Attached { revision, tokens };
         for (token, held) in &mut self.held {
             if self.attached.lacks(*token, held.revision) {
@@ -222,8 +234,31 @@ mod tests {
             Some(&LossReason::KeyDeleted),
             "its answer came late"
         );
-        grants.attached(3, BTreeSet::new());
-        assert_eq!(grants.loss(6), None, "an older list says nothing");
+    }
+
+    #[test]
+    fn a_list_is_outdated_by_a_later_list_or_event() {
+        let mut grants = Grants::default();
+        grants.attached(7, BTreeSet::new());
+        grants.note_event(5);
+        assert!(grants.is_outdated(6) && !grants.is_outdated(7));
+        grants.note_event(8);
+        assert!(grants.is_outdated(7));
+    }
+
+    #[test]
+    fn a_late_event_does_not_grant_a_slot_that_a_later_list_lacks() {
+        let mut grants = Grants::default();
+        let mut slots = grants.slots_of(String::new());
+        grants.attached(7, BTreeSet::new());
+        for token in [6, 7, 8] {
+            let grant = Grant {
+                token,
+                ..Grant::default()
+            };
+            grants.offer_slot(grant, token);
+        }
+        assert_eq!(slots.try_recv().unwrap().token, 8);
     }
 
     #[test]

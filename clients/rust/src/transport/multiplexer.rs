@@ -20,13 +20,14 @@ use conclave_proto::v1::{
 use prost::Message as _;
 use tokio::{runtime::Handle, sync::oneshot, time::sleep};
 use tokio_stream::Stream;
-use tonic::{Code, Status};
+use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{
     clock,
     error::{AuthFailure, describe},
     session_state::Micros,
     transport::{
+        RESPONSE_BYTES_MAX,
         link::{Connection, Link, Suspicion},
         login::{Channel, Token},
         proxy, unary,
@@ -74,7 +75,8 @@ macro_rules! calls {
             fn decode_response(outcome: Outcome) -> Option<v1::$response> {
                 match outcome {
                     Outcome::$name(response) => Some(response),
-                    _ => None,
+                    // The request may have been `Renamed`.
+                    outcome => decode_response(outcome),
                 }
             }
         })*
@@ -348,11 +350,14 @@ impl CallStream {
         }
     }
 
-    async fn carry(self: &Arc<Self>, mut client: ChannelClient<Channel>) -> Result<(), Status> {
-        let mut frames = client
-            .connect(Sending(Arc::clone(self)))
-            .await?
-            .into_inner();
+    async fn carry(self: &Arc<Self>, client: ChannelClient<Channel>) -> Result<(), Status> {
+        let mut request = tonic::Request::new(Sending(Arc::clone(self)));
+        let enabled = MetadataValue::from_static("1");
+        request
+            .metadata_mut()
+            .insert(conclave_proto::RENEWAL_EVENTS_HEADER, enabled);
+        let mut client = client.max_decoding_message_size(RESPONSE_BYTES_MAX);
+        let mut frames = client.connect(request).await?.into_inner();
         while let Some(frame) = frames.message().await? {
             self.state().deliver(frame);
         }

@@ -346,6 +346,7 @@ impl session_server::Session for Server {
         Ok(Response::new(v1::RenewSessionResponse {
             header: self.header(),
             ttl_ms: 0,
+            attached: None,
         }))
     }
 

@@ -10,15 +10,23 @@ use tokio::{
 
 use super::Slot;
 
-/// The pause after work has ended by itself. The slot is granted again, which must not spin.
+/// The pause after work has ended by itself. The slot may be granted again, which must not spin.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// How long a grant waits for the earlier call of its index, before another instance may try.
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The user's function, with its error as text.
 pub(super) type Work = Arc<dyn Fn(Slot) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// Runs the work, and returns the slot once it may be resigned. The calls for an index share `turn`.
 pub(super) async fn run(work: Work, slot: Slot, turn: Arc<Mutex<()>>, grace: Duration) -> Slot {
-    let _turn = turn.lock().await;
+    let Ok(_turn) = timeout(TURN_TIMEOUT, turn.lock()).await else {
+        tracing::warn!(
+            slot = slot.name(),
+            "resigning a slot whose earlier work still runs"
+        );
+        return slot;
+    };
     if slot.is_stepping_down() {
         return slot;
     }

@@ -1,5 +1,6 @@
 //! A membership in slots. It has a session of its own, so closing that ends the membership and
-//! frees every slot, even if the client has not heard of it or of the Join's outcome.
+//! frees every slot, even if the client has not heard of it or of the Join's outcome. Its calls may
+//! outlast a lost session.
 
 use std::{collections::BTreeMap, mem, pin::pin, sync::Arc, time::Duration};
 
@@ -9,7 +10,7 @@ use futures_util::FutureExt as _;
 use tokio::{
     sync::{Mutex, Semaphore, mpsc},
     task::JoinSet,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -18,6 +19,7 @@ use super::{
 };
 use crate::{
     error::{Error, incomplete},
+    outage::REJECTED_PAUSE,
     primitives::{contention::Held, election::Leadership},
     session::{
         Session, credentials::nonce, grants::Grants, idempotent::execute_now,
@@ -77,10 +79,23 @@ impl Member {
         }
     }
 
+    /// Continues in a new session. Closes the lost one, which the cluster may still count as alive:
+    /// it would keep its slots until it expires, and the next Join would look like a crash.
+    pub(super) async fn replace_session(&mut self, session: Session) {
+        let owner = self.owner.clone();
+        self.granted = session.core().with_grants(|grants| grants.slots_of(owner));
+        let lost = mem::replace(&mut self.session, session);
+        timeout(LEAVE_TIMEOUT, lost.close()).await.ok();
+    }
+
     /// Joins, and serves slots until the session is lost or the cluster refuses a request.
     pub(super) async fn serve(&mut self, count: u32, value: &Bytes) -> Error {
-        if let Err(error) = self.join(count, value).await {
-            return error;
+        while let Err(error) = self.join(count, value).await {
+            if !error.is_no_space() {
+                return error;
+            }
+            tracing::warn!(%error, slots = self.name, "joining again after a pause");
+            sleep(REJECTED_PAUSE).await;
         }
         loop {
             tokio::select! {
@@ -92,6 +107,8 @@ impl Member {
                 Some(Ok(slot)) = self.calls.join_next() => self.resign(slot),
                 Some(resigned) = self.resignations.join_next() => match resigned {
                     Ok(Ok(()) | Err(Error::NotHolder { .. })) | Err(_) => {}
+                    // The slot may be from an earlier session.
+                    Ok(Err(Error::SessionLost(_))) => {}
                     // Nobody would serve this slot for as long as the session lives.
                     Ok(Err(error)) => return error,
                 },
@@ -133,11 +150,6 @@ impl Member {
             let _room = room.acquire().await;
             slot.leadership.hand_over().await
         });
-    }
-
-    /// Waits for the calls of a lost session.
-    pub(super) async fn calls_ended(&mut self) {
-        while self.calls.join_next().await.is_some() {}
     }
 
     /// Asks all work to end, resigns each slot as it does, and closes the session.
