@@ -1,12 +1,12 @@
 //! Explains why a lock or leadership is not granted.
 
-use conclave_client::{Client, Contender};
+use conclave_client::{Client, Contender, LockInfo};
 
-use crate::common::output;
+use crate::common::{duration, output};
 
 /// Says who or what is first in line for one of these names, other than the `own` session.
 pub(super) async fn describe(client: &Client, names: &[&str], own: i64) -> Option<String> {
-    if let Some(message) = plain_key(client, names).await {
+    if let Some(message) = obstacle(client, names).await {
         return Some(message);
     }
     for name in names {
@@ -18,13 +18,17 @@ pub(super) async fn describe(client: &Client, names: &[&str], own: i64) -> Optio
     None
 }
 
-/// Names a key without a session that is in line for one of these names. It may never go away.
-pub(super) async fn plain_key(client: &Client, names: &[&str]) -> Option<String> {
+/// Names what keeps one of these names from being granted even without a holder: a key without a
+/// session, which may never go away, or a minimum hold.
+pub(super) async fn obstacle(client: &Client, names: &[&str]) -> Option<String> {
     for name in names {
         let lock = client.lock_info(name).await.ok()?.unwrap_or_default();
         let mut line = lock.holder.iter().chain(&lock.waiters);
         if let Some(plain) = line.find(|it| it.session_id == 0 && it.delay_left_ms.is_none()) {
             return Some(blocking_key_message(name, &plain.key));
+        }
+        if let Some(message) = minimum_hold_message(&lock) {
+            return Some(message);
         }
     }
     None
@@ -41,6 +45,14 @@ fn role(first: &Contender) -> String {
         None if first.reserved => format!("reserved by {who}, which waits for another lock"),
         None => format!("held by {who}"),
     }
+}
+
+/// Says what remains of the lock's minimum hold, if it has one.
+pub(crate) fn minimum_hold_message(lock: &LockInfo) -> Option<String> {
+    let (name, left) = (&lock.name, duration::show(lock.at_least_left_ms?));
+    Some(format!(
+        "`{name}` has a minimum hold (--at-least) that ends in {left}"
+    ))
 }
 
 /// The message for an unrelated key that blocks the lock. It may hold data, so it is not deleted.

@@ -26,8 +26,8 @@ use crate::{
 
 /// Timeout for releasing the lock and closing the session; after it, they expire with the TTL.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause between requests that a member is too old for.
-const UPGRADE_PAUSE: Duration = Duration::from_secs(5);
+/// The pause between requests that a member is too old for, or that the cluster has no space for.
+const REJECTED_PAUSE: Duration = Duration::from_secs(5);
 
 /// What to hold, and the command to run meanwhile.
 pub(crate) struct Hold<'a> {
@@ -48,8 +48,8 @@ enum Ended {
     Lost(Result<u8, Failure>),
     /// The leader was asked to step down, and did.
     SteppedDown,
-    /// A member is too old for the request, until it is upgraded.
-    Unsupported(Failure),
+    /// The request cannot succeed until a member is upgraded, or space is freed.
+    Rejected(Failure),
 }
 
 /// Opens a session, acquires the lock or leadership, and holds it while the command (if any) runs.
@@ -92,14 +92,14 @@ where
                 output::report_line("stepped down; campaigning again");
             }
             Ended::SteppedDown => return Err(Failure::new(LOST, "stepped down on request")),
-            Ended::Unsupported(failure) if what.rejoins => {
+            Ended::Rejected(failure) if what.rejoins => {
                 output::report_line(&failure.message);
                 tokio::select! {
-                    () = sleep(UPGRADE_PAUSE) => {}
+                    () = sleep(REJECTED_PAUSE) => {}
                     signal = signals.end() => return Ok(signal_code(signal.as_raw())),
                 }
             }
-            Ended::Unsupported(failure) => return Err(failure),
+            Ended::Rejected(failure) => return Err(failure),
             Ended::Lost(outcome) | Ended::Finally(outcome) => return outcome,
         }
     }
@@ -122,15 +122,14 @@ async fn acquire(
     };
     let failure = not_acquired(&names.join("` with `"), &error, client.last_failure());
     if matches!(error, Error::LockHeld | Error::WaitTimedOut)
-        && let Ok(Some(message)) =
-            timeout(DIAGNOSE_TIMEOUT, blocker::plain_key(client, names)).await
+        && let Ok(Some(message)) = timeout(DIAGNOSE_TIMEOUT, blocker::obstacle(client, names)).await
     {
         output::report_line(&message);
     }
     Err(match error {
         Error::SessionLost(_) | Error::PlaceLost { .. } => Ended::Lost(Err(failure)),
-        Error::Server { reason, .. } if reason == "UPGRADE_UNFINISHED" => {
-            Ended::Unsupported(failure)
+        Error::Server { reason, .. } if matches!(&*reason, "UPGRADE_UNFINISHED" | "NO_SPACE") => {
+            Ended::Rejected(failure)
         }
         _ => Ended::Finally(Err(failure)),
     })

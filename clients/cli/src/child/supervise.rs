@@ -4,6 +4,10 @@
 //! renewals succeed, the lock is held until they exit. If renewals fail, the processes get SIGTERM
 //! in time to exit cleanly, and SIGKILL shortly before the client's deadline, which precedes the
 //! cluster's. On a request to step down they get SIGTERM, and SIGKILL at that request's deadline.
+//!
+//! A leader that is forced out without hearing of it learns that from its next renewal. Either that
+//! arrives before the SIGTERM for failing renewals is due, or that SIGTERM is sent. So SIGKILL comes
+//! within one TTL of the last renewal without news, and the successor waits at least as long.
 
 use std::{ffi::OsString, io, pin::pin, time::Duration};
 
@@ -152,7 +156,7 @@ async fn asked_to_step_down(held: &Held) {
     }
 }
 
-/// Slots move routinely and by the hundred, so they are not reported.
+/// Slots move routinely and by the hundred, so only a transfer of one is reported.
 fn report_transfer(held: &Held) {
     if let Some(within) = held.step_down_within() {
         let within = duration::show(within.as_millis().try_into().unwrap_or(u64::MAX));
@@ -192,7 +196,7 @@ pub(crate) async fn kill_when_due(held: Held, group: Group) {
     let loss = loss_or_deadline(&held, margin(ttl)).await;
     // A task that runs late finds the session expired, and must not add the grace to that.
     if loss.is_some_and(|reason| reason != LossReason::SessionExpired) {
-        sleep(grace(ttl)).await;
+        sleep(grace(ttl).min(held.step_down_within().unwrap_or(Duration::MAX))).await;
     }
     group.end();
 }

@@ -28,7 +28,9 @@ use crate::{
 
 pub(crate) const ELECT_HELP: &str = "\
 One candidate per NAME leads at a time; the others wait by priority, and then in
-arrival order. VALUE is what the leader publishes, typically its address.
+arrival order. VALUE is what the leader publishes, typically its address. Give each
+candidate its own: a value that campaigns again after a crash is benched, and waits
+without its priority for two TTLs. Each relapse doubles that, up to ten minutes.
 
 Environment variables set for the command:
   CONCLAVE_ELECTION_NAME  the election name
@@ -46,6 +48,8 @@ SIGTERM. `conclave unlock NAME --force --reason ...` deposes a leader.
 --transfer and --preempt-after ask the leader to step down. Its command receives
 SIGTERM, and SIGKILL at the deadline. Once the command has exited, or at once without
 one, this resigns and campaigns again; with --try or --wait it exits with 75 instead.
+If the leader misses the deadline, its successor waits until it resigns, or for its
+whole TTL. `conclave elect NAME/7 --transfer` moves slot 7 of `conclave slots NAME`.
 --transfer exits with 1 if there is no successor, or if another candidate than that
 of --to ends up leading. Interrupting it does not stop the transfer.
 
@@ -84,7 +88,7 @@ pub(crate) struct ElectArgs {
     /// Fail immediately if there is a leader.
     #[arg(long = "try")]
     pub(crate) try_now: bool,
-    /// Outlast outages: wait for the cluster, and campaign again when leadership is lost.
+    /// Outlast outages: wait for the cluster and for space, and campaign again when leadership is lost.
     #[arg(long, conflicts_with_all = ["observe", "wait", "try_now"])]
     pub(crate) rejoin: bool,
     /// Lead before waiting candidates with a lower priority. The default is 0.
@@ -101,7 +105,8 @@ pub(crate) struct ElectArgs {
     /// Ask the leader to step down, and wait until its successor leads.
     #[arg(long, conflicts_with_all = ["value", "observe", "ttl", "wait", "try_now", "rejoin", "priority", "preempt_after", "command"])]
     transfer: bool,
-    /// With --transfer: the successor's value. The default is the first waiting candidate.
+    /// With --transfer: the successor's value. The default is the first waiting candidate, or for a
+    /// slot the other instance with the fewest.
     #[arg(long, value_name = "VALUE", requires = "transfer", conflicts_with_all = ["value", "observe"])]
     to: Option<String>,
     /// With --transfer: how long the leader may take before it is forced out; at most 24h.

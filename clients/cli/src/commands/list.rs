@@ -17,9 +17,10 @@ use crate::common::{
 pub(crate) const ELECTIONS_HELP: &str = "\
 Place 0 leads, the others follow in this order. An election whose candidates are all
 etcd clients is shown when it is named. `no leader`: a lock of the same name is held.
-PRIORITY and TRANSFER appear where they apply. `chosen`: a transfer picked this
-candidate, which leads next and is not preempted in that term. A waiting candidate's
-value is left out above 1 KiB. Slots are listed by `conclave slots`.
+PRIORITY, TRANSFER and BENCH appear where they apply. `chosen`: a transfer picked this
+candidate, which leads next and is not preempted in that term. `benched`: it has failed,
+and waits without its priority. A waiting candidate's value is left out above 1 KiB.
+Slots are listed by `conclave slots`.
 
 Examples:
   conclave elections
@@ -58,21 +59,14 @@ pub(crate) async fn elections(args: ElectionsArgs, global: Global) -> Result<u8,
     Ok(0)
 }
 
-/// The last two columns are optional, so that scripts for other elections see the same table.
+/// The last three columns are optional, so that scripts for other elections see the same table.
 fn election_table(elections: &[ElectionInfo]) -> Result<(), Failure> {
-    let mut header = vec![
+    let header = vec![
         "ELECTION", "PLACE", "TERM", "SESSION", "NAME", "OWNER", "FOR", "VALUE", "PRIORITY",
-        "TRANSFER",
+        "TRANSFER", "BENCH",
     ];
     let rows: Vec<Vec<String>> = elections.iter().flat_map(election_rows).collect();
-    let mut candidates = elections.iter().flat_map(|it| &it.candidates);
-    if rows.iter().all(|row| row[header.len() - 1].is_empty()) {
-        header.pop();
-        if candidates.all(|it| it.priority == 0) {
-            header.pop();
-        }
-    }
-    Ok(output::table(&header, &rows)?)
+    Ok(output::table_with_optional(&header, &rows, &["0", "", ""])?)
 }
 
 /// `conclave sessions`.
@@ -137,6 +131,8 @@ fn candidate(candidate: &Contender) -> Value {
     shown["priority"] = candidate.priority.into();
     shown["preempt_after_ms"] = candidate.preempt_after_ms.into();
     shown["chosen"] = candidate.chosen.into();
+    shown["benched_ms"] = candidate.benched_ms.into();
+    shown["bench_reason"] = candidate.bench_reason.as_str().into();
     if let Some(value) = &candidate.value {
         output::put_bytes(&mut shown, "value", value);
     }
@@ -193,9 +189,15 @@ fn election_rows(election: &ElectionInfo) -> Vec<Vec<String>> {
             value.map(|value| output::shown(value)).unwrap_or_default(),
             priority,
             role_in_transfer(election, candidate),
+            bench(candidate.benched_ms, &candidate.bench_reason).unwrap_or_default(),
         ]
     };
     election.candidates.iter().map(row).collect()
+}
+
+/// Describes the bench of a candidate or of a member of slots, if it has one.
+pub(super) fn bench(left_ms: u64, reason: &str) -> Option<String> {
+    (left_ms != 0).then(|| format!("benched for {}: {reason}", duration::show(left_ms)))
 }
 
 fn role_in_transfer(election: &ElectionInfo, candidate: &Contender) -> String {

@@ -17,6 +17,10 @@ apply to NAME only. With --with, all locks are granted together and have one tok
 requests cannot deadlock each other, as nested `conclave lock` commands can.
 After five seconds, a wait prints who holds the lock, or which key under NAME/ blocks it.
 
+--at-least makes a cron job on several hosts run once, although their clocks differ.
+Nobody gets the lock again until that long after the grant, even if the command has
+exited or failed. Choose well below the job's interval, since an outage lengthens it.
+
 Environment variables set for the command:
   CONCLAVE_LOCK_NAME   the lock name
   CONCLAVE_LOCK_KEY    the key that represents the grant
@@ -43,6 +47,7 @@ SIGINT or SIGTERM.
 Examples:
   conclave lock deploy -- ./deploy.sh
   conclave lock nightly --try -- ./report.sh      exit immediately if held
+  conclave lock nightly --at-least 5m -- ./report.sh
   conclave lock db --ttl 3s --wait 1m -- make migrate
   conclave lock db --shared -- ./backup.sh        together with other readers
   conclave lock gpus --limit 4 --permits 2 -- ./train.sh
@@ -51,8 +56,8 @@ Examples:
 
 Exit codes:
   the command's exit code, or 128+n if killed by signal n
-  64 usage   69 cluster unreachable   73 lock held (--try)   75 lock lost
-  124 timed out (--wait)   126, 127 command not executable, not found";
+  64 usage   69 cluster unreachable   73 lock held (--try, --at-least)
+  75 lock lost   124 timed out (--wait)   126, 127 command not executable, not found";
 
 #[derive(Debug, Args)]
 pub(crate) struct LockArgs {
@@ -84,6 +89,9 @@ pub(crate) struct LockArgs {
     /// Fail immediately if the lock is held.
     #[arg(long = "try")]
     pub(crate) try_now: bool,
+    /// Minimum hold: block acquisition until this long after the grant; at most 24h. Implies --try.
+    #[arg(long, value_parser = duration::parse, value_name = "TIME", conflicts_with_all = ["wait", "shared", "limit", "permits", "with", "with_shared"])]
+    at_least: Option<Duration>,
     /// Block acquisition for this long if the lock is lost rather than released; at most 1m.
     #[arg(long, value_parser = duration::parse, value_name = "TIME")]
     pub(crate) lock_delay: Option<Duration>,
@@ -108,6 +116,9 @@ impl LockArgs {
         if let Some(delay) = self.lock_delay {
             request = request.lock_delay(delay);
         }
+        if let Some(time) = self.at_least {
+            request = request.at_least(time);
+        }
         match (self.try_now, self.wait) {
             (true, _) => request.try_now(),
             (false, Some(limit)) => request.wait(limit),
@@ -117,7 +128,8 @@ impl LockArgs {
 }
 
 /// Holds the lock while the command (if any) runs.
-pub(crate) async fn run(args: LockArgs, global: Global) -> Result<u8, Failure> {
+pub(crate) async fn run(mut args: LockArgs, global: Global) -> Result<u8, Failure> {
+    args.try_now |= args.at_least.is_some();
     let names = iter::once(&args.name)
         .chain(&args.with)
         .chain(&args.with_shared);

@@ -7,6 +7,7 @@ use conclave_client::{Client, Contender, Deadlock, Deadlocks, Error, LockInfo};
 use serde_json::{Value, json};
 
 use crate::{
+    child::blocker::minimum_hold_message,
     commands::list::contender,
     common::{
         connect::connect,
@@ -23,10 +24,11 @@ PLACE is one of:
   1, 2, ...   it waits, in this order; TOKEN is the one that its grant will have
   reserved    it is next, but waits for another lock of the same request
   lost        another lock of its request was lost; this one is blocked until released
-  delay 4.2s  the holder was lost, and the lock is blocked for that long
+  delay 4.2s  the holder is gone, but a lock-delay or minimum hold lasts for that long
 MODE appears if a lock is shared; `2 of 4` is a semaphore's permits and limit.
-Likewise, JSON has `shared`, `permits`, `limit`, `reserved`, `lost`, `other_holders` and
-`deadlocks` only where they apply. Slots are listed by `conclave slots`.
+Likewise, JSON has `shared`, `permits`, `limit`, `reserved`, `lost`, `other_holders`,
+`at_least_left_ms` and `deadlocks` only where they apply. Minimum holds are explained on
+stderr. Slots are listed by `conclave slots`.
 
 Deadlocks among sessions are reported below the table. They are never broken: use
 `conclave unlock`. Nested `conclave lock` commands have separate sessions, so a deadlock
@@ -65,6 +67,9 @@ pub(crate) async fn run(args: LocksArgs, global: Global) -> Result<u8, Failure> 
         }
         Format::Table => {
             table(&locks)?;
+            for message in locks.iter().filter_map(minimum_hold_message) {
+                output::report_line(&message);
+            }
             output::text(&deadlocks.cycles.iter().map(described).collect::<String>())?;
         }
     }
@@ -102,6 +107,9 @@ fn lock(lock: &LockInfo) -> Value {
         "waiters": lock.waiters.iter().map(contender).collect::<Vec<_>>(),
         "waiters_total": lock.waiters_total,
     });
+    if let Some(left_ms) = lock.at_least_left_ms {
+        shown["at_least_left_ms"] = left_ms.into();
+    }
     if lock.other_holders_total != 0 {
         shown["other_holders"] = lock.other_holders.iter().map(contender).collect();
         shown["other_holders_total"] = lock.other_holders_total.into();

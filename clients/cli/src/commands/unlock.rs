@@ -1,7 +1,7 @@
 //! `conclave unlock`.
 
 use crate::{
-    child::blocker::blocking_key_message,
+    child::blocker::{blocking_key_message, minimum_hold_message},
     commands::{list::contender, locks::contenders},
     common::{
         connect::connect,
@@ -21,6 +21,7 @@ acquires it after the lock-delay, if the holder has asked for one. Until the hol
 only the fencing token stops it.
 If the holder acquired several locks together, the others stay blocked until it releases
 them, or until they are force-released too. A `reserved` lock's request is cancelled.
+A minimum hold (--at-least) outlasts its holder. Once that is gone, --skip-delay ends it.
 
 Examples:
   conclave unlock deploy --force --reason 'host is being replaced'
@@ -40,7 +41,8 @@ pub(crate) struct UnlockArgs {
     /// has several holders.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     token: Option<u64>,
-    /// Release immediately, skipping or ending any lock-delay.
+    /// Release immediately, skipping or ending any lock-delay, or ending a minimum hold whose
+    /// holder is gone.
     #[arg(long)]
     pub(crate) skip_delay: bool,
 }
@@ -58,7 +60,7 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
                 .force_release_at_once(&args.name, &args.reason, token)
                 .await
         }
-        (false, Some(left_ms)) => return Err(delayed(&args.name, left_ms)),
+        (false, Some(left_ms)) => return Err(delayed(&lock, left_ms)),
         (false, None) => client.force_release(&args.name, &args.reason, token).await,
     };
     let released = match (released, holder) {
@@ -90,6 +92,14 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
             released.token
         ))?,
     }
+    if lock.at_least_left_ms.is_some()
+        && let Ok(Some(lock)) = client.lock_info(&args.name).await
+        && let Some(message) = minimum_hold_message(&lock)
+    {
+        output::report_line(&format!(
+            "{message}; unlock it again with --skip-delay to end that now"
+        ));
+    }
     Ok(0)
 }
 
@@ -106,9 +116,13 @@ fn listed_holder(lock: &LockInfo, token: Option<u64>) -> Result<Option<&Contende
     Ok(holders.find(|holder| token.is_none_or(|token| holder.token == token)))
 }
 
-fn delayed(name: &str, left_ms: u64) -> Failure {
-    let left = duration::show(left_ms);
+fn delayed(lock: &LockInfo, delay_left_ms: u64) -> Failure {
+    let (cause, left_ms) = match lock.at_least_left_ms {
+        Some(left_ms) if left_ms >= delay_left_ms => ("minimum hold", left_ms),
+        _ => ("lock-delay", delay_left_ms),
+    };
+    let (name, left) = (&lock.name, duration::show(left_ms));
     let text =
-        format!("`{name}` is not held: its lock-delay ends in {left}; --skip-delay ends it now");
+        format!("`{name}` is not held: its {cause} ends in {left}; --skip-delay ends it now");
     Failure::new(GENERAL, text)
 }

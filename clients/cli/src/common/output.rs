@@ -66,6 +66,23 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     text(&render(header, rows))
 }
 
+/// Like [`table`], where the last columns have these `defaults`. They are left out, from the right,
+/// while they contain nothing else.
+pub(crate) fn table_with_optional(
+    mut header: &[&str],
+    rows: &[Vec<String>],
+    defaults: &[&str],
+) -> io::Result<()> {
+    for default in defaults.iter().rev() {
+        let last = header.len() - 1;
+        if rows.iter().any(|row| row[last] != *default) {
+            break;
+        }
+        header = &header[..last];
+    }
+    table(header, rows)
+}
+
 /// Makes all later messages look like the lines of a server's JSON log.
 pub(crate) fn report_as_json() {
     LOGS_JSON.store(true, Ordering::Relaxed);

@@ -18,7 +18,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::SlotsArgs;
+use super::{SlotsArgs, warnings};
 use crate::{
     child::{
         group::Group,
@@ -58,6 +58,7 @@ pub(super) async fn run(
     let mut signals = Signals::new()?;
     signals.listen_for(Signal::TSTP)?;
     warn_of_short(args.ttl);
+    warnings::report();
     allow_descriptors(u64::from(count) * DESCRIPTORS_PER_SLOT);
     let (client, background) = connect_in_background(global)?;
     let commands = Arc::new(Commands {
@@ -118,7 +119,7 @@ impl Commands {
             Ok(Outcome::Exited(code)) if !slot.is_stepping_down() => {
                 let name = slot.name();
                 output::report_line(&format!(
-                    "slot `{name}`: the command exited with code {code}; restarting it"
+                    "slot `{name}`: the command exited with code {code}; giving up the slot"
                 ));
             }
             Ok(_) => {}

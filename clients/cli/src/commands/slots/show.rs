@@ -2,20 +2,30 @@
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
-use conclave_client::{Client, Error, KeyRange, SlotMember, SlotsInfo, Watch, WatchStream};
+use conclave_client::{
+    BlockedSlot, Client, Error, KeyRange, SlotMember, SlotsInfo, Watch, WatchStream,
+};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::common::{
-    connect::connect,
-    failure::{Failure, USAGE},
-    global::Global,
-    output::{self, Format, session_hex},
-    process::{Signals, signal_code},
+use crate::{
+    commands::list::bench,
+    common::{
+        connect::connect,
+        duration,
+        failure::{Failure, USAGE},
+        global::Global,
+        output::{self, Format, session_hex},
+        process::{Signals, signal_code},
+    },
 };
 
 /// How long changes are gathered before the owners are listed again, since slots move one by one.
 const GATHER: Duration = Duration::from_millis(250);
+/// Members, benches and drains are not keys, so no watch reports their changes.
+const LIST_INTERVAL: Duration = Duration::from_secs(1);
+/// How many blocked slots the table explains.
+const BLOCKED_SHOWN_MAX: usize = 3;
 
 pub(super) async fn names(global: &Global) -> Result<u8, Failure> {
     let all = connect(global)?.all_slots().await?;
@@ -25,6 +35,7 @@ pub(super) async fn names(global: &Global) -> Result<u8, Failure> {
             slots.owned,
             slots.stepping_down,
             slots.members_total,
+            slots.members_benched,
         ];
         let mut row = vec![slots.name.clone()];
         row.extend(numbers.map(|number| number.to_string()));
@@ -33,8 +44,15 @@ pub(super) async fn names(global: &Global) -> Result<u8, Failure> {
     match global.output {
         Format::Json => output::json(&json!({ "slots": Vec::from_iter(all.iter().map(summary)) }))?,
         Format::Table => {
-            let header = ["NAME", "COUNT", "OWNED", "STEPPING DOWN", "MEMBERS"];
-            output::table(&header, &Vec::from_iter(all.iter().map(row)))?;
+            let header = [
+                "NAME",
+                "COUNT",
+                "OWNED",
+                "STEPPING DOWN",
+                "MEMBERS",
+                "BENCHED",
+            ];
+            output::table_with_optional(&header, &Vec::from_iter(all.iter().map(row)), &["0"])?;
         }
     }
     Ok(0)
@@ -70,13 +88,13 @@ async fn follow(client: &Client, name: &str, format: Format) -> Result<u8, Failu
     let (mut watching, mut shown) = (None, None);
     loop {
         match list_after_change(client, name, &mut watching).await {
-            Ok(slots) if shown.as_ref() == Some(&slots) => {}
+            Ok(slots) if shown == Some(slots.clone().map(without_countdowns)) => {}
             Ok(slots) => {
                 if shown.is_some() && format == Format::Table {
                     output::text("\n")?;
                 }
                 show(slots.as_ref(), format)?;
-                shown = Some(slots);
+                shown = Some(slots.map(without_countdowns));
             }
             Err(Error::Compacted { .. }) => watching = None,
             Err(error) if shown.is_some() && error.is_retryable() => {
@@ -88,6 +106,17 @@ async fn follow(client: &Client, name: &str, format: Format) -> Result<u8, Failu
     }
 }
 
+/// The passing of time is not a change.
+fn without_countdowns(mut slots: SlotsInfo) -> SlotsInfo {
+    for member in &mut slots.members {
+        member.benched_ms = member.benched_ms.min(1);
+    }
+    for blocked in &mut slots.blocked {
+        blocked.delay_left_ms = None;
+    }
+    slots
+}
+
 /// Without a watch, starts one and lists at once.
 async fn list_after_change(
     client: &Client,
@@ -95,10 +124,12 @@ async fn list_after_change(
     watching: &mut Option<WatchStream>,
 ) -> Result<Option<SlotsInfo>, Error> {
     if let Some(changes) = watching {
-        changes.next().await?;
-        // An error is returned again by the next call.
-        let gathered = async { while changes.next().await.is_ok() {} };
-        timeout(GATHER, gathered).await.ok();
+        if let Ok(changed) = timeout(LIST_INTERVAL, changes.next()).await {
+            changed?;
+            // An error is returned again by the next call.
+            let gathered = async { while changes.next().await.is_ok() {} };
+            timeout(GATHER, gathered).await.ok();
+        }
     } else {
         let keys = KeyRange::prefix(format!("{name}/"));
         *watching = Some(client.watch(Watch::new(keys)).await?);
@@ -110,15 +141,23 @@ fn show(slots: Option<&SlotsInfo>, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => output::json(&json!({ "slots": Vec::from_iter(slots.map(detailed)) }))?,
         Format::Table => {
-            let header = ["VALUE", "SESSION", "NAME", "OWNS", "SLOTS", "STEPPING DOWN"];
-            output::table(&header, &slots.map(rows).unwrap_or_default())?;
+            let header = [
+                "VALUE",
+                "SESSION",
+                "NAME",
+                "OWNS",
+                "SLOTS",
+                "STEPPING DOWN",
+                "STATE",
+            ];
+            output::table_with_optional(&header, &slots.map(rows).unwrap_or_default(), &[""])?;
         }
     }
     Ok(())
 }
 
 fn rows(slots: &SlotsInfo) -> Vec<Vec<String>> {
-    let row = |member: &SlotMember| {
+    let row = |member: &SlotMember, state: String| {
         let leaving = if member.draining { " (leaving)" } else { "" };
         vec![
             output::or_dash(&output::shown(&member.value)),
@@ -127,15 +166,47 @@ fn rows(slots: &SlotsInfo) -> Vec<Vec<String>> {
             member.slots.len().to_string(),
             ranges(&member.slots),
             ranges(&member.stepping_down) + leaving,
+            state,
         ]
     };
+    let mut rows = Vec::from_iter(slots.members.iter().map(|it| row(it, state(it))));
+    for value in &slots.drained_absent {
+        let absent = SlotMember {
+            value: value.clone(),
+            ..SlotMember::default()
+        };
+        rows.push(row(&absent, "drained; not running".to_owned()));
+    }
     let nobody = SlotMember {
         value: "(no owner)".into(),
         slots: unowned(slots),
         ..SlotMember::default()
     };
-    let nobody = Some(&nobody).filter(|it| !it.slots.is_empty());
-    slots.members.iter().chain(nobody).map(row).collect()
+    if !nobody.slots.is_empty() {
+        rows.push(row(&nobody, blockers(&slots.blocked)));
+    }
+    rows
+}
+
+fn state(member: &SlotMember) -> String {
+    let mut states = Vec::from_iter(member.drained.then(|| "drained".to_owned()));
+    states.extend(bench(member.benched_ms, &member.bench_reason));
+    states.join("; ")
+}
+
+fn blockers(blocked: &[BlockedSlot]) -> String {
+    let describe = |slot: &BlockedSlot| {
+        let (index, key) = (slot.index, output::shown(&slot.key));
+        match slot.delay_left_ms.map(duration::show) {
+            Some(left) => format!("{index} is blocked by a lock-delay for {left}"),
+            None => format!("{index} is blocked by the key `{key}`"),
+        }
+    };
+    let mut causes = Vec::from_iter(blocked.iter().take(BLOCKED_SHOWN_MAX).map(describe));
+    if blocked.len() > BLOCKED_SHOWN_MAX {
+        causes.push("-o json lists more".to_owned());
+    }
+    causes.join("; ")
 }
 
 fn unowned(slots: &SlotsInfo) -> Vec<u32> {
@@ -144,7 +215,7 @@ fn unowned(slots: &SlotsInfo) -> Vec<u32> {
 }
 
 /// Formats ascending indexes: `0-7,12`, or `-` for none.
-fn ranges(indexes: &[u32]) -> String {
+pub(super) fn ranges(indexes: &[u32]) -> String {
     let runs = indexes.chunk_by(|one, next| one + 1 == *next);
     let runs = runs.map(|run| match run {
         [first, .., last] => format!("{first}-{last}"),
@@ -160,6 +231,7 @@ fn summary(slots: &SlotsInfo) -> Value {
         "owned": slots.owned,
         "stepping_down": slots.stepping_down,
         "members_total": slots.members_total,
+        "members_benched": slots.members_benched,
     })
 }
 
@@ -167,6 +239,20 @@ fn detailed(slots: &SlotsInfo) -> Value {
     let mut shown = summary(slots);
     shown["members"] = slots.members.iter().map(member).collect();
     shown["unowned"] = unowned(slots).into();
+    shown["blocked"] = slots.blocked.iter().map(blocked).collect();
+    shown["drained_absent"] = slots.drained_absent.iter().map(|it| absent(it)).collect();
+    shown
+}
+
+fn blocked(slot: &BlockedSlot) -> Value {
+    let mut shown = json!({ "index": slot.index, "delay_left_ms": slot.delay_left_ms });
+    output::put_bytes(&mut shown, "key", &slot.key);
+    shown
+}
+
+fn absent(value: &[u8]) -> Value {
+    let mut shown = json!({});
+    output::put_bytes(&mut shown, "value", value);
     shown
 }
 
@@ -178,6 +264,9 @@ fn member(member: &SlotMember) -> Value {
         "slots": member.slots,
         "stepping_down": member.stepping_down,
         "draining": member.draining,
+        "drained": member.drained,
+        "benched_ms": member.benched_ms,
+        "bench_reason": member.bench_reason,
     });
     output::put_bytes(&mut shown, "value", &member.value);
     shown
