@@ -239,12 +239,20 @@ async fn ended(child: &mut Child, timeout: Duration) -> i32 {
 
 /// Returns whether a process exists and is not a zombie.
 pub fn runs(id: u32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
-    let state = stat
-        .rsplit(") ")
-        .next()
-        .and_then(|rest| rest.chars().next());
-    !stat.is_empty() && state != Some('Z')
+    state(Path::new(&format!("/proc/{id}"))).is_some_and(|it| it != 'Z')
+}
+
+/// The state of the process or thread with this directory in `/proc`, if it exists.
+fn state(directory: &Path) -> Option<char> {
+    let stat = fs::read_to_string(directory.join("stat")).ok()?;
+    stat.rsplit(") ").next()?.chars().next()
+}
+
+/// Whether no thread of a process can run.
+fn is_stopped(id: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{id}/task")).unwrap().flatten();
+    let mut states = threads.filter_map(|thread| state(&thread.path()));
+    states.all(|it| matches!(it, 'T' | 't' | 'Z'))
 }
 
 /// Returns the PIDs of processes whose command line contains `text`.
@@ -502,6 +510,15 @@ impl Cluster {
     pub fn signal(&self, node: usize, signal: Signal) {
         let server = self.servers[node].as_ref().expect("it runs");
         kill_process(pid(server), signal).unwrap();
+        // The other threads keep serving until the one that got the signal is scheduled.
+        let until = Instant::now() + TIMEOUT;
+        while signal == Signal::STOP && !is_stopped(server.id()) {
+            assert!(
+                Instant::now() < until,
+                "gave up waiting for n{node} to stop"
+            );
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Kills and restarts the leader, and then the next one.
