@@ -4,6 +4,7 @@
 
 pub mod driver;
 mod faults;
+mod owners;
 mod rules;
 mod runtime;
 mod rust_driver;
@@ -16,16 +17,20 @@ mod way;
 macro_rules! client {
     ($program:ident $(, $attribute:meta)?) => {
         mod $program {
-            way!($program, direct, Direct, [], [$($attribute)?]);
+            way!(
+                $program, direct, Direct, [], [$($attribute)?],
+                succession slots_moved slot_fails slot_hangs rolling_deployment minimum_hold
+            );
             way!($program, haproxy, Haproxy, [ignore = ".ci/run haproxy"], [ignore = ".ci/run haproxy"]);
             way!($program, nginx, Nginx, [ignore = ".ci/run nginx"], [ignore = ".ci/run nginx"]);
         }
     };
 }
 
-/// `$few` is the attribute of a few quick scenarios, and `$most` that of the others.
+/// `$few` is the attribute of a few quick scenarios, and `$most` that of the others. `$owners` are
+/// scenarios to which a proxy makes no difference.
 macro_rules! way {
-    ($program:ident, $module:ident, $way:ident, $few:tt, $most:tt) => {
+    ($program:ident, $module:ident, $way:ident, $few:tt, $most:tt $(, $($owners:ident)+)?) => {
         mod $module {
             // `.ci/soak` runs this group with the drivers of the last release.
             scenarios!(
@@ -41,6 +46,7 @@ macro_rules! way {
                 $program, $way, runtime: $few failures_explained;
                 $most orderly_stop many_results crashing_job
             );
+            scenarios!($program, $way, owners: $most events_silent $($($owners)+)?);
         }
     };
 }

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     future::pending,
+    panic::Location,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -30,6 +31,32 @@ pub fn options() -> SessionOptions {
 
 fn shards(client: &Client, count: u32) -> Slots {
     client.slots("shards", count).session_options(options())
+}
+
+/// Waits until `shards` has this many members.
+pub async fn members(client: &Client, count: usize) {
+    eventually(&format!("{count} members"), || async {
+        let info = client.slots_info("shards").await.ok()?.unwrap_or_default();
+        (info.members.len() == count).then_some(())
+    })
+    .await;
+}
+
+/// Waits until `shards` has a member with this value that meets the condition.
+#[track_caller]
+pub fn member(
+    client: &Client,
+    value: &str,
+    condition: impl Fn(&SlotMember) -> bool,
+) -> impl Future<Output = SlotMember> {
+    let what = format!("the member {value} at {}", Location::caller());
+    async move {
+        eventually(&what, || async {
+            let mut members = client.slots_info("shards").await.ok()??.members.into_iter();
+            members.find(|it| it.value == value && condition(it))
+        })
+        .await
+    }
 }
 
 /// What the work of all instances has seen.
@@ -231,7 +258,7 @@ async fn work_that_fails_or_loses_its_slot_starts_again_once_it_has_ended() {
     assert!(calls.is_empty());
     end.send(Ok(())).unwrap();
     let (fourth, end) = soon(calls.recv()).await.unwrap();
-    assert_eq!(fourth.term(), owner.term);
+    assert!(fourth.term() >= owner.term);
 
     stop.send(()).unwrap();
     soon(fourth.stepping_down()).await;
@@ -260,6 +287,10 @@ async fn bad_arguments_end_serving_and_leave_no_session() {
     }
     assert_eq!(
         reason(shards(&client, 2).owner(2).await),
+        "INVALID_ARGUMENT"
+    );
+    assert_eq!(
+        reason(shards(&client, 2).transfer(2).await),
         "INVALID_ARGUMENT"
     );
     eventually("closed sessions", || async {

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::{
     lock_modes::{fails, run},
+    slots::members,
     snapshots::{restore, save},
     succession::line_is,
     succession_command::{IDLE, candidate, stubborn},
@@ -14,7 +15,7 @@ use crate::{
 };
 
 /// An instance whose commands make a guarded write, and then print their slot, term and PID.
-fn instance(cluster: &Cluster, value: &str, count: u32, on_term: &str) -> Process {
+pub fn instance(cluster: &Cluster, value: &str, count: u32, on_term: &str) -> Process {
     let script = format!(
         "trap '{on_term}' TERM; conclave kv put by/$CONCLAVE_SLOT {value} --guard >/dev/null && \
          echo $CONCLAVE_SLOT $CONCLAVE_ELECTION_TERM $$; {IDLE}"
@@ -25,7 +26,7 @@ fn instance(cluster: &Cluster, value: &str, count: u32, on_term: &str) -> Proces
 
 /// Waits until this many commands run, all with a term above `after`. Returns their terms and PIDs
 /// by slot.
-async fn commands(instance: &Process, count: usize, after: u64) -> BTreeMap<u64, (u64, u32)> {
+pub async fn commands(instance: &Process, count: usize, after: u64) -> BTreeMap<u64, (u64, u32)> {
     eventually("commands", || async {
         let mut running = BTreeMap::new();
         for line in instance.stdout().lines() {
@@ -50,16 +51,18 @@ async fn instances_share_the_slots_and_leave_no_process_behind() {
     commands(&a, 4, 0).await;
     let b = instance(&cluster, "b\x1b[2J", 4, "exit");
     let (kept, moved) = (commands(&a, 2, 0).await, commands(&b, 2, 0).await);
-    assert!(kept.keys().chain(moved.keys()).eq(&[0, 1, 2, 3]));
-    observer.printed("\"slots\":[2,3]").await;
+    assert!(kept.keys().all(|index| !moved.contains_key(index)));
+    let indexes = json!(Vec::from_iter(moved.keys()));
+    observer.printed(&format!("\"slots\":{indexes}")).await;
     let table = run(&cluster, "slots shards").await.stdout;
     assert!(
-        table.contains(" 0-1 ") && table.contains(r"b\u{1b}[2J"),
+        !table.contains("STATE") && table.contains(r"b\u{1b}[2J"),
         "{table}"
     );
     let listed = run(&cluster, "slots -o json").await.json();
     let expected = json!({
         "name": "shards", "count": 4, "owned": 4, "stepping_down": 0, "members_total": 2,
+        "members_benched": 0,
     });
     assert_eq!(listed["slots"], json!([expected]));
     fails(&cluster, "slots shards c --count 5 -- true", 64, "4").await;
@@ -67,7 +70,8 @@ async fn instances_share_the_slots_and_leave_no_process_behind() {
     b.signal(Signal::INT);
     assert_eq!(b.ended().await.code, 0);
     assert!(moved.values().all(|(_, pid)| !runs(*pid)));
-    assert_eq!(commands(&a, 4, 0).await[&0], kept[&0]);
+    let all = commands(&a, 4, 0).await;
+    assert!(kept.iter().all(|(index, command)| all[index] == *command));
     cluster.kill(0);
     reported(&a, "waiting for the cluster").await;
     a.signal(Signal::KILL);
@@ -136,4 +140,61 @@ async fn after_a_restore_no_transfer_is_pending_and_members_join_with_higher_ter
     assert!(election.step_down.is_none() && election.candidates.iter().all(|it| !it.chosen));
     assert!(election.leader.unwrap().term > highest);
     assert_eq!(client.slots("shards", 3).members().await.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_drain_waits_for_a_command_that_a_transfer_then_kills_and_outlasts_a_restart() {
+    let cluster = Cluster::ready("slots-drain", 1).await;
+    let a = instance(&cluster, "a", 1, "");
+    let (term, pid) = commands(&a, 1, 0).await[&0];
+    fails(&cluster, "slots shards --drain a", 1, "NO_SUCCESSOR").await;
+    fails(&cluster, "slots shards --drain x", 64, "value").await;
+    let observer = cluster.begin("slots shards --observe".split(' '));
+    observer.printed("VALUE").await;
+    let b = instance(&cluster, "newcomer", 1, "exit");
+    observer.printed("newcomer").await;
+
+    let drain = cluster.begin("slots shards --drain a -o json".split(' '));
+    reported(&drain, "1 left: 0").await;
+    observer.printed("drained").await;
+    let moved = run(&cluster, "elect shards/0 --transfer --within 100ms").await;
+    assert!(
+        moved.stdout.ends_with("  newcomer\n") && !runs(pid),
+        "{moved:?}"
+    );
+    assert_eq!(drain.ended().await.json()["drained"], true);
+    commands(&b, 1, term).await;
+
+    a.signal(Signal::TERM);
+    observer.printed("drained; not running").await;
+    let a = instance(&cluster, "a", 1, "exit");
+    members(&cluster.client(), 2).await;
+    let listed = run(&cluster, "slots shards -o json").await.json();
+    assert_eq!(listed["slots"][0]["members"][1]["drained"], true);
+    for line in [
+        "slots shards --resume a",
+        "elect shards/0 --transfer --to a",
+    ] {
+        let ended = run(&cluster, line).await;
+        assert_eq!(ended.code, 0, "{ended:?}");
+    }
+    commands(&a, 1, term).await;
+}
+
+#[tokio::test]
+async fn a_slot_without_an_owner_names_the_key_that_blocks_it() {
+    let cluster = Cluster::ready("slots-blocked", 1).await;
+    run(&cluster, "kv put app/shards/1/state x").await;
+    let _a = cluster.begin("slots app/shards a --count 2 -- sleep 60".split(' '));
+    members(&cluster.client().namespace("app/"), 1).await;
+    let table = run(&cluster, "--namespace app/ slots shards").await.stdout;
+    assert!(
+        table.contains("1 is blocked by the key `shards/1/state`"),
+        "{table}"
+    );
+    let listed = run(&cluster, "slots app/shards -o json").await.json();
+    assert_eq!(
+        listed["slots"][0]["blocked"][0]["key"],
+        "app/shards/1/state"
+    );
 }

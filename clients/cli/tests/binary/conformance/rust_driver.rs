@@ -1,5 +1,7 @@
 //! The driver of the Rust client.
 
+mod owners;
+
 use std::{
     collections::HashMap,
     env, fmt, future, io, process,
@@ -153,7 +155,6 @@ impl Driver {
 
     /// The commands for limits, outages and failing handlers.
     async fn run_in_outage(self: &Arc<Self>, words: &[&str]) -> Result<String, Error> {
-        let millis = |text: &str| Duration::from_millis(text.parse().unwrap());
         match *words {
             [id, "serve", queue, jobs] => self.serve(id, queue, jobs.parse().unwrap()).await?,
             [_, "stop", id, limit] => {
@@ -198,7 +199,7 @@ impl Driver {
                 outer.lock(second).await?.release().await?;
                 outer.release().await?;
             }
-            _ => panic!("unknown command {words:?}"),
+            _ => return self.run_as_owner(words).await,
         }
         Ok(String::new())
     }
@@ -302,6 +303,10 @@ impl Grant {
             Self::Leadership(leadership) => leadership.remaining(),
         }
     }
+}
+
+fn millis(text: &str) -> Duration {
+    Duration::from_millis(text.parse().unwrap())
 }
 
 fn loss(reason: LossReason) -> String {

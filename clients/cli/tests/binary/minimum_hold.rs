@@ -1,0 +1,63 @@
+//! Tests the minimum hold of a lock.
+
+use std::{process::Command, time::Duration};
+
+use crate::{
+    lock_modes::{fails, run},
+    lock_sets::reason,
+    support::{Cluster, Directory, TIMEOUT, released},
+};
+
+#[tokio::test]
+async fn a_minimum_hold_outlasts_its_holder_until_an_operator_ends_it() {
+    const JOB: &str = "lock job --at-least 1h -- false";
+    const UNLOCK: &str = "unlock job --force --reason test";
+    let cluster = Cluster::ready("at-least", 1).await;
+    assert_eq!(run(&cluster, JOB).await.code, 1);
+    fails(&cluster, JOB, 73, "minimum hold (--at-least) that ends in").await;
+    assert!(cluster.lock("job").await["at_least_left_ms"].is_u64());
+    fails(&cluster, "locks", 0, "minimum hold").await;
+    fails(&cluster, UNLOCK, 1, "its minimum hold ends in").await;
+    let ended = run(&cluster, &format!("{UNLOCK} --skip-delay")).await;
+    assert_eq!((ended.code, &*ended.stderr), (0, ""));
+
+    let holder = cluster.begin("lock job --at-least 1h --ttl 60s".split(' '));
+    holder.printed("token").await;
+    fails(&cluster, UNLOCK, 0, "again with --skip-delay").await;
+    assert_eq!(holder.ended().await.code, 75);
+    fails(&cluster, "lock job --try", 73, "minimum hold").await;
+}
+
+#[tokio::test]
+async fn a_minimum_hold_needs_one_exclusive_lock_and_no_wait() {
+    let cluster = Cluster::ready("at-least-invalid", 1).await;
+    fails(&cluster, "lock a --at-least 25h", 64, "at most 24 h").await;
+    fails(&cluster, "lock a --at-least 1m --wait 1s", 64, "--wait").await;
+    let session = cluster.session(&cluster.client(), TIMEOUT).await;
+    let lock = || session.lock("a").at_least(Duration::from_nanos(1));
+    for request in [
+        lock().shared(),
+        lock().limit(2),
+        lock().with("b"),
+        lock().wait(TIMEOUT),
+    ] {
+        assert_eq!(reason(request.await), "INVALID_ARGUMENT");
+    }
+    assert!(lock().at_least(Duration::ZERO).shared().await.is_ok());
+}
+
+#[tokio::test]
+#[ignore = ".ci/run upgrades"]
+async fn an_older_server_rejects_a_minimum_hold_and_a_drain() {
+    let (directory, flags) = (Directory::new("at-least-old"), |_, _: &mut Command| ());
+    let cluster = Cluster::start_programs(directory, &[&released("0.1.4")], Box::new(flags));
+    cluster.leader().await;
+    for line in [
+        "lock a --at-least 1m -- true",
+        "slots shards --drain a",
+        "slots shards --resume a",
+    ] {
+        fails(&cluster, line, 1, "UPGRADE_UNFINISHED").await;
+    }
+    assert_eq!(run(&cluster, "lock a --try -- true").await.code, 0);
+}
