@@ -7,7 +7,7 @@ use conclave_proto::internal::{OpenSession, command};
 use crate::sim::{
     alarm::{Alarm, Owner},
     context::{CallBody, CallInfo, Reply, SimContext},
-    link::{Link, Pending},
+    link::{Link, Pending, has_no_space},
     tally::Operation,
 };
 
@@ -48,6 +48,10 @@ pub(crate) trait Paced {
         }
         let in_flight = &mut self.pace().in_flight;
         if let Some((call, pending)) = in_flight.take_if(|(_, pending)| pending.id == id) {
+            // Locks can keep a small quota used up for good. The replay checks rejections of keys.
+            if has_no_space(&reply) && context.settings.has_small_quota() {
+                self.pace().link.served(context);
+            }
             self.ended(call, pending, reply, context);
         }
     }
