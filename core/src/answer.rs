@@ -25,10 +25,20 @@ pub struct Answer<M: Machine> {
     pub revision: Revision,
     /// The term at the time of the response.
     pub term: Term,
-    /// Whether the request waited in a queue, as far as this member knows.
+    /// Whether the request waited in a queue, as far as this member knows. For a renewal, which
+    /// never does, whether an event of its session may be waiting to be heard.
     pub has_waited: bool,
     /// The result.
     pub body: AnswerBody<M>,
+}
+
+impl<M: Machine> Answer<M> {
+    /// Whether this renews a session that may have had an event within its last TTL.
+    #[doc(hidden)]
+    pub fn has_news(&self) -> bool {
+        // Programs build this struct and match on its body, so neither can gain a field.
+        self.has_waited && matches!(self.body, AnswerBody::Renewed { .. })
+    }
 }
 
 /// See [`Answer`].

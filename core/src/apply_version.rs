@@ -13,7 +13,7 @@
 //! | 5 | 0.1.2 | 4 | shared locks, sets of locks, barriers, queue policies and large commands |
 //! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
 //! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, slots, a history with gaps and busy sources, and job bodies on disk |
-//! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, and turns for timers |
+//! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, turns for timers, the bench, moving slots, and minimum holds |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
@@ -140,3 +140,18 @@ pub const PAYLOADS_SINCE: u32 = 7;
 pub const MARKS_SINCE: u32 = 8;
 /// When many timers are due, primitives and queues take turns.
 pub(crate) const TIMER_TURNS_SINCE: u32 = 8;
+/// Instances that fail are benched.
+#[doc(hidden)]
+pub const BENCH_SINCE: u32 = 8;
+/// Slots can be transferred and drained. Balancing takes the oldest grant, and a hash breaks ties.
+#[doc(hidden)]
+pub const SLOT_MOVES_SINCE: u32 = 8;
+/// The lock-delay of a leader that is forced out lasts its TTL, even above a minute.
+#[doc(hidden)]
+pub const FULL_LEADER_DELAY_SINCE: u32 = 8;
+/// A transfer to the current leader keeps it from being preempted.
+#[doc(hidden)]
+pub const CHOSEN_LEADERS_SINCE: u32 = 8;
+/// An acquire can have a minimum hold.
+#[doc(hidden)]
+pub const MINIMUM_HOLDS_SINCE: u32 = 8;

@@ -70,6 +70,12 @@ pub const SHORT_VALUE_BYTES_MAX: usize = 1_024;
 /// How long joins are gathered before slots move, so that instances which start together do not
 /// hand slots to each other.
 pub const SLOT_JOINS_GATHERED_MS: u64 = 2_000;
+/// Relapses lengthen a bench up to this. Failures are forgotten this long after a bench.
+#[doc(hidden)]
+pub const BENCH_MS_MAX: u64 = 600_000;
+/// The longest minimum hold of a lock.
+#[doc(hidden)]
+pub const AT_LEAST_MS_MAX: u64 = 24 * 3_600_000;
 
 /// Ended sessions whose end reason is retained.
 pub const ENDED_SESSIONS_KEPT: usize = 10_000;

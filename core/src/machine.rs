@@ -188,6 +188,11 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     /// passed, and must advance that time.
     fn fire(&self, context: &mut Context<'_>) -> Self::Note;
 
+    /// Runs just before a session ends. Its writes, and the timers that they make due at 0, take
+    /// revisions of their own.
+    #[doc(hidden)]
+    fn before_end(&self, _context: &mut Context<'_>, _session: SessionId, _reason: EndReason) {}
+
     /// The new value of a key that outlives its session and becomes unbound. `None` deletes it.
     fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes>;
 

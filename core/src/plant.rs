@@ -204,6 +204,10 @@ plants! {
     LetKeysTakeTheReserve "let-keys-take-the-reserve" 2,
     StopLocksWithKeys "stop-locks-with-keys" 1,
     ForbidALongerName "forbid-a-longer-name" 24,
+    RenewWithoutNews "renew-without-news" 1,
+    ShortenALeadersDelay "shorten-a-leaders-delay" 1,
+    KeepPriorityOnTheBench "keep-priority-on-the-bench" 1,
+    GrantToTheBench "grant-to-the-bench" 1,
 }
 
 /// The planted bugs of payloads.

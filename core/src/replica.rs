@@ -42,6 +42,7 @@ mod handover;
 mod hashing;
 mod inputs;
 mod leader;
+mod news;
 mod outbox;
 mod packing;
 mod payloads;

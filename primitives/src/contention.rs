@@ -11,6 +11,7 @@
 //! - [`election`]: the rules of the election, on the same queues;
 //! - `succession`: priorities, preemption and deadlines; `transfer`: planned handovers;
 //! - [`slots`]: many elections, spread over members; `timetable`: the timers of both;
+//! - `bench`: what happens to instances that fail; `instances`: their records;
 //! - [`observer`]: derives the leader from the keys of an election;
 //! - `access`: the permissions that commands need;
 //! - `listing`, `details`, `deadlock`, `history`: reports for operators;
@@ -18,12 +19,14 @@
 //! - `stored_response`: the stored form of responses, for request deduplication.
 
 mod access;
+mod bench;
 mod contenders;
 mod counts;
 mod deadlock;
 mod details;
 pub mod election;
 pub(crate) mod history;
+mod instances;
 mod listing;
 mod mode;
 pub mod mutex;
@@ -42,7 +45,10 @@ mod value;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{APPLY_VERSION_FIRST, LOCK_SETS_SINCE, PARTIES_SINCE, SUCCESSION_SINCE},
+    apply_version::{
+        APPLY_VERSION_FIRST, LOCK_SETS_SINCE, MINIMUM_HOLDS_SINCE, PARTIES_SINCE, SLOT_MOVES_SINCE,
+        SUCCESSION_SINCE,
+    },
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, Revision, SessionId},
@@ -56,6 +62,8 @@ use conclave_core::{
 };
 use conclave_proto::internal::{Guard, Request, kept_answer, primitive_command};
 
+#[doc(hidden)]
+pub use self::{bench::Bench, value::is_forced_out};
 pub use self::{
     contenders::Contenders,
     deadlock::DeadlockWait,
@@ -302,6 +310,8 @@ impl Primitive for Contenders {
 
     fn known_since(command: &Command) -> u32 {
         match command {
+            Command::LockAcquire(it) if it.at_least_ms != 0 => MINIMUM_HOLDS_SINCE,
+            Command::SlotsDrain(_) => SLOT_MOVES_SINCE,
             Command::ElectCampaign(it) if it.priority != 0 || it.preempt_after_ms.is_some() => {
                 SUCCESSION_SINCE
             }
@@ -328,6 +338,7 @@ impl Primitive for Contenders {
             | Command::LockDowngrade(_)
             | Command::ElectResign(_)
             | Command::ElectTransfer(_)
+            | Command::SlotsDrain(_)
             | Command::SlotsLeave(_) => true,
             Command::LockAcquire(_)
             | Command::LockAcquireSet(_)
@@ -378,6 +389,7 @@ impl Primitive for Contenders {
             Command::ElectProclaim(command) => election::proclaim(self, context, command)?,
             Command::ElectResign(command) => election::resign(self, context, command)?,
             Command::ElectTransfer(command) => kept(transfer::transfer(self, context, command)?),
+            Command::SlotsDrain(command) => kept(slots::moves::drain(self, context, command)?),
             Command::SlotsJoin(command) => kept(slots::join(self, context, command)?),
             Command::SlotsLeave(command) => {
                 rules::done(slots::leave(self, context, command)?, Note::Released)
@@ -386,7 +398,8 @@ impl Primitive for Contenders {
     }
 
     fn is_affected(changes: &Changes) -> bool {
-        !changes.keys.is_empty() || writes_under(changes, [sets::SETS, slots::MEMBERS])
+        !changes.keys.is_empty()
+            || writes_under(changes, [sets::SETS, slots::MEMBERS, instances::INSTANCES])
     }
 
     fn settle(
@@ -406,10 +419,12 @@ impl Primitive for Contenders {
     #[inline]
     fn next_due(&self) -> Option<LogTime> {
         // This runs after every command.
-        if self.steps.is_empty() && self.slots.steps.is_empty() {
+        if self.steps.is_empty() && self.slots.steps.is_empty() && self.instances.timers.is_empty()
+        {
             return rules::next_due(self);
         }
         let planned = earlier(self.steps.next_due(), self.slots.steps.next_due());
+        let planned = earlier(planned, self.instances.timers.next_due());
         earlier(rules::next_due(self), planned)
     }
 
@@ -419,6 +434,9 @@ impl Primitive for Contenders {
             succession::fire(self, context, step)
         } else if let Some((name, step)) = self.slots.steps.first_at(due) {
             slots::fire(self, context, name, step);
+            Note::Kept
+        } else if let Some((_, instance)) = self.instances.timers.first_at(due) {
+            bench::fire(context, instance);
             Note::Kept
         } else {
             rules::fire(self, context)
@@ -461,6 +479,10 @@ impl Primitive for Contenders {
     fn may_be_awaited(place: &WaiterId) -> bool {
         // The key of any contender of this API.
         name::session_of(&place.key).is_some()
+    }
+
+    fn before_end(&self, context: &mut Context<'_>, session: SessionId, reason: EndReason) {
+        bench::before_end(self, context, session, reason);
     }
 
     fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes> {
@@ -549,7 +571,9 @@ impl Read<Query> for Contenders {
 
 /// See [`crate::is_well_formed`].
 pub(crate) fn is_well_formed(record: &Record) -> bool {
-    sets::is_well_formed(record) || slots::is_well_formed(record)
+    sets::is_well_formed(record)
+        || slots::is_well_formed(record)
+        || instances::is_well_formed(record)
 }
 
 /// The session that sent a command, and its request metadata, if any.
@@ -560,7 +584,9 @@ fn sender(command: &Command) -> Option<(i64, Option<&Request>)> {
         Command::LockDowngrade(command) => (command.session_id, &command.request),
         Command::LockRelease(command) => (command.session_id, &command.request),
         Command::LockCancel(command) => (command.session_id, &command.request),
-        Command::LockForceRelease(_) | Command::ElectTransfer(_) => return None,
+        Command::LockForceRelease(_) | Command::ElectTransfer(_) | Command::SlotsDrain(_) => {
+            return None;
+        }
         Command::SlotsJoin(command) => (command.session_id, &command.request),
         Command::SlotsLeave(command) => (command.session_id, &command.request),
         Command::ElectCampaign(command) => (command.session_id, &command.request),

@@ -128,6 +128,10 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     /// Whether a client may be waiting for `settle` to resolve this wait.
     fn may_be_awaited(place: &WaiterId) -> bool;
 
+    /// Runs just before a session ends.
+    #[doc(hidden)]
+    fn before_end(&self, _context: &mut Context<'_>, _session: SessionId, _reason: EndReason) {}
+
     /// The new value of a key that outlives its session; `None` deletes the key.
     fn outlives(&self, _record: &Record, _reason: EndReason, _now: LogTime) -> Option<Bytes> {
         None

@@ -50,3 +50,10 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// With this metadata key, `Maintenance.Snapshot` is served even without a majority.
 pub const ALLOW_STALE_HEADER: &str = "conclave-allow-stale";
+
+/// With this metadata key set to `1`, `Session.Renew` repeats the session's recent events.
+pub const RENEWAL_EVENTS_HEADER: &str = "conclave-renewal-events";
+
+/// The value that etcd's API shows for the key of a leader that was forced out, while its successor
+/// waits for it.
+pub const FORCED_OUT_VALUE: &str = "(no leader: waiting for the former one to stop)";

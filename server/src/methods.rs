@@ -195,7 +195,7 @@ enum Wait {
     ForClaims,
     /// It waits in the server, until a job ends.
     ForResult,
-    /// It waits in the server, until an election has another leader.
+    /// It waits in the server, until an election or a slot has another leader.
     ForLeader,
 }
 

@@ -275,6 +275,7 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) links: Vec<LinkReport>,
     pub(crate) queues: &'a [QueueInfo],
     pub(crate) slots: &'a [slots::Summary],
+    pub(crate) benched_instances: usize,
     pub(crate) projected_bytes: u64,
     pub(crate) is_short_of_space: bool,
     pub(crate) disks_reject_keys: bool,
@@ -294,6 +295,7 @@ impl Metrics {
         page.one(WAITING_CALL_REJECTIONS, snapshot.waiting_call_rejections);
         render_queues(&mut page, snapshot.queues);
         render_slots(&mut page, snapshot.slots);
+        page.one(BENCHED_INSTANCES, snapshot.benched_instances as u64);
         render_space(&mut page, snapshot);
         page.one(CONNECTIONS, load(&self.connections));
         page.begin(PLAIN);
@@ -569,6 +571,7 @@ mod tests {
             leader_priority: 0,
             watched_sessions: 3,
             slots: &[],
+            benched_instances: 0,
             log_bytes: 4,
             log_cache_bytes: 2,
             is_disk_slow: false,

@@ -29,6 +29,7 @@ pub(super) struct Inbox<M: Machine> {
     pub(super) sending: BTreeSet<NodeId>,
     renewals: Queue<CallerRequest<M>, Respond<M>>,
     priority_commands: Queue<CallerRequest<M>, Respond<M>>,
+    session_reads: Queue<CallerRequest<M>, Respond<M>>,
     work: Queue<CallerRequest<M>, Respond<M>>,
     pub(super) watches: Queue<watch::Request, ()>,
     pub(super) inspections: Queue<Inspector<M>, ()>,
@@ -140,6 +141,7 @@ impl<M: Machine> Default for Inbox<M> {
             sending: BTreeSet::new(),
             renewals: Queue::default(),
             priority_commands: Queue::default(),
+            session_reads: Queue::default(),
             work: Queue::default(),
             watches: Queue::default(),
             inspections: Queue::default(),
@@ -155,7 +157,7 @@ impl<M: Machine> Inbox<M> {
     /// Takes the client requests, highest priority first.
     pub(super) fn take_requests(&mut self) -> impl Iterator<Item = Queued<M>> {
         let (renewals, commands) = (&mut self.renewals, &mut self.priority_commands);
-        let queues = [renewals, commands, &mut self.work].map(mem::take);
+        let queues = [renewals, commands, &mut self.session_reads, &mut self.work].map(mem::take);
         let waiting = queues.into_iter().flat_map(|queue| queue.waiting);
         waiting.map(
             |((request, caller, address, flow), bytes, respond)| Queued {
@@ -173,6 +175,7 @@ impl<M: Machine> Inbox<M> {
         self.peers.is_empty()
             && self.renewals.is_empty()
             && self.priority_commands.is_empty()
+            && self.session_reads.is_empty()
             && self.work.is_empty()
             && self.watches.is_empty()
             && self.inspections.is_empty()
@@ -244,6 +247,9 @@ impl<M: Machine> Shared<M> {
                 limits::QUEUED_REQUESTS_MAX,
                 given.body.encoded_len(),
             ),
+            Request::Read(query) if query.is_about_a_session() => {
+                (&mut inbox.session_reads, limits::QUEUED_RENEWALS_MAX, 0)
+            }
             Request::Read(_)
             | Request::LocalRead(_)
             | Request::TimeLeft(_)
@@ -326,6 +332,7 @@ impl<M: Machine> Shared<M> {
             sending: mem::take(&mut inbox.sending),
             renewals: inbox.renewals.take(limits::RENEWALS_PER_TURN_MAX),
             priority_commands: inbox.priority_commands.take(limits::REQUESTS_PER_TURN_MAX),
+            session_reads: inbox.session_reads.take(limits::REQUESTS_PER_TURN_MAX),
             work: inbox.work.take(limits::REQUESTS_PER_TURN_MAX),
             watches: inbox.watches.take(limits::REQUESTS_PER_TURN_MAX),
             inspections: inbox.inspections.take(1),

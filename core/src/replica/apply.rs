@@ -4,7 +4,7 @@ use std::mem;
 
 use conclave_proto::internal::{CheckpointManifest, Origin};
 
-use super::{Fatal, Replica, recovery::delays_change_of_users, versions::log_switch};
+use super::{Fatal, Replica, news::News, recovery::delays_change_of_users, versions::log_switch};
 use crate::{
     limits,
     log::LogEntry,
@@ -67,6 +67,7 @@ impl<M: Machine> Replica<M> {
         if (self.clients).settle(base, entry.term, outcomes, resolved, leads) {
             base.consensus.send_commit_to_all(entry.index);
         }
+        base.news.note(&events, base.now);
         base.output.events.extend(events);
         self.if_leading(|leader| leader.track_sessions(entry.term, &lives));
         Ok(work)
@@ -129,6 +130,7 @@ impl<M: Machine> Replica<M> {
         }
         self.clients.set_waiters_aside(base);
         let version = base.apply_version();
+        base.news = News::new(state.system().log_time(), base.now);
         (base.state, base.is_loading) = (state, false);
         log_switch(base, version, self.recovery.is_replaying());
         self.recovery.installed(base);

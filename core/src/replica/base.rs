@@ -5,7 +5,8 @@ use std::sync::Arc;
 use conclave_proto::internal::{Command, Origin, PublishMember, command, peer_message::Message};
 
 use super::{
-    Answer, AnswerBody, Config, Failure, Finished, Now, Status, audit::Audit, outbox::Outbox,
+    Answer, AnswerBody, Config, Failure, Finished, Now, Status, audit::Audit, news::News,
+    outbox::Outbox,
 };
 use crate::{
     apply_version::APPLY_VERSION_FIRST,
@@ -32,6 +33,7 @@ pub(super) struct Base<M: Machine> {
     pub(super) state: State<M>,
     /// Whether `state` was discarded, and the next one is not yet installed.
     pub(super) is_loading: bool,
+    pub(super) news: News,
 
     pub(super) outbox: Outbox,
     pub(super) output: Finished<M>,
@@ -53,6 +55,7 @@ impl<M: Machine> Base<M> {
         Self {
             clock: Clock::new(now, config.heartbeat_ms * 1_000, state.system().log_time()),
             wall_clock: WallClock::starting_at(state.system().date_ms(), now),
+            news: News::new(state.system().log_time(), now),
             config,
             incarnation,
             now,
@@ -117,7 +120,18 @@ impl<M: Machine> Base<M> {
     }
 
     pub(super) fn respond(&mut self, number: RequestNumber, body: AnswerBody<M>) {
-        let response = Answer {
+        self.output.answers.push((number, Ok(self.response(body))));
+    }
+
+    /// See [`Answer::has_news`].
+    pub(super) fn respond_renewed(&mut self, number: RequestNumber, ttl_ms: u64, has_news: bool) {
+        let mut response = self.response(AnswerBody::Renewed { ttl_ms });
+        response.has_waited = has_news;
+        self.output.answers.push((number, Ok(response)));
+    }
+
+    fn response(&self, body: AnswerBody<M>) -> Answer<M> {
+        Answer {
             revision: match self.is_loading {
                 true => self.status.revision,
                 false => self.state.keyspace().revision(),
@@ -125,8 +139,7 @@ impl<M: Machine> Base<M> {
             term: self.consensus.term(),
             has_waited: false,
             body,
-        };
-        self.output.answers.push((number, Ok(response)));
+        }
     }
 
     pub(super) fn fail(&mut self, number: RequestNumber, failure: Failure) {

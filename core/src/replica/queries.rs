@@ -18,7 +18,9 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Queries<M: Machine> {
     /// Those that wait for an iteration with spare budget, in order, each with its timeout.
-    readable: VecDeque<(Read<M>, u64)>,
+    /// Reads about a session have the second queue, and the two take turns.
+    readable: [VecDeque<(Read<M>, u64)>; 2],
+    turn: usize,
     sweeps: Vec<Sweep>,
 }
 
@@ -31,10 +33,23 @@ struct Sweep {
     deadline_us: u64,
 }
 
+impl<M: Machine> Query<M> {
+    /// A renewal with news waits for such a read, so other reads must not crowd it out.
+    pub(crate) fn is_about_a_session(&self) -> bool {
+        match self {
+            // A stream of events asks for both, and needs the responses in order.
+            Self::Session(_) => true,
+            Self::Machine(query) => M::queried_session(query).is_some(),
+            _ => false,
+        }
+    }
+}
+
 impl<M: Machine> Default for Queries<M> {
     fn default() -> Self {
         Self {
-            readable: VecDeque::new(),
+            readable: Default::default(),
+            turn: 0,
             sweeps: Vec::new(),
         }
     }
@@ -42,19 +57,27 @@ impl<M: Machine> Default for Queries<M> {
 
 impl<M: Machine> Queries<M> {
     pub(super) fn is_empty(&self) -> bool {
-        self.readable.is_empty() && self.sweeps.is_empty()
+        !self.has_readable() && self.sweeps.is_empty()
     }
 
     pub(super) fn has_readable(&self) -> bool {
-        !self.readable.is_empty()
+        self.readable.iter().any(|it| !it.is_empty())
     }
 
     /// Queues a read that needs no further confirmation.
     pub(super) fn enqueue(&mut self, base: &mut Base<M>, read: Read<M>) {
-        if self.readable.len() >= limits::READABLE_MAX {
+        let readable = &mut self.readable[usize::from(read.query.is_about_a_session())];
+        if readable.len() >= limits::READABLE_MAX {
             return base.fail(read.number, Failure::Overloaded);
         }
-        self.readable.push_back((read, base.request_deadline_us()));
+        readable.push_back((read, base.request_deadline_us()));
+    }
+
+    fn next_in_turn(&mut self) -> Option<(Read<M>, u64)> {
+        if !self.readable[1 - self.turn].is_empty() {
+            self.turn = 1 - self.turn;
+        }
+        self.readable[self.turn].pop_front()
     }
 
     /// Serves as many reads as one iteration's budget allows, at about one step per key.
@@ -62,7 +85,7 @@ impl<M: Machine> Queries<M> {
         let mut steps_left = limits::READ_STEPS_PER_TURN_MAX;
         let auth = Arc::clone(base.state.system().auth());
         while steps_left > 0
-            && let Some((read, _)) = self.readable.pop_front()
+            && let Some((read, _)) = self.next_in_turn()
         {
             let number = read.number;
             match (permit(base, &auth, &read.caller, &read.query), read.query) {
@@ -96,11 +119,13 @@ impl<M: Machine> Queries<M> {
     }
 
     pub(super) fn fail_timed_out(&mut self, base: &mut Base<M>) {
-        while let Some((read, deadline_us)) = self.readable.front()
-            && *deadline_us <= base.now.boot_us
-        {
-            base.fail(read.number, Failure::Overloaded);
-            self.readable.pop_front();
+        for readable in &mut self.readable {
+            while let Some((read, deadline_us)) = readable.front()
+                && *deadline_us <= base.now.boot_us
+            {
+                base.fail(read.number, Failure::Overloaded);
+                readable.pop_front();
+            }
         }
     }
 }

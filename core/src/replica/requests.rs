@@ -103,7 +103,7 @@ impl ReplyTo {
         } = reply;
         match self {
             Self::Here(number) => match reply.outcome() {
-                Outcome::Renewed => base.respond(number, AnswerBody::Renewed { ttl_ms }),
+                Outcome::Renewed => base.respond_renewed(number, ttl_ms, reply.has_news),
                 Outcome::Lives => base.respond(number, AnswerBody::TimeLeft { ttl_ms, left_ms }),
                 Outcome::Superseded => base.respond(number, AnswerBody::NotRun(NotRun::Superseded)),
                 Outcome::Refused | Outcome::Ended => base.redirect(number),

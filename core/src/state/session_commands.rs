@@ -297,12 +297,24 @@ impl<M: Machine> State<M> {
         AnswerBody::Done
     }
 
+    fn before_end(&mut self, id: SessionId, reason: EndReason, applied: &mut Applied<M>) {
+        let mut context = self.context();
+        self.machine.before_end(&mut context, id, reason);
+        let (written, _) = context.into_parts();
+        if !(written.keys.is_empty() && written.records.is_empty()) {
+            let changes = self.keep(written);
+            self.settle(&changes, Cause::SessionEnded(reason), applied);
+            self.follow_up(applied);
+        }
+    }
+
     pub(super) fn end_session(
         &mut self,
         id: SessionId,
         reason: EndReason,
         applied: &mut Applied<M>,
     ) {
+        self.before_end(id, reason, applied);
         let mut overlay = self.keyspace.overlay();
         let mut records = self.records.overlay(overlay.revision());
         let now = self.system.log_time();

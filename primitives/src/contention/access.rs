@@ -48,6 +48,7 @@ impl Contenders {
             Command::ElectTransfer(command) => &command.name,
             Command::SlotsJoin(command) => &command.name,
             Command::SlotsLeave(command) => &command.name,
+            Command::SlotsDrain(command) => &command.name,
         };
         write_keys(permit, name)
     }

@@ -28,13 +28,14 @@ use smallvec::SmallVec;
 use self::{candidates::Candidates, fronts::Fronts, lines::Lines};
 use super::{
     counts::decrement,
+    instances::{INSTANCES, Instances},
     sets::{self, Sets, Standing},
     slots::index::Slots,
     succession::Steps,
     ticket::Ticket,
     value::{self, ContenderKind},
 };
-use crate::{invariant, name};
+use crate::{invariant, name, primitive::writes_under};
 
 /// The index of all contenders.
 #[derive(Debug, Default, PartialEq)]
@@ -51,6 +52,7 @@ pub struct Contenders {
     /// The pending moves, preemptions and deadlines of transfers.
     pub(super) steps: Steps,
     pub(super) slots: Slots,
+    pub(super) instances: Instances,
     /// The number of plain contenders per lock that had to wait and so have a companion key.
     plain_waits: BTreeMap<Bytes, usize>,
     /// The number of locks and elections that each session contends for.
@@ -131,6 +133,7 @@ impl Contenders {
         let (mut tickets, mut deadlines) = (Vec::new(), Vec::new());
         let mut contenders = Self {
             sets: Sets::rebuild(records),
+            instances: Instances::rebuild(records),
             ..Self::default()
         };
         for record in keyspace.range(&keys, None) {
@@ -232,6 +235,11 @@ impl Contenders {
     /// Determines the new holders, and what is due next in the changed elections and slots.
     #[inline]
     fn conclude(&mut self, fronts: Fronts, changes: &Changes, shift: &mut QueueChanges) {
+        if writes_under(changes, [INSTANCES]) {
+            for name in self.instances.update(changes) {
+                self.plan_succession(&name);
+            }
+        }
         let mut slots = Vec::new();
         fronts.in_order(|lock, before| {
             self.grant(lock, before, &mut shift.granted);

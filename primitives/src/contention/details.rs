@@ -10,8 +10,8 @@ use conclave_core::{
 use conclave_proto::internal::Campaign;
 
 use super::{
-    Contender, Contenders, Query, QueryResult, StepDown, election::leads, rules::live,
-    ticket::Ticket,
+    Bench, Contender, Contenders, Query, QueryResult, StepDown, election::leads, instances::Known,
+    listing::listed, rules::live, ticket::Ticket,
 };
 use crate::primitive::Read;
 
@@ -29,6 +29,9 @@ pub struct Details {
     pub candidacies: Vec<Candidacy>,
     /// For `Query::Elections` and `Query::GrantsOf`: the requests to the listed leaders, in order.
     pub step_downs: Vec<StepDown>,
+    /// For `Query::Locks`: the time left of each listed lock's minimum hold, in order.
+    #[doc(hidden)]
+    pub minimum_holds_ms: Vec<Option<u64>>,
 }
 
 /// How a contender campaigns.
@@ -43,6 +46,9 @@ pub struct Candidacy {
     pub preempt_after_ms: Option<u64>,
     /// Whether a transfer chose it.
     pub is_chosen: bool,
+    /// While it lasts, the candidate waits without its priority.
+    #[doc(hidden)]
+    pub bench: Bench,
 }
 
 impl Details {
@@ -52,6 +58,7 @@ impl Details {
             result,
             candidacies: Vec::new(),
             step_downs: Vec::new(),
+            minimum_holds_ms: Vec::new(),
         }
     }
 }
@@ -84,12 +91,20 @@ impl Read<Detailed> for Contenders {
         match &details.result {
             QueryResult::Elections { elections, .. } => {
                 for election in elections {
-                    details
-                        .candidacies
-                        .extend(election.candidates.iter().map(|it| {
-                            candidacy(view, it, &campaign_of(&election.name, &it.key, it.token))
-                        }));
+                    let known = self.instances.of(election.name.as_bytes());
+                    for it in &election.candidates {
+                        let campaign = campaign_of(&election.name, &it.key, it.token);
+                        details
+                            .candidacies
+                            .push(candidacy(view, it, &campaign, known));
+                    }
                 }
+            }
+            QueryResult::Locks { locks, .. } => {
+                details.minimum_holds_ms.extend(locks.iter().map(|lock| {
+                    let hold = self.minimum_hold(&lock.holder.key.slice(..lock.name.len()))?;
+                    listed(self, view, hold, 0).delay_left_ms
+                }));
             }
             QueryResult::Grants { grants, .. } => {
                 for held in grants.iter().filter(|it| it.grant.is_candidate) {
@@ -106,7 +121,12 @@ impl Read<Detailed> for Contenders {
     }
 }
 
-fn candidacy(view: View<'_>, contender: &Contender, campaign: &Campaign) -> Candidacy {
+fn candidacy(
+    view: View<'_>,
+    contender: &Contender,
+    campaign: &Campaign,
+    known: &Known,
+) -> Candidacy {
     let record = live(view.keyspace.get(&contender.key));
     let is_shown = record.value.len() <= limits::SHORT_VALUE_BYTES_MAX && leads(record);
     Candidacy {
@@ -114,5 +134,6 @@ fn candidacy(view: View<'_>, contender: &Contender, campaign: &Campaign) -> Cand
         priority: campaign.priority,
         preempt_after_ms: campaign.preempt_after_ms,
         is_chosen: campaign.chosen,
+        bench: Bench::of(known, campaign.instance, view.now),
     }
 }

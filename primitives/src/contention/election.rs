@@ -33,12 +33,13 @@ use conclave_core::{
 use conclave_proto::internal::{Campaign, ElectCampaign, ElectProclaim, ElectResign};
 
 use super::{
-    Error, Executed, QueryResult, Rejection, Reply,
+    Error, Executed, QueryResult, Rejection, Reply, bench,
     contenders::{Contenders, candidates::is_movable},
+    instances::Role,
     listing::{Contender, ListBudget},
     rules::{
         Note, done, found, handle_retry, has_others, hold_of, is_holder, live, not_holder,
-        put_companion, remove, remove_if_restored, remove_key, waiting_on,
+        put_companion, remove_if_restored, remove_key, waiting_on,
     },
     value,
 };
@@ -137,7 +138,7 @@ pub(crate) fn campaign(
         return Err(Rejection::TooManyLocks.into());
     }
     let now = context.now();
-    let campaign = Campaign {
+    let mut campaign = Campaign {
         // A retried call reports leadership, so withdrawing the first call must not end it.
         request: if plain && !waits { 0 } else { request },
         wait_until_ms: wait_ms.map_or(0, |ms| value::end_of(now, ms)),
@@ -148,6 +149,10 @@ pub(crate) fn campaign(
     };
     if !has_room(contenders, &lock, &campaign) {
         return Err(Error::TooManyCandidates);
+    }
+    if priority != 0 && !value.is_empty() && bench::is_in_force(context) {
+        campaign.instance = Role::Candidate.instance(&value);
+        bench::start(contenders, context, (&lock, campaign.instance), id);
     }
     context.overlay.put(key.clone(), value, Some(id));
     put_companion(context, campaign_key(&key), &campaign, Some(id));
@@ -231,7 +236,7 @@ pub(crate) fn resign(
     let key = contender_key(&name, SessionId(session_id), &owner)?;
     let lock = Bytes::from(name);
     match leading(contenders, context, &lock, &key, token) {
-        Ok(leader) => remove(contenders, context, &leader),
+        Ok(leader) => bench::give_up(contenders, context, &leader),
         Err(rejection) => {
             let record = context
                 .overlay

@@ -178,13 +178,16 @@ impl Contenders {
     }
 }
 
-/// Records the leaders that were asked to step down. A preemption has no caller.
+/// Records those who were asked to step down by a deadline. A preemption has no caller.
 #[cold]
 fn record_transfers(announcements: &[Announcement], recorder: &mut Recorder<'_>) {
-    for it in announcements.iter().filter(|it| !it.campaign.slot) {
+    for it in announcements
+        .iter()
+        .filter(|it| it.campaign.force_out_ms != 0)
+    {
         let asked = Event {
             action: "transfer".to_owned(),
-            ..grant(recorder.sessions, &it.ticket, it.session, true)
+            ..grant(recorder.sessions, &it.ticket, it.session, !it.campaign.slot)
         };
         recorder.record(Category::Terms, recorder.by_caller(asked));
     }

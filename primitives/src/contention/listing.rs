@@ -12,6 +12,7 @@ use super::{
     QueryResult,
     contenders::Contenders,
     mode::Mode,
+    mutex::AT_LEAST,
     rules::{companion_of, is_candidate, live},
     sets::Standing,
     ticket::Ticket,
@@ -99,6 +100,14 @@ impl ListBudget {
     }
 }
 
+impl Contenders {
+    /// The lock-delay of a lock's minimum hold. Only the holder can be before it.
+    pub(super) fn minimum_hold(&self, lock: &Bytes) -> Option<&Ticket> {
+        let mut front = self.queue(lock).take(2);
+        front.find(|it| it.waiter.key.ends_with(AT_LEAST) && self.is_delay(it))
+    }
+}
+
 /// Describes a queued contender.
 pub(crate) fn listed(
     contenders: &Contenders,
@@ -182,7 +191,8 @@ fn lock_info(
     let lock = first.lock();
     let others = contenders.admitted(&lock).skip(1).map(|ticket| (0, ticket));
     let (other_holders, other_holders_total) = room.list(contenders, view, others);
-    let queue = (1..).zip(contenders.waiters(&lock));
+    let hold = contenders.minimum_hold(&lock);
+    let queue = (1..).zip(contenders.waiters(&lock).filter(|it| Some(*it) != hold));
     let (waiters, waiters_total) = room.list(contenders, view, queue);
     LockInfo {
         name: first.lock_name(),

@@ -16,6 +16,8 @@
 //!   ends. Meanwhile there is no holder and all contenders wait, including etcd clients.
 //!   Overwriting the key ends the delay and queues a new contender, so the lost token is never
 //!   reused.
+//! - A minimum hold is the lock-delay `N/~at-least`. It is created with the holder's key, and sorts
+//!   directly behind it, so it blocks the lock however the grant ends.
 //! - Core runs a command with a request ID once and responds to its duplicates. An acquire that is
 //!   cancelled before it arrives fails as "cancelled", so it cannot take an unwanted lock.
 //! - A plain acquire (from etcd's lock service) puts a key without a value. It joins an existing
@@ -37,10 +39,13 @@ use conclave_core::{
     session::EndReason,
     system::ForcedRelease,
 };
-use conclave_proto::internal::{Campaign, LockAcquire, LockForceRelease, LockRelease};
+use conclave_proto::internal::{
+    Campaign, LockAcquire, LockForceRelease, LockRelease, instance::Failure,
+};
 
 use super::{
     Executed, Rejection, Reply,
+    bench::drop_slot,
     contenders::{Contenders, is_lock_key},
     history,
     listing::listed,
@@ -58,6 +63,9 @@ use crate::{
     Invalid,
     name::{campaign_key, contender_key, lock_of, plain_wait_key, validate_name, validate_reason},
 };
+
+/// Follows a lock's name in the key of its minimum hold. It sorts after every session's ID.
+pub(super) const AT_LEAST: &[u8] = b"/~at-least";
 
 /// The path of [`super::LockInfo`] in 0.1.1.
 #[deprecated(since = "0.1.3", note = "use `contention::LockInfo`")]
@@ -79,6 +87,7 @@ pub(crate) fn acquire(
         delay_ms,
         reentrant,
         plain,
+        at_least_ms,
         ..
     } = command;
     let lock = key.slice(..name.len());
@@ -97,6 +106,10 @@ pub(crate) fn acquire(
         return Err(Rejection::TooManyLocks);
     }
     let value = value::new(context.now(), hold, wait_ms, delay_ms, reentrant);
+    if at_least_ms != 0 && wait_ms == Some(0) {
+        let delay = value::minimum_hold(context.now(), at_least_ms);
+        (context.overlay).put_message(&[&lock, AT_LEAST].concat(), &delay, None);
+    }
     context.overlay.put_message(&key, &value, Some(id));
     Ok(waiting_on(live(context.overlay.get(&key))))
 }
@@ -244,6 +257,7 @@ pub(crate) fn force_release(
     if !is_lock_key(&record) {
         return Err(Rejection::NotHeld);
     }
+    drop_slot(contenders, context, &record, Failure::LostSlot);
     let released = listed(contenders, context.view(), holder, 0);
     if released.standing != Standing::Holds {
         history::record_cleared(context, &lock, &released, &reason);

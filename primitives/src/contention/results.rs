@@ -27,7 +27,7 @@ pub enum Response {
     Transferring(Transfer),
     /// A member of slots was added.
     Joined,
-    /// A member of slots is gone, or is draining.
+    /// A member of slots is gone or is draining, or a value was drained or resumed.
     Left,
 }
 
@@ -39,7 +39,7 @@ pub enum Error {
     Rejected(Rejection),
     /// Sorting the election would involve more than `limits::RANKED_CANDIDATES_MAX` candidates.
     TooManyCandidates,
-    /// A transfer cannot start.
+    /// A transfer or a drain cannot start.
     NoTransfer(Obstacle),
     /// A member cannot join slots.
     InvalidJoin(InvalidJoin),
@@ -67,7 +67,7 @@ pub struct StepDown {
     pub name: String,
     /// The leader's term.
     pub token: Revision,
-    /// The time left until it is forced out; `None` for a slot.
+    /// The time left until it is forced out; `None` for a slot that no transfer moves.
     pub within_ms: Option<u64>,
 }
 

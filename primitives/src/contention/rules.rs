@@ -22,6 +22,7 @@ use conclave_proto::internal::{Campaign, LockCancel, LockContender};
 
 use super::{
     Event, Executed, Notice, QueryResult, Rejection, Reply, Response, Settled, StepDown,
+    bench::give_up,
     contenders::{Announcement, Contenders, QueueChanges, SuccessionChanges, candidates::wait_of},
     mode::Mode,
     sets::{self, Set, Standing},
@@ -195,7 +196,7 @@ pub(crate) fn end_wait(contenders: &Contenders, context: &mut Context<'_>, place
         })
     };
     if let Some(record) = found.filter(waits) {
-        remove(contenders, context, record);
+        give_up(contenders, context, record);
     }
 }
 
@@ -505,7 +506,7 @@ pub(crate) fn leave(
             context.gives_back();
             rewrite(context, record, &value);
         }
-        None => remove(contenders, context, record),
+        None => give_up(contenders, context, record),
     }
 }
 

@@ -5,11 +5,13 @@
 //! had to wait, because the key is created only while that election has no contender.
 //!
 //! **Rules.** No target assignment is stored. Each step follows from the current owners:
-//! - A free slot goes to the member that keeps the fewest.
+//! - A free slot goes to the member that keeps the fewest, unless a transfer has promised it.
 //! - A member's share is the count divided by the number of members, and the largest owners keep
 //!   the remainder. A member above its share is asked to step down from a slot, without a deadline.
 //!   That slot no longer counts as kept, and the request is never retracted.
-//! - A draining member has no share.
+//! - A member that is about to leave, or whose value is drained, gives up all its slots.
+//! - A benched member keeps its slots, but has no share, unless all that stay are benched. Then
+//!   values with several members come last, since a crash loop leaves dead ones behind.
 //! - After a join, nobody is asked to step down for a short time, so that more joins are gathered.
 //!   The first members also wait that long for their slots.
 //!
@@ -17,20 +19,33 @@
 //!
 //! **Invariants.** A slot is granted only after its last owner resigned, left, lost its session, or
 //! lost the key to a forced release or a delete. Once no step is due and all have resigned as asked,
-//! shares differ by at most one.
+//! the members that have a share differ by at most one slot.
 
+mod balance;
 pub(super) mod index;
 mod listing;
+pub(super) mod moves;
+mod v7;
 
 use bytes::Bytes;
-use conclave_core::{ids::SessionId, keyspace::Record, limits, machine::Context, planted};
+use conclave_core::{
+    apply_version::SLOT_MOVES_SINCE,
+    ids::SessionId,
+    keyspace::Record,
+    limits,
+    machine::{Context, View},
+    planted,
+};
 use conclave_proto::internal::{Campaign, SlotMember, SlotsJoin, SlotsLeave};
 use prost::Message as _;
 
-use self::index::{Group, Step};
+#[doc(hidden)]
+pub use self::listing::Blocked;
 pub use self::listing::{Member, Page, Query, Summary};
+use self::{balance::Step, index::Group};
 use super::{
-    Contenders, Error, Rejection, Response,
+    Contenders, Error, Rejection, Response, bench,
+    instances::{InstanceId, Role},
     rules::{live, put_companion, remove_key},
     succession::ask_to_step_down,
     value,
@@ -140,6 +155,13 @@ pub(super) fn join(
     if added != 0 && !fits(context, contenders.slots.ungranted_bytes + added) {
         return Err(InvalidJoin::NoSpace.into());
     }
+    let instance = Role::Member.instance(&command.value);
+    bench::start(
+        contenders,
+        context,
+        (&command.name.into(), instance),
+        session,
+    );
     // A stream of joins must not extend the wait.
     let now = context.now();
     let gathering = group.map(|it| it.gathering().1).filter(|end| *end > now);
@@ -147,7 +169,7 @@ pub(super) fn join(
         count: command.count,
         value: command.value,
         gather_until_ms: gathering.unwrap_or(now + limits::SLOT_JOINS_GATHERED_MS),
-        draining: false,
+        ..SlotMember::default()
     };
     context.records.put_message(&key, &member, Some(session));
     Ok(Response::Joined)
@@ -171,19 +193,45 @@ pub(super) fn leave(
     command: SlotsLeave,
 ) -> Result<Response, Error> {
     let key = member_key(&command.name, SessionId(command.session_id), &command.owner)?;
-    match context.view().records.get(&key) {
-        Some(record) if command.drain => {
-            let draining = SlotMember {
-                draining: true,
-                ..member(record)
-            };
-            context.gives_back();
-            context.records.put_message(&key, &draining, record.lease);
-        }
-        Some(record) => remove(contenders, context, record),
-        None => {}
+    let Some(record) = context.view().records.get(&key) else {
+        return Ok(Response::Left);
+    };
+    context.gives_back();
+    if let Some((name, instance)) = running_instance(record) {
+        bench::stop(
+            contenders,
+            context,
+            (&name, instance),
+            SessionId(command.session_id),
+        );
+    }
+    if command.drain {
+        let draining = SlotMember {
+            draining: true,
+            ..member(record)
+        };
+        context.records.put_message(&key, &draining, record.lease);
+    } else {
+        remove(contenders, context, record);
     }
     Ok(Response::Left)
+}
+
+/// The names and instances of a session's members that have not begun to stop.
+pub(super) fn instances_of<'a>(
+    contenders: &Contenders,
+    view: View<'a>,
+    session: SessionId,
+) -> impl Iterator<Item = (Bytes, InstanceId)> + use<'a> {
+    let has_members = contenders.slots.count_of(session) != 0;
+    let records = has_members.then(|| view.records.of_session(session));
+    records.into_iter().flatten().filter_map(running_instance)
+}
+
+fn running_instance(record: &Record) -> Option<(Bytes, InstanceId)> {
+    let (name, _) = member_of(&record.key)?;
+    let member = Some(member(record)).filter(|it| !it.draining)?;
+    Some((name, Role::Member.instance(&member.value)))
 }
 
 /// Removes a session's members, since a new client process would not serve their slots.
@@ -209,20 +257,30 @@ fn remove(contenders: &Contenders, context: &mut Context<'_>, record: &Record) {
 }
 
 pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &Bytes, step: &Step) {
+    let group = contenders.slots.group(name).expect("it has a step");
+    let is_v7 = context.view().system.apply_version() < SLOT_MOVES_SINCE;
     match step {
-        Step::Grant(index, id) => {
-            let record = live(context.view().records.get(&record_key(name, id)));
-            let key = slot_key(name, *index, id);
-            let campaign = Campaign {
-                asked_ms: context.now(),
-                slot: true,
-                ..Campaign::default()
-            };
-            (context.overlay).put_slices(&key, &member(record).value, record.lease);
-            put_companion(context, campaign_key(&key), &campaign, record.lease);
+        Step::Grant(index) => {
+            let known = contenders.instances.of(name);
+            let promised = group.promised_to(*index, known);
+            let id = promised.or_else(|| match is_v7 {
+                true => v7::next_owner(group),
+                false => group.next_owner(name, *index, known, context.now()),
+            });
+            moves::end_promise(contenders, context, name, *index);
+            grant(
+                context,
+                (name, *index),
+                id.expect("a member stays"),
+                promised.is_some(),
+            );
         }
-        Step::StepDown(index) => {
-            let owner = contenders.first(&slot_name(name, *index));
+        Step::StepDown(id) => {
+            let index = match is_v7 {
+                true => v7::next_to_give_up(&group.members[id]),
+                false => group.members[id].next_to_give_up(),
+            };
+            let owner = index.and_then(|index| contenders.first(&slot_name(name, index)));
             let owner = owner.expect("the slot is owned");
             planted!(
                 TakeASlotAway,
@@ -231,6 +289,29 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &By
             );
         }
     }
+}
+
+fn grant(context: &mut Context<'_>, (name, index): (&[u8], u32), id: &[u8], chosen: bool) {
+    let record = live(context.view().records.get(&record_key(name, id)));
+    let key = slot_key(name, index, id);
+    let campaign = Campaign {
+        asked_ms: context.now(),
+        slot: true,
+        chosen,
+        ..Campaign::default()
+    };
+    (context.overlay).put_slices(&key, &member(record).value, record.lease);
+    put_companion(context, campaign_key(&key), &campaign, record.lease);
+}
+
+/// Rewrites the record of the member with this ID.
+fn amend(context: &mut Context<'_>, name: &[u8], id: &[u8], change: impl FnOnce(&mut SlotMember)) {
+    let record = live(context.records.get(&record_key(name, id))).clone();
+    let mut member = member(&record);
+    change(&mut member);
+    context
+        .records
+        .put_message(&record.key, &member, record.lease);
 }
 
 /// The key of a member's record.

@@ -23,7 +23,7 @@ pub(super) fn keep(response: Result<&Response, &Error>) -> Kept {
         Ok(Response::Joined) => return Kept::Joined(true),
         Ok(Response::Left) => return Kept::Left(true),
         Ok(Response::Transferring(_)) | Err(Error::NoTransfer(_)) => {
-            unreachable!("a transfer has no request ID")
+            unreachable!("transfers and drains have no request ID")
         }
         Err(Error::Rejected(rejection)) => kind_of(rejection),
         Err(Error::TooManyCandidates) => Kind::TooManyCandidates(true),

@@ -6,7 +6,7 @@
 //!
 //! **Rules.**
 //! - A waiter that a transfer has chosen ranks first. Then the higher priority does, and then the
-//!   earlier campaign.
+//!   earlier campaign. A [benched](super::bench) waiter has no priority.
 //! - Only [movable](is_movable) candidates move. Any other contender is *pinned*, and nobody
 //!   overtakes it. Sorting leaves the waiters before it alone, since they would fall behind it.
 //! - The first waiter starts a transfer if it has waited for its `preempt_after_ms`, and has a
@@ -20,17 +20,20 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::FULL_LEADER_DELAY_SINCE,
     ids::{LogTime, SessionId},
     limits,
     machine::Context,
     planted,
     system::ForcedRelease,
 };
-use conclave_proto::internal::Campaign;
+use conclave_proto::internal::{Campaign, instance::Failure};
 
 use super::{
     Contenders, Note,
+    bench::drop_slot,
     contenders::candidates::{Counts, is_movable, wait_of},
+    instances::is_benched,
     rules::{live, put_companion, remove_key},
     ticket::Ticket,
     timetable::Timetable,
@@ -50,6 +53,8 @@ pub(crate) enum Step {
     /// Start a transfer from this leader.
     Preempt(Ticket),
     ForceOut(Ticket),
+    /// Delete the key of this leader, which has resigned.
+    Remove(Ticket),
 }
 
 impl Contenders {
@@ -75,6 +80,14 @@ impl Contenders {
         self.candidates.get(ticket).filter(|it| is_movable(it))
     }
 
+    /// The priority with which a candidate waits.
+    fn priority(&self, name: &[u8], campaign: &Campaign) -> u32 {
+        match is_benched(self.instances.of(name), campaign.instance) {
+            true => planted!(KeepPriorityOnTheBench, campaign.priority, 0),
+            false => campaign.priority,
+        }
+    }
+
     fn next_move(&self, name: &Bytes, counts: Counts) -> Option<&Ticket> {
         // An election this large has no priorities, and transfers only to its first waiter.
         if counts.movable > limits::RANKED_CANDIDATES_MAX {
@@ -94,7 +107,7 @@ impl Contenders {
             backwards.map_while(movable).collect()
         );
         tail.sort_by_cached_key(|(ticket, campaign)| {
-            let priority = planted!(IgnorePriorities, 0, campaign.priority);
+            let priority = planted!(IgnorePriorities, 0, self.priority(name, campaign));
             let began = wait_of((*ticket).clone(), campaign);
             (!campaign.chosen, Reverse(priority), began)
         });
@@ -106,13 +119,17 @@ impl Contenders {
     fn next_timer(&self, name: &Bytes) -> Option<(LogTime, Step)> {
         let leader = self.front(name)?;
         let leading = self.candidates.get(leader)?;
+        if leading.resigned {
+            return Some((0, Step::Remove(leader.clone())));
+        }
         if let Some(asked_ms) = leading.step_down_ms {
             let due = planted!(ForceOutEarly, asked_ms + 1, leading.force_out_ms);
             return (leading.force_out_ms != 0).then(|| (due, Step::ForceOut(leader.clone())));
         }
         let next = self.candidates.get(self.queue(name).nth(1)?)?;
         let due = value::end_of(next.asked_ms, next.preempt_after_ms?);
-        let yields = is_movable(leading) && !leading.chosen && leading.priority < next.priority;
+        let yields =
+            is_movable(leading) && !leading.chosen && leading.priority < self.priority(name, next);
         yields.then(|| (due, Step::Preempt(leader.clone())))
     }
 }
@@ -125,8 +142,12 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, step: &St
             ask_to_step_down(contenders, context, leader, deadline);
         }
         Step::ForceOut(leader) => {
-            force_out(context, leader);
+            force_out(contenders, context, leader);
             return Note::Forced(DEADLINE_PASSED.to_owned());
+        }
+        Step::Remove(leader) => {
+            remove_key(contenders, context, &leader.waiter.key);
+            return Note::Released;
         }
     }
     Note::Kept
@@ -169,10 +190,11 @@ pub(super) fn amend(
 }
 
 /// The leader may still be stopping, so its key stays as a lock-delay of one TTL.
-fn force_out(context: &mut Context<'_>, leader: &Ticket) {
+fn force_out(contenders: &Contenders, context: &mut Context<'_>, leader: &Ticket) {
     let key = &leader.waiter.key;
-    let session = live(context.view().keyspace.get(key)).lease;
-    let session = session.unwrap_or(SessionId::NONE);
+    let record = live(context.view().keyspace.get(key));
+    drop_slot(contenders, context, record, Failure::LostSlot);
+    let session = record.lease.unwrap_or(SessionId::NONE);
     let ttl_ms = context.session(session).map_or(0, |it| it.ttl_ms);
     context.record_forced_release(ForcedRelease {
         session,
@@ -181,7 +203,11 @@ fn force_out(context: &mut Context<'_>, leader: &Ticket) {
         owner: owner_of(key),
         reason: DEADLINE_PASSED.to_owned(),
     });
-    let delay = value::leader_delay(context.now(), ttl_ms);
+    let delay_ms = match context.view().system.apply_version() {
+        FULL_LEADER_DELAY_SINCE.. => planted!(ShortenALeadersDelay, ttl_ms / 16, ttl_ms),
+        _ => ttl_ms.min(limits::LOCK_DELAY_MS_MAX),
+    };
+    let delay = value::leader_delay(context.now(), delay_ms);
     // In this order, or removing a wait deadline could remove the delay's timer at the same time.
     context.overlay.delete(&campaign_key(key));
     context.overlay.put_message(key, &delay, None);

@@ -6,10 +6,13 @@
 //!   may wait before it; see `succession`.
 //! - A transfer in progress keeps its successor, and its deadline can only be brought forward. So
 //!   a retry changes nothing.
+//! - A transfer to the leader only marks it as chosen, so that nobody preempts it.
+//! - The successor for a slot is another member; see `slots::moves`.
 //! - It works at the quota.
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::{CHOSEN_LEADERS_SINCE, SLOT_MOVES_SINCE},
     ids::Revision,
     limits,
     machine::{Context, View},
@@ -20,6 +23,7 @@ use super::{
     Contenders, Error, Response,
     election::leads,
     rules::{live, not_holder},
+    slots::moves,
     succession::{amend, ask_to_step_down},
     ticket::Ticket,
     value,
@@ -29,7 +33,7 @@ use crate::{
     name::validate_name,
 };
 
-/// A transfer that is in progress, or that named the leader and so did nothing.
+/// A transfer that is in progress, or that named the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Transfer {
@@ -45,7 +49,7 @@ pub struct Transfer {
 pub enum Obstacle {
     /// The election has no leader.
     NoLeader,
-    /// The leader would not hear the request, or owns a slot.
+    /// The leader would not hear the request, or owns a slot before apply version 8.
     LeaderCannotStepDown,
     /// No other candidate waits.
     NoWaiter,
@@ -57,6 +61,12 @@ pub enum Obstacle {
     SuccessorIsBlocked,
     /// A transfer to another candidate is in progress.
     InProgress,
+    /// No other member of the slots can take over.
+    #[doc(hidden)]
+    NoOtherMember,
+    /// The value to drain or resume is not known.
+    #[doc(hidden)]
+    UnknownInstance,
 }
 
 impl Obstacle {
@@ -66,8 +76,16 @@ impl Obstacle {
             Self::LeaderCannotStepDown => (
                 "NOT_TRANSFERABLE",
                 "the leader cannot be asked to step down: it uses etcd's API, campaigned without a \
-                 request ID, or owns a slot",
+                 request ID, or owns a slot in a cluster whose upgrade is unfinished",
             ),
+            Self::NoOtherMember => (
+                "NO_SUCCESSOR",
+                "no instance can take over: none has joined, or it is stopping, drained or benched",
+            ),
+            Self::UnknownInstance => {
+                let text = "no instance has joined these slots with this value";
+                return Described::new(Kind::InvalidArgument, "INVALID_VALUE", text);
+            }
             Self::NoWaiter => ("NO_SUCCESSOR", "no other candidate is waiting"),
             Self::UnknownValue => ("NO_SUCCESSOR", "no candidate has this value"),
             Self::AmbiguousValue => ("NO_SUCCESSOR", "several candidates have this value"),
@@ -98,27 +116,54 @@ pub(super) fn transfer(
         return Err(not_holder(context, &name, command.token).into());
     }
     let leader = leader.ok_or(Obstacle::NoLeader)?;
-    let successor = match &command.to {
-        Some(value) => with_value(contenders, view, &name, value)?,
-        None => contenders.queue(&name).nth(1).ok_or(Obstacle::NoWaiter)?,
+    let (version, to) = (view.system.apply_version(), command.to.as_ref());
+    let successor = match contenders.slots.owned(&name) {
+        Some(slot) if version >= SLOT_MOVES_SINCE => moves::choose(contenders, context, slot, to)?,
+        _ => choose_candidate(contenders, context, leader, to)?,
     };
-    if successor != leader {
-        let leading = contenders
-            .movable(leader)
-            .ok_or(Obstacle::LeaderCannotStepDown)?;
-        choose(contenders, context, &name, successor)?;
+    let leading = contenders
+        .candidates
+        .get(leader)
+        .copied()
+        .unwrap_or_default();
+    let ends = (successor != leader.waiter.key).then_some(leader.waiter.revision);
+    if ends.is_some() {
         let deadline = value::end_of(context.now(), command.within_ms);
         if leading.force_out_ms == 0 || deadline < leading.force_out_ms {
             ask_to_step_down(contenders, context, leader, deadline);
         }
-        context.gives_back();
-    } else if (contenders.candidates.get(leader)).is_some_and(|it| it.step_down_ms.is_some()) {
+    } else if leading.step_down_ms.is_some() {
         return Err(Obstacle::InProgress.into());
+    } else if version >= CHOSEN_LEADERS_SINCE {
+        mark_as_chosen(contenders, context, leader);
     }
-    Ok(Response::Transferring(Transfer {
-        ends: (successor != leader).then_some(leader.waiter.revision),
-        successor: successor.waiter.key.clone(),
-    }))
+    context.gives_back();
+    Ok(Response::Transferring(Transfer { ends, successor }))
+}
+
+/// Returns the key of the candidate that should lead, which may be the leader.
+fn choose_candidate(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    leader: &Ticket,
+    to: Option<&Bytes>,
+) -> Result<Bytes, Error> {
+    let name = leader.lock();
+    let successor = match to {
+        Some(value) => with_value(contenders, context.view(), &name, value)?,
+        None => contenders.queue(&name).nth(1).ok_or(Obstacle::NoWaiter)?,
+    };
+    if successor != leader {
+        (contenders.movable(leader)).ok_or(Obstacle::LeaderCannotStepDown)?;
+        choose(contenders, context, &name, successor)?;
+    }
+    Ok(successor.waiter.key.clone())
+}
+
+fn mark_as_chosen(contenders: &Contenders, context: &mut Context<'_>, candidate: &Ticket) {
+    if contenders.movable(candidate).is_some_and(|it| !it.chosen) {
+        amend(contenders, context, candidate, |it| it.chosen = true);
+    }
 }
 
 /// A candidate's value; `None` for a contender of a lock.
@@ -165,8 +210,6 @@ fn choose(
     } else if value_of(context.view(), successor).is_none() {
         return Err(Obstacle::NoWaiter);
     }
-    if campaign.is_some_and(|it| !it.chosen) {
-        amend(contenders, context, successor, |it| it.chosen = true);
-    }
+    mark_as_chosen(contenders, context, successor);
     Ok(())
 }

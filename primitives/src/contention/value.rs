@@ -141,18 +141,32 @@ pub(crate) fn lock_delay_value(holder: &Record, now: LogTime) -> Option<Bytes> {
 }
 
 /// The lock-delay value for a leader that is forced out now. Unlike a lock's, it has no `delay_ms`.
-pub(crate) fn leader_delay(now: LogTime, ttl_ms: u64) -> LockContender {
+pub(crate) fn leader_delay(now: LogTime, delay_ms: u64) -> LockContender {
     LockContender {
         asked_ms: now,
-        delay_until_ms: end_of(now, ttl_ms.min(limits::LOCK_DELAY_MS_MAX)),
+        delay_until_ms: end_of(now, delay_ms),
         mark: MARK,
         ..LockContender::default()
+    }
+}
+
+/// The lock-delay value for a minimum hold that begins now.
+pub(crate) fn minimum_hold(now: LogTime, delay_ms: u64) -> LockContender {
+    LockContender {
+        delay_ms,
+        ..leader_delay(now, delay_ms)
     }
 }
 
 /// Whether this is the lock-delay of a leader that was forced out.
 pub(crate) fn is_leader_delay(record: &Record) -> bool {
     delay(record).is_some_and(|value| value.delay_ms == 0)
+}
+
+/// The same for reports, which must not decode every value that they show.
+#[doc(hidden)]
+pub fn is_forced_out(record: &Record) -> bool {
+    ends_with_mark(&record.value) && is_leader_delay(record)
 }
 
 /// The IDs of all acquires that share a grant or queue position, oldest first.

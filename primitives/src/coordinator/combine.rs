@@ -354,6 +354,10 @@ macro_rules! combine {
                 unreachable!("one primitive has the earliest timer")
             }
 
+            fn before_end(&self, context: &mut Context<'_>, session: SessionId, reason: EndReason) {
+                $(self.$field.before_end(context, session, reason);)*
+            }
+
             fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes> {
                 None $(.or_else(|| self.$field.outlives(record, reason, now)))*
             }

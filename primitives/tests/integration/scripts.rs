@@ -10,7 +10,7 @@
 //! open SESSION [secret=TEXT] | close SESSION [attachment=N] | expire SESSION | pass MS
 //! attach SESSION [secret=TEXT] replaces=N nonce=N [wanted=N,...]
 //! acquire SESSION LOCK [owner=O] [REQUEST] [tag=N] [wait=MS] [delay=MS] [reentrant=1]
-//!   [plain=1]
+//!   [plain=1] [at_least=MS]
 //! release SESSION LOCK token=N [owner=O] [entry=N] [REQUEST]
 //! cancel SESSION LOCK [owner=O] entry=N [REQUEST]
 //! campaign SESSION ELECTION [owner=O] [REQUEST] [tag=N] [wait=MS] [value=TEXT] [plain=1]
@@ -413,6 +413,7 @@ impl Script {
                 delay_ms: number("delay"),
                 reentrant: words.named.contains_key("reentrant"),
                 plain: words.named.contains_key("plain"),
+                at_least_ms: number("at_least"),
             }),
             _ => self.election_command(verb, rest, words, request),
         }

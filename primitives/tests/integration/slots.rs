@@ -1,5 +1,7 @@
 //! Tests of slots, against a model that knows only the events that members receive.
 
+mod fleet;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;

@@ -1,5 +1,6 @@
 //! Tests of priorities and transfers. `model` has the random histories.
 
+mod bench;
 mod model;
 
 use bytes::Bytes;

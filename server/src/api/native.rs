@@ -15,6 +15,7 @@ pub(crate) mod keys;
 pub(crate) mod lock;
 pub(crate) mod oracle;
 pub(crate) mod queue;
+pub(crate) mod renewal;
 pub(crate) mod session;
 pub(crate) mod slots;
 mod validate;

@@ -10,7 +10,7 @@ macro_rules! with_methods {
     ($with:ident) => {
         $with! {
             releases {
-                SessionRenew "Session/Renew"       [Permissions Exempt  Never     Routine]    session::renew,
+                SessionRenew "Session/Renew"       [Permissions Exempt  Never     Routine]    renewal::renew,
                 SessionClose "Session/Close"       [Permissions Exempt  Never     Recorded]   session::close,
                 SessionWithdraw "Session/Withdraw" [Permissions Exempt  Never     Routine]    session::withdraw,
                 LockRelease "Lock/Release"         [Permissions Exempt  Never     Routine]    lock::release,
@@ -78,6 +78,7 @@ macro_rules! with_methods {
                 ElectionList "Election/List"                                  [Permissions Page    Never     Routine],
                 ElectionObserve "Election/Observe"                            [Permissions BySize  Never     Routine],
                 ElectionTransfer "Election/Transfer"                          [Permissions BySize  ForLeader Recorded],
+                SlotsDrain "Slots/Drain"                                      [Permissions BySize  ForLeader Recorded],
                 SlotsList "Slots/List"                                        [Permissions BigPage Never     Routine],
                 ClusterStatus "Cluster/Status"                                [User        BySize  Never     Routine],
                 ClusterCompact "Cluster/Compact"                              [Root        BySize  Never     Recorded],

@@ -122,6 +122,7 @@ catalog! {
         "Jobs enqueued, done, dead or cancelled, and failed attempts, by queue and event.";
     SLOTS = gauge "conclave_slots" "Slots of all names that have members, by status.";
     SLOT_MEMBERS = gauge "conclave_slot_members" "Members of the slots of all names.";
+    BENCHED_INSTANCES = gauge "conclave_benched_instances" "Instances of slots and elections that are benched because they have failed.";
     MEMBERS = gauge "conclave_members" "Cluster members, by voting status.";
     BACKUP_SAVED = gauge "conclave_snapshot_saved_timestamp_seconds"
         "Time when the latest snapshot in --snapshot-dir was saved; 0 if there is none.";

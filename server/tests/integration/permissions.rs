@@ -182,10 +182,15 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
     ),
     (
         "conclave.v1.Slots/Join",
-        r#"{"name":"NAME/s","session_id":"OWN","count":1}"#,
+        r#"{"name":"NAME/s","session_id":"OWN","count":1,"value":"YQ=="}"#,
         BY_NAME,
     ),
     ("conclave.v1.Slots/List", r#"{"name":"NAME/s"}"#, BY_NAME),
+    (
+        "conclave.v1.Slots/Drain",
+        r#"{"name":"NAME/s","value":"YQ==","resume":true}"#,
+        BY_NAME,
+    ),
     (
         "conclave.v1.Slots/Leave",
         r#"{"name":"NAME/s","session_id":"OWN"}"#,

@@ -1,13 +1,13 @@
 //! The index of the candidates that have a companion key.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::Bound::{Excluded, Unbounded},
 };
 
 use bytes::Bytes;
 use conclave_core::{
-    ids::{LogTime, Revision},
+    ids::{LogTime, Revision, SessionId},
     keyspace::Record,
     limits,
     machine::WaiterId,
@@ -15,7 +15,7 @@ use conclave_core::{
 use conclave_proto::internal::Campaign;
 
 use crate::{
-    contention::{ticket::Ticket, value},
+    contention::{instances::InstanceId, ticket::Ticket, value},
     name,
 };
 
@@ -24,6 +24,8 @@ pub(crate) struct Candidates {
     /// By token, which is much faster to compare than a ticket. No revision creates two candidates.
     campaigns: BTreeMap<Revision, Campaign>,
     elections: BTreeMap<Bytes, Counts>,
+    /// Those that belong to an instance. A queue may have any number of other keys.
+    of_instances: BTreeSet<(InstanceId, Ticket)>,
     /// The sum of [`Counts::ranked`].
     ranked: usize,
 }
@@ -61,12 +63,27 @@ impl Counts {
 impl Candidates {
     #[inline]
     pub(crate) fn get(&self, ticket: &Ticket) -> Option<&Campaign> {
-        self.campaigns.get(&ticket.waiter.revision)
+        self.with_token(ticket.waiter.revision)
+    }
+
+    #[inline]
+    pub(crate) fn with_token(&self, token: Revision) -> Option<&Campaign> {
+        self.campaigns.get(&token)
     }
 
     /// `None` if the name has no such candidate.
     pub(crate) fn counts(&self, name: &[u8]) -> Option<Counts> {
         self.elections.get(name).copied()
+    }
+
+    /// The sessions with which an instance campaigns.
+    pub(crate) fn sessions_of(
+        &self,
+        name: &Bytes,
+        id: InstanceId,
+    ) -> impl Iterator<Item = SessionId> {
+        let all = (id, Ticket::new(name.clone(), name, 0))..(id, Ticket::behind(name));
+        (self.of_instances.range(all)).filter_map(|(_, it)| name::session_of(&it.waiter.key))
     }
 
     /// Whether any election has a priority or a transfer.
@@ -98,6 +115,10 @@ impl Candidates {
         let counts = self.elections.entry(ticket.lock()).or_default();
         counts.combine(added, |sum, added| sum + added);
         self.ranked += added.ranked;
+        if campaign.instance != 0 {
+            self.of_instances
+                .insert((campaign.instance, ticket.clone()));
+        }
         self.campaigns.insert(ticket.waiter.revision, campaign);
     }
 
@@ -110,6 +131,10 @@ impl Candidates {
             Entry::Vacant(_) => unreachable!("counted on insertion"),
         }
         self.ranked -= removed.ranked;
+        if campaign.instance != 0 {
+            self.of_instances
+                .remove(&(campaign.instance, ticket.clone()));
+        }
         self.campaigns.remove(&ticket.waiter.revision);
     }
 }
@@ -136,7 +161,7 @@ pub(super) fn deadline(campaign: &Campaign) -> Option<LogTime> {
 }
 
 /// The candidate with this companion key.
-pub(super) fn of_companion(record: &Record) -> Option<(Ticket, Campaign)> {
+pub(crate) fn of_companion(record: &Record) -> Option<(Ticket, Campaign)> {
     let key = name::candidate_of(&record.key)?;
     let lock = name::lock_of(&key)?;
     let ticket = Ticket::new(key, &lock, record.create_revision);

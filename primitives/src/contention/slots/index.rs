@@ -1,7 +1,6 @@
 //! The index of slots: their members and owners, and the next step towards an even spread.
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     mem,
 };
@@ -11,19 +10,21 @@ use conclave_core::{
     ids::{LogTime, Revision, SessionId},
     keyspace::{KeyRange, Record},
     machine::Changes,
-    planted,
     records::Records,
 };
 use memchr::memrchr;
 
-use super::{MEMBERS, member, member_of, slot_bytes, slot_name};
+use super::{MEMBERS, balance::Step, member, member_of, slot_bytes, slot_name};
 use crate::{
-    contention::{Contenders, ticket::Ticket, timetable::Timetable},
+    contention::{
+        Contenders,
+        counts::decrement,
+        instances::{INSTANCES, InstanceId, Role, instance_of},
+        ticket::Ticket,
+        timetable::Timetable,
+    },
     primitive::writes_under,
 };
-
-/// A time that has passed. A timer at 0 would run all steps at once, however many there are.
-const OVERDUE: LogTime = 1;
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Slots {
@@ -41,30 +42,44 @@ pub(super) struct Group {
     pub(super) count: u32,
     /// By ID; never empty.
     pub(super) members: BTreeMap<Bytes, Member>,
-    pub(super) owners: BTreeMap<u32, Bytes>,
+    /// How many of them each instance has.
+    pub(super) of_instances: BTreeMap<InstanceId, usize>,
+    /// The member's ID and the token of each owned slot.
+    pub(super) owners: BTreeMap<u32, (Bytes, Revision)>,
     /// How many of the owned slots are stepping down, so that a list need not visit the members.
     pub(super) stepping_down: u32,
-    free: BTreeSet<u32>,
+    pub(super) free: BTreeSet<u32>,
     /// Its part of [`Slots::ungranted_bytes`].
     ungranted_bytes: u64,
 }
 
-#[derive(Debug, Default, PartialEq)]
-pub(super) struct Member {
+#[derive(Debug, PartialEq)]
+pub(crate) struct Member {
+    pub(crate) session: SessionId,
+    pub(crate) instance: InstanceId,
     pub(super) joined: Revision,
-    pub(super) is_draining: bool,
+    pub(crate) is_draining: bool,
     pub(super) stepping_down: BTreeSet<u32>,
-    kept: BTreeSet<u32>,
-    gather_until_ms: LogTime,
+    /// Its other slots, by token.
+    pub(super) kept: BTreeMap<Revision, u32>,
+    pub(super) promised: Vec<u32>,
+    pub(super) gather_until_ms: LogTime,
     slot_bytes: u64,
 }
 
-#[derive(Debug, PartialEq)]
-pub(crate) enum Step {
-    /// Grant this slot to the member with this ID.
-    Grant(u32, Bytes),
-    /// Ask the owner of this slot to give it up.
-    StepDown(u32),
+/// A slot that a member owns.
+#[derive(Clone, Copy)]
+pub(crate) struct Slot<'a> {
+    pub(crate) name: &'a Bytes,
+    pub(crate) index: u32,
+    pub(super) group: &'a Group,
+    pub(super) owner: &'a Bytes,
+}
+
+impl Slot<'_> {
+    pub(crate) fn member(&self) -> &Member {
+        &self.group.members[self.owner]
+    }
 }
 
 impl Contenders {
@@ -73,11 +88,11 @@ impl Contenders {
         self.candidates.get(head).is_some_and(|it| it.slot)
     }
 
-    /// Applies the changes to members, and to the elections of these slots. The queues must be
-    /// up to date.
+    /// Applies the changes to members, and to the elections of these slots. The queues and the
+    /// instances must be up to date.
     #[inline]
     pub(crate) fn update_slots(&mut self, changes: &Changes, elections: &[Bytes]) {
-        if !elections.is_empty() || writes_under(changes, [MEMBERS]) {
+        if !elections.is_empty() || writes_under(changes, [MEMBERS, INSTANCES]) {
             self.slots = mem::take(&mut self.slots).updated(changes, elections, self);
         }
     }
@@ -93,7 +108,7 @@ impl Slots {
             group.refresh_all(name, contenders);
         }
         for name in Vec::from_iter(slots.groups.keys().cloned()) {
-            slots.plan(&name);
+            slots.plan(&name, contenders);
         }
         slots
     }
@@ -107,10 +122,36 @@ impl Slots {
         self.of_sessions.get(&session).copied().unwrap_or(0)
     }
 
+    /// The sessions of an instance's members that are not about to leave.
+    pub(crate) fn sessions_of(
+        &self,
+        name: &[u8],
+        id: InstanceId,
+    ) -> impl Iterator<Item = SessionId> {
+        let members = self
+            .group(name)
+            .into_iter()
+            .flat_map(move |it| it.of_instance(id));
+        members.filter(|it| !it.is_draining).map(|it| it.session)
+    }
+
     /// Whether this election is a slot.
     #[inline]
     pub(crate) fn contains(&self, election: &Bytes) -> bool {
         !self.groups.is_empty() && self.locate(election).is_some()
+    }
+
+    /// The slot that this election is, if it has an owner.
+    pub(crate) fn owned(&self, election: &Bytes) -> Option<Slot<'_>> {
+        let (name, index) = self.locate(election)?;
+        let (name, group) = self.groups.get_key_value(&name)?;
+        let (owner, _) = group.owners.get(&index)?;
+        Some(Slot {
+            name,
+            index,
+            group,
+            owner,
+        })
     }
 
     fn locate(&self, election: &Bytes) -> Option<(Bytes, u32)> {
@@ -126,6 +167,7 @@ impl Slots {
         let mut changed = BTreeSet::new();
         for change in &changes.records {
             let Some((name, _)) = member_of(&change.key) else {
+                changed.extend(instance_of(&change.key).map(|(name, _)| name));
                 continue;
             };
             let is_first = !self.groups.contains_key(&name);
@@ -148,17 +190,17 @@ impl Slots {
             }
         }
         for name in changed {
-            self.plan(&name);
+            self.plan(&name, contenders);
         }
         self
     }
 
-    fn plan(&mut self, name: &Bytes) {
+    fn plan(&mut self, name: &Bytes, contenders: &Contenders) {
         let next = self.groups.get_mut(name).and_then(|group| {
             let bytes = group.free.len() as u64 * group.slot_bytes();
             self.ungranted_bytes -= mem::replace(&mut group.ungranted_bytes, bytes);
             self.ungranted_bytes += bytes;
-            group.next_step()
+            group.next_step(contenders.instances.of(name))
         });
         self.steps.set(name, next);
     }
@@ -168,12 +210,20 @@ impl Slots {
         let stored = member(record);
         let group = self.groups.entry(name).or_default();
         group.count = stored.count;
-        let member = group.members.entry(id).or_default();
-        member.joined = record.create_revision;
-        member.is_draining = stored.draining;
-        member.gather_until_ms = stored.gather_until_ms;
-        member.slot_bytes = slot_bytes(&record.key, &stored.value);
+        let member = group.members.entry(id).or_insert_with(|| Member {
+            session: record.lease.unwrap_or(SessionId::NONE),
+            instance: Role::Member.instance(&stored.value),
+            joined: record.create_revision,
+            is_draining: false,
+            stepping_down: BTreeSet::new(),
+            kept: BTreeMap::new(),
+            promised: Vec::new(),
+            gather_until_ms: stored.gather_until_ms,
+            slot_bytes: slot_bytes(&record.key, &stored.value),
+        });
+        (member.is_draining, member.promised) = (stored.draining, stored.promised);
         if let Some(session) = record.lease.filter(|_| is_new) {
+            *group.of_instances.entry(member.instance).or_default() += 1;
             *self.of_sessions.entry(session).or_default() += stored.count as usize;
         }
     }
@@ -184,6 +234,7 @@ impl Slots {
         for index in Vec::from_iter(group.members[&id].owned()) {
             group.disown(index);
         }
+        decrement(&mut group.of_instances, group.members[&id].instance);
         group.members.remove(&id);
         if group.members.is_empty() {
             self.ungranted_bytes -= group.ungranted_bytes;
@@ -201,7 +252,7 @@ impl Slots {
 impl Member {
     /// The indexes of its slots, in no particular order.
     pub(super) fn owned(&self) -> impl Iterator<Item = u32> {
-        self.kept.iter().chain(&self.stepping_down).copied()
+        self.kept.values().chain(&self.stepping_down).copied()
     }
 }
 
@@ -212,6 +263,10 @@ impl Group {
         ends.fold((LogTime::MAX, 0), |(first, last), end| {
             (first.min(end), last.max(end))
         })
+    }
+
+    pub(super) fn of_instance(&self, id: InstanceId) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(move |it| it.instance == id)
     }
 
     /// The most that one of its slots can take.
@@ -240,39 +295,18 @@ impl Group {
         {
             match campaign.step_down_ms {
                 Some(_) => self.stepping_down += u32::from(member.stepping_down.insert(index)),
-                None => drop(member.kept.insert(index)),
+                None => drop(member.kept.insert(head.waiter.revision, index)),
             }
-            self.owners.insert(index, id);
+            self.owners.insert(index, (id, head.waiter.revision));
         }
     }
 
     fn disown(&mut self, index: u32) {
-        let owner = self.owners.remove(&index);
-        if let Some(member) = owner.and_then(|id| self.members.get_mut(&id)) {
-            member.kept.remove(&index);
+        if let Some((id, token)) = self.owners.remove(&index)
+            && let Some(member) = self.members.get_mut(&id)
+        {
+            member.kept.remove(&token);
             self.stepping_down -= u32::from(member.stepping_down.remove(&index));
         }
-    }
-
-    fn next_step(&self) -> Option<(LogTime, Step)> {
-        let mut draining = self.members.values().filter(|it| it.is_draining);
-        if let Some(index) = draining.find_map(|it| it.kept.last()) {
-            return Some((OVERDUE, Step::StepDown(*index)));
-        }
-        let (first_gathered, last_gathered) = self.gathering();
-        let active = || self.members.iter().filter(|(_, it)| !it.is_draining);
-        if let Some(index) = self.free.first() {
-            let (id, _) = active().min_by_key(|(_, it)| (it.kept.len(), it.joined))?;
-            return Some((first_gathered, Step::Grant(*index, id.clone())));
-        }
-        let (_, largest) = active().max_by_key(|(_, it)| (it.kept.len(), Reverse(it.joined)))?;
-        // No slot is free, but other contenders may block some.
-        let (count, members) = (self.owners.len(), active().count());
-        let (share, remainder) = (count / members, count % members);
-        let above = || active().filter(|(_, it)| it.kept.len() > share).count();
-        let has_excess =
-            largest.kept.len() > share + 1 || !planted!(IgnoreTheRemainder) && above() > remainder;
-        let index = largest.kept.last().filter(|_| has_excess)?;
-        Some((last_gathered, Step::StepDown(*index)))
     }
 }

@@ -11,13 +11,22 @@ use conclave_core::{
     page,
 };
 
-use super::{index::Group, member, record_key};
+use super::{index::Group, member, record_key, slot_name};
 use crate::{
-    contention::{Contenders, rules::live},
+    contention::{
+        Bench, Contenders,
+        instances::{Known, is_benched, is_drained},
+        listing::listed,
+        rules::live,
+    },
     name::owner_of,
     permissions::read_keys,
     primitive::Read,
 };
+
+/// How many blocked slots a response lists, and how many drained values without a member.
+const EXCEPTIONS_MAX: usize = 256;
+const BLOCKING_KEY_BYTES_MAX: usize = 2_048;
 
 /// Asks for the slots of one name with their members, or for a page of names without them.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +51,28 @@ pub struct Page {
     pub next: Option<String>,
     /// How many names were examined and omitted.
     pub skipped: usize,
+    /// For a query with a name: the first slots that no member can get.
+    #[doc(hidden)]
+    pub blocked: Vec<Blocked>,
+    /// For a query with a name: the first drained values that have no member.
+    #[doc(hidden)]
+    pub drained_absent: Vec<Bytes>,
+    /// For a query without a name: how many instances of all slots and elections are benched.
+    #[doc(hidden)]
+    pub benched_instances: usize,
+}
+
+/// A slot whose election begins with another key than a member's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub struct Blocked {
+    /// The slot.
+    pub index: u32,
+    /// The start of that key.
+    pub key: Bytes,
+    /// The time left, if it is a lock-delay.
+    pub delay_left_ms: Option<u64>,
 }
 
 /// The slots of one name.
@@ -58,6 +89,9 @@ pub struct Summary {
     pub stepping_down: u32,
     /// The number of members.
     pub members: u32,
+    /// How many of them are benched.
+    #[doc(hidden)]
+    pub benched: u32,
 }
 
 /// A member in a list.
@@ -78,6 +112,12 @@ pub struct Member {
     pub stepping_down: Vec<u32>,
     /// Whether it is about to leave.
     pub is_draining: bool,
+    /// While it lasts, the member gets no new slots.
+    #[doc(hidden)]
+    pub bench: Bench,
+    /// Whether an operator has drained its value.
+    #[doc(hidden)]
+    pub is_drained: bool,
 }
 
 impl Read<Query> for Contenders {
@@ -90,11 +130,15 @@ impl Read<Query> for Contenders {
 
     fn query(&self, view: View<'_>, Query { name, after, limit }: Query) -> Page {
         let groups = &self.slots.groups;
+        let summary = |(name, group): (&Bytes, _)| summary(name, group, self.instances.of(name));
         if let Some(name) = name {
+            let known = self.instances.of(name.as_bytes());
             let found = groups.get_key_value(name.as_bytes());
             return found.map_or_else(Page::default, |(name, group)| Page {
                 slots: vec![summary((name, group))],
-                members: members(view, name, group),
+                members: members(view, name, group, known),
+                blocked: blocked(self, view, name, group),
+                drained_absent: drained_absent(group, known),
                 ..Page::default()
             });
         }
@@ -108,22 +152,56 @@ impl Read<Query> for Contenders {
         });
         Page {
             slots: page.shown.into_iter().map(summary).collect(),
-            members: Vec::new(),
             next: page.next.map(|last| summary(last).name),
             skipped: page.skipped,
+            benched_instances: self.instances.benched,
+            ..Page::default()
         }
     }
 
     fn work(page: &Page) -> usize {
         let indexes: usize = page.members.iter().map(|it| it.slots.len()).sum();
-        (page.slots.len() + page.members.len()) * limits::READ_STEPS_LISTED
+        (page.slots.len() + page.members.len() + page.blocked.len()) * limits::READ_STEPS_LISTED
             + indexes / 4
             + page.skipped
     }
 }
 
-fn summary((name, group): (&Bytes, &Group)) -> Summary {
+fn blocked(contenders: &Contenders, view: View<'_>, name: &[u8], group: &Group) -> Vec<Blocked> {
+    let is_blocked = |index: &u32| !group.owners.contains_key(index) && !group.free.contains(index);
+    let blocked = (0..group.count).filter(is_blocked).filter_map(|index| {
+        let first = listed(
+            contenders,
+            view,
+            contenders.first(&slot_name(name, index))?,
+            0,
+        );
+        Some(Blocked {
+            index,
+            key: first
+                .key
+                .slice(..first.key.len().min(BLOCKING_KEY_BYTES_MAX)),
+            delay_left_ms: first.delay_left_ms,
+        })
+    });
+    blocked.take(EXCEPTIONS_MAX).collect()
+}
+
+fn drained_absent(group: &Group, known: &Known) -> Vec<Bytes> {
+    let drained = known.iter().filter(|(_, it)| !it.drained.is_empty());
+    let absent = drained.filter(|(id, _)| group.of_instance(**id).next().is_none());
+    Vec::from_iter(
+        absent
+            .take(EXCEPTIONS_MAX)
+            .map(|(_, it)| it.drained.clone()),
+    )
+}
+
+fn summary(name: &[u8], group: &Group, known: &Known) -> Summary {
+    // Most names have no records, and then their members need no visit.
+    let members = group.members.values().take_while(|_| !known.is_empty());
     Summary {
+        benched: members.filter(|it| is_benched(known, it.instance)).count() as u32,
         name: String::from_utf8_lossy(name).into_owned(),
         count: group.count,
         owned: group.owners.len() as u32,
@@ -132,12 +210,12 @@ fn summary((name, group): (&Bytes, &Group)) -> Summary {
     }
 }
 
-fn members(view: View<'_>, name: &[u8], group: &Group) -> Vec<Member> {
+fn members(view: View<'_>, name: &[u8], group: &Group, known: &Known) -> Vec<Member> {
     let mut members = Vec::from_iter(&group.members);
     members.sort_by_key(|(_, it)| it.joined);
     let members = members.into_iter().map(|(id, indexed)| {
         let record = live(view.records.get(&record_key(name, id)));
-        let session = record.lease.unwrap_or(SessionId::NONE);
+        let session = indexed.session;
         let session_name = view.sessions.get(session).map(|it| it.name.clone());
         let mut slots = Vec::from_iter(indexed.owned());
         slots.sort_unstable();
@@ -149,6 +227,8 @@ fn members(view: View<'_>, name: &[u8], group: &Group) -> Vec<Member> {
             slots,
             stepping_down: indexed.stepping_down.iter().copied().collect(),
             is_draining: indexed.is_draining,
+            bench: Bench::of(known, indexed.instance, view.now),
+            is_drained: is_drained(known, indexed.instance),
         }
     });
     members.collect()

@@ -13,13 +13,20 @@ use conclave_primitives::{
     contention::{Command, Leader, Notice, Query, QueryResult, Response},
     coordinator::{self, Event, Reply},
 };
-use conclave_proto::internal::{ElectResign, NoSpace, command::Body};
+use conclave_proto::internal::{CloseSession, ElectResign, NoSpace, command::Body};
 
 use super::{Driver, Step, ask};
 
 impl Driver {
     pub(crate) fn session(&mut self) -> SessionId {
         self.open("", Bytes::new()).unwrap()
+    }
+
+    pub(crate) fn close(&mut self, session: SessionId) -> Step {
+        self.run(Body::CloseSession(CloseSession {
+            session_id: session.0,
+            attachment: 0,
+        }))
     }
 
     pub(crate) fn contend(&mut self, command: Command) -> Step {

@@ -110,7 +110,7 @@ pub(crate) fn share(mut response: Response, origin: HeaderValue) -> Response {
 }
 
 fn preflight() -> Response {
-    let headers = "accept, content-type, authorization";
+    let headers = "accept, content-type, authorization, conclave-renewal-events";
     [
         (header::ACCESS_CONTROL_ALLOW_METHODS, "POST, GET, OPTIONS"),
         (header::ACCESS_CONTROL_ALLOW_HEADERS, headers),

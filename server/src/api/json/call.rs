@@ -189,7 +189,7 @@ async fn discard(reader: &mut Reader) -> Result<(), Status> {
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let passed = headers.iter().filter_map(|(name, value)| {
         let name = match name.as_str() {
-            name @ "authorization" => name,
+            name @ ("authorization" | conclave_proto::RENEWAL_EVENTS_HEADER) => name,
             name => name.strip_prefix(METADATA_PREFIX)?,
         };
         // The others would change how messages are encoded.

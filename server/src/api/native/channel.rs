@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     api::{
-        native::{dispatch, election, lock, session},
+        native::{dispatch, election, lock, renewal, session},
         request::channel::{LargeCall, LargeCalls},
         response::{self, Large, Outgoing, Placeholder, encoding::Encoding},
     },
@@ -67,6 +67,7 @@ impl Channel for ChannelService {
             Ok(Replies {
                 context: Arc::clone(&self.0),
                 closed: Box::pin(self.0.hub.closed()),
+                wants_events: renewal::wants_events(&request),
                 frames: Some(request.into_inner()),
                 large_calls: large_calls.and_then(Arc::into_inner),
                 running: FuturesUnordered::new(),
@@ -86,6 +87,7 @@ pub(crate) struct Replies {
     context: Arc<ServiceContext>,
     /// Resolves on shutdown, after which no more calls are accepted.
     closed: Pin<Box<dyn Future<Output = ()> + Send>>,
+    wants_events: bool,
     /// `None` when no more frames will be read.
     frames: Option<Streaming<v1::ClientFrame>>,
     /// The calls that were taken out of those frames.
@@ -108,13 +110,17 @@ impl Stream for Replies {
             && bytes < REPLIES_BYTES_MAX
             && this.large_reply.is_none()
             && coop::has_budget_remaining()
-            && let Poll::Ready(Some(reply)) = this.running.poll_next_unpin(cx)
+            && let Poll::Ready(Some(reply)) = this.poll_calls(cx)
         {
             match reply {
                 Outgoing::Small(reply) => {
-                    if let Some(Outcome::Method(response)) = &reply.outcome {
-                        bytes += response.len();
-                    }
+                    bytes += match &reply.outcome {
+                        Some(Outcome::Method(response)) => response.len(),
+                        Some(Outcome::RenewSession(it)) if it.attached.is_some() => {
+                            it.encoded_len()
+                        }
+                        _ => 0,
+                    };
                     replies.push(reply);
                 }
                 Outgoing::Large(large) => this.large_reply = Some(large),
@@ -138,6 +144,10 @@ impl Stream for Replies {
 }
 
 impl Replies {
+    fn poll_calls(&mut self, cx: &mut Context<'_>) -> Poll<Option<Outgoing<v1::Reply>>> {
+        renewal::WANTS_EVENTS.sync_scope(self.wants_events, || self.running.poll_next_unpin(cx))
+    }
+
     /// Starts the calls that have arrived. An error ends the stream.
     fn take_calls(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         if self.frames.is_some() && self.closed.as_mut().poll(cx).is_ready() {
@@ -226,7 +236,7 @@ fn run(context: &Arc<ServiceContext>, call: v1::Call) -> Running {
             call!(SessionOpen, session::open, request, OpenSession)
         }
         Some(Body::RenewSession(request)) => {
-            call!(SessionRenew, session::renew, request, RenewSession)
+            call!(SessionRenew, renewal::renew, request, RenewSession)
         }
         Some(Body::CloseSession(request)) => {
             call!(SessionClose, session::close, request, CloseSession)

@@ -134,8 +134,27 @@ pub(crate) fn contender(contender: contention::Contender) -> v1::Contender {
     }
 }
 
-pub(crate) fn lock(lock: contention::LockInfo) -> v1::LockInfo {
+/// Converts the result of `Query::GrantsOf`.
+pub(crate) fn attached(details: contention::Details) -> Result<v1::SessionAttached, ApiError> {
+    let contention::QueryResult::Grants {
+        grants,
+        waiting,
+        forced: released,
+    } = details.result
+    else {
+        return Err(ApiError::Internal("session grants"));
+    };
+    Ok(v1::SessionAttached {
+        grants: grants.into_iter().map(held).collect(),
+        forced: released.into_iter().map(forced).collect(),
+        places: waiting.into_iter().map(place).collect(),
+        step_downs: details.step_downs.into_iter().map(step_down).collect(),
+    })
+}
+
+pub(crate) fn lock((lock, at_least_left_ms): (contention::LockInfo, Option<u64>)) -> v1::LockInfo {
     v1::LockInfo {
+        at_least_left_ms,
         name: lock.name,
         holder: Some(contender(lock.holder)),
         waiters: lock.waiters.into_iter().map(contender).collect(),
@@ -202,6 +221,8 @@ fn candidate((listed, candidacy): (contention::Contender, contention::Candidacy)
         priority: candidacy.priority,
         preempt_after_ms: candidacy.preempt_after_ms,
         chosen: candidacy.is_chosen,
+        benched_ms: candidacy.bench.left_ms,
+        bench_reason: candidacy.bench.reason,
         ..contender(listed)
     }
 }

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::{
     api::{
-        native::{barrier, counter, election, keys, lock, oracle, queue, session, slots},
+        native::{barrier, counter, election, keys, lock, oracle, queue, renewal, session, slots},
         response::Outgoing,
     },
     methods::{Method, label_of, with_methods},

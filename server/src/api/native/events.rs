@@ -17,7 +17,7 @@ use conclave_core::{
     session::EndReason,
 };
 use conclave_primitives::{
-    contention::{self, Details, Notice, QueryResult as Found},
+    contention::{self, Notice},
     coordinator, see_grants,
 };
 use conclave_proto::v1::{self, session_event};
@@ -118,29 +118,13 @@ impl Attachments {
         let AnswerBody::Query(coordinator::QueryResult::Detailed(details)) = response.body else {
             return Err(ApiError::Internal("session details"));
         };
-        let Details {
-            result, step_downs, ..
-        } = *details;
-        let Found::Grants {
-            grants,
-            waiting,
-            forced,
-        } = result
-        else {
-            return Err(ApiError::Internal("session grants"));
-        };
+        let attached = convert::attached(*details)?;
         let Some(followed) = self.sessions.get_mut(&session) else {
             return Ok(None);
         };
         if followed.since.replace(response.revision).is_none() {
             self.asking -= 1;
         }
-        let attached = v1::SessionAttached {
-            grants: grants.into_iter().map(convert::held).collect(),
-            forced: forced.into_iter().map(convert::forced).collect(),
-            places: waiting.into_iter().map(convert::place).collect(),
-            step_downs: step_downs.into_iter().map(convert::step_down).collect(),
-        };
         Ok(Some(event(
             session,
             response.revision,
@@ -400,6 +384,7 @@ mod tests {
     use super::*;
     use crate::node::session_hub::SessionHub;
     use conclave_core::replica::SessionEvent;
+    use conclave_primitives::contention::{Details, QueryResult as Found};
 
     const SESSION: SessionId = SessionId(7);
     const FIRST: Attachment = Attachment {

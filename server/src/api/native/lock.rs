@@ -49,6 +49,7 @@ pub(crate) async fn acquire(
     validate::contender(&request.name, request.session_id, &request.owner)?;
     let party = party(context, request.party)?;
     validate::lock_delay(request.lock_delay_ms)?;
+    validate::minimum_hold(request.at_least_ms, request.wait_ms)?;
     let number = validate::number(request.number)?;
     let acquirer = Acquirer::new(&request.name, request.session_id, &request.owner, &number)?;
     let command = |tag| {
@@ -62,8 +63,9 @@ pub(crate) async fn acquire(
             delay_ms: request.lock_delay_ms,
             reentrant: request.reentrant,
             plain: false,
+            at_least_ms: request.at_least_ms,
         };
-        match party.is_empty() {
+        match party.is_empty() || command.at_least_ms != 0 {
             true => Command::LockAcquire(command),
             // Only a set has a record in which to store a party.
             false => Command::LockAcquireSet(set_of_one(command, party)),
@@ -297,12 +299,12 @@ async fn list(
     let limit = limit as usize;
     let read = async |after| {
         let name = name.clone();
-        match query(context, Query::Locks { name, after, limit }).await? {
-            (header, QueryResult::Locks { locks, next, .. }) => {
-                Ok((header, locks.into_iter().map(convert::lock).collect(), next))
-            }
-            _ => Err(UNEXPECTED_RESPONSE),
-        }
+        let (header, details) = detailed(context, Query::Locks { name, after, limit }).await?;
+        let QueryResult::Locks { locks, next, .. } = details.result else {
+            return Err(UNEXPECTED_RESPONSE);
+        };
+        let locks = locks.into_iter().zip(details.minimum_holds_ms);
+        Ok((header, locks.map(convert::lock).collect(), next))
     };
     let (header, locks, more) = filled_page(after, read).await?;
     Ok(v1::ListLocksResponse {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use conclave_core::{
     apply_version::CLIENT_ADDRESSES_SINCE,
-    ids::{Attachment, SessionId},
+    ids::SessionId,
     limits,
     replica::{AnswerBody, Query},
     session::ADDRESS_KEY,
@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    api::native::{convert, dispatch::service, events, validate},
+    api::native::{convert, dispatch::service, events, renewal, validate},
     methods::Method,
     metrics::Counted,
     node::{
@@ -34,11 +34,17 @@ const UNEXPECTED_RESPONSE: ApiError = ApiError::Internal("session");
 service! {
     SessionService: Session {
         open(OpenSessionRequest) -> OpenSessionResponse: SessionOpen,
-        renew(RenewSessionRequest) -> RenewSessionResponse: SessionRenew,
         attach(AttachSessionRequest) -> AttachSessionResponse: SessionAttach,
         close(CloseSessionRequest) -> CloseSessionResponse: SessionClose,
         withdraw(WithdrawRequest) -> WithdrawResponse: SessionWithdraw,
         list(ListSessionsRequest) -> ListSessionsResponse: SessionList,
+    }
+
+    async fn renew(
+        &self,
+        request: Request<v1::RenewSessionRequest>,
+    ) -> Result<Response<v1::RenewSessionResponse>, Status> {
+        renewal::unary(&self.0, request).await
     }
 
     type WatchStream = Counted<ReceiverStream<Result<v1::SessionEvent, Status>>>;
@@ -136,22 +142,6 @@ pub(crate) async fn attach(
         grants: grants.into_iter().map(convert::held).collect(),
         places: waiting.into_iter().map(convert::place).collect(),
     })
-}
-
-pub(crate) async fn renew(
-    context: &ServiceContext,
-    request: v1::RenewSessionRequest,
-) -> Result<v1::RenewSessionResponse, ApiError> {
-    let of = Attachment {
-        session: validate::session(request.session_id)?,
-        number: request.attachment,
-    };
-    let response = context.renew(of).await?;
-    let AnswerBody::Renewed { ttl_ms } = response.body else {
-        return Err(UNEXPECTED_RESPONSE);
-    };
-    let header = context.header(response.revision, response.term);
-    Ok(v1::RenewSessionResponse { header, ttl_ms })
 }
 
 pub(crate) async fn close(

@@ -1,38 +1,44 @@
 //! `conclave.v1.Slots`.
 
-use std::time::Duration;
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use conclave_core::replica::{self, AnswerBody};
+use conclave_core::replica::{self, AnswerBody, Failure};
 use conclave_primitives::{
     contention::{
         Command, Response,
-        slots::{Member, Page, Query, Summary, validate_join},
+        slots::{Blocked, Member, Page, Query, validate_join},
     },
     coordinator::{self, QueryResult, Rejection, Reply},
 };
 use conclave_proto::{
-    internal::{SlotsJoin, SlotsLeave},
+    internal::{SlotsDrain, SlotsJoin, SlotsLeave},
     v1::{self, slots_server::Slots},
 };
+use futures_util::StreamExt as _;
 use tokio::time::timeout;
 
 use crate::{
     api::native::{dispatch::service, validate},
     node::{
+        caller,
         context::ServiceContext,
-        replicated::{REQUEST_ID_REUSED, filled_page, query, run},
+        observe::observe,
+        replicated::{Header, REQUEST_ID_REUSED, filled_page, query, run},
         status::ApiError,
     },
 };
 
 /// A member that hangs must still report its other metrics.
 const SUMMARIES_WITHIN: Duration = Duration::from_secs(1);
+/// The interval at which a drain checks whether it was resumed, since that changes no leader.
+const RESUME_CHECK: Duration = Duration::from_secs(1);
 
 service! {
     SlotsService: Slots {
         join(JoinSlotsRequest) -> JoinSlotsResponse: SlotsJoin,
         leave(LeaveSlotsRequest) -> LeaveSlotsResponse: SlotsLeave,
         list(ListSlotsRequest) -> ListSlotsResponse: SlotsList,
+        drain(DrainSlotsRequest) -> DrainSlotsResponse: SlotsDrain,
     }
 }
 
@@ -75,6 +81,96 @@ pub(crate) async fn leave(
     }
 }
 
+async fn drain(
+    context: &Arc<ServiceContext>,
+    request: v1::DrainSlotsRequest,
+) -> Result<v1::DrainSlotsResponse, ApiError> {
+    let v1::DrainSlotsRequest {
+        name,
+        value,
+        resume,
+    } = request;
+    validate::lock_name(&name)?;
+    validate::election_value(&value)?;
+    let command = SlotsDrain {
+        name: name.clone(),
+        value: value.clone(),
+        resume,
+    };
+    let (mut header, _) = run(context, Command::SlotsDrain(command)).await?;
+    if !resume {
+        // The caller learns only that its own command has taken effect, so it need not read.
+        header = caller::as_member(await_drained(context, &name, &value)).await?;
+    }
+    Ok(v1::DrainSlotsResponse { header })
+}
+
+/// Waits until no member with this value owns a slot.
+async fn await_drained(
+    context: &Arc<ServiceContext>,
+    name: &str,
+    value: &[u8],
+) -> Result<Header, ApiError> {
+    loop {
+        let (header, page) = named(context, name).await?;
+        let mut members = page.members.into_iter().filter(|it| it.value == value);
+        let Some((index, owner)) = members.find_map(|it| Some((*it.slots.last()?, it))) else {
+            return Ok(header);
+        };
+        if !owner.is_drained {
+            return Err(ApiError::TransferFailed("the instance was resumed"));
+        }
+        let mut changes = pin!(observe(context, &format!("{name}/{index}"), 0, true).await?);
+        while let Ok(change) = timeout(RESUME_CHECK, changes.next()).await {
+            let leader = change.ok_or(Failure::ShuttingDown)??.leader;
+            if leader.is_none_or(|it| it.session != Some(owner.session) || it.owner != owner.owner)
+            {
+                break;
+            }
+        }
+    }
+}
+
+/// Whether this election is a slot that some member can take. A caller may have permissions for
+/// that election alone.
+pub(super) async fn will_be_granted(
+    context: &ServiceContext,
+    election: &str,
+) -> Result<bool, ApiError> {
+    let Some((name, index)) = election.rsplit_once('/') else {
+        return Ok(false);
+    };
+    let (_, page) = caller::as_member(named(context, name)).await?;
+    let count = page.slots.first().map_or(0, |it| it.count);
+    let is_slot = index
+        .parse()
+        .is_ok_and(|it: u32| it < count && it.to_string() == index);
+    Ok(is_slot
+        && page
+            .members
+            .iter()
+            .any(|it| !it.is_draining && !it.is_drained))
+}
+
+async fn named(context: &ServiceContext, name: &str) -> Result<(Header, Page), ApiError> {
+    let name = Some(name.to_owned());
+    page(
+        context,
+        Query {
+            name,
+            ..Query::default()
+        },
+    )
+    .await
+}
+
+async fn page(context: &ServiceContext, asked: Query) -> Result<(Header, Page), ApiError> {
+    match query(context, coordinator::Query::Slots(asked)).await? {
+        (header, QueryResult::Slots(page)) => Ok((header, page)),
+        _ => Err(ApiError::Internal("slots")),
+    }
+}
+
 async fn list(
     context: &ServiceContext,
     request: v1::ListSlotsRequest,
@@ -85,10 +181,7 @@ async fn list(
     let limit = limit as usize;
     let read = async |after| {
         let name = name.clone();
-        let asked = coordinator::Query::Slots(Query { name, after, limit });
-        let (header, QueryResult::Slots(mut page)) = query(context, asked).await? else {
-            return Err(ApiError::Internal("slots"));
-        };
+        let (header, mut page) = page(context, Query { name, after, limit }).await?;
         let next = page.next.take();
         Ok((header, infos(page), next))
     };
@@ -101,8 +194,8 @@ async fn list(
 }
 
 /// All slots in this member's applied state, or those that it can read in time.
-pub(crate) async fn summaries(context: &ServiceContext) -> Vec<Summary> {
-    let mut all = Vec::new();
+pub(crate) async fn summaries(context: &ServiceContext) -> Page {
+    let mut all = Page::default();
     let read = async {
         let mut next = Some(String::new());
         while let Some(after) = next.take() {
@@ -112,7 +205,8 @@ pub(crate) async fn summaries(context: &ServiceContext) -> Vec<Summary> {
             });
             let response = context.read_local(replica::Query::Machine(asked)).await;
             if let Ok(AnswerBody::Query(QueryResult::Slots(page))) = response.map(|it| it.body) {
-                all.extend(page.slots);
+                all.slots.extend(page.slots);
+                all.benched_instances = page.benched_instances;
                 next = page.next;
             }
         }
@@ -124,6 +218,8 @@ pub(crate) async fn summaries(context: &ServiceContext) -> Vec<Summary> {
 /// Only a page for one name has members.
 fn infos(page: Page) -> Vec<v1::SlotsInfo> {
     let mut members = page.members.into_iter().map(member);
+    let mut blocked = page.blocked.into_iter().map(blocked);
+    let mut drained_absent = page.drained_absent.into_iter();
     let infos = page.slots.into_iter().map(|slots| v1::SlotsInfo {
         name: slots.name,
         count: slots.count,
@@ -131,8 +227,19 @@ fn infos(page: Page) -> Vec<v1::SlotsInfo> {
         stepping_down: slots.stepping_down,
         members_total: slots.members,
         members: members.by_ref().collect(),
+        members_benched: slots.benched,
+        blocked: blocked.by_ref().collect(),
+        drained_absent: drained_absent.by_ref().collect(),
     });
     infos.collect()
+}
+
+fn blocked(slot: Blocked) -> v1::BlockedSlot {
+    v1::BlockedSlot {
+        index: slot.index,
+        key: slot.key,
+        delay_left_ms: slot.delay_left_ms,
+    }
 }
 
 fn member(member: Member) -> v1::SlotMember {
@@ -144,5 +251,8 @@ fn member(member: Member) -> v1::SlotMember {
         slots: member.slots,
         stepping_down: member.stepping_down,
         draining: member.is_draining,
+        benched_ms: member.bench.left_ms,
+        bench_reason: member.bench.reason,
+        drained: member.is_drained,
     }
 }

@@ -89,6 +89,16 @@ pub(crate) fn lock_delay(delay_ms: u64) -> Result<(), Invalid> {
     }
 }
 
+pub(crate) fn minimum_hold(at_least_ms: u64, wait_ms: Option<u64>) -> Result<(), Invalid> {
+    if at_least_ms > limits::AT_LEAST_MS_MAX {
+        Err(Invalid::Argument("at_least_ms: must be at most 24 hours"))
+    } else if at_least_ms != 0 && wait_ms != Some(0) {
+        Err(Invalid::Argument("at_least_ms: needs a wait_ms of 0"))
+    } else {
+        Ok(())
+    }
+}
+
 pub(crate) fn election_value(value: &[u8]) -> Result<(), Invalid> {
     match value.len() {
         0..=limits::ELECTION_VALUE_BYTES_MAX => Ok(()),

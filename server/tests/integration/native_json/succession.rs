@@ -103,6 +103,53 @@ fn a_transfer_fails_if_a_candidate_leads_that_it_did_not_choose() {
 }
 
 #[test]
+fn a_renewal_repeats_a_loss_only_to_a_client_that_asks() {
+    let mut api = Api::start();
+    let [holder, other] = [api.session(), api.session()];
+    api.ok(
+        "/v1/lock/acquire",
+        &json!({"name": "l", "session_id": holder}),
+    );
+    api.ok(
+        "/v1/lock/force_release",
+        &json!({"name": "l", "reason": "stuck"}),
+    );
+    let news = |api: &Api, id: &Value| {
+        api.ok("/v1/session/renew", &json!({"session_id": id}))["attached"].clone()
+    };
+    assert!(news(&api, &holder).is_null());
+    api.headers = "conclave-renewal-events: 1\r\n".to_owned();
+    assert_eq!(news(&api, &holder)["forced"][0]["detail"], "stuck");
+    assert!(news(&api, &other).is_null());
+}
+
+#[test]
+fn a_minimum_hold_is_validated_and_listed() {
+    let api = Api::start();
+    let with = |wait: Option<u64>, ms: u64| json!({"name": "l", "session_id": api.session(), "party": "p", "wait_ms": wait, "at_least_ms": ms});
+    for bad in [with(None, 1), with(Some(1), 1), with(Some(0), 86_400_001)] {
+        assert_eq!(
+            api.fails("/v1/lock/acquire", &bad.to_string()),
+            "400 INVALID_ARGUMENT false"
+        );
+    }
+    api.ok("/v1/lock/acquire", &with(Some(0), 86_400_000));
+    let lock = api.ok("/v1/lock/list", &json!({}))["locks"][0].take();
+    assert!(lock["at_least_left_ms"].is_string() && lock["waiters"] == json!([]));
+}
+
+#[test]
+fn the_metrics_count_benched_instances() {
+    let api = Api::start();
+    for expected in [0, 1, 1] {
+        let join = json!({"name": "s", "session_id": api.session(), "count": 4, "value": "YQ=="});
+        api.ok("/v1/slots/join", &join);
+        let line = format!("conclave_benched_instances {expected}\n");
+        assert!(get(api.address, "/metrics").1.contains(&line));
+    }
+}
+
+#[test]
 fn the_metrics_count_slots_by_status() {
     let api = Api::start();
     let join = || json!({"name": "s", "session_id": api.session(), "count": 4});

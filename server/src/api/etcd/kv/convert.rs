@@ -7,7 +7,9 @@ use conclave_core::{
         txn::{OperationReply, TxnReply},
     },
 };
+use conclave_primitives::contention::is_forced_out;
 use conclave_proto::{
+    FORCED_OUT_VALUE,
     etcd::{
         etcdserverpb::{
             Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -146,7 +148,11 @@ fn constant(key: bytes::Bytes, holds: bool) -> internal::Compare {
     }
 }
 
-pub(crate) fn key_value(record: Record) -> KeyValue {
+pub(crate) fn key_value(mut record: Record) -> KeyValue {
+    // etcd's observers take the first key of an election for its leader, and print its value.
+    if is_forced_out(&record) {
+        record.value = FORCED_OUT_VALUE.into();
+    }
     KeyValue {
         key: record.key,
         create_revision: signed(record.create_revision),

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{UNEXPECTED_RESPONSE, page};
 use crate::{
-    api::native::validate,
+    api::native::{slots, validate},
     node::{
         context::ServiceContext,
         observe::observe,
@@ -23,8 +23,8 @@ use crate::{
     },
 };
 
-/// The interval at which a lock-delay is checked. If nobody waits behind it, its end changes no
-/// leader, and observers learn nothing.
+/// The interval at which a lock-delay or a free slot is checked. If nobody is left to take over, no
+/// leader changes, and observers learn nothing.
 const DELAY_CHECK: Duration = Duration::from_millis(500);
 
 pub(super) async fn transfer(
@@ -98,8 +98,10 @@ async fn await_next_term(
     let mut changes = pin!(observe(context, name, 0, true).await?);
     loop {
         let (header, election) = read(context, name).await?;
-        let head = election.candidates.first();
-        let is_delayed = head.is_some_and(|it| it.delay_left_ms.is_some());
+        let is_delayed = match election.candidates.first() {
+            Some(head) => head.delay_left_ms.is_some(),
+            None => slots::will_be_granted(context, name).await?,
+        };
         match &election.leader {
             Some(leader) if Some(leader.term) != ends => return Ok((header, election)),
             Some(_) if election.step_down.is_none() => {

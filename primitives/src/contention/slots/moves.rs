@@ -1,0 +1,119 @@
+//! What operators do to slots: transfer one, or drain an instance.
+
+use bytes::Bytes;
+use conclave_core::{
+    history::{Category, Event, Subject, event},
+    machine::Context,
+};
+use conclave_proto::internal::{Instance, SlotsDrain};
+
+use super::{amend, index::Slot, slot_key};
+use crate::{
+    contention::{
+        Contenders, Error, Obstacle, Response,
+        instances::{self, Role},
+    },
+    name::validate_name,
+};
+
+/// Promises a slot to the member with this value, or else to the other one with the fewest. Returns
+/// the key that it will have, which is the current one if the value is the owner's.
+pub(crate) fn choose(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    slot: Slot<'_>,
+    to: Option<&Bytes>,
+) -> Result<Bytes, Obstacle> {
+    let Slot {
+        name,
+        index,
+        group,
+        owner,
+    } = slot;
+    let known = contenders.instances.of(name);
+    let promised = group.promised_to(index, known);
+    let successor = match to.map(|value| Role::Member.instance(value)) {
+        Some(instance) => {
+            group
+                .of_instance(instance)
+                .next()
+                .ok_or(Obstacle::UnknownValue)?;
+            let mut found = group
+                .staying(known)
+                .filter(|(_, it)| it.instance == instance);
+            let first = found.next().map(|(id, _)| id);
+            found
+                .next()
+                .map_or(Ok(first), |_| Err(Obstacle::AmbiguousValue))?
+        }
+        None => promised.or_else(|| group.next_owner(name, index, known, context.now())),
+    };
+    let successor = successor.ok_or(Obstacle::NoOtherMember)?;
+    if promised.is_some_and(|it| it != successor) {
+        return Err(Obstacle::InProgress);
+    } else if promised.is_none() && successor != owner {
+        end_promise(contenders, context, name, index);
+        amend(context, name, successor, |it| it.promised.push(index));
+    }
+    Ok(slot_key(name, index, successor))
+}
+
+/// Removes the promise of a slot, whether or not its member can still take it.
+pub(super) fn end_promise(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    name: &[u8],
+    index: u32,
+) {
+    let members = contenders
+        .slots
+        .group(name)
+        .into_iter()
+        .flat_map(|it| &it.members);
+    for (id, _) in members.filter(|(_, it)| it.promised.contains(&index)) {
+        amend(context, name, id, |it| {
+            it.promised.retain(|other| *other != index)
+        });
+    }
+}
+
+/// Marks an instance as drained, or removes its record. Only the former needs space.
+pub(crate) fn drain(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    SlotsDrain {
+        name,
+        value,
+        resume,
+    }: SlotsDrain,
+) -> Result<Response, Error> {
+    validate_name(&name)?;
+    let (name, id) = (name.as_bytes(), Role::Member.instance(&value));
+    let known = contenders.instances.of(name);
+    let group = contenders.slots.group(name);
+    let group = group.filter(|it| it.of_instance(id).next().is_some());
+    if value.is_empty() || group.is_none() && !known.contains_key(&id) {
+        return Err(Obstacle::UnknownInstance.into());
+    } else if !resume && group.is_some_and(|it| it.staying(known).all(|(_, it)| it.instance == id))
+    {
+        return Err(Obstacle::NoOtherMember.into());
+    }
+    let done = drain_event(name, &value, resume);
+    instances::amend(context, (name, id), |it| match resume {
+        true => *it = Instance::default(),
+        false => it.drained = value,
+    });
+    if !context.records.changes().is_empty() {
+        context.record(Category::Administration, done);
+    }
+    Ok(Response::Left)
+}
+
+fn drain_event(name: &[u8], value: &[u8], resume: bool) -> Event {
+    let done = if resume { "resumed" } else { "drained" };
+    let [value, slots] = [value, name].map(String::from_utf8_lossy);
+    Event {
+        detail: format!("{done} the instance {value} of the slots {slots}"),
+        ..event(Subject::Cluster, name, "changed")
+    }
+}
