@@ -29,6 +29,7 @@ pub(crate) mod once;
 pub(crate) mod one_holder;
 pub(crate) mod operations;
 pub(crate) mod ordering;
+pub(crate) mod owners;
 pub(crate) mod payloads;
 pub(crate) mod permissions;
 pub(crate) mod policies;

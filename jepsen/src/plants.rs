@@ -139,6 +139,15 @@ const NEEDED: &[(&str, &[&str])] = &[
     ),
     ("slots", &["take-a-slot-away", "ignore-the-remainder"]),
     (
+        "owners",
+        &[
+            "renew-without-news",
+            "shorten-a-leaders-delay",
+            "keep-priority-on-the-bench",
+            "grant-to-the-bench",
+        ],
+    ),
+    (
         "isolation",
         &[
             "fix-the-window",

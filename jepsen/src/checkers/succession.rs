@@ -275,6 +275,10 @@ impl Succession {
 
     fn transfer(&mut self, successor: i64, deadline_ms: u64) {
         if let Some((leader, waiters)) = self.queue.split_first_mut() {
+            if leader.session == successor {
+                leader.is_chosen = !leader.is_pinned();
+                return;
+            }
             leader.deadline_ms = Some(deadline_ms.min(leader.deadline_ms.unwrap_or(u64::MAX)));
             for waiter in waiters.iter_mut().filter(|it| it.session == successor) {
                 waiter.is_chosen = !waiter.is_pinned();

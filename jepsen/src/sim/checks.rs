@@ -49,6 +49,7 @@ use crate::checkers::{
     observed::{LeaderState, Observed},
     once::Once,
     one_holder::OneHolder,
+    owners::Owners,
     payloads::Payloads,
     policies::Policies,
     read_back::ReadBack,
@@ -90,6 +91,7 @@ pub(crate) struct Checks {
     pub(crate) barriers: Barriers,
     pub(crate) succession: Succession,
     pub(crate) slots: Slots,
+    pub(crate) owners: Owners,
     pub(super) replay: Replay,
     read_back: ReadBack,
     observed: Observed,
@@ -201,7 +203,9 @@ impl Checks {
             SessionEventBody::Machine(coordinator::Event::Contention(Happened(
                 LockEvent::GrantLost { grant, reason },
             ))) => {
-                if matches!(reason, LossReason::Forced(_)) {
+                if let LossReason::Forced(reason) = reason {
+                    self.owners
+                        .lost(grant.token, at.true_us, reason.contains("deadline"));
                     self.forced(grant.token);
                 }
             }

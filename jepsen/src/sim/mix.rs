@@ -57,6 +57,8 @@ pub(crate) enum Workload {
     Disks,
     /// Keys and all kinds of jobs fill the quota or finite disks. It runs alone.
     Space,
+    /// Leaders and owners of slots hear no events, and some crash in a loop. It runs alone.
+    Owners,
 }
 
 /// These are drawn from a stream of their own, and not for the seeds that tests and planted bugs
@@ -65,7 +67,8 @@ const ADDED: [Workload; 3] = [Workload::Succession, Workload::Slots, Workload::B
 const NAMED_SEEDS: u64 = 100;
 
 /// These change the settings, so the full mix lacks them.
-pub(crate) const SPECIAL: [Workload; 4] = [
+pub(crate) const SPECIAL: [Workload; 5] = [
+    Workload::Owners,
     Workload::Alarms,
     Workload::Isolation,
     Workload::Disks,
@@ -87,8 +90,7 @@ const FULL_MIX: u64 = 100_000;
 const EACH: u64 = 250_000;
 const ALARMS: u64 = 150_000;
 const ISOLATION: u64 = 80_000;
-const DISKS: u64 = 80_000;
-const SPACE: u64 = 80_000;
+const APART: u64 = 80_000;
 
 /// A set of workloads.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -119,13 +121,16 @@ impl Mix {
         {
             mix.0 = mix.0 & beside.0 | Self::from_iter([Workload::Locks, Workload::Isolation]).0;
         }
-        let is_drawn = seed >= NAMED_SEEDS && Rng::new(seed.rotate_left(32)).chance(DISKS);
-        if is_drawn && required == Self::default() || required.has(Workload::Disks) {
-            mix = Self::from_iter([Workload::Locks, Workload::Backlog, Workload::Disks]);
-        }
-        let is_drawn = seed >= NAMED_SEEDS && Rng::new(seed.rotate_left(16)).chance(SPACE);
-        if is_drawn && required == Self::default() || required.has(Workload::Space) {
-            mix = Self::from_iter([Workload::Space]);
+        let apart: [(u32, &[Workload]); 3] = [
+            (48, &[Workload::Owners]),
+            (32, &[Workload::Disks, Workload::Locks, Workload::Backlog]),
+            (16, &[Workload::Space]),
+        ];
+        for (stream, workloads) in apart {
+            let is_drawn = seed >= NAMED_SEEDS && Rng::new(seed.rotate_left(stream)).chance(APART);
+            if is_drawn && required == Self::default() || required.has(workloads[0]) {
+                mix = workloads.iter().copied().collect();
+            }
         }
         mix.0 |= required.0;
         let needed = [

@@ -212,6 +212,15 @@ impl Settings {
                 ..settings
             };
         }
+        if mix.has(Workload::Owners) {
+            return Self {
+                // The sick instances go on in a healthy cluster.
+                heal_us: settings.heal_us / 2,
+                hold_upgrade: false,
+                slow_leader: false,
+                ..settings
+            };
+        }
         if !mix.has(Workload::Isolation) {
             return settings;
         }

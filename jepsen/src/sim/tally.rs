@@ -210,6 +210,8 @@ counted! {
         SlotsEven = "slots_even",
         SlotsDrained = "slots_drained",
         SlotCountRejected = "slot_count_refused",
+        RenewedWithoutNews = "renewed_without_news",
+        LossHeardOnRenewal = "loss_heard_on_renewal",
         JobPut = "job_put",
         JobTaken = "job_taken",
         NoJob = "no_job",
@@ -330,6 +332,7 @@ impl Tally {
     /// no-space rejections and server-initiated actions.
     pub(crate) fn operations(&self) -> u64 {
         let others = [
+            Operation::RenewedWithoutNews,
             Operation::Renewed,
             Operation::SessionExpired,
             Operation::Unknown,

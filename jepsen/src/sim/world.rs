@@ -33,7 +33,9 @@ use super::{
             candidate::{Candidate, Kind},
             dispatcher::Dispatcher,
             etcd::EtcdCandidate,
+            instance::{Instance, Role},
             member::Member,
+            mover::Mover,
         },
         lease::LeaseClient,
         limited::LimitedClient,
@@ -202,6 +204,10 @@ fn groups_of(workload: Workload) -> &'static [Group] {
             0..=1 Filler(Style::KeptKeys), 0..=1 Filler(Style::Batches), 0..=1 Filler(Style::Pipeline)
         ],
         Workload::Slots => groups![3..=5 Member, 1..=1 Dispatcher(true)],
+        Workload::Owners => groups![
+            2..=2 Instance(Role::Backup), 1..=1 Instance(Role::Preferred),
+            2..=3 Instance(Role::Host), 1..=1 Instance(Role::SickHost), 1..=1 Mover
+        ],
     }
 }
 
@@ -580,6 +586,25 @@ mod tests {
             unseen.is_empty()
         });
         assert!(are_all_seen, "{unseen:?}");
+    }
+
+    #[test]
+    fn deaf_owners_learn_of_losses_from_their_renewals() {
+        let outcome = World::new(1, 60, Mix::from_iter([Workload::Owners]), false).run();
+        assert_eq!(outcome.violation, None);
+        let missing = outcome.tally.missing();
+        assert!(
+            !missing.contains(&"loss_heard_on_renewal")
+                && !missing.contains(&"renewed_without_news")
+        );
+    }
+
+    /// In this seed, all workloads share a quota of 60 KiB.
+    #[test]
+    #[ignore = ".ci/run seeds"]
+    fn leases_may_be_rejected_for_as_long_as_the_quota_is_used_up() {
+        let outcome = World::new(216_261_248_071_330, 60, Mix::default(), false).run();
+        assert_eq!(outcome.violation, None);
     }
 
     /// In this seed, a crash leaves three checkpoints on a disk without room for a fourth.

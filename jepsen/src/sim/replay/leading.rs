@@ -104,10 +104,10 @@ impl Excerpt {
                 self.at(at, it.name)?.forced.push(holder.token);
             }
             (Contention::ElectTransfer(it), Response::Transferring(transfer)) => {
-                let successor =
-                    session_of(&transfer.successor).filter(|_| transfer.ends.is_some())?;
-                let transfers = &mut self.at(at, it.name)?.transfers;
-                transfers.push((successor.0, it.within_ms));
+                let successor = session_of(&transfer.successor)?;
+                self.at(at, it.name)?
+                    .transfers
+                    .push((successor.0, it.within_ms));
             }
             (Contention::SlotsJoin(it), _) => {
                 self.at(at, it.name)?.joined = Some((it.session_id, it.count));

@@ -1,12 +1,15 @@
 //! The workloads of priorities, transfers and slots, and what their clients share.
 //!
 //! [`candidate`] and [`etcd`] contend in one election, [`member`] serves slots, and [`dispatcher`]
-//! transfers and force-releases.
+//! transfers and force-releases. [`instance`] and [`mover`] do the same with silent event streams and
+//! crash loops.
 
 pub(crate) mod candidate;
 pub(crate) mod dispatcher;
 pub(crate) mod etcd;
+pub(crate) mod instance;
 pub(crate) mod member;
+pub(crate) mod mover;
 
 use bytes::Bytes;
 use conclave_client::requests::Outcome;

@@ -24,7 +24,7 @@ pub(crate) struct Dispatcher {
     of_slots: bool,
 }
 
-fn force_release(name: String, token: u64, context: &mut SimContext) -> Contention {
+pub(super) fn force_release(name: String, token: u64, context: &mut SimContext) -> Contention {
     Contention::LockForceRelease(LockForceRelease {
         name,
         reason: "taken by the operator".to_owned(),

@@ -1,5 +1,6 @@
 //! A member of slots. It polls its session's grants, as a client does whenever it reconnects, and
 //! resigns when it is asked to. It drains and leaves, and during faults crashes and resigns unasked.
+//! Its value is empty, so it is never benched, and all shares must be even.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{ElectResign, SlotsJoin, SlotsLeave, primitive_command::Contention};
 
-use super::{End, SLOTS, TRUSTED_US, TTL_MS, call, crashes, end_of, index_of, renew, value_of};
+use super::{End, SLOTS, TRUSTED_US, TTL_MS, call, crashes, end_of, index_of, renew};
 use crate::sim::{
     context::{CallBody, CallInfo, Reply, SimContext},
     link::Pending,
@@ -73,7 +74,7 @@ impl Member {
             session_id: self.session,
             request: Some(internal(requests.number(request))),
             count,
-            value: value_of(self.session),
+
             ..SlotsJoin::default()
         })
     }
