@@ -114,6 +114,11 @@ groups:
         for: 15m
         annotations:
           summary: "{{ $value }} slots are {{ $labels.status }}, and some have been for 15 minutes"
+      - alert: ConclaveInstanceBenched
+        expr: min by (job) (avg_over_time(conclave_benched_instances[15m])) > 0.9
+        for: 5m
+        annotations:
+          summary: "An instance keeps failing; conclave slots and conclave elections show which one is benched"
       - alert: ConclaveAssertionFailed
         expr: conclave_assertion_failures_total > 0
         annotations:
