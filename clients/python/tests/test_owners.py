@@ -52,12 +52,27 @@ def test_a_slot_loop_closes_its_lost_session_once_no_grant_is_in_use(
         shards, lock = client.slots(name, 1), client.lock(name + "l").acquire()
         with serving(shards, Slot.wait_stepping_down, "a"):
             until(shards.members)
-            client._inner._engine.post(client.session()._inner._state.end, Loss("session_expired"))
+            state = client.session()._inner._state
+            client._inner._engine.post(setattr, state, "_confirmed", state._confirmed - 600)
+            client._inner._engine.post(state.end, Loss("session_expired"))
             until(lambda: len(shards.members()) == 2)
             assert client.is_held(lock.name, lock.token)
             with pytest.raises(conclave.LockLost):
                 lock.release()
             until(lambda: [it.benched for it in shards.members()] == [0])
+
+
+def test_a_slot_loop_keeps_its_lost_session_until_that_could_expire(
+    cluster: Cluster, name: str
+) -> None:
+    with cluster.connect(ttl=600) as client:
+        shards = client.slots(name, 2)
+        with serving(shards, Slot.wait_stepping_down, "a"):
+            until(shards.members)
+            client._inner._engine.post(client.session()._inner._state.end, Loss("session_expired"))
+            # The cluster gathers joins before it grants slots, so a close would come first.
+            until(lambda: [bool(it.slots) for it in shards.members()][:1] == [True])
+            until(lambda: len(shards.members()) == 2)
 
 
 def test_members_show_benches_and_drains(client: Client, other: Client, name: str) -> None:

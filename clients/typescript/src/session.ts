@@ -82,6 +82,8 @@ export class Session {
   async closeLost(signal: AbortSignal): Promise<void> {
     if (this.#loss?.reason !== "session_expired") return;
     await scoped([signal], this.lease.ttlMs, async (it) => {
+      // Handlers of jobs get the time to stop that an expiry would leave them.
+      await pause(this.lease.ttlMs * 0.15, it);
       while (!this.holdings.isEmpty && !it.aborted) await pause(50, it);
       it.throwIfAborted();
       await this.transport.call("/v1/session/close", { session_id: this.id }, it);

@@ -124,6 +124,8 @@ class Session:
 
         That starts no lock-delay, so the session is left to expire while a grant is in use.
         """
+        # Handlers of jobs get the time to stop that an expiry would leave them.
+        await sleep(max(self._confirmed + self._ttl - now(), 0.0))
         expiry = now() + self._ttl
         while self.holdings and now() < expiry:
             await sleep(STOP_POLL)

@@ -175,7 +175,7 @@ impl Slots {
                     return Err(error);
                 }
                 tracing::warn!(%error, slots = self.name, "joining again in a new session");
-                member.replace_session(open().await?).await;
+                member.replace_session(open().await?);
             }
         };
         let served = tokio::select! {

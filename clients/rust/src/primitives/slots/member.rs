@@ -79,13 +79,18 @@ impl Member {
         }
     }
 
-    /// Continues in a new session. Closes the lost one, which the cluster may still count as alive:
-    /// it would keep its slots until it expires, and the next Join would look like a crash.
-    pub(super) async fn replace_session(&mut self, session: Session) {
+    /// Continues in a new session. The cluster may keep the lost one after an outage, and then
+    /// takes the next Join for a crash. So that is closed, but no sooner than it could expire, since
+    /// its work may still be stopping.
+    pub(super) fn replace_session(&mut self, session: Session) {
         let owner = self.owner.clone();
         self.granted = session.core().with_grants(|grants| grants.slots_of(owner));
         let lost = mem::replace(&mut self.session, session);
-        timeout(LEAVE_TIMEOUT, lost.close()).await.ok();
+        tokio::spawn(async move {
+            // More than the 15% of the TTL that are left when a client gives up.
+            sleep(lost.ttl() / 6).await;
+            timeout(LEAVE_TIMEOUT, lost.close()).await.ok();
+        });
     }
 
     /// Joins, and serves slots until the session is lost or the cluster refuses a request.

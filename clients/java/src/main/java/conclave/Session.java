@@ -95,12 +95,13 @@ final class Session {
   /**
    * Tries to close a lost session in the background, since its expiry would bench its members of
    * slots. Closing skips lock-delays, so it waits for the holders of its locks and leaderships.
+   * Slots and jobs get the time to stop that an expiry would leave them.
    */
   void closeLost() {
-    var slots = holdings.released(it -> it instanceof Slot);
+    long left = (long) (ttl * (1 - TRUSTED));
+    var expiry = Background.completeAfter(left, new CompletableFuture<Void>());
     var others = holdings.released(it -> !(it instanceof Slot));
-    CompletableFuture.allOf(Background.completeAfter(SlotCall.GRACE, slots), others)
-        .thenRun(() -> Background.run(this::sendClose));
+    CompletableFuture.allOf(expiry, others).thenRun(() -> Background.run(this::sendClose));
   }
 
   Map<String, Object> identity() {

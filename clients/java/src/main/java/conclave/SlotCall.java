@@ -7,7 +7,7 @@ import java.util.concurrent.Semaphore;
 /** The work for one grant of a slot, and the resignation that follows it. */
 final class SlotCall {
   /** How long the work of a lost slot may delay what follows it. */
-  static final long GRACE = 1_000;
+  private static final long GRACE = 1_000;
 
   final Slot slot;
   final Interruption interruption = new Interruption();
