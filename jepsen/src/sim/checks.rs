@@ -201,13 +201,14 @@ impl Checks {
                 self.note(verdict);
             }
             SessionEventBody::Machine(coordinator::Event::Contention(Happened(
-                LockEvent::GrantLost { grant, reason },
+                LockEvent::GrantLost {
+                    grant,
+                    reason: LossReason::Forced(reason),
+                },
             ))) => {
-                if let LossReason::Forced(reason) = reason {
-                    self.owners
-                        .lost(grant.token, at.true_us, reason.contains("deadline"));
-                    self.forced(grant.token);
-                }
+                self.owners
+                    .lost(grant.token, at.true_us, reason.contains("deadline"));
+                self.forced(grant.token);
             }
             _ => {}
         }
