@@ -184,6 +184,9 @@ class SlotsTest {
 
   @Test
   void aLostSessionIsClosedOnlyAfterItsLocks(Client other) throws Exception {
+    // The close waits for 15% of the TTL.
+    client.close();
+    client = relay.settings().ttl(Duration.ofSeconds(30)).connect();
     Slots slots = client.slots("closed", 1);
     Grant lock = client.lock("beside-slots");
     run(() -> slots.serve("a", Slot::awaitSteppingDown));
@@ -192,7 +195,8 @@ class SlotsTest {
     eventually(() -> slots.members().size() == 2);
     assertTrue(other.tryLock("beside-slots", Duration.ZERO).isEmpty());
     assertThrows(LockLostException.class, lock::close);
-    eventually(() -> slots.members().size() == 1 && slots.members().get(0).benched().isZero());
+    eventually(() -> slots.members().size() == 1);
+    assertEquals(Duration.ZERO, slots.members().get(0).benched());
   }
 
   @Test
