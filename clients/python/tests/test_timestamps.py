@@ -25,7 +25,7 @@ def requests(cluster: Cluster) -> int:
 
 @pytest.fixture
 def always_sharing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("conclave._timestamps.IN_FLIGHT", 0)
+    monkeypatch.setattr("conclave._timestamps.CALLERS_IN_FLIGHT", 0)
 
 
 @pytest.mark.parametrize("callers", ["threads", "tasks"])
@@ -62,6 +62,20 @@ def test_a_call_neither_joins_nor_awaits_a_request_in_flight(
         between, last = other.timestamp(), proxied.timestamp()
         proxy.resume.set()
         assert overtaken.result(WAIT) < between < last
+
+
+def test_a_request_for_many_counts_as_one_caller(
+    proxy: Proxy, proxied: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("conclave._timestamps.GATHER_MAX", 2 * WAIT)
+    proxy.hold.add(GET)
+    with ThreadPoolExecutor() as threads:
+        many = threads.submit(proxied.timestamps, 100)
+        assert proxy.holding.wait(WAIT)
+        one = proxied.timestamp()
+        assert not many.done()
+        proxy.resume.set()
+        assert many.result(WAIT)[-1] < one
 
 
 @pytest.mark.usefixtures("always_sharing")

@@ -6,8 +6,8 @@ from ._tasks import Tasks, wait_for
 from ._transport import Transport
 from .errors import Error
 
-# Callers gather once this many timestamps are in flight. A few are faster without taking turns.
-IN_FLIGHT = 4
+# Callers gather once this many await a response. A few are faster without taking turns.
+CALLERS_IN_FLIGHT = 4
 # They gather only this long, or a distant or hung member would cost them two requests' time.
 GATHER_MAX = 0.01
 
@@ -25,7 +25,7 @@ class Timestamps:
 
     async def next(self) -> int:
         if self._unsent is None:
-            if self._in_flight < IN_FLIGHT:
+            if self._in_flight < CALLERS_IN_FLIGHT:
                 return (await self.request(1))[0]
             self._request_ended.clear()
             self._unsent = self._tasks.spawn(self._request_for_gathered())
@@ -33,14 +33,14 @@ class Timestamps:
         self._gathered += 1
         return (await asyncio.shield(self._unsent))[index]
 
-    async def request(self, count: int) -> range:
+    async def request(self, count: int, callers: int = 1) -> range:
         # Responses overtake each other, so one that arrives from now on proves nothing.
         before = self.highest
-        self._in_flight += count
+        self._in_flight += callers
         try:
             first = int((await self._transport.call("/v1/oracle/get", {"count": count}))["first"])
         finally:
-            self._in_flight -= count
+            self._in_flight -= callers
             self._request_ended.set()
         if first <= before:
             raise _went_back(first, self.highest)
@@ -50,7 +50,7 @@ class Timestamps:
     async def _request_for_gathered(self) -> range:
         await wait_for(self._request_ended, GATHER_MAX)
         count, self._gathered, self._unsent = self._gathered, 0, None
-        return await self.request(count)
+        return await self.request(count, callers=count)
 
 
 def _went_back(received: int, highest: int) -> Error:
