@@ -171,7 +171,9 @@ fn members_changed(change: &ChangeMembers, before: &System) -> Option<Event> {
         (None, None) => ("", ""),
     };
     let name = before.members().get(&node).map_or(name, |it| &it.name);
-    let known = [name, url].into_iter().filter(|it| !it.is_empty());
+    // The roster has this scheme for members with TLS too.
+    let address = url.strip_prefix("http://").unwrap_or(url);
+    let known = [name, address].into_iter().filter(|it| !it.is_empty());
     Some(Event {
         detail: Vec::from_iter(known).join(" at "),
         ..event(Subject::Member, format!("{:x}", change.node), action)

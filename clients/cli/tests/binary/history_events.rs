@@ -126,11 +126,12 @@ async fn every_change_of_members_names_the_member_and_is_logged_once() {
     let mut cluster = Cluster::founder("events-members");
     cluster.leader().await;
     cluster = recording(cluster).await;
-    let [first, second] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_ports(1)[0]));
+    let [first, second] = [(); 2].map(|()| format!("127.0.0.1:{}", free_ports(1)[0]));
+    let url = |address| format!("http://{address}");
     let members = cluster.client().members();
-    let id = members.add_learner(&first).await.unwrap().id;
-    members.add(&first).await.unwrap_err();
-    members.update(id, &second).await.unwrap();
+    let id = members.add_learner(&url(&first)).await.unwrap().id;
+    members.add(&url(&first)).await.unwrap_err();
+    members.update(id, &url(&second)).await.unwrap();
     members.remove(id).await.unwrap();
     assert_eq!(
         events(&cluster, "members").await[0],
@@ -145,13 +146,13 @@ async fn every_change_of_members_names_the_member_and_is_logged_once() {
         &format!("member remove n1 --endpoints {}", cluster.endpoints()[1]),
     )
     .await;
-    let url = format!("http://127.0.0.1:{}", cluster.ports(1).1);
-    let (n1, local) = (format!("n1 at {url}"), "127.0.0.1");
+    let third = format!("127.0.0.1:{}", cluster.ports(1).1);
+    let (n1, local) = (format!("n1 at {third}"), "127.0.0.1");
     let expected: Value = json!([
         ["added", first, local],
         ["changed", second, local],
         ["removed", second, local],
-        ["added", url, local],
+        ["added", third, local],
         ["joined", n1, ""],
         ["promoted", n1, ""],
         ["removed", n1, local],
