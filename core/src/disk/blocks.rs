@@ -139,7 +139,7 @@ impl BlockFile {
         Ok(part)
     }
 
-    /// Reads a region into blocks that cover it, and that have zeros there.
+    /// Reads a region into zeroed blocks that cover it. A hole at its end is not read.
     fn load(&mut self, part: &mut Blocks, region: Range<u64>) -> io::Result<()> {
         let into = &mut part.bytes[(region.start - part.start) as usize..];
         self.file

@@ -10,7 +10,7 @@ use memmap2::MmapMut;
 /// The size of a buffer, which is that of a huge page.
 pub(super) const BYTES: usize = 2 << 20;
 
-/// For the log and the packs.
+/// Separate, so that slow readers cannot take the buffers that the log and the packs write with.
 pub(super) static WRITES: Pool = Pool::new();
 pub(super) static READS: Pool = Pool::new();
 

@@ -230,7 +230,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
     }
 
-    /// Compacts the log, unless a save is in progress or a segment has just been deleted.
+    /// Compacts the log, unless a save is in progress. Pauses between segments while the disk has room.
     pub(super) fn compact_log(&mut self) -> Result<(), Fatal> {
         let is_due = self
             .deletion_pause

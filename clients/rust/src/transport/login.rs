@@ -75,28 +75,24 @@ impl std::fmt::Debug for Login {
 
 impl Login {
     pub(crate) fn new(user: String, password: String) -> Arc<Login> {
-        Login::with(Some(Password { user, password }), Token::Unknown)
+        Login::with(Some(Password { user, password }), None, Token::Unknown)
     }
 
     /// Uses an externally issued token; `None` if it is malformed.
     pub(crate) fn with_token(token: &str) -> Option<Arc<Login>> {
-        Some(Login::with(None, Token::Known(token.parse().ok()?)))
+        Some(Login::with(None, None, Token::Known(token.parse().ok()?)))
     }
 
     /// Uses the externally issued token in this file, and reloads it when it is rejected.
     pub(crate) fn with_token_file(file: PathBuf) -> io::Result<Arc<Login>> {
-        Ok(Arc::new(Login {
-            password: None,
-            token: watch::Sender::new(read_token(&file)?),
-            token_file: Some(file),
-            rejection: watch::Sender::new(Status::unknown("none yet")),
-        }))
+        let token = read_token(&file)?;
+        Ok(Login::with(None, Some(file), token))
     }
 
-    fn with(password: Option<Password>, token: Token) -> Arc<Login> {
+    fn with(password: Option<Password>, token_file: Option<PathBuf>, token: Token) -> Arc<Login> {
         Arc::new(Login {
             password,
-            token_file: None,
+            token_file,
             token: watch::Sender::new(token),
             rejection: watch::Sender::new(Status::unknown("none yet")),
         })

@@ -293,10 +293,10 @@ async fn execute(
     caller: Caller,
     command: Command,
 ) -> Result<(Header, Reply), ApiError> {
-    run(context, command_of(caller, command)?).await
+    run(context, guarded_command(caller, command)?).await
 }
 
-fn command_of(caller: Caller, command: Command) -> Result<Guarded, ApiError> {
+fn guarded_command(caller: Caller, command: Command) -> Result<Guarded, ApiError> {
     let Caller {
         session_id,
         number,

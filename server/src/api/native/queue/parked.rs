@@ -7,7 +7,7 @@ use conclave_core::{apply_version::PARKED_WAITS_SINCE, replica::Failure};
 use conclave_primitives::coordinator::{self, Reply};
 use conclave_proto::internal::{QueueCommand, QueuePark, QueueTake, queue_command::Command};
 
-use super::{Caller, command_of};
+use super::{Caller, guarded_command};
 use crate::node::{
     caller,
     context::ServiceContext,
@@ -27,7 +27,8 @@ pub(super) async fn take(
         tag,
     };
     let park = (take.wait_ms != Some(0)).then_some(park);
-    let command = command_of(caller, Command::Take(QueueTake { tag, ..take }))?;
+    // Not through `execute`, whose future would hold copies of both arguments while the take waits.
+    let command = guarded_command(caller, Command::Take(QueueTake { tag, ..take }))?;
     let mut call = OpenCall { context, park };
     let outcome = run(context, command).await;
     if outcome != Err(Failure::OutcomeUnknown.into()) {
