@@ -99,6 +99,8 @@ struct ServerSpec {
     name: String,
     client: String,
     peer: String,
+    /// An IP address, since even `localhost` does not resolve on every machine.
+    listen_peer: String,
     data_dir: PathBuf,
     log: PathBuf,
 }
@@ -294,6 +296,7 @@ impl Directory {
         ServerSpec {
             client: format!("{HOST}:{port}"),
             peer: format!("{peer_host}:{}", port + 1),
+            listen_peer: format!("{HOST}:{}", port + 1),
             data_dir: self.path.join(&name),
             log: self.path.join(format!("{name}.log")),
             name,
@@ -335,7 +338,7 @@ fn start(plan: &ServerSpec, members: &str, tls: Option<&Tls>) -> Result<Server, 
         .arg(&plan.data_dir)
         .args(["--listen-client-urls", &url(&plan.client, tls)])
         .args(["--advertise-client-urls", &url(&plan.client, tls)])
-        .args(["--listen-peer-urls", &url(&plan.peer, tls)])
+        .args(["--listen-peer-urls", &url(&plan.listen_peer, tls)])
         .args(["--initial-advertise-peer-urls", &url(&plan.peer, tls)])
         .args(tls.map(Tls::flags).unwrap_or_default())
         .args(["--initial-cluster", members])
