@@ -71,7 +71,7 @@ scenario() {
 
 enter() {
     timeout -s KILL 90 nsenter -t "${init[$1]}" --all env -i -C /work PATH=/usr/local/bin:/usr/sbin:/usr/bin HOME=/root \
-        "NAME=$1" "ADDRESS=10.0.0.${number[$1]}" MEMBERS=a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380 \
+        "NAME=$1" "ADDRESS=10.0.0.${number[$1]}" MEMBERS=a=http://a.example:2380,b=http://b.example:2380,c=http://c.example:2380 \
         CONCLAVE_ENDPOINTS="$(echo 10.0.0.{1..5}:2379 | tr ' ' ,)" bash -eo pipefail -c "$2" </dev/null
 }
 

@@ -99,7 +99,8 @@ test_a_cluster_moves_from_etcd() {
     scenario a b c f
     install_package 'a b c f'
     on 'a b c' 'printf "ETCD_%s\n" NAME=$NAME INITIAL_CLUSTER=$MEMBERS DATA_DIR=/var/lib/etcd/default \
-        {LISTEN,ADVERTISE}_CLIENT_URLS=http://$ADDRESS:2379 {LISTEN,INITIAL_ADVERTISE}_PEER_URLS=http://$ADDRESS:2380 >/etc/default/etcd
+        {LISTEN,ADVERTISE}_CLIENT_URLS=http://$ADDRESS:2379 LISTEN_PEER_URLS=http://$ADDRESS:2380 \
+        INITIAL_ADVERTISE_PEER_URLS=http://$NAME.example:2380 >/etc/default/etcd
         systemctl start --no-block etcd
         cp /etc/default/etcd /etc/default/conclave'
     on f 'until etcdctl --endpoints 10.0.0.1:2379 put key value; do sleep 0.3; done'
