@@ -41,19 +41,17 @@ pub fn restore_with<M: Machine>(
         .map(|at| (at, read_for::<M>(store, at.into())));
     let chosen = match first_valid(&mut newest_first, log) {
         Ok(chosen) => chosen,
-        Err(RestoreError::NoCheckpoint { .. } | RestoreError::Gap { .. })
-            if let Some(frozen) = incoming::<M>(store, log) =>
-        {
+        Err(error @ (RestoreError::NoCheckpoint { .. } | RestoreError::Gap { .. })) => {
+            let Some(frozen) = incoming::<M>(store, log) else {
+                let own = recovered.identity.node;
+                if !recovered.membership.has_other_voters(own) {
+                    return Err(error);
+                }
+                tracing::warn!("no intact checkpoint; will request one from the leader");
+                return Ok(None);
+            };
             super::adopt(store, frozen.applied).map_err(RestoreError::Store)?;
             Some(frozen)
-        }
-        Err(RestoreError::NoCheckpoint { .. } | RestoreError::Gap { .. })
-            if recovered
-                .membership
-                .has_other_voters(recovered.identity.node) =>
-        {
-            tracing::warn!("no intact checkpoint; will request one from the leader");
-            return Ok(None);
         }
         Err(error) => return Err(error),
     };

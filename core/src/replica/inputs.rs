@@ -114,9 +114,10 @@ impl<M: Machine> Replica<M> {
                 ref of,
                 ref caller,
                 ..
-            } if let Err(why) = watch::permits(state.system().auth(), caller, &of.range) => {
-                notices.push((stream, Notice::Denied { watcher, why }));
-            }
+            } => match watch::permits(state.system().auth(), caller, &of.range) {
+                Ok(()) => self.watchers.take(request, state.keyspace(), notices),
+                Err(why) => notices.push((stream, Notice::Denied { watcher, why })),
+            },
             request => self.watchers.take(request, state.keyspace(), notices),
         }
     }

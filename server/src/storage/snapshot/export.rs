@@ -91,14 +91,15 @@ impl Export {
         let (mut payloads, mut lost) = (ReadAhead::new(&self.payloads, read), 0u64);
         let append = |value: &Value, buffer: &mut Vec<u8>| {
             match value {
-                Value::Payload(_) if let Some(data) = payloads.next()? => {
-                    buffer.extend_from_slice(&data);
-                }
+                Value::Payload(_) => match payloads.next()? {
+                    Some(data) => buffer.extend_from_slice(&data),
+                    None => {
+                        lost += 1;
+                        value.append_to(buffer);
+                    }
+                },
                 Value::LostCount => buffer.extend(lost.to_be_bytes()),
-                value => {
-                    lost += u64::from(matches!(value, Value::Payload(_)));
-                    value.append_to(buffer);
-                }
+                value => value.append_to(buffer),
             }
             Ok(())
         };
