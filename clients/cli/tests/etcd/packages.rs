@@ -4,6 +4,7 @@
 use std::{
     path::Path,
     process::{Command, Stdio},
+    time::Duration,
 };
 
 use conclave_testkit::Etcd;
@@ -13,6 +14,9 @@ use crate::{
     reference::{installed, serving},
     support::{Cluster, Directory, Process},
 };
+
+/// A script makes hundreds of calls, while the other tests share the CPUs.
+const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Package {
     /// The interpreter.
@@ -94,7 +98,9 @@ impl Package {
             .arg(self.script)
             .arg(endpoints.join(","))
             .arg(directory.join("saved"));
-        let ended = Process::start(directory, &mut command).ended().await;
+        let ended = Process::start(directory, &mut command)
+            .ended_within(RUN_TIMEOUT)
+            .await;
         assert_eq!(
             (ended.code, ended.stdout.as_str()),
             (0, "done\n"),

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"strconv"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
@@ -17,9 +16,15 @@ func (r run) mutex() {
 	fmt.Println("key as documented:", first.Key() == fmt.Sprintf("mutex/%x", one.Lease()))
 	fmt.Println("try:", second.TryLock(r.ctx))
 
-	impatient, cancel := context.WithTimeout(r.ctx, 100*time.Millisecond)
-	fmt.Println("wait in vain:", second.Lock(impatient))
+	impatient, cancel := context.WithCancel(r.ctx)
+	inVain := begin(func() error { return second.Lock(impatient) })
+	r.keys("mutex/", 2)
+	waits(inVain)
 	cancel()
+	fmt.Println("wait in vain:", <-inVain)
+	// The library leaves its key if the response to its first request was still on the way.
+	_, err := r.client.Delete(r.ctx, fmt.Sprintf("mutex/%x", other.Lease()))
+	must(err)
 	r.keys("mutex/", 1)
 
 	next := begin(func() error { return second.Lock(r.ctx) })
