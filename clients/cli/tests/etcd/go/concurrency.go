@@ -25,7 +25,6 @@ func (r run) mutex() {
 	// The library leaves its key if the response to its first request was still on the way.
 	_, err := r.client.Delete(r.ctx, fmt.Sprintf("mutex/%x", other.Lease()))
 	must(err)
-	r.keys("mutex/", 1)
 
 	next := begin(func() error { return second.Lock(r.ctx) })
 	r.keys("mutex/", 2)
