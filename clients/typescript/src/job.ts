@@ -90,7 +90,7 @@ export async function sendReports(session: Session, body: object, signal?: Abort
   return (await session.ask<{ stale: Claim[] }>("/v1/queue/complete", body, signal)).stale;
 }
 
-/** Gives back jobs that have not started, with their attempts. Unlike a snooze, that leaves a suspect a suspect. */
+/** Gives back jobs that have not started, with their attempts. That leaves a suspect a suspect. */
 export async function release(session: Session, jobs: TakenJob[]): Promise<void> {
   if (jobs.length > 0) await sendReports(session, { releases: jobs.map(({ number, token }) => ({ number, token })) });
 }

@@ -37,8 +37,8 @@ impl Commands<'_, '_> {
             claim: Some(claim),
             ..JobResult::default()
         });
-        let releases = releases.into_iter().map(|claim| (Some(claim), None));
-        let snoozes = snoozes.into_iter().map(|it| (it.claim, Some(it.delay_ms)));
+        let releases = releases.into_iter().map(|claim| (Some(claim), 0));
+        let snoozes = snoozes.into_iter().map(|it| (it.claim, it.delay_ms));
         let mut stale = Vec::new();
         let mut growth = Growth::default();
         let mut followed = Vec::new();
@@ -174,14 +174,18 @@ impl Commands<'_, '_> {
         Ok(())
     }
 
-    /// Releases a job, or snoozes it for this long. Only the latter shows that it has run.
-    fn give_back(&mut self, claim: Option<JobClaim>, snooze_ms: Option<u64>) -> Reported {
+    /// Releases a job, or snoozes it for this long. Only a delay shows that it has run: the Python
+    /// and Java workers of 0.1.4 give back a suspect that they have not started with a snooze of 0.
+    fn give_back(&mut self, claim: Option<JobClaim>, snooze_ms: u64) -> Reported {
         let (number, state, _) = self.claimed(claim)?;
-        let delay_ms = planted!(WakeASnoozedJob, 0, snooze_ms.unwrap_or(0));
+        let delay_ms = planted!(WakeASnoozedJob, 0, snooze_ms);
         let state = JobState {
             attempts: state.attempts.saturating_sub(1),
             state: Some(State::WaitsUntilMs(self.after_or_zero(delay_ms))),
-            suspect_until_ms: snooze_ms.map_or(state.suspect_until_ms, |_| 0),
+            suspect_until_ms: match snooze_ms {
+                0 => state.suspect_until_ms,
+                _ => 0,
+            },
             ..state
         };
         self.write(number, &restarted(state), None);

@@ -13,8 +13,8 @@ use conclave_primitives::{
     queue::{BatchQuery, ClaimEnd, Reply},
 };
 use conclave_proto::internal::{
-    JobClaim, JobNack, NewJob, Queue, QueueCommand, QueueConfigure, QueueDelete, QueueFinish,
-    QueueOrdering, QueuePut, QueueTake, queue_command::Command,
+    JobClaim, JobNack, JobSnooze, NewJob, Queue, QueueCommand, QueueConfigure, QueueDelete,
+    QueueFinish, QueueOrdering, QueuePut, QueueTake, queue_command::Command,
 };
 
 use crate::harness::{Driver, Step};
@@ -210,6 +210,20 @@ fn a_waiting_suspect_lapses_after_ten_minutes_and_a_claimed_one_does_not() {
     assert_eq!(handed_over(&driver.pass(1)), [2]);
     let marks = [1, 2, 3].map(|number| driver.job(number).unwrap().job.suspect);
     assert_eq!(marks, [true, false, false]);
+}
+
+#[test]
+fn only_a_snooze_with_a_delay_clears_the_mark_of_a_suspect() {
+    for (delay_ms, is_suspect) in [(0, true), (1, false)] {
+        let mut driver = Driver::with_suspects(8, vec![job("a")]);
+        let claim = Some(driver.claim_for(NOBODY, take("a"))[0]);
+        let finish = QueueFinish {
+            snoozes: vec![JobSnooze { claim, delay_ms }],
+            ..QueueFinish::default()
+        };
+        driver.queue(Command::Finish(finish)).unwrap();
+        assert_eq!(driver.job(1).unwrap().job.suspect, is_suspect);
+    }
 }
 
 #[test]

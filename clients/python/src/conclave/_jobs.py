@@ -257,7 +257,7 @@ class Job(Resource, JobFields):
         self._engine.cleanups.spawn(self._release())
 
     async def _release(self) -> None:
-        """Unlike a snooze, this keeps the mark of a suspect, which may yet crash a worker."""
+        """This keeps the mark of a suspect, which may yet crash a worker."""
         await self._finish({"releases": [self._claim]})
 
     def _cancel(self) -> None:
