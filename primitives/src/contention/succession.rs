@@ -95,7 +95,8 @@ impl Contenders {
         }
         let movable = |ticket| Some((ticket, self.movable(ticket)?));
         let mut front = self.queue(name).skip(1).map_while(movable);
-        if let Some((first, _)) = front.next()
+        // A corrupt snapshot can have two chosen waiters, which must not displace each other for ever.
+        if let Some((first, _)) = front.next().filter(|(_, campaign)| !campaign.chosen)
             && front.any(|(_, campaign)| campaign.chosen)
         {
             return Some(first);

@@ -66,3 +66,19 @@ fn a_snapshot_whose_highest_job_number_is_too_low_is_rejected() {
     let error = Snapshot::open(&path).unwrap().contents().unwrap_err();
     assert!(error.to_string().contains("corrupt"), "{error}");
 }
+
+/// Sorting the waiters must end, although only one of them can be first.
+#[test]
+fn a_snapshot_with_two_chosen_waiters_in_an_election_loads() {
+    let fixture = fixtures().into_iter().find(|it| it.ends_with("0.1.4"));
+    let directory = unpacked(&fixture.unwrap());
+    let path = directory.path().join("snapshot");
+    let read = || Snapshot::open(&path).unwrap().contents().unwrap();
+    let (intact, mut bytes) = (read(), fs::read(&path).unwrap());
+    // In the campaign of a waiter, the tag of `original_revision` becomes that of `chosen`.
+    let tag = &mut bytes[30_729];
+    assert_eq!(*tag, 6 << 3);
+    *tag = 7 << 3;
+    fs::write(&path, bytes).unwrap();
+    assert_eq!(read(), intact);
+}
