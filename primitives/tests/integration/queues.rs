@@ -679,7 +679,7 @@ impl World {
                     *until = Some(now + timeout_ms + 1);
                 }
             }
-            End::Released => {
+            End::Released | End::Snoozed(0) => {
                 self.jobs[at].attempts -= 1;
                 self.jobs[at].status = Status::Waits(0);
             }
@@ -983,7 +983,7 @@ fn action() -> impl Strategy<Value = Action> {
         1 => Just(End::FailedPermanently),
         1 => (0..20_u64).prop_map(End::Extended),
         1 => Just(End::Released),
-        1 => (1..9_u64).prop_map(End::Snoozed),
+        1 => (0..9_u64).prop_map(End::Snoozed),
     ];
     let then = prop_oneof![2 => Just(Vec::new()), 1 => prop::collection::vec(new_job(), 1..3)];
     let reason = prop_oneof![Just(EndReason::Closed), Just(EndReason::Expired)];
