@@ -4,8 +4,8 @@
 //! No worker gets two suspects at once, but other jobs keep flowing. A worker is a session, across
 //! all queues. Without one it is a single take, which says whether its caller holds a suspect.
 //!
-//! The mark is in the job's state. A release keeps it, since workers give back jobs that they have
-//! not started. Any other report clears it, and so does an operator or a replacement.
+//! The mark is in the job's state. A release or a snooze of 0 keeps it, since workers give back jobs
+//! that they have not started. Any other report clears it, and so does an operator or a replacement.
 
 use std::collections::BTreeSet;
 
