@@ -271,7 +271,11 @@ impl Run {
 
     fn wipe(&mut self, node: usize) -> io::Result<()> {
         self.cluster.kill(node)?;
-        fs::remove_dir_all(self.cluster.data_dir(node))
+        match fs::remove_dir_all(self.cluster.data_dir(node)) {
+            // A server that refuses to bootstrap leaves no directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 
     fn client(&self, node: usize) -> Result<Client, Stop> {
