@@ -257,7 +257,7 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
         let world = Arc::new(World::new(history, cluster.endpoints(), locks));
         let report = run_phases(options, seed, &mut cluster, &world).await?;
         if report.violation.is_none() {
-            cluster.remove_data()?;
+            cluster.delete_all_data()?;
         }
         Ok(conclude(options, seed, &directory, &world, &report))
     })

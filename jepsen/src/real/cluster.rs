@@ -178,10 +178,18 @@ impl Cluster {
         fs::read_to_string(self.log_file(node))
     }
 
+    /// Deletes the data of a stopped server, if any: one that refused to bootstrap has none.
+    pub(crate) fn delete_data(&self, node: usize) -> io::Result<()> {
+        match fs::remove_dir_all(self.data_dir(node)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
     /// Deletes the data of a stopped server. It stays down until it joins.
     pub(crate) fn wipe(&mut self, node: usize) -> io::Result<()> {
         self.servers[node].slot = Slot::None;
-        fs::remove_dir_all(self.data_dir(node))
+        self.delete_data(node)
     }
 
     /// Starts a non-member with `--join`.
@@ -353,10 +361,10 @@ impl Cluster {
         Ok(Ok(()))
     }
 
-    /// Removes the servers' data, but not their logs.
-    pub(crate) fn remove_data(&self) -> io::Result<()> {
+    /// Deletes the servers' data, but not their logs.
+    pub(crate) fn delete_all_data(&self) -> io::Result<()> {
         for node in self.members() {
-            fs::remove_dir_all(self.data_dir(node))?;
+            self.delete_data(node)?;
         }
         Ok(())
     }

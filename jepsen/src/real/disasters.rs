@@ -4,7 +4,7 @@
 //! belongs to another history. Clients then use all servers while leaders change. Finally, an
 //! operator replaces the strays. They are always a minority: nothing can stop an old majority.
 
-use std::{fs, io, process::ExitCode, time::Duration};
+use std::{io, process::ExitCode, time::Duration};
 
 use conclave_client::Client;
 use tokio::time::{Instant, sleep};
@@ -271,11 +271,7 @@ impl Run {
 
     fn wipe(&mut self, node: usize) -> io::Result<()> {
         self.cluster.kill(node)?;
-        match fs::remove_dir_all(self.cluster.data_dir(node)) {
-            // A server that refuses to bootstrap leaves no directory.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        self.cluster.delete_data(node)
     }
 
     fn client(&self, node: usize) -> Result<Client, Stop> {

@@ -65,7 +65,7 @@ impl Run {
             (episodes, writes) = (episodes + 1, writes + self.writes);
             for node in 0..self.cluster.size() {
                 self.cluster.kill(node)?;
-                self.wipe(node)?;
+                self.cluster.delete_data(node)?;
             }
             self.ledger.lose_all();
         }
@@ -119,7 +119,7 @@ impl Run {
                 let survives = |it| it != node && self.recorded(it).is_some();
                 let is_new = self.writes == 0 && !(0..self.cluster.size()).any(survives);
                 if is_new || (0..ALWAYS_LISTED).any(survives) {
-                    self.wipe(node)?;
+                    self.cluster.delete_data(node)?;
                 }
             }
             Fault::Restart => drop(self.cluster.kill(node)?),
@@ -147,14 +147,6 @@ impl Run {
             if apart.contains(&from) != apart.contains(&to) {
                 network.peer(from, to).set(mode, mode);
             }
-        }
-    }
-
-    fn wipe(&self, node: usize) -> io::Result<()> {
-        let path = self.cluster.data_dir(node);
-        match path.exists() {
-            true => fs::remove_dir_all(path),
-            false => Ok(()),
         }
     }
 
