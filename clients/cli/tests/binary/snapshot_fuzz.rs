@@ -67,6 +67,24 @@ fn a_snapshot_whose_highest_job_number_is_too_low_is_rejected() {
     assert!(error.to_string().contains("corrupt"), "{error}");
 }
 
+/// The job would later overwrite that result, whose timer would then be due for ever.
+#[test]
+fn a_snapshot_with_a_result_of_an_unfinished_job_is_rejected() {
+    let fixture = fixtures().into_iter().find(|it| it.ends_with("0.1.4"));
+    let directory = unpacked(&fixture.unwrap());
+    let path = directory.path().join("snapshot");
+    let mut bytes = fs::read(&path).unwrap();
+    let key = [&b"job-result/"[..], &15_u64.to_be_bytes()].concat();
+    let last = bytes.windows(key.len()).position(|it| it == key).unwrap() + key.len() - 1;
+    // Job 14 is ready, 16 has failed, and 31 is yet to be put.
+    for job in [14, 16, 31] {
+        bytes[last] = job;
+        fs::write(&path, &bytes).unwrap();
+        let error = Snapshot::open(&path).unwrap().contents().unwrap_err();
+        assert!(error.to_string().contains("corrupt"), "{error}");
+    }
+}
+
 /// Sorting the waiters must end, although only one of them can be first.
 #[test]
 fn a_snapshot_with_two_chosen_waiters_in_an_election_loads() {

@@ -285,6 +285,7 @@ impl Driver {
         let frozen = reader.finish().expect("it is whole");
         let restored = State::restore(frozen);
         assert_eq!(restored, self.state, "a checkpoint holds everything");
+        assert!(conclave_primitives::are_consistent(restored.records()));
         self.state = restored;
     }
 }
