@@ -199,10 +199,12 @@ async fn grants_terms_and_drains_have_events() {
         "cluster s changed resumed the instance a",
         "lock s/",
         "election crashed expired",
-        "session ",
     ] {
         recorded(&cluster, event).await;
     }
+    let all = events(&cluster, "-n 500").await;
+    let is_expiry = |it: &String| it.starts_with("session ") && it.contains(" expired");
+    assert!(all.iter().any(is_expiry), "{all:?}");
     assert_logged_once(&cluster, "--calls").await;
 }
 
