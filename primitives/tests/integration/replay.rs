@@ -4,18 +4,25 @@
 //! data length (4 bytes), both little-endian, and the data. A second file holds the digest of the
 //! final state, which covers every key change and the effects of each entry.
 //!
-//! `log-v1` is what [`history`] records. `log-v5` to `log-v7` are the logs in the data directories
-//! that 0.1.2 to 0.1.4 wrote for `clients/cli/tests/released`. The compressed logs are from the
-//! simulator of their release, with all workloads, except that `log-v7-space` has random commands
-//! under changing limits for the quota and the disk. These versions are frozen, so the fixtures never
-//! change: a change that would fail these tests needs a higher apply version.
+//! `log-v1` is what [`history`] records. The other uncompressed logs are from the data directories
+//! that releases wrote for `clients/cli/tests/released`. The compressed logs are from the simulator
+//! of their release: `users` and `quota` with all workloads that run together, and the others with
+//! the workload of their name. Only `log-v7-space` has random commands instead, under changing
+//! limits for the quota and the disk. Released versions are frozen, so the fixtures never change: a
+//! change that would fail these tests needs a higher apply version.
 
-use std::{env, fs, io, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    env, fs, io, mem,
+    path::{Path, PathBuf},
+    thread,
+};
 
 use bytes::{Buf as _, Bytes};
 use conclave_core::{
     disk::FileDisk,
     ids::SessionId,
+    keyspace::KeyRange,
     log::Log,
     machine::{Machine, Outcome},
     replica::AnswerBody,
@@ -24,9 +31,10 @@ use conclave_core::{
 use conclave_primitives::{Coordinator, Primitives};
 use conclave_proto::internal::{
     AttachSession, CloseSession, Command, Compact, Compare, DeleteRange, Entry, ExpireSessions,
-    LockAcquire, LockCancel, LockForceRelease, LockRelease, NoSpace, OpenSession, Operation,
-    Origin, PublishMember, Put, RaiseApplyVersion, Range, Request, Stamp, Txn, command, compare,
-    operation::Operation as Kind, primitive_command::Contention as Primitive,
+    Instance, JobState, LockAcquire, LockCancel, LockForceRelease, LockRelease, NoSpace,
+    OpenSession, Operation, Origin, PublishMember, Put, RaiseApplyVersion, Range, Request, Stamp,
+    Txn, command, compare, operation::Operation as Kind,
+    primitive_command::Contention as Primitive, queue_disk::Bound,
 };
 use flate2::read::GzDecoder;
 use prost::Message as _;
@@ -423,36 +431,138 @@ fn fixture(name: &str) -> PathBuf {
     PathBuf::from("tests/fixtures").join(name)
 }
 
-/// Applies a fixture's entries, and checks the digest of the resulting state.
-fn replay(version: u32, cluster: u64) -> State<Coordinator> {
-    let log = fs::read(fixture(&format!("log-v{version}.bin"))).unwrap();
-    checked(&format!("log-v{version}"), log.into(), version, cluster)
+/// Something that a log has at some point. A digest pins only the rules that its log reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Has {
+    Authentication,
+    NoSpaceAlarm,
+    FullDisk,
+    Bench,
+    Drain,
+    Suspect,
+    MinimumHold,
+    SafePoint,
+    Pin,
+    Hold,
 }
 
-/// The same for the simulated logs of a version. Their names say what sets each apart.
-fn replay_simulated(version: u32, kinds: &[&str]) {
-    for kind in kinds {
-        let (name, mut log) = (format!("log-v{version}-{kind}"), Vec::new());
-        let file = fs::File::open(fixture(&format!("{name}.bin.gz"))).unwrap();
-        io::copy(&mut GzDecoder::new(file), &mut log).unwrap();
-        checked(&name, log.into(), version, SIMULATED_CLUSTER);
+impl Has {
+    /// Whether an entry, or the state after it, shows this.
+    fn is_in(self, entry: &Bytes, state: &State<Coordinator>) -> bool {
+        let any = |prefix: &str, test: fn(&[u8]) -> bool| {
+            let range = KeyRange::prefix(prefix.as_bytes());
+            state.records().range(&range).any(|it| test(&it.value))
+        };
+        match self {
+            Self::Authentication => state.system().auth().is_enabled(),
+            Self::NoSpaceAlarm => state.system().is_out_of_space(),
+            Self::FullDisk => {
+                let stamp = Entry::decode(entry.clone()).ok().and_then(|it| it.stamp);
+                let disk = stamp.and_then(|it| it.queue_disk);
+                disk.is_some_and(|it| it.bound() == Bound::Full)
+            }
+            Self::Bench => any("instance/", |it| {
+                Instance::decode(it).unwrap().bench_until_ms != 0
+            }),
+            Self::Drain => any("instance/", |it| {
+                !Instance::decode(it).unwrap().drained.is_empty()
+            }),
+            Self::Suspect => any("job-state/", |it| {
+                JobState::decode(it).unwrap().suspect_until_ms != 0
+            }),
+            Self::MinimumHold => {
+                let all = KeyRange::prefix(b"");
+                let mut keys = state.keyspace().range(&all, None);
+                keys.any(|it| it.key.ends_with(b"/~at-least"))
+            }
+            Self::SafePoint => any("safe-point/", |_| true),
+            Self::Pin => any("safe-pin/", |_| true),
+            Self::Hold => any("safe-hold/", |_| true),
+        }
     }
 }
 
-/// Applies a log with the server's machine. [`Primitives`] must agree up to its last version, 6.
-fn checked(name: &str, log: Bytes, version: u32, cluster: u64) -> State<Coordinator> {
-    let state = applied_by::<Coordinator>(log.clone(), cluster);
+/// Every fixture: its apply version, the suffix of a simulated log, and what it was chosen for.
+const LOGS: &[(u32, &str, &[Has])] = {
+    use Has::{
+        Authentication, Bench, Drain, FullDisk, Hold, MinimumHold, NoSpaceAlarm, Pin, SafePoint,
+        Suspect,
+    };
+    &[
+        (1, "", &[]),
+        (5, "", &[]),
+        (6, "", &[]),
+        (6, "-users", &[]),
+        (6, "-quota", &[]),
+        (7, "", &[]),
+        (7, "-users", &[]),
+        (7, "-quota", &[]),
+        (7, "-isolation", &[]),
+        (7, "-space", &[]),
+        (
+            8,
+            "",
+            &[
+                FullDisk,
+                Bench,
+                Suspect,
+                SafePoint,
+                Pin,
+                Hold,
+                Drain,
+                MinimumHold,
+            ],
+        ),
+        (
+            8,
+            "-users",
+            &[Authentication, Suspect, SafePoint, Pin, Hold],
+        ),
+        (8, "-quota", &[NoSpaceAlarm]),
+        (8, "-isolation", &[]),
+        (8, "-space", &[FullDisk, Suspect]),
+        (8, "-owners", &[Bench]),
+    ]
+};
+
+/// Applies a fixture's entries, and checks the digest of the resulting state. [`Primitives`] must
+/// agree up to its last version, 6.
+fn replay(version: u32, suffix: &str, mut missing: Vec<Has>) -> State<Coordinator> {
+    let name = format!("log-v{version}{suffix}");
+    let (extension, cluster) = match (version, suffix) {
+        (1, "") => ("bin", CLUSTER),
+        (_, "") => ("bin", RELEASED_CLUSTER),
+        _ => ("bin.gz", SIMULATED_CLUSTER),
+    };
+    let log = read(&fixture(&format!("{name}.{extension}")));
+    let state = applied_by(log.clone(), cluster, |entry, state| {
+        missing.retain(|it| !it.is_in(entry, state));
+    });
     let digest = fs::read_to_string(fixture(&format!("{name}.digest"))).unwrap();
     assert_eq!(format!("{:016x}", state.digest()), digest.trim(), "{name}");
-    assert_eq!(state.system().apply_version(), version);
+    assert_eq!(state.system().apply_version(), version, "{name}");
+    assert!(missing.is_empty(), "{name} lacks {missing:?}");
     if version <= 6 {
-        let released = applied_by::<Primitives>(log, cluster);
-        assert_eq!(released.digest(), state.digest());
+        let released = applied_by::<Primitives>(log, cluster, |_, _| ());
+        assert_eq!(released.digest(), state.digest(), "{name}");
     }
     state
 }
 
-fn applied_by<M: Machine>(mut log: Bytes, cluster: u64) -> State<M> {
+fn read(path: &Path) -> Bytes {
+    let mut log = fs::read(path).unwrap();
+    if path.extension().is_some_and(|it| it == "gz") {
+        let compressed = mem::take(&mut log);
+        io::copy(&mut GzDecoder::new(&*compressed), &mut log).unwrap();
+    }
+    log.into()
+}
+
+fn applied_by<M: Machine>(
+    mut log: Bytes,
+    cluster: u64,
+    mut after_entry: impl FnMut(&Bytes, &State<M>),
+) -> State<M> {
     let mut state = State::new(cluster);
     while log.has_remaining() {
         let term = log.get_u64_le();
@@ -461,40 +571,58 @@ fn applied_by<M: Machine>(mut log: Bytes, cluster: u64) -> State<M> {
         state
             .apply(state.applied() + 1, term, &data, |_| true)
             .unwrap();
+        after_entry(&data, &state);
     }
     state
 }
 
 #[test]
 fn replaying_the_stored_log_of_version_1_gives_the_recorded_digest() {
-    let state = replay(1, CLUSTER);
+    let state = replay(1, "", Vec::new());
     assert!(state.sessions().is_empty());
     assert_eq!(history().state.digest(), state.digest());
 }
 
 #[test]
-fn replaying_the_stored_log_of_version_5_gives_the_recorded_digest() {
-    assert!(!replay(5, RELEASED_CLUSTER).sessions().is_empty());
+fn replaying_each_log_gives_its_recorded_digest() {
+    thread::scope(|scope| {
+        for &(version, suffix, expected) in LOGS {
+            scope.spawn(move || {
+                let state = replay(version, suffix, expected.to_vec());
+                // A release's server was killed while its clients held locks.
+                assert!(version == 1 || !suffix.is_empty() || !state.sessions().is_empty());
+            });
+        }
+    });
 }
 
 #[test]
-fn replaying_the_stored_log_of_version_6_gives_the_recorded_digest() {
-    assert!(!replay(6, RELEASED_CLUSTER).sessions().is_empty());
+fn every_stored_log_and_digest_is_checked() {
+    let files = fs::read_dir(fixture("")).unwrap();
+    let files = files.map(|it| it.unwrap().file_name().into_string().unwrap());
+    let checked = LOGS.iter().flat_map(|(version, suffix, _)| {
+        let log = if suffix.is_empty() { "bin" } else { "bin.gz" };
+        [log, "digest"].map(|extension| format!("log-v{version}{suffix}.{extension}"))
+    });
+    assert_eq!(BTreeSet::from_iter(files), BTreeSet::from_iter(checked));
 }
 
+/// Prints the digest of each simulated log in the directory `LOG_DIR`, and what the log lacks of
+/// all that [`LOGS`] asks for.
 #[test]
-fn replaying_the_stored_log_of_version_7_gives_the_recorded_digest() {
-    assert!(!replay(7, RELEASED_CLUSTER).sessions().is_empty());
-}
-
-#[test]
-fn replaying_the_simulated_logs_of_version_6_gives_the_recorded_digests() {
-    replay_simulated(6, &["users", "quota"]);
-}
-
-#[test]
-fn replaying_the_simulated_logs_of_version_7_gives_the_recorded_digests() {
-    replay_simulated(7, &["users", "quota", "isolation", "space"]);
+#[ignore = "not a test: it helps to choose the simulated logs of a release"]
+#[expect(clippy::print_stdout, reason = "that is its purpose")]
+fn describe_simulated_logs() {
+    for file in fs::read_dir(env::var_os("LOG_DIR").unwrap()).unwrap() {
+        let path = file.unwrap().path();
+        let mut missing = BTreeSet::from_iter(LOGS.iter().flat_map(|it| it.2));
+        let state = applied_by(read(&path), SIMULATED_CLUSTER, |entry, state| {
+            missing.retain(|it| !it.is_in(entry, state));
+        });
+        let (digest, version) = (state.digest(), state.system().apply_version());
+        let path = path.display();
+        println!("{path}: {digest:016x}, version {version}, lacks {missing:?}");
+    }
 }
 
 /// Converts the log in the data directory `DATA_DIR`, which must be complete, into a fixture.

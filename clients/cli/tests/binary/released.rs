@@ -135,7 +135,16 @@ impl Server {
 const SCHEDULES: u64 = 2;
 
 /// Fields that depend on elapsed time.
-const TIMES: [&str; 4] = ["since_ms", "age_ms", "left_ms", "within_ms"];
+const TIMES: [&str; 8] = [
+    "since_ms",
+    "age_ms",
+    "left_ms",
+    "within_ms",
+    "benched_ms",
+    "at_least_left_ms",
+    "delay_left_ms",
+    "expires_in_ms",
+];
 
 /// Asserts that `now` contains everything in `recorded`. It may have additional fields.
 fn assert_contains(now: &Value, recorded: &Value, path: &str) {
@@ -242,15 +251,18 @@ async fn snapshots_of_earlier_releases_can_be_restored() {
 
 #[tokio::test]
 async fn restores_of_earlier_releases_are_replayed_with_their_own_revisions_and_numbers() {
-    let mut fixtures = fixtures();
-    fixtures.retain(|it| it.join("restored.json").exists());
-    assert!(!fixtures.is_empty());
-    for fixture in fixtures {
-        let directory = unpacked(&fixture);
-        let data = directory.path().join("data");
-        fs::remove_dir_all(&data).unwrap();
-        fs::rename(directory.path().join("restored"), data).unwrap();
-        let server = Server::start(directory).await;
-        server.has_contents_of(&fixture.join("restored.json")).await;
+    for name in ["restored", "moved"] {
+        let recorded = format!("{name}.json");
+        let mut fixtures = fixtures();
+        fixtures.retain(|it| it.join(&recorded).exists());
+        assert!(!fixtures.is_empty());
+        for fixture in fixtures {
+            let directory = unpacked(&fixture);
+            let data = directory.path().join("data");
+            fs::remove_dir_all(&data).unwrap();
+            fs::rename(directory.path().join(name), data).unwrap();
+            let server = Server::start(directory).await;
+            server.has_contents_of(&fixture.join(&recorded)).await;
+        }
     }
 }
