@@ -117,7 +117,28 @@ pub fn conclave_at(program: &Path) -> Command {
 /// The highest apply version of the current code.
 pub const APPLY_VERSION: u32 = 8;
 /// The last release, and its highest apply version.
-pub const LAST_RELEASE: (&str, u32) = ("0.1.4", 7);
+pub const LAST_RELEASE: (&str, u32) = ("0.1.5", 8);
+/// The releases before it.
+pub const OLDER_RELEASES: [(&str, u32); 5] = [
+    ("0.1.0", 1),
+    ("0.1.1", 4),
+    ("0.1.2", 5),
+    ("0.1.3", 6),
+    ("0.1.4", 7),
+];
+/// The last release with an older apply version, so that an upgrade from it ends with a switch.
+pub const RELEASE_BEFORE_SWITCH: (&str, u32) = match LAST_RELEASE.1 < APPLY_VERSION {
+    true => LAST_RELEASE,
+    false => OLDER_RELEASES[OLDER_RELEASES.len() - 1],
+};
+const _: () = assert!(RELEASE_BEFORE_SWITCH.1 < APPLY_VERSION);
+
+/// The last release, and [`RELEASE_BEFORE_SWITCH`] if that is another.
+pub fn recent_releases() -> Vec<(&'static str, u32)> {
+    let mut releases = vec![LAST_RELEASE, RELEASE_BEFORE_SWITCH];
+    releases.dedup();
+    releases
+}
 
 /// The binary of a release.
 pub fn released(version: &str) -> PathBuf {

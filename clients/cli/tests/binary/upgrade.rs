@@ -25,12 +25,11 @@ use crate::{
     lock_modes::{fails, revision, run},
     lock_sets::reason,
     support::{
-        APPLY_VERSION, Cluster, Directory, LAST_RELEASE, TIMEOUT, eventually, ready, released,
+        APPLY_VERSION, Cluster, Directory, OLDER_RELEASES, TIMEOUT, eventually, ready,
+        recent_releases, released,
     },
 };
 
-/// The releases before the last, each with its highest apply version.
-const OLDER_RELEASES: [(&str, u32); 4] = [("0.1.0", 1), ("0.1.1", 4), ("0.1.2", 5), ("0.1.3", 6)];
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 
 /// Makes checkpoints frequent. Members also compare their states every 128 entries.
@@ -189,8 +188,10 @@ fn is_problem(line: &str) -> bool {
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn servers_of_the_last_release_and_current_ones_have_equal_states() {
-    run_mixed(&released(LAST_RELEASE.0)).await;
+async fn servers_of_recent_releases_and_current_ones_have_equal_states() {
+    for (version, _) in recent_releases() {
+        run_mixed(&released(version)).await;
+    }
 }
 
 #[tokio::test]
@@ -231,8 +232,10 @@ const HOLDS: usize = 1;
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn a_rolling_upgrade_from_the_last_release_loses_no_data_and_can_be_undone() {
-    roll(LAST_RELEASE).await;
+async fn a_rolling_upgrade_from_a_recent_release_loses_no_data_and_can_be_undone() {
+    for release in recent_releases() {
+        roll(release).await;
+    }
 }
 
 #[tokio::test]
@@ -316,8 +319,10 @@ async fn status_at(cluster: &Cluster, node: usize) -> Value {
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn status_names_the_last_release() {
-    check_status(LAST_RELEASE).await;
+async fn status_names_recent_releases() {
+    for release in recent_releases() {
+        check_status(release).await;
+    }
 }
 
 #[tokio::test]

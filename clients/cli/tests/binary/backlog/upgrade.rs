@@ -22,7 +22,7 @@ use crate::{
     queue_policies::ok,
     snapshots::save,
     support::{
-        Cluster, Directory, LAST_RELEASE, Process, TIMEOUT, conclave_at, eventually, released,
+        Cluster, Directory, Process, TIMEOUT, conclave_at, eventually, recent_releases, released,
     },
     upgrade::{assert_equal, replace, replace_with},
 };
@@ -106,11 +106,14 @@ async fn a_backlog_survives_an_upgrade_under_load_that_is_first_rolled_back() {
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn packs_survive_an_upgrade_from_the_last_release_that_is_first_rolled_back() {
-    let (old, new) = (
-        &*released(LAST_RELEASE.0),
-        Path::new(env!("CARGO_BIN_EXE_conclave")),
-    );
+async fn packs_survive_an_upgrade_from_a_recent_release_that_is_first_rolled_back() {
+    for (version, _) in recent_releases() {
+        upgrade_with_packs(&released(version)).await;
+    }
+}
+
+async fn upgrade_with_packs(old: &Path) {
+    let new = Path::new(env!("CARGO_BIN_EXE_conclave"));
     let flags = Box::new(|_, command: &mut Command| {
         command.args(FLAGS);
     });
@@ -138,11 +141,11 @@ async fn packs_survive_an_upgrade_from_the_last_release_that_is_first_rolled_bac
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn a_full_cluster_of_the_last_release_grants_locks_throughout_its_upgrade() {
+async fn a_full_cluster_of_0_1_4_grants_locks_throughout_its_upgrade() {
     let flags = Box::new(|_, command: &mut Command| {
         command.arg("--quota-backend-bytes=1048576");
     });
-    let old = &*released(LAST_RELEASE.0);
+    let old = &*released("0.1.4");
     let mut cluster = Cluster::start_programs(Directory::new("full-upgrade"), &[old; 3], flags);
     let jobs = fill(&queue(&cluster).await, 0).await;
     let small = cluster.session(&cluster.client(), TTL).await.queue("small");
@@ -173,8 +176,10 @@ async fn a_full_cluster_of_the_last_release_grants_locks_throughout_its_upgrade(
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn a_new_member_receives_the_packs_of_a_leader_of_the_last_release() {
-    move_from(LAST_RELEASE.0).await;
+async fn a_new_member_receives_the_packs_of_a_leader_of_a_recent_release() {
+    for (version, _) in recent_releases() {
+        move_from(version).await;
+    }
 }
 
 #[tokio::test]

@@ -9,7 +9,9 @@ use tokio::time::sleep;
 use super::{DOCS, has_data, prometheus, query};
 use crate::{
     history::{add_users, ok, recording},
-    support::{APPLY_VERSION, Cluster, Directory, LAST_RELEASE, eventually, http_get, released},
+    support::{
+        APPLY_VERSION, Cluster, Directory, RELEASE_BEFORE_SWITCH, eventually, http_get, released,
+    },
     upgrade::replace_with,
 };
 
@@ -98,7 +100,7 @@ async fn no_alert_fires_while_a_busy_cluster_with_users_is_upgraded() {
     let flags = Box::new(|_, command: &mut Command| {
         command.arg("--bcrypt-cost=4");
     });
-    let old = &*released(LAST_RELEASE.0);
+    let old = &*released(RELEASE_BEFORE_SWITCH.0);
     let cluster = Cluster::start_programs(Directory::new("alerts-upgrade"), &[old; 3], flags);
     let mut cluster = recording(cluster).await;
     add_users(&cluster).await;

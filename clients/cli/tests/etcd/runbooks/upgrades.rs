@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::symlink, path::Path};
 use conclave_client::Put;
 
 use super::Machines;
-use crate::support::{APPLY_VERSION, LAST_RELEASE, eventually, released};
+use crate::support::{APPLY_VERSION, OLDER_RELEASES, RELEASE_BEFORE_SWITCH, eventually, released};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 
@@ -75,15 +75,17 @@ async fn the_commands_for_an_upgrade_and_its_rollbacks_work() {
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn an_upgrade_from_the_last_release_is_rolled_back_halfway_and_after_the_switch() {
-    let (release, version) = LAST_RELEASE;
+async fn an_upgrade_from_the_last_apply_version_is_rolled_back_halfway_and_after_the_switch() {
+    let (release, version) = RELEASE_BEFORE_SWITCH;
     upgrade_and_roll_back(&released(release), version).await;
 }
 
 #[tokio::test]
 #[ignore = ".ci/run older_upgrades"]
 async fn an_upgrade_from_an_older_release_is_rolled_back_halfway_and_after_the_switch() {
-    for (release, version) in [("0.1.3", 6), ("0.1.2", 5)] {
+    // A restore keeps the apply version only from 0.1.2 on.
+    let is_covered = |(_, version): &(_, u32)| (5..RELEASE_BEFORE_SWITCH.1).contains(version);
+    for (release, version) in OLDER_RELEASES.into_iter().filter(is_covered) {
         upgrade_and_roll_back(&released(release), version).await;
     }
 }
