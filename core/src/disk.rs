@@ -6,6 +6,7 @@
 mod blocks;
 mod bounce;
 mod direct;
+mod directory;
 mod file;
 mod reservation;
 mod sim;
@@ -15,6 +16,8 @@ use std::{io, ops::Range, panic::RefUnwindSafe, sync::Arc};
 
 use rustix::io::Errno;
 
+#[doc(hidden)]
+pub use directory::OpenDirectory;
 pub use file::FileDisk;
 pub use sim::SimDisk;
 #[doc(hidden)]

@@ -22,7 +22,7 @@ use ::fjall::{
 use bytes::Bytes;
 
 use super::{CheckpointStore, Slot};
-use crate::ids::Index;
+use crate::{disk::OpenDirectory, ids::Index};
 
 /// The only keyspace in a database, keyed by record position.
 const RECORDS: &str = "records";
@@ -37,7 +37,7 @@ const INCOMING: &str = "incoming";
 /// A [`CheckpointStore`] backed by fjall. Clones share the same directory.
 #[derive(Clone, Debug)]
 pub struct FjallCheckpoints {
-    path: PathBuf,
+    root: Arc<OpenDirectory>,
     /// The databases open for reading. fjall cannot open one twice, so readers share them.
     read: Arc<Mutex<BTreeMap<Slot, Shared>>>,
 }
@@ -86,15 +86,17 @@ impl FjallCheckpoints {
                 sync_directory(path.parent().unwrap_or_else(|| Path::new(".")))?;
             }
         }
-        let read = Arc::default();
-        Ok(Self { path, read })
+        let (root, read) = (Arc::new(OpenDirectory::new(path)?), Arc::default());
+        Ok(Self { root, read })
     }
 
-    fn directory(&self, slot: Slot) -> PathBuf {
-        match slot {
-            Slot::At(at) => self.path.join(format!("{at:020}")),
-            Slot::Incoming => self.path.join(INCOMING),
-        }
+    /// Checks the path even for a read, since fjall writes to a database when it opens it.
+    fn directory(&self, slot: Slot) -> io::Result<PathBuf> {
+        let root = self.root.checked_path()?;
+        Ok(match slot {
+            Slot::At(at) => root.join(format!("{at:020}")),
+            Slot::Incoming => root.join(INCOMING),
+        })
     }
 
     /// Opens a checkpoint's records. Drop them before the guard, which may close the database.
@@ -103,7 +105,7 @@ impl FjallCheckpoints {
         let shared = match read.entry(slot) {
             Entry::Occupied(shared) => shared.into_mut(),
             Entry::Vacant(place) => {
-                let directory = self.directory(slot);
+                let directory = self.directory(slot)?;
                 // fjall would create a missing database.
                 fs::metadata(&directory)?;
                 let (database, records) = open(&directory).map_err(plain)?;
@@ -127,7 +129,7 @@ impl FjallCheckpoints {
 impl CheckpointStore for FjallCheckpoints {
     fn list(&self) -> io::Result<Vec<Index>> {
         let mut found = Vec::new();
-        for entry in fs::read_dir(&self.path)? {
+        for entry in fs::read_dir(self.root.path())? {
             let name = entry?.file_name();
             let at = name.to_str().and_then(|name| name.parse().ok());
             if let Some(at) = at
@@ -152,29 +154,32 @@ impl CheckpointStore for FjallCheckpoints {
 
     fn write(&mut self, slot: Slot, rows: &mut dyn Iterator<Item = Bytes>) -> io::Result<()> {
         self.remove(slot)?;
-        let directory = self.path.join(UNFINISHED);
+        let directory = self.root.checked_path()?.join(UNFINISHED);
         remove_directory(&directory)?;
         DirBuilder::new().mode(0o700).create(&directory)?;
         let written = ingest(&directory, rows).map_err(plain);
         let written = written
             .and_then(|()| sync_directories(&directory))
-            .and_then(|()| fs::rename(&directory, self.directory(slot)));
+            .and_then(|()| fs::rename(&directory, self.directory(slot)?));
         // It may have filled the disk. The first error is the one to report.
         written.inspect_err(|_| drop(remove_directory(&directory)))?;
-        sync_directory(&self.path)
+        self.root.sync()
     }
 
     fn adopt(&mut self, at: Index) -> io::Result<()> {
         self.remove(Slot::At(at))?;
-        fs::rename(self.directory(Slot::Incoming), self.directory(Slot::At(at)))?;
-        sync_directory(&self.path)
+        fs::rename(
+            self.directory(Slot::Incoming)?,
+            self.directory(Slot::At(at))?,
+        )?;
+        self.root.sync()
     }
 
     fn remove(&mut self, slot: Slot) -> io::Result<()> {
         let read = self.being_read();
         match read.contains_key(&slot) {
             true => Ok(()),
-            false => remove_directory(&self.directory(slot)),
+            false => remove_directory(&self.directory(slot)?),
         }
     }
 }
@@ -336,10 +341,10 @@ mod tests {
         let write = std::panic::AssertUnwindSafe(|| store.checkpoints.write(7.into(), &mut rows));
         std::panic::catch_unwind(write).unwrap_err();
         assert_eq!(store.checkpoints.list().unwrap(), []);
-        assert!(store.checkpoints.path.join(UNFINISHED).exists());
+        assert!(store.checkpoints.root.path().join(UNFINISHED).exists());
         store.write(8);
         assert_eq!(store.checkpoints.list().unwrap(), [8]);
-        assert!(!store.checkpoints.path.join(UNFINISHED).exists());
+        assert!(!store.checkpoints.root.path().join(UNFINISHED).exists());
         assert_eq!(store.read(8).unwrap().len(), RECORDS as usize);
     }
 
@@ -449,12 +454,16 @@ mod tests {
             .unwrap();
         let written = format!("{:?}", frozen());
         let mut files = Vec::new();
-        files_below(&store.checkpoints.directory(7.into()), &mut files);
+        files_below(&store.checkpoints.directory(7.into()).unwrap(), &mut files);
         assert!(files.len() > 4, "{files:?}");
         let whole: Vec<_> = files.iter().map(content).collect();
         for (file, bytes) in files.iter().zip(&whole) {
             for damaged in damages(bytes) {
-                restore(&store.checkpoints.directory(7.into()), &files, &whole);
+                restore(
+                    &store.checkpoints.directory(7.into()).unwrap(),
+                    &files,
+                    &whole,
+                );
                 match &damaged {
                     Some(damaged) => fs::write(file, damaged).unwrap(),
                     None => fs::remove_file(file).unwrap(),

@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{
-    Disk, RangeReader, SharedReader, Volume,
+    Disk, OpenDirectory, RangeReader, SharedReader, Volume,
     blocks::BlockFile,
     direct,
     reservation::{self, SPARE},
@@ -21,10 +21,11 @@ use super::{
 const LOCK: &str = "LOCK";
 
 /// A directory of the real file system. Only one process can use it at a time.
+///
+/// If its path comes to lead to another directory, it changes no file there, but fails.
 #[derive(Debug)]
 pub struct FileDisk {
-    path: PathBuf,
-    directory: File,
+    directory: OpenDirectory,
     /// The file written last. Only one is kept open, to save file descriptors.
     current: Option<Current>,
     /// Holds the lock until dropped.
@@ -50,10 +51,8 @@ impl FileDisk {
             .create(&path)?;
         sync_parent(&path)?;
         let lock = lock(&path)?;
-        let directory = File::open(&path)?;
         Ok(Self {
-            path,
-            directory,
+            directory: OpenDirectory::new(path)?,
             current: None,
             _lock: lock,
         })
@@ -65,15 +64,14 @@ impl FileDisk {
     /// Fails with [`io::ErrorKind::ResourceBusy`] if another process uses it.
     pub fn open_to_read(path: impl Into<PathBuf>) -> io::Result<Self> {
         let path = path.into();
-        let directory = File::open(&path)?;
+        let directory = OpenDirectory::new(&path)?;
         let lock = match File::open(path.join(LOCK)) {
             Ok(lock) => held(lock.try_lock_shared(), lock, &path)?,
             // The lock file is created before anything else, so no process uses this directory.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => directory.try_clone()?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => File::open(&path)?,
             Err(error) => return Err(error),
         };
         Ok(Self {
-            path,
             directory,
             current: None,
             _lock: lock,
@@ -89,7 +87,7 @@ impl FileDisk {
     /// Like [`FileDisk::reader`], for several threads.
     #[doc(hidden)]
     pub fn shared_reader(&self) -> SharedReader {
-        let path = self.path.clone();
+        let path = self.directory.path().to_owned();
         Arc::new(move |name, range| direct::read(path.join(name), range))
     }
 
@@ -104,7 +102,7 @@ impl FileDisk {
             }
             self.current = Some(Current {
                 name: name.to_owned(),
-                file: BlockFile::open(self.path.join(name))?,
+                file: BlockFile::open(self.directory.checked_path()?.join(name))?,
             });
         }
         let current = self.current.as_mut().map(|open| &mut open.file);
@@ -115,7 +113,7 @@ impl FileDisk {
 impl Disk for FileDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.path)? {
+        for entry in fs::read_dir(self.directory.path())? {
             let entry = entry?;
             if entry.file_type()?.is_file()
                 && let Ok(name) = entry.file_name().into_string()
@@ -129,7 +127,7 @@ impl Disk for FileDisk {
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        let mut content = fs::read(self.path.join(name))?;
+        let mut content = fs::read(self.directory.path().join(name))?;
         if let Some(open) = self.current.as_ref().filter(|open| open.name == name) {
             open.file.complete(&mut content)?;
         }
@@ -145,12 +143,12 @@ impl Disk for FileDisk {
     }
 
     fn sync_directory(&mut self) -> io::Result<()> {
-        self.directory.sync_all()
+        self.directory.sync()
     }
 
     fn remove(&mut self, name: &str) -> io::Result<()> {
         self.current.take_if(|open| open.name == name);
-        fs::remove_file(self.path.join(name))
+        fs::remove_file(self.directory.checked_path()?.join(name))
     }
 
     fn extend(&mut self, name: &str, zeros: Range<u64>) -> io::Result<()> {
@@ -158,19 +156,23 @@ impl Disk for FileDisk {
     }
 
     fn reserve(&mut self, name: &str, bytes: u64) {
-        if let Err(error) = reservation::reserve(&self.path, name, bytes) {
+        let path = self.directory.checked_path();
+        if let Err(error) = path.and_then(|it| reservation::reserve(it, name, bytes)) {
             tracing::debug!(file = name, %error, "cannot allocate space ahead");
         }
     }
 
     fn release(&mut self, name: &str) {
-        if let Err(error) = reservation::release(&self.path.join(name)) {
+        let path = self.directory.checked_path();
+        if let Err(error) = path.and_then(|it| reservation::release(&it.join(name))) {
             tracing::debug!(file = name, %error, "cannot free unused space");
         }
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        Volume::of(&self.path).ok().map(|it| it.free_bytes)
+        Volume::of(self.directory.path())
+            .ok()
+            .map(|it| it.free_bytes)
     }
 }
 
@@ -331,6 +333,20 @@ mod tests {
         let looking = FileDisk::open_to_read(&data).unwrap();
         assert_eq!(looking.list().unwrap(), ["a"]);
         assert!(!data.join(LOCK).exists());
+    }
+
+    #[test]
+    fn no_file_changes_in_a_directory_that_has_taken_the_place_of_the_open_one() {
+        let scratch = Scratch::new("replaced");
+        let data = scratch.join("data");
+        let mut disk = FileDisk::open(&data).unwrap();
+        fs::rename(&data, scratch.join("hidden")).unwrap();
+        fs::create_dir(&data).unwrap();
+        fs::write(data.join("a"), "real").unwrap();
+        disk.reserve("b", 1 << 20);
+        assert!(disk.write("a", 0, b"x").is_err() && disk.remove("a").is_err());
+        assert_eq!(fs::read(data.join("a")).unwrap(), b"real");
+        assert_eq!(fs::read_dir(&data).unwrap().count(), 1);
     }
 
     #[test]
