@@ -4,68 +4,34 @@
 //! responses to its [`Candidate`], which says what to do. It joins the cluster that any of them
 //! belongs to. Only if all are empty does the first on the list found one.
 //! `docs/internals/decisions/formation.md` explains why that is safe.
+//!
+//! Neither an address nor a disk is taken at face value: `presence` has the rules for who responds
+//! at an address, and `rivals` those for a member whose data may not be the real cluster's.
+
+mod presence;
+mod rivals;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::{
+    presence::{DEFAULT_NAME, Leader, Listed, Outsider, Presence, View},
+    rivals::{Identity, Rivals},
+};
 use crate::{
     ids::NodeId,
     planted,
     roster::{Roster, Suffrage},
 };
 
-/// An entry of the list.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
-    /// The member's name.
-    pub name: String,
-    /// Its address, spelled as in a [`Roster`].
-    pub peer_url: String,
-}
-
 /// What a starting server finds on its own disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Directory {
     /// No data.
     Empty,
-    /// The data of this cluster and member.
-    Member(u64, NodeId),
-    /// The same, but the member is known to have been removed.
+    /// The data of a member.
+    Member(Identity),
+    /// The data of this cluster and member, which is known to have been removed.
     Removed(u64, NodeId),
-}
-
-/// What was found at a listed address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Presence {
-    /// No response, which says nothing about the disk there.
-    Silent,
-    /// A server that belongs to no cluster.
-    Outsider(Outsider),
-    /// A member.
-    Member(View),
-}
-
-/// The response of a server that belongs to no cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outsider {
-    /// Random. A server never responds with the same one before and after being a member.
-    pub process: u64,
-    /// Its list.
-    pub list: Vec<Listed>,
-    /// Whether it has the data of a removed member.
-    pub was_removed: bool,
-}
-
-/// What a member knows of its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct View {
-    /// The cluster ID.
-    pub cluster: u64,
-    /// The members.
-    pub roster: Roster,
-    /// Whether it knows a leader.
-    pub has_leader: bool,
-    /// The number of voters that a new cluster awaits before it serves clients, and 0 afterwards.
-    pub voters_needed: usize,
 }
 
 /// What a starting server does next.
@@ -86,13 +52,16 @@ pub enum Step {
 /// A change of the members that a server may ask for on its own behalf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Remove its former self. The ID keeps a late request from removing its successor.
-    Vacate(NodeId),
-    /// Add a member at its address.
-    Add {
-        /// Whether it must not become a voter.
+    /// Remove its former self.
+    Vacate {
+        /// The ID keeps a late request from removing its successor.
+        node: NodeId,
+        /// If so, the server must first note that on its disk. After the removal nobody else knows
+        /// it, and a restart must not turn a learner into a voter.
         is_learner: bool,
     },
+    /// Add a member at its address.
+    Add,
 }
 
 /// Why a server waits. A `usize` is a position on the list.
@@ -102,6 +71,8 @@ pub enum Obstacle {
     OwnAddress,
     /// No cluster responds, but these servers might have one.
     Silent(Vec<usize>),
+    /// One process responds at both of these addresses, so one of the two servers is unheard.
+    SameProcess(usize, usize),
     /// No cluster responds, but this server has the data of a removed member.
     Removed(usize),
     /// This server has another list, and so might choose another founder.
@@ -118,6 +89,10 @@ pub enum Obstacle {
     Conflict(NodeId, Listed),
     /// It has data, but this server belongs to this other cluster, which was seen with a leader.
     Rival(usize, u64),
+    /// It has the data of a sole voter, whose address the list gives to this other server.
+    Copy(usize),
+    /// It has the data of a sole voter, but the cluster has changed its members since.
+    Outdated,
 }
 
 /// The number of voters without which the cluster of a list does not begin to serve. Otherwise a
@@ -136,9 +111,7 @@ pub struct Candidate {
     /// The processes of the last round in which all were empty.
     empty: Vec<u64>,
     unlisted: BTreeSet<String>,
-    /// Other clusters that had a leader, by the position of a server that still belongs to them.
-    rivals: BTreeMap<usize, u64>,
-    was_learner: bool,
+    rivals: Rivals,
 }
 
 impl Candidate {
@@ -151,18 +124,41 @@ impl Candidate {
             directory,
             empty: Vec::new(),
             unlisted: BTreeSet::new(),
-            rivals: BTreeMap::new(),
-            was_learner: false,
+            rivals: Rivals::default(),
         }
     }
 
-    /// This server's response to others; `None` while it takes itself for a member.
-    pub fn outsider(&self) -> Option<Outsider> {
-        (!matches!(self.directory, Directory::Member(..))).then(|| Outsider {
-            process: self.process,
-            list: self.list.clone(),
-            was_removed: self.directory != Directory::Empty,
-        })
+    /// For a member that has stopped because of these.
+    #[must_use]
+    pub fn remembering(self, rivals: Rivals) -> Self {
+        Self { rivals, ..self }
+    }
+
+    /// See [`Outsider::process`].
+    pub fn process(&self) -> u64 {
+        self.process
+    }
+
+    /// This server's response to others.
+    pub fn presence(&self) -> Presence {
+        let (process, list) = (self.process, self.list.clone());
+        match &self.directory {
+            Directory::Member(own) => Presence::Member(View {
+                cluster: own.cluster,
+                node: own.node,
+                process,
+                list,
+                roster: own.roster.clone(),
+                leader: Leader::Absent,
+                // It has no say in whether its cluster serves.
+                voters_needed: usize::MAX,
+            }),
+            directory => Presence::Outsider(Outsider {
+                process,
+                list,
+                was_removed: *directory != Directory::Empty,
+            }),
+        }
     }
 
     /// Notes that a member with this roster has dialled this server.
@@ -187,16 +183,23 @@ impl Candidate {
             self.note_unlisted(&view.roster);
         }
         let roster = |cluster| clusters.get(&cluster).map(|it| &it.roster);
-        match self.directory {
-            Directory::Member(cluster, node)
-                if roster(cluster).is_some_and(|it| it.removed.contains(&node)) =>
+        match &self.directory {
+            // Nobody can remove a sole voter, so such a roster is not that of its cluster.
+            Directory::Member(own)
+                if !own.is_sole_voter()
+                    && roster(own.cluster).is_some_and(|it| it.removed.contains(&own.node)) =>
             {
-                self.directory = Directory::Removed(cluster, node);
+                self.directory = Directory::Removed(own.cluster, own.node);
             }
-            Directory::Member(cluster, _) => return self.resume(cluster, round, &clusters),
+            Directory::Member(own) => {
+                for (position, presence) in round.iter().enumerate() {
+                    self.rivals.note(own, position, presence);
+                }
+                return self.resume(own, &clusters);
+            }
             // It may be the only one to know that its removal was committed.
             Directory::Removed(cluster, node)
-                if roster(cluster).is_some_and(|it| it.seats.contains_key(&node)) =>
+                if roster(*cluster).is_some_and(|it| it.seats.contains_key(node)) =>
             {
                 return Step::Resume;
             }
@@ -211,23 +214,12 @@ impl Candidate {
     }
 
     /// A member does not help its cluster to a majority while another one serves in its place.
-    fn resume(&mut self, own: u64, round: &[Presence], clusters: &BTreeMap<u64, View>) -> Step {
-        for (position, presence) in round.iter().enumerate() {
-            match presence {
-                Presence::Member(it) if it.cluster != own && it.has_leader => {
-                    self.rivals.insert(position, it.cluster);
-                }
-                // A restart or an election does not end a cluster.
-                Presence::Member(it) if it.cluster != own => {}
-                Presence::Silent => {}
-                Presence::Member(_) | Presence::Outsider(_) => drop(self.rivals.remove(&position)),
-            }
-        }
-        let serves_anyway = clusters.get(&own).is_some_and(|it| it.has_leader);
-        match self.rivals.first_key_value().filter(|_| !serves_anyway) {
-            Some((position, cluster)) => Step::Wait(Obstacle::Rival(*position, *cluster)),
-            None => Step::Resume,
-        }
+    fn resume(&self, own: &Identity, clusters: &BTreeMap<u64, View>) -> Step {
+        let serves_anyway =
+            !own.is_sole_voter() && clusters.get(&own.cluster).is_some_and(View::has_leader);
+        let copy = own.original(&self.own, &self.list).map(Obstacle::Copy);
+        let obstacle = copy.or_else(|| self.rivals.obstacle().filter(|_| !serves_anyway));
+        obstacle.map_or(Step::Resume, Step::Wait)
     }
 
     /// Two servers with the same settings would otherwise both found, or evict each other.
@@ -241,6 +233,9 @@ impl Candidate {
     /// the same empty process in two rounds, all were empty at once between the two.
     fn found(&mut self, round: &[Presence]) -> Result<Step, Obstacle> {
         let empty = self.all_empty(round)?;
+        if let Some((first, second)) = repeated(&empty).filter(|_| !planted!(CountAProcessTwice)) {
+            return Err(Obstacle::SameProcess(first, second));
+        }
         if !self.unlisted.is_empty() {
             return Err(Obstacle::Unlisted(self.unlisted.clone()));
         }
@@ -272,7 +267,7 @@ impl Candidate {
         round.iter().enumerate().filter_map(process).collect()
     }
 
-    fn join(&mut self, view: View) -> Result<Step, Obstacle> {
+    fn join(&self, view: View) -> Result<Step, Obstacle> {
         let mut own_seat = None;
         for (node, seat) in &view.roster.seats {
             let (name, peer_url) = (seat.name.clone(), seat.peer_url.clone());
@@ -284,29 +279,37 @@ impl Candidate {
         }
         let request = match own_seat {
             Some((node, seat)) if seat.is_vacant() => return Ok(Step::Take(node, view)),
-            Some((node, seat)) => {
-                self.was_learner = seat.suffrage == Suffrage::Learner;
-                Request::Vacate(node)
-            }
-            None => Request::Add {
-                is_learner: self.was_learner,
+            Some((node, seat)) => Request::Vacate {
+                node,
+                is_learner: seat.suffrage == Suffrage::Learner && !planted!(ForgetALearner),
             },
+            None => Request::Add,
         };
         Ok(Step::Request(view.cluster, request))
     }
 }
 
-/// The newest that is known of each cluster.
+/// The positions of the first two equal processes.
+fn repeated(processes: &[u64]) -> Option<(usize, usize)> {
+    processes.iter().enumerate().find_map(|(second, process)| {
+        let first = processes[..second].iter().position(|it| it == process)?;
+        Some((first, second))
+    })
+}
+
+/// The best view of each cluster. A leader counts for more than a newer roster, which may be that
+/// of a waiting server with the same cluster ID but another history.
 fn clusters_in(round: &[Presence]) -> BTreeMap<u64, View> {
+    let rank = |view: &View| (view.leader, view.roster.version);
     let mut clusters = BTreeMap::new();
     for presence in round {
         if let Presence::Member(view) = presence {
             let known = clusters.entry(view.cluster).or_insert_with(|| view.clone());
-            known.has_leader |= view.has_leader;
-            known.voters_needed = known.voters_needed.min(view.voters_needed);
-            if view.roster.version > known.roster.version {
-                known.roster.clone_from(&view.roster);
+            let voters_needed = known.voters_needed.min(view.voters_needed);
+            if rank(view) > rank(known) {
+                known.clone_from(view);
             }
+            known.voters_needed = voters_needed;
         }
     }
     clusters
@@ -315,7 +318,7 @@ fn clusters_in(round: &[Presence]) -> BTreeMap<u64, View> {
 /// The only cluster with a leader. Any other is left over from before a restore or a forced start.
 fn choose(clusters: BTreeMap<u64, View>) -> Result<View, Obstacle> {
     let ids = BTreeSet::from_iter(clusters.keys().copied());
-    let mut led = clusters.into_values().filter(|it| it.has_leader);
+    let mut led = clusters.into_values().filter(View::has_leader);
     match (led.next(), led.next(), ids.first()) {
         (Some(view), None, _) => Ok(view),
         (None, _, Some(cluster)) if ids.len() == 1 => Err(Obstacle::NoLeader(*cluster)),

@@ -224,6 +224,17 @@ plants! {
     IgnoreAFormerPeer "ignore-a-former-peer" 3,
     ActForATwin "act-for-a-twin" 1,
     ServeAsALoneFounder "serve-as-a-lone-founder" 1,
+    TrustAnEqualClusterId "trust-an-equal-cluster-id" 1,
+    ServeWithoutASecondRound "serve-without-a-second-round" 1,
+    IgnoreALateRival "ignore-a-late-rival" 1,
+    ForgetARival "forget-a-rival" 1,
+    ServeAsAClone "serve-as-a-clone" 1,
+    IgnoreANewerRoster "ignore-a-newer-roster" 1,
+    WriteToAReplacedDirectory "write-to-a-replaced-directory" 1,
+    GrantASeatUnchecked "grant-a-seat-unchecked" 1,
+    TrustAnyAddress "trust-any-address" 1,
+    CountAProcessTwice "count-a-process-twice" 1,
+    ForgetALearner "forget-a-learner" 1,
 }
 
 /// The planted bugs of payloads.

@@ -53,6 +53,11 @@ enum Command {
     /// operation occurred, 1 on a violation, 2 on a usage error, 3 if the harness failed or a fault
     /// or operation never occurred.
     Sim(runner::Options),
+    /// Simulates servers that found and join clusters, while disks and DNS records change.
+    ///
+    /// `sim` runs a few such seeds for each of its own. Exits with 0 if no invariant was violated,
+    /// and 1 on a violation.
+    Formation(sim::formation::command::Options),
     /// Simulates every planted bug until a checker finds it. Needs the feature `plants`.
     ///
     /// Exits with 0 if each is found, 1 if one is not, 3 if the harness failed.
@@ -68,6 +73,7 @@ enum Command {
 fn main() -> ExitCode {
     match Arguments::parse().command {
         Command::Sim(options) => runner::run(&options),
+        Command::Formation(options) => sim::formation::command::run(&options),
         Command::Plants(options) => plants::run(&options),
         Command::Real(options) => real::run(&options),
         Command::Worker(options) => real::worker::run(&options),

@@ -70,6 +70,8 @@ pub(crate) struct Metrics {
     /// When this process restored a snapshot by itself, in Unix seconds, and how old that was.
     pub(crate) restored_at: AtomicU64,
     pub(crate) restored_age: AtomicU64,
+    /// When this member founded an empty cluster beside other snapshots, in Unix milliseconds.
+    pub(crate) founded_beside_backups_ms: AtomicU64,
     times_calls: bool,
 }
 
@@ -101,6 +103,7 @@ impl Metrics {
             backups_failed: AtomicU64::new(0),
             restored_at: AtomicU64::new(0),
             restored_age: AtomicU64::new(0),
+            founded_beside_backups_ms: AtomicU64::new(0),
             times_calls: false,
         }
     }
@@ -346,6 +349,10 @@ impl Metrics {
         page.one(BACKUPS_FAILED, load(&self.backups_failed));
         page.one(RESTORED_AT, load(&self.restored_at));
         page.one(RESTORED_AGE, load(&self.restored_age));
+        page.one(
+            FOUNDED_BESIDE_BACKUPS,
+            load(&self.founded_beside_backups_ms) / 1_000,
+        );
         self.render_process(&mut page);
         etcd::render(&mut page, self, snapshot);
         page.text

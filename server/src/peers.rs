@@ -6,7 +6,7 @@
 //! membership even if it is rejected. `handshake` and `lineage` reject members from a different
 //! history. `wire` defines the format, and `survey` collects the members' load. `fetch` and
 //! `payloads` transfer checkpoints and job bodies, on connections of their own. `seats` is for
-//! servers that are not members yet.
+//! servers that are not members yet, and `standing` has its format.
 //!
 //! All of this runs on the node thread between event loop iterations, so a message costs no context
 //! switch. The node only enqueues messages and never waits for the network.
@@ -24,13 +24,13 @@ mod outbox;
 mod payloads;
 mod releases;
 pub(crate) mod seats;
+mod standing;
 mod survey;
 mod wire;
 
 use std::{
     collections::BTreeMap,
     net::TcpListener as StdListener,
-    path::PathBuf,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -39,7 +39,8 @@ use std::{
 };
 
 use conclave_core::{
-    checkpoint::Sink, ids::NodeId, node::Handle, replica::Fetch, roster::Roster, state::State,
+    checkpoint::Sink, disk::OpenDirectory, formation::Listed, ids::NodeId, node::Handle,
+    replica::Fetch, roster::Roster, state::State,
 };
 use conclave_primitives::Coordinator;
 use conclave_proto::internal::{PeerGreeting, PeerMessage};
@@ -67,7 +68,10 @@ const PROTOCOL: u32 = 2;
 pub(crate) struct Peers {
     greeting: PeerGreeting,
     name: String,
-    data_dir: PathBuf,
+    /// The entries of `--members`, if any.
+    list: Vec<Listed>,
+    /// The data directory.
+    pub(crate) directory: Arc<OpenDirectory>,
     /// Whether this member's state began with an operator's restore or forced start.
     is_restored: bool,
     /// When this process started, if its log was empty.
@@ -75,7 +79,13 @@ pub(crate) struct Peers {
     known: watch::Sender<Known>,
     lineage: Mutex<LineageFile>,
     releases: Mutex<BTreeMap<NodeId, Release>>,
+    /// The process of each peer that last responded at its address.
+    boots: Mutex<BTreeMap<NodeId, u64>>,
     replaced: SetOnce<NodeId>,
+    /// The highest roster version that a peer has shown this member while that was a sole voter.
+    newer_roster: watch::Sender<u64>,
+    /// See [`Peers::start`].
+    started: SetOnce<()>,
     pub(crate) dialler: Arc<Dialler>,
     /// Whether this leader rejects forwarded commands.
     rejects_commands: AtomicBool,
@@ -113,14 +123,18 @@ impl Peers {
         let peers = Self {
             greeting,
             name: settings.name.clone(),
-            data_dir: settings.data_dir.clone(),
+            list: settings.extra.list.clone(),
+            directory: Arc::clone(&storage.directory),
             is_restored: storage.state.as_ref().is_some_and(State::is_restored)
                 && !founding::is_founder(&settings.data_dir, topology.cluster),
             began_empty: (log.hard_state.term == 0).then(Instant::now),
             known: watch::Sender::default(),
             lineage: LineageFile::open(&settings.data_dir, log, &topology.membership()).into(),
             releases: Mutex::default(),
+            boots: Mutex::default(),
             replaced: SetOnce::new(),
+            newer_roster: watch::Sender::default(),
+            started: SetOnce::new_with(settings.extra.list.is_empty().then_some(())),
             dialler: Arc::new(dialler),
             rejects_commands: AtomicBool::new(false),
             voters_needed: settings.extra.voters_needed.into(),

@@ -13,6 +13,7 @@ mod eviction;
 mod exposure;
 #[doc(hidden)]
 pub mod formation;
+mod halt;
 mod listeners;
 mod log;
 mod memory_limit;
@@ -44,6 +45,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::{error::ServerError, listeners::Addresses};
 use self::{
+    halt::Halt,
     listeners::{
         Listener, bind_all, client_acceptors, listen_all, local_addresses, peer_acceptors,
     },
@@ -259,7 +261,10 @@ impl Server {
             self.context.handle.clone(),
             self.context.settings.data_dir.clone(),
         );
-        self.run(&mut listening.map_err(ServerError::Signals)?)?;
+        let halt = halt::watch(Arc::clone(&self.context));
+        if let Some(halt) = self.run(&mut listening.map_err(ServerError::Signals)?, halt)? {
+            return Err(halt.into_error(&data_dir));
+        }
         if handle.status().is_removed {
             tracing::warn!(
                 data_dir = %data_dir.display(),
@@ -269,13 +274,17 @@ impl Server {
         Ok(())
     }
 
-    fn run(mut self, shutdown: &mut Requests) -> Result<(), ServerError> {
+    /// Serves until the server is stopped or removed, or until `halt` resolves, which it returns.
+    fn run(
+        mut self,
+        shutdown: &mut Requests,
+        halt: impl Future<Output = Halt>,
+    ) -> Result<Option<Halt>, ServerError> {
         let control = std::mem::replace(&mut self.control, runtime()?);
-        let peers = Arc::clone(&self.context.peers);
         let served = control.block_on(async {
             tokio::select! {
-                served = self.serve(shutdown) => Ok::<_, ServerError>(served),
-                node = peers.replaced() => Err(Fatal::Replaced { node }.into()),
+                served = self.serve(shutdown) => Ok(served),
+                halt = halt => Err(halt),
             }
         });
         self.threads.stop();
@@ -287,13 +296,15 @@ impl Server {
         // Tell a backup to stop, but do not wait for one that hangs.
         self.context.pending_cleanup.close();
         control.shutdown_timeout(BACKUP_ENDS_WITHIN);
-        served?;
+        if let Err(halt) = served {
+            return Ok(Some(halt));
+        }
         if !self.replica.is_finished() {
             self.log_unfinished(is_immediate);
-            return Ok(());
+            return Ok(None);
         }
         match self.replica.join() {
-            Ok(ended) => Ok(ended?),
+            Ok(ended) => Ok(ended.map(|()| None)?),
             Err(_) => Err(ServerError::LoopPanicked),
         }
     }

@@ -10,13 +10,15 @@
 //!     lineage         the data directories of all members, see `peers::lineage`
 //!     replaced        marks a directory that replaced a lost one and must not start
 //!     restore.*, before-force/, forced    from a restore or a forced start, see `restore`
-//!     founding, founder    from founding a cluster with `--members`, see `founding`
+//!     founding, founder, beside-backups    from founding a cluster with `--members`, see `founding`
+//!     learner         while a learner replaces itself, see `learner`
 //!     removed-*/      the files of a former member, see `removed`
 //!     fixtures/       self-signed certificates
 //! ```
 
 pub(crate) mod founding;
 pub mod inspect;
+pub(crate) mod learner;
 pub(crate) mod members;
 pub(crate) mod payloads;
 pub(crate) mod removed;
@@ -34,7 +36,7 @@ use std::{
 
 use conclave_core::{
     checkpoint::{self, FjallCheckpoints, RestoreError},
-    disk::{FileDisk, RangeReader},
+    disk::{FileDisk, OpenDirectory, RangeReader},
     ids::{Index, NodeId},
     limits,
     log::{Evicted, Identity, Inspection, Layout, Log, LogEntry, LogError, Membership, Recovered},
@@ -62,6 +64,7 @@ const OF_ETCD: &str = "member";
 
 /// An open data directory: its recovered contents and its stores.
 pub(crate) struct Storage {
+    pub(crate) directory: Arc<OpenDirectory>,
     pub(crate) log: Log<FileDisk>,
     pub(crate) log_reader: RangeReader,
     /// The entries before those in `recovered`.
@@ -93,13 +96,19 @@ impl Storage {
         let Some(storage) = Self::load(settings)? else {
             return Self::create(settings);
         };
-        members::write(path, &settings.topology).map_err(failed(path))?;
+        // Reading the log may have taken long enough for a volume to be mounted.
+        let checked = storage.directory.checked_path();
+        (checked.and_then(|it| members::write(it, &settings.topology))).map_err(failed(path))?;
         Ok(storage)
     }
 
     /// Opens the directory's contents; `None` if it never had a log.
     pub(crate) fn load(settings: &Settings) -> Result<Option<Self>, StorageError> {
         let path = &settings.data_dir;
+        if !path.is_dir() {
+            return Ok(None);
+        }
+        let directory = Arc::new(OpenDirectory::new(path).map_err(failed(path))?);
         let disk = path.join(LOG).exists().then(|| disk(path)).transpose()?;
         let log_reader = disk.as_ref().map(FileDisk::reader);
         let opened = disk.map_or(Ok(None), |disk| Log::open_lazily(disk, Layout::default()));
@@ -118,6 +127,7 @@ impl Storage {
             source,
         })?;
         Ok(Some(Self {
+            directory,
             log,
             log_reader,
             evicted,
@@ -151,12 +161,14 @@ impl Storage {
         } = recovered.clone();
         let state = Some(State::new(identity.cluster));
         make_durable(path).map_err(failed(path))?;
+        let directory = Arc::new(OpenDirectory::new(path).map_err(failed(path))?);
         let disk = disk(path)?;
         // Before the log, since a joining member's ID cannot be derived from flags.
         members::write(path, &settings.topology).map_err(failed(path))?;
         let log_reader = disk.reader();
         let log = Log::create(disk, identity, membership).map_err(unusable(path))?;
         Ok(Self {
+            directory,
             log,
             log_reader,
             evicted: Evicted::default(),
@@ -299,6 +311,14 @@ pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
     rename(&new, path)
+}
+
+/// Deletes a file of the data directory durably, if it exists.
+fn remove_file(data_dir: &Path, name: &str) -> io::Result<()> {
+    match fs::remove_file(data_dir.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| File::open(data_dir)?.sync_all()),
+    }
 }
 
 /// Renames durably.

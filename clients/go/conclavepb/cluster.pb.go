@@ -86,8 +86,11 @@ type StatusResponse struct {
 	QueueDisk *QueueDiskStatus `protobuf:"bytes,16,opt,name=queue_disk,json=queueDisk,proto3" json:"queue_disk,omitempty"`
 	// How far timestamps are ahead of this member's clock; 0 within the ten seconds that are normal.
 	TimestampsAheadMs uint64 `protobuf:"varint,17,opt,name=timestamps_ahead_ms,json=timestampsAheadMs,proto3" json:"timestamps_ahead_ms,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// If this member founded an empty cluster within the last day, although the folder of its
+	// --restore-from had other snapshots: when, in Unix milliseconds. Otherwise 0, as before 0.1.6.
+	FoundedBesideBackupsMs uint64 `protobuf:"varint,18,opt,name=founded_beside_backups_ms,json=foundedBesideBackupsMs,proto3" json:"founded_beside_backups_ms,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -235,6 +238,13 @@ func (x *StatusResponse) GetQueueDisk() *QueueDiskStatus {
 func (x *StatusResponse) GetTimestampsAheadMs() uint64 {
 	if x != nil {
 		return x.TimestampsAheadMs
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetFoundedBesideBackupsMs() uint64 {
+	if x != nil {
+		return x.FoundedBesideBackupsMs
 	}
 	return 0
 }
@@ -760,7 +770,7 @@ var File_conclave_v1_cluster_proto protoreflect.FileDescriptor
 const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x19conclave/v1/cluster.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\x0f\n" +
-	"\rStatusRequest\"\x84\x05\n" +
+	"\rStatusRequest\"\xbf\x05\n" +
 	"\x0eStatusResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x1f\n" +
@@ -782,7 +792,8 @@ const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\rapply_version\x18\x0f \x01(\rR\fapplyVersion\x12;\n" +
 	"\n" +
 	"queue_disk\x18\x10 \x01(\v2\x1c.conclave.v1.QueueDiskStatusR\tqueueDisk\x12.\n" +
-	"\x13timestamps_ahead_ms\x18\x11 \x01(\x04R\x11timestampsAheadMs\"\x9d\x02\n" +
+	"\x13timestamps_ahead_ms\x18\x11 \x01(\x04R\x11timestampsAheadMs\x129\n" +
+	"\x19founded_beside_backups_ms\x18\x12 \x01(\x04R\x16foundedBesideBackupsMs\"\x9d\x02\n" +
 	"\x0fQueueDiskStatus\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x04R\tusedBytes\x12\x1f\n" +

@@ -1,175 +1,159 @@
 //! Servers that found, join and leave clusters by the rules of [`conclave_core::formation`], while
-//! they lose their disks, restart, pause, are cut off, and get other lists.
+//! an [`operator`] makes ordinary mistakes with their disks, lists and DNS records.
 //!
 //! The rules and the changes of a roster are the real code. Raft, which the main [`world`] runs, is
-//! reduced to its promise: a change takes effect if a majority of the voters is reachable. A history
-//! is therefore cheap, and each seed runs many. [`checks`] has the invariants.
+//! reduced to its promise: a change takes effect if a majority of the voters is reachable. A run is
+//! therefore cheap.
+//!
+//! IDs prove nothing here, since default settings, restores and copied disks repeat them. So the
+//! simulator knows the true [`History`] of every disk, which no server does, and [`checks`] judges
+//! by that. [`applicant`] and [`member`] have the steps of a server, [`machine`] its state, and
+//! [`network`] says whom it reaches.
 //!
 //! [`world`]: super::world
 
+mod applicant;
 mod checks;
+pub(crate) mod command;
 mod machine;
+mod member;
+mod network;
+mod operator;
+mod recovery;
 
-use conclave_core::{
-    formation::{Listed, Presence, View},
-    ids::NodeId,
-    roster::Roster,
+use std::fmt;
+
+use conclave_core::{formation::Listed, roster::Roster};
+
+use self::{
+    machine::{Data, Machine, Phase},
+    operator::Fault,
 };
-use conclave_proto::internal::change_members::Change;
+use crate::{checkers::Verdict, output::say, rng::Rng};
 
-use self::machine::{Machine, Phase};
-use crate::{checkers::Verdict, rng::Rng};
-
-const HISTORIES: usize = 100;
+/// The runs that each seed of the main simulator adds.
+const RUNS_PER_SEED: usize = 50;
 const EVENTS: usize = 400;
-/// Machines with an address.
+/// Machines of production. Each has the address with its own number.
 const MACHINES: usize = 5;
-/// One more machine has the settings of machine 0, whose address does not lead to it.
-const TWIN: usize = MACHINES;
+/// The machines of a second environment, which have a list of their own.
+const STAGING: [usize; 3] = [5, 6, 7];
+/// One more machine has the settings of one in production, as its replacement would.
+const TWIN: usize = 8;
 
-/// Runs the histories of a seed.
+/// Runs a number of seeds that follow from one.
 pub(crate) fn run(seed: u64) -> Verdict {
     let mut rng = Rng::new(seed);
-    (0..HISTORIES).try_for_each(|_| Site::new(rng.next()).run())
+    (0..RUNS_PER_SEED).try_for_each(|_| {
+        let seed = rng.next();
+        Site::new(seed, false).run().map_err(|mut violation| {
+            violation.what += &format!("; see `formation --seeds 1 --start {seed} --trace`");
+            violation
+        })
+    })
 }
 
-fn entry(machine: usize) -> Listed {
-    let name = (machine % MACHINES).to_string();
-    let peer_url = name.clone();
-    Listed { name, peer_url }
-}
-
-#[derive(Debug)]
-struct Cluster {
+/// A sequence of writes, which is what makes a cluster the same one. A sole voter's copied disk
+/// begins another, since nothing keeps the two in step.
+#[derive(Clone, Debug)]
+struct History {
     roster: Roster,
-    /// The highest number of voters that it has had.
-    voters_max: usize,
+    is_staging: bool,
+    /// The last fencing token that it has issued.
+    token: u64,
+    /// If servers have founded it, the highest number of voters that it has had.
+    voters_max: Option<usize>,
+    /// The data directories that its rosters have named.
+    incarnations: Vec<u64>,
 }
 
 #[derive(Debug)]
 struct Site {
     rng: Rng,
+    traces: bool,
+    /// Counts the steps and the faults.
+    clock: u64,
     machines: Vec<Machine>,
-    /// Indexed by their IDs.
-    clusters: Vec<Cluster>,
-    /// The list that a server reads when it starts.
+    /// The machines that take part in this run.
+    active: Vec<usize>,
+    histories: Vec<History>,
+    /// The addresses that a server of production reads from its list when it starts.
     list: Vec<usize>,
     /// The length of the shortest list so far.
     listed_min: usize,
-    /// A cluster was founded from a list that left out the survivors, so nothing is promised.
-    is_misconfigured: bool,
+    /// Whether the servers of staging have the names of those in production.
+    shares_names: bool,
+    /// Whether the twin has replaced the machine whose settings it has.
+    is_replaced: bool,
+    /// The hash of the newest backup, from which the IDs of a manual restore follow.
+    backup: u64,
+    /// Copies of disks, with the last token of each.
+    images: Vec<(Data, u64)>,
+    record: checks::Record,
 }
 
 impl Site {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, traces: bool) -> Self {
         let mut rng = Rng::new(seed);
         let listed_min = 1 + rng.index(MACHINES);
+        let twin_address = if rng.chance(500_000) {
+            0
+        } else {
+            rng.index(listed_min)
+        };
+        let addresses = (0..TWIN).chain([twin_address]);
         Self {
-            rng,
-            machines: Vec::from_iter((0..=TWIN).map(|_| Machine::default())),
-            clusters: Vec::new(),
+            traces,
+            clock: 0,
+            machines: addresses.map(Machine::new).collect(),
+            active: Vec::from_iter(0..MACHINES),
+            histories: Vec::new(),
             list: Vec::from_iter(0..listed_min),
             listed_min,
-            is_misconfigured: false,
+            shares_names: rng.chance(500_000),
+            is_replaced: false,
+            backup: rng.next(),
+            images: Vec::new(),
+            record: checks::Record::default(),
+            rng,
         }
     }
 
-    fn run(mut self) -> Verdict {
-        // Each history has its own kinds of faults, since some would hide the effects of others.
-        let kinds = Vec::from_iter((0..8).map(|_| self.rng.index(11)));
-        let rate = self.rng.between(10_000, 200_000);
+    fn run(&mut self) -> Verdict {
+        // Each run has its own kinds of faults, since some would hide the effects of others.
+        let count = self.rng.between(1, 6);
+        let kinds =
+            Vec::from_iter((0..count).map(|_| Fault::ALL[self.rng.index(Fault::ALL.len())]));
+        let rate = self.rng.between(10_000, 150_000);
+        self.prepare(&kinds);
         for _ in 0..EVENTS {
-            let machine = self.rng.index(TWIN + 1);
+            let machine = self.active[self.rng.index(self.active.len())];
             if self.rng.chance(rate) {
                 let kind = kinds[self.rng.index(kinds.len())];
                 self.disturb(kind, machine)?;
             } else if !self.machines[machine].is_paused {
                 self.step(machine)?;
             }
-            if self.is_misconfigured {
+            if self.record.is_misconfigured {
                 return Ok(());
             }
         }
         self.check_recovery()
     }
 
-    fn disturb(&mut self, kind: usize, machine: usize) -> Verdict {
-        match kind {
-            0 => self.machines[machine].process = None,
-            1 => self.wipe(machine),
-            2 => self.machines[machine].is_paused = self.rng.chance(300_000),
-            3 => self.machines[machine].is_cut_off = self.rng.chance(300_000),
-            4 => self.remove(machine),
-            5 => self.relist(),
-            6 => (0..=TWIN).for_each(|it| self.wipe(it)),
-            7 => self.leave_only_a_removed_member(machine)?,
-            8 => self.wipe_with_own_list(machine % MACHINES, 1)?,
-            9 => self.wipe_with_own_list(machine % MACHINES, MACHINES)?,
-            _ => self.evade_the_founder()?,
+    /// Lets a machine's server take one step. Anything may happen between two steps.
+    fn step(&mut self, machine: usize) -> Verdict {
+        self.clock += 1;
+        if self.machines[machine].notices_another_directory() {
+            self.machines[machine].process = None;
         }
-        self.observe();
-        Ok(())
-    }
-
-    fn wipe(&mut self, machine: usize) {
-        let machine = &mut self.machines[machine];
-        (machine.disk, machine.process) = (None, None);
-    }
-
-    /// An operator removes a machine's member.
-    fn remove(&mut self, machine: usize) {
-        if let Some(disk) = &self.machines[machine].disk {
-            self.change(machine, disk.cluster, disk.node, &Change::Remove(true));
-        }
-    }
-
-    fn relist(&mut self) {
-        let listed = 1 + self.rng.index(MACHINES);
-        self.list = Vec::from_iter(0..listed);
-        self.list.swap(0, self.rng.index(listed));
-        self.listed_min = self.listed_min.min(listed);
-    }
-
-    fn leave_only_a_removed_member(&mut self, machine: usize) -> Verdict {
-        self.remove(machine);
-        self.step(machine)?;
-        (0..=TWIN)
-            .filter(|it| *it != machine)
-            .for_each(|it| self.wipe(it));
-        Ok(())
-    }
-
-    /// A server starts empty, with a list that it heads, and that has at most `length` entries.
-    fn wipe_with_own_list(&mut self, machine: usize, length: usize) -> Verdict {
-        let usual = self.list.clone();
-        let others = Vec::from_iter(usual.iter().copied().filter(|it| *it != machine));
-        self.list = [&[machine], &others[..]].concat();
-        self.list.truncate(length);
-        self.listed_min = self.listed_min.min(self.list.len());
-        self.wipe(machine);
-        self.step(machine)?;
-        self.list = usual;
-        self.settle(&others, 1)
-    }
-
-    /// Moves the cluster away from each server just before the first on the list asks it. Chance
-    /// alone would take too long to do that.
-    fn evade_the_founder(&mut self) -> Verdict {
-        let list = self.list.clone();
-        self.remove(list[0]);
-        self.wipe(list[0]);
-        self.step(list[0])?;
-        for _ in 0..2 * list.len() + 3 {
-            if let Some(asked) = self.machines[list[0]]
-                .asks_next()
-                .filter(|it| *it != list[0])
-            {
-                self.settle(&list[1..], 4)?;
-                self.remove(asked);
-                self.wipe(asked);
-                self.step(asked)?;
-            }
-            self.step(list[0])?;
+        match self.machines[machine].process.as_ref().map(|it| &it.phase) {
+            None => self.start(machine),
+            Some(Phase::Asking) => self.ask_next(machine)?,
+            Some(Phase::Acting(step)) => self.act(machine, step.clone())?,
+            Some(Phase::Starting) => drop(self.look_for_a_rival(machine)?),
+            Some(Phase::Member) => self.take_part(machine)?,
+            Some(Phase::Idle) => {}
         }
         Ok(())
     }
@@ -181,53 +165,41 @@ impl Site {
         turns.try_for_each(|it| self.step(*it))
     }
 
-    fn reaches(&self, from: usize, to: usize) -> bool {
-        let (from, to) = (&self.machines[from], &self.machines[to]);
-        from.is_cut_off == to.is_cut_off && !to.is_paused
-    }
-
-    /// The machine that has a member's data.
-    fn home_of(&self, node: NodeId) -> Option<usize> {
-        let is_home = |it: &Machine| it.disk.as_ref().is_some_and(|it| it.node == node);
-        self.machines.iter().position(is_home)
-    }
-
-    fn reaches_majority(&self, from: usize, roster: &Roster) -> bool {
-        let takes_part = |it| self.reaches(from, it) && self.machines[it].is_in(&Phase::Member);
-        roster.has_majority(|node| self.home_of(node).is_some_and(takes_part))
-    }
-
-    fn change(&mut self, from: usize, cluster: usize, node: NodeId, change: &Change) {
-        if let Ok(next) = self.clusters[cluster].roster.changed(node, change) {
-            self.commit(from, cluster, next);
-        }
-    }
-
-    fn commit(&mut self, from: usize, cluster: usize, next: Roster) {
-        let rosters = [&self.clusters[cluster].roster, &next];
-        if rosters.iter().all(|it| self.reaches_majority(from, it)) {
-            let cluster = &mut self.clusters[cluster];
-            cluster.voters_max = cluster.voters_max.max(next.voters().count());
-            cluster.roster = next;
-        }
-    }
-
-    fn ask(&self, from: usize, to: usize) -> Presence {
-        let Machine { process, disk, .. } = &self.machines[to];
-        let Some(process) = process.as_ref().filter(|_| self.reaches(from, to)) else {
-            return Presence::Silent;
+    fn entry(&self, address: usize) -> Listed {
+        let number = if self.shares_names {
+            address % MACHINES
+        } else {
+            address
         };
-        let is_member = process.phase == Phase::Member;
-        match (process.candidate.outsider().filter(|_| !is_member), disk) {
-            (Some(outsider), _) => Presence::Outsider(outsider),
-            (None, Some(disk)) => Presence::Member(View {
-                cluster: disk.cluster as u64,
-                roster: disk.roster.clone(),
-                has_leader: is_member
-                    && self.reaches_majority(to, &self.clusters[disk.cluster].roster),
-                voters_needed: disk.voters_needed,
-            }),
-            (None, None) => unreachable!("a member has a disk"),
+        Listed {
+            name: number.to_string(),
+            peer_url: address.to_string(),
         }
+    }
+
+    /// Adds a history of production or of staging, and returns its index.
+    fn begin_history(&mut self, machine: usize, roster: &Roster, token: u64) -> usize {
+        self.histories.push(History {
+            roster: roster.clone(),
+            is_staging: STAGING.contains(&machine),
+            token,
+            voters_max: None,
+            incarnations: Vec::new(),
+        });
+        self.histories.len() - 1
+    }
+
+    fn trace(&self, machine: usize, event: fmt::Arguments<'_>) {
+        if self.traces {
+            say(&format!("{:4} machine {machine}: {event}\n", self.clock));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_few_hundred_runs_break_no_invariant() {
+        assert_eq!((1..=4).try_for_each(super::run), Ok(()));
     }
 }

@@ -68,8 +68,12 @@ async fn readiness(context: &ServiceContext) -> Response<HealthCheckResponse> {
     let mut response = Response::new(response(status(ready.is_ok())));
     let metadata = response.metadata_mut();
     let value = |text: String| MetadataValue::from_bytes(text.as_bytes());
-    if let Err(problem) = ready {
-        metadata.insert_bin("conclave-problem-bin", value(problem));
+    let cluster = format!("{:x}", context.settings.topology.cluster);
+    metadata.insert_bin("conclave-cluster-bin", value(cluster));
+    match ready.map(|()| leader(context)) {
+        Ok(Some(leader)) => drop(metadata.insert_bin("conclave-leader-bin", value(leader))),
+        Ok(None) => {}
+        Err(problem) => drop(metadata.insert_bin("conclave-problem-bin", value(problem))),
     }
     for name in checks::missing_members(context) {
         metadata.append_bin("conclave-missing-bin", value(name));
@@ -84,6 +88,14 @@ async fn readiness(context: &ServiceContext) -> Response<HealthCheckResponse> {
         metadata.append_bin("conclave-voter-bin", value(voter.name.clone()));
     }
     response
+}
+
+/// The term and the leader's process. Unlike the cluster ID, it differs between any two clusters,
+/// even if one is a copy of the other.
+fn leader(context: &ServiceContext) -> Option<String> {
+    let status = context.handle.status();
+    let boot = context.peers.boot_of(status.leader?)?;
+    Some(format!("{} {boot:x}", status.term))
 }
 
 /// The empty name is the whole server. All services have the same status.

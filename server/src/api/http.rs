@@ -51,6 +51,9 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Whether a linearizable read succeeds.
 pub(crate) async fn is_ready(context: &ServiceContext) -> Result<(), String> {
+    if !context.peers.has_started() {
+        return Err("this member is looking for other clusters on its list".to_owned());
+    }
     if let needed @ 1.. = context.peers.voters_needed() {
         return Err(format!(
             "this new cluster serves once {needed} of its servers vote"

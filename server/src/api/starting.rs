@@ -2,7 +2,8 @@
 //!
 //! Every call passes here before its caller is identified, so no service ever sees the users of a
 //! member that still replays its log or catches up with the leader. Nor does a new cluster
-//! acknowledge anything before a majority of its list votes.
+//! acknowledge anything before a majority of its list votes, or a sole voter before it has looked
+//! for rivals.
 
 use std::time::Duration;
 

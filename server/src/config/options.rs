@@ -37,7 +37,7 @@ use crate::config::{
 };
 
 /// The default member name.
-pub(crate) const DEFAULT_NAME: &str = "default";
+pub(crate) const DEFAULT_NAME: &str = conclave_core::formation::DEFAULT_NAME;
 const MEMBER_NAME_BYTES_MAX: usize = 1_024;
 /// Below this, OS timer precision matters more than the setting.
 pub(super) const HEARTBEAT_MS_MIN: u64 = 10;

@@ -144,6 +144,8 @@ catalog! {
         "Time when this process founded its cluster from --restore-from; 0 if it has not.";
     RESTORED_AGE = gauge "conclave_automatic_restore_snapshot_age_seconds"
         "The age of the snapshot at that time.";
+    FOUNDED_BESIDE_BACKUPS = gauge "conclave_founded_beside_backups_timestamp_seconds"
+        "Time when this member founded an empty cluster beside snapshots that --restore-from does not match; 0 if it has not.";
     START_TIME = gauge "process_start_time_seconds"
         "Process start time, in seconds since the Unix epoch.";
     RESIDENT = gauge "process_resident_memory_bytes" "Resident memory, in bytes.";

@@ -30,6 +30,8 @@ const PING_EVERY: Duration = Duration::from_secs(1);
 
 /// Maintains a link to every current and future peer.
 pub(super) async fn keep_links(peers: Arc<Peers>, handle: Handle<Coordinator>) {
+    // A learner would otherwise serve its clients through a leader that may have a rival.
+    peers.started().await;
     let mut dialled = BTreeSet::new();
     loop {
         let members: BTreeSet<_> = peers.known.borrow().links.keys().copied().collect();
@@ -124,7 +126,10 @@ async fn connect(
     met.map_err(LinkError::Rejected)?;
     let own = peers.greeting.node;
     match response.greeting {
-        Some(_) => Ok((wire, frames)),
+        Some(theirs) => {
+            peers.boots().insert(link.member.id, theirs.boot);
+            Ok((wire, frames))
+        }
         // Not a misconfiguration; the server reports its own removal.
         None if response.roster.iter().any(|it| it.removed.contains(&own)) => {
             Err(LinkError::Closed)

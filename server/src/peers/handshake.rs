@@ -10,6 +10,7 @@ use std::{
 use conclave_core::{ids::NodeId, node::Handle, replica::Role};
 use conclave_primitives::Coordinator;
 use conclave_proto::internal::{PeerFrame, PeerMessage, peer_message::Message};
+use tokio::sync::watch;
 
 use super::{
     Peers,
@@ -54,6 +55,12 @@ impl Peers {
                  and start it with an empty directory and --members or --join"
             ));
         }
+        if self.note_roster(frame) {
+            return Err(format!(
+                "member {own} takes itself for the only voter, but member {from} knows a later \
+                 change; unless {own} has just restarted, its data directory is outdated"
+            ));
+        }
         if let Some(greeting) = &frame.greeting {
             self.check_directory(greeting)?;
             if self.link(from).is_some() {
@@ -63,11 +70,34 @@ impl Peers {
         // A configuration that never listed this member is outdated or from another cluster.
         let mut members = frame.roster.iter().flat_map(|membership| &membership.seats);
         if is_removed || members.any(|member| member.node == own.0) {
-            let merged = self.lineage().merge(theirs);
+            let checked = self.directory.checked_path();
+            let merged = checked.and_then(|_| self.lineage().merge(theirs));
             merged.map_err(|error| format!("member {own} cannot write to its disk: {error}"))?;
             deliver_membership(handle, from, frame);
         }
         Ok(())
+    }
+
+    /// Notes the sender's roster, and returns true, if it is newer than that of this sole voter.
+    ///
+    /// It counts only if the sender knows this very directory. Two restores of one snapshot have the
+    /// same IDs, and a machine that is left over from the first must not stop the second.
+    pub(super) fn note_roster(&self, frame: &PeerFrame) -> bool {
+        let own = NodeId(self.greeting.node);
+        let version = frame.roster.as_ref().map_or(0, |it| it.version);
+        let known = &self.known.borrow().membership;
+        let is_newer = version > known.version
+            && known.voters().eq([own])
+            && Lineage::of_sender(frame).confirms(own, self.greeting.incarnation);
+        if is_newer {
+            self.newer_roster.send_modify(|it| *it = version.max(*it));
+        }
+        is_newer
+    }
+
+    /// The highest version that [`Peers::note_roster`] has noted, or 0.
+    pub(crate) fn newer_rosters(&self) -> watch::Receiver<u64> {
+        self.newer_roster.subscribe()
     }
 
     /// Handles the first frame of another cluster's member. IDs of restored clusters and added
@@ -107,8 +137,9 @@ impl Peers {
             return;
         }
         // Other members serve nothing until they are admitted, so they may try again.
+        let mark = |data_dir| storage::mark_replaced(data_dir, node);
         if self.is_sole_founder()
-            && let Err(error) = storage::mark_replaced(&self.data_dir, node)
+            && let Err(error) = self.directory.checked_path().and_then(mark)
         {
             tracing::error!(%error, "cannot mark the data directory; do not restart this member");
         }
@@ -130,7 +161,19 @@ impl Peers {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lineage(&self) -> MutexGuard<'_, LineageFile> {
+    /// A random number for the process that runs as this member, or that last responded as a peer.
+    pub(crate) fn boot_of(&self, member: NodeId) -> Option<u64> {
+        match member.0 == self.greeting.node {
+            true => Some(self.greeting.boot),
+            false => self.boots().get(&member).copied(),
+        }
+    }
+
+    pub(super) fn boots(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {
+        self.boots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn lineage(&self) -> MutexGuard<'_, LineageFile> {
         self.lineage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

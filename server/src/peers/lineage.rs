@@ -57,6 +57,11 @@ impl Lineage {
         self.0.get(&node).is_some_and(|known| *known != incarnation)
     }
 
+    /// Whether the member is known with this data directory.
+    pub(super) fn confirms(&self, node: NodeId, incarnation: u64) -> bool {
+        self.0.get(&node) == Some(&incarnation)
+    }
+
     /// Whether both can belong to one cluster. Agreement on most members outweighs a conflict: a
     /// member may have first seen a founder after that founder lost its directory.
     pub(super) fn is_compatible(&self, other: &Self) -> bool {

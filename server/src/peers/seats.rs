@@ -4,11 +4,11 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use conclave_core::{
-    formation::{Listed, Outsider, Presence, View},
+    formation::{Listed, Presence, View},
     replica::Status,
     roster::Roster,
 };
-use conclave_proto::internal::{PeerFrame, PeerGreeting, Seat, SeatRequest, Standing};
+use conclave_proto::internal::{PeerFrame, SeatRequest, Standing};
 use tokio::{
     sync::{mpsc, oneshot},
     time,
@@ -18,12 +18,10 @@ use super::{
     Dialler, Peers,
     accept::first_frame,
     dial::{LinkError, ask_for_roster},
+    standing,
     wire::Wire,
 };
-use crate::{
-    config::options::{Topology, Url},
-    net::Connection,
-};
+use crate::{config::options::Url, net::Connection};
 
 /// A member may have to wait for a leader, and for other changes.
 const GRANTED_WITHIN: Duration = Duration::from_secs(20);
@@ -44,46 +42,40 @@ pub(crate) struct Origin {
     pub(crate) is_certified: bool,
 }
 
-/// Asks what is at an address. Also returns whether it understands requests for seats.
-pub(crate) async fn ask(dialler: &Dialler, url: &Url) -> Result<(Presence, bool), LinkError> {
+/// Asks what is at an address of `list`. Also returns whether it understands requests for seats.
+/// A member of an unrelated cluster is an error, and so counts as silent.
+pub(crate) async fn ask(
+    dialler: &Dialler,
+    url: &Url,
+    list: &[Listed],
+) -> Result<(Presence, bool), LinkError> {
     let (_, frame) = ask_for_roster(dialler, url).await?;
-    let is_current = frame.standing.is_some();
-    let standing = frame.standing.unwrap_or_default();
-    let presence = match frame
-        .greeting
-        .zip(frame.roster.and_then(Roster::from_schema))
-    {
-        Some((greeting, roster)) => Presence::Member(View {
-            cluster: greeting.cluster_id,
-            roster,
-            // An earlier release does not say, and must not be mistaken for a leftover.
-            has_leader: frame.has_leader || !is_current,
-            voters_needed: standing.voters_needed as usize,
-        }),
-        None if is_current => Presence::Outsider(Outsider {
-            process: standing.process,
-            list: (standing.list.into_iter())
-                .map(|Seat { name, peer_url, .. }| Listed { name, peer_url })
-                .collect(),
-            was_removed: standing.was_removed,
-        }),
-        None => return Err(LinkError::Rejected("its version is too old".to_owned())),
-    };
-    Ok((presence, is_current))
+    let grants_seats = frame.standing.is_some();
+    match standing::read(frame)? {
+        Presence::Member(view) if !view.is_related_to(list) => Err(LinkError::Rejected(format!(
+            "a member of cluster {:x} responds there, which has no entry of this list; correct the \
+             DNS, or, if this server should join that cluster, copy its --members",
+            view.cluster
+        ))),
+        presence => Ok((presence, grants_seats)),
+    }
 }
 
-/// Sends a request to a member of `cluster`. It gets the password only if it needs one.
+/// Sends a request to the process that has sent `view`. It gets the password only if it needs one.
 pub(crate) async fn request(
     dialler: &Dialler,
     url: &Url,
-    cluster: u64,
+    view: &View,
     mut request: SeatRequest,
 ) -> Result<(), LinkError> {
     let (mut wire, theirs) = ask_for_roster(dialler, url).await?;
-    if theirs.greeting.is_none_or(|it| it.cluster_id != cluster) {
-        return Err(LinkError::Rejected("it has left the cluster".to_owned()));
+    let standing = theirs.standing.unwrap_or_default();
+    let cluster = theirs.greeting.map(|it| it.cluster_id);
+    if (cluster, standing.process) != (Some(view.cluster), view.process) {
+        let reason = "another process responds at its address now";
+        return Err(LinkError::Rejected(reason.to_owned()));
     }
-    if theirs.standing.is_none_or(|it| !it.needs_login) {
+    if !standing.needs_login {
         (request.user, request.password) = Default::default();
     }
     let frame = PeerFrame {
@@ -103,13 +95,58 @@ pub(crate) async fn request(
 }
 
 impl Peers {
-    /// The number of voters that this new cluster awaits before it serves clients, or 0.
+    /// The number of voters that this member awaits before it serves clients, or 0. Even a cluster
+    /// of one awaits its voter while that looks for rivals.
     pub(crate) fn voters_needed(&self) -> usize {
-        self.voters_needed.load(Ordering::Relaxed)
+        let for_founding = self.voters_needed.load(Ordering::Relaxed);
+        for_founding.max(usize::from(!self.has_started()))
     }
 
     pub(crate) fn finish_founding(&self) {
         self.voters_needed.store(0, Ordering::Relaxed);
+    }
+
+    /// Lets a member with a list serve clients and dial its peers, once it has found no rival.
+    pub(crate) fn start(&self) {
+        self.started.set(()).ok();
+    }
+
+    /// Whether [`Peers::start`] was called, or is not needed.
+    pub(crate) fn has_started(&self) -> bool {
+        self.started.initialized()
+    }
+
+    /// Resolves once it has.
+    pub(crate) async fn started(&self) {
+        self.started.wait().await;
+    }
+
+    /// The view of the member at an address, unless that is this process.
+    pub(crate) async fn look_at(&self, url: &Url) -> Option<View> {
+        let (_, frame) = ask_for_roster(&self.dialler, url).await.ok()?;
+        self.note_roster(&frame);
+        match standing::read(frame).ok()? {
+            Presence::Member(view) if view.process != self.greeting.boot => Some(view),
+            _ => None,
+        }
+    }
+
+    /// Checks that a request comes from the server at its address; see
+    /// [`Presence::confirms_request_of`]. Otherwise returns why not, for that server's log.
+    pub(crate) async fn confirm(&self, request: &SeatRequest) -> Result<(), String> {
+        let url = Url::parse_peer("members", &request.peer_url).map_err(|it| it.to_string())?;
+        let found = ask_for_roster(&self.dialler, &url).await;
+        match found.and_then(|(_, frame)| standing::read(frame)) {
+            Ok(presence) if presence.confirms_request_of(request.process) => Ok(()),
+            Ok(_) => Err(String::from(
+                "it finds another server at this one's address; if that one has replaced this machine, stop \
+                 this server for good, and otherwise correct the DNS",
+            )),
+            Err(error) => Err(format!(
+                "it cannot reach this server at its address ({error}); check the DNS, the firewall and \
+                 --listen-peer-urls"
+            )),
+        }
     }
 
     /// The members under their current names. A seat keeps the name of its first start.
@@ -135,11 +172,12 @@ impl Peers {
         let response = PeerFrame {
             greeting: Some(self.greeting),
             roster: Some(self.named_roster(status).to_schema()),
+            lineage: self.lineage().get().to_schema(),
             has_leader: status.leader.is_some(),
             standing: Some(Standing {
                 voters_needed: self.voters_needed() as u32,
                 needs_login: status.auth.is_enabled() && !origin.is_certified,
-                ..Standing::default()
+                ..standing::of(self.greeting.boot, &self.list)
             }),
             ..PeerFrame::default()
         };
@@ -160,51 +198,17 @@ impl Peers {
     }
 }
 
-/// Serves a connection to a server that is not running as a member. Unless it is an `outsider`,
-/// it responds with its `recorded` cluster. Returns the roster of a member that has dialled it.
+/// Serves a connection to a server that is not running as a member. Returns the roster of a
+/// member that has dialled it.
 pub(crate) async fn serve_while_waiting(
     connection: Connection,
-    outsider: Option<Outsider>,
-    recorded: &Topology,
+    describe: impl FnOnce() -> Presence,
 ) -> Option<Roster> {
     let mut wire = Wire::new(connection.acceptor.open(connection.stream).await?);
     let first = first_frame(&mut wire).await?;
     if !first.asks_for_roster {
         return first.roster.and_then(Roster::from_schema);
     }
-    let response = match outsider {
-        Some(outsider) => PeerFrame {
-            standing: Some(standing_of(outsider)),
-            ..PeerFrame::default()
-        },
-        None => PeerFrame {
-            greeting: Some(PeerGreeting {
-                cluster_id: recorded.cluster,
-                ..PeerGreeting::default()
-            }),
-            roster: Some(recorded.membership().to_schema()),
-            standing: Some(Standing {
-                // It has no say in whether its cluster serves.
-                voters_needed: u32::MAX,
-                ..Standing::default()
-            }),
-            ..PeerFrame::default()
-        },
-    };
-    wire.send(&response).await.ok();
+    wire.send(&standing::write(describe())?).await.ok();
     None
-}
-
-fn standing_of(outsider: Outsider) -> Standing {
-    let seat = |Listed { name, peer_url }| Seat {
-        name,
-        peer_url,
-        ..Seat::default()
-    };
-    Standing {
-        process: outsider.process,
-        list: outsider.list.into_iter().map(seat).collect(),
-        was_removed: outsider.was_removed,
-        ..Standing::default()
-    }
 }

@@ -118,6 +118,8 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     let Some(backups) = &context.settings.backups else {
         return;
     };
+    // The state of a member that has a rival must not become the newest backup.
+    context.peers.started().await;
     let mut pause = Duration::ZERO;
     let series = backups.series(&context);
     if let Ok(Ok(saved)) = task::spawn_blocking(move || series.saved()).await

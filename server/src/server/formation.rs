@@ -4,14 +4,18 @@
 //! Until it is a member, and after its removal, it is an `applicant`: it finds its `place` on the
 //! disk, asks the listed servers in a `round`, and responds to them in the `lobby`. Whenever it must
 //! wait, it logs `advice`. The `founder` prepares a new cluster, and a `member` finishes what the
-//! applicant has begun.
+//! applicant has begun, while it looks for `rivals`. `directory` and `own_name` cope with a disk and
+//! a DNS record that change after the start.
 
 mod advice;
 mod applicant;
+mod directory;
 mod founder;
 mod lobby;
 mod member;
+mod own_name;
 mod place;
+mod rivals;
 mod round;
 
 use std::{
@@ -21,8 +25,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::{applicant::Applicant, member::End, place::Place};
-use super::{ServerError, runtime, shutdown::Shutdown};
+use self::{
+    applicant::Applicant,
+    member::{Admission, End},
+    place::Place,
+};
+use super::{
+    ServerError, runtime,
+    shutdown::{Requests, Shutdown},
+};
 use crate::{
     config::options::{ExtraOptions, Options},
     net::BindError,
@@ -44,6 +55,8 @@ pub struct Plan {
     pub members: Vec<String>,
     /// The snapshot from which a cluster is founded.
     pub restore_from: Option<String>,
+    /// Whether to wait, rather than found an empty cluster, beside snapshots that do not match.
+    pub is_strict: bool,
     /// Whether an empty cluster begins at revision 1.
     pub keeps_revisions: bool,
     /// The user and password with which to request a seat.
@@ -76,24 +89,47 @@ pub fn run(
     let mut shutdown = listening.map_err(ServerError::Signals)?;
     let (mut place, mut end) = (Place::find(options, extra, plan)?, End::Rejected);
     loop {
-        let (runtime, applicant) = (runtime()?, Applicant::new(place, plan)?);
-        let admitted = runtime.block_on(async {
-            tokio::select! {
-                admitted = applicant.run(end == End::Removed) => Some(admitted),
-                () = shutdown.next() => None,
-            }
+        let (data, awaited) = (Arc::clone(&place.data), place.awaited.clone());
+        let admitted = admit(place, plan, &end, &mut shutdown);
+        let has_run = matches!(admitted, Ok(Some(_)));
+        let ended = admitted.and_then(|admission| match admission {
+            Some(admission) => member::run(admission, plan, &mut shutdown),
+            None => Ok(End::Rejected),
         });
-        // Closes the lobby, without waiting for a download or a DNS lookup.
-        runtime.shutdown_background();
-        let Some(admission) = admitted.transpose()? else {
-            return Ok(());
-        };
-        end = member::run(admission, plan, &mut shutdown)?;
         if shutdown.has_come {
-            return Ok(());
+            return ended.map(drop);
         }
+        end = match ended {
+            Ok(End::Removed) => End::Removed,
+            _ if data.has_successor(has_run)? => {
+                tracing::warn!("the data directory was replaced: starting from the new one");
+                End::Rejected
+            }
+            // The record has changed again since the applicant checked it.
+            Err(error) if awaited.reason(&error).is_some() => end,
+            ended => ended?,
+        };
         place = once_released(|| Place::find(options, extra, plan))?;
     }
+}
+
+/// Returns once the server may start as a member, or `None` if it is stopped before.
+fn admit(
+    place: Place,
+    plan: &Plan,
+    last: &End,
+    shutdown: &mut Requests,
+) -> Result<Option<Admission>, ServerError> {
+    let (runtime, applicant) = (runtime()?, Applicant::new(place, plan)?);
+    let admitted = runtime.block_on(async {
+        tokio::select! {
+            admitted = applicant.run(last) => Some(admitted),
+            () = shutdown.next() => None,
+        }
+    });
+    // Closes the lobby, without waiting for a download or a DNS lookup.
+    runtime.shutdown_background();
+    admitted.transpose()
 }
 
 fn once_released(find: impl Fn() -> Result<Place, ServerError>) -> Result<Place, ServerError> {

@@ -2,7 +2,7 @@
 
 use crate::{
     api::{http, native::cluster::role_name},
-    config::options::Settings,
+    config::options::{Member, Settings},
     node::context::ServiceContext,
     server::{HEALTH_EVERY, exposure, listeners::Addresses},
 };
@@ -16,13 +16,23 @@ const ABSENT_LOGGED_EVERY: Duration = Duration::from_secs(30);
 pub(crate) async fn warn_if_unreached(context: Arc<ServiceContext>) {
     time::sleep(Duration::from_millis(10 * context.settings.election_ms)).await;
     if !context.votes() && context.handle.status().leader.is_none() {
-        let own = context.settings.topology.own();
-        tracing::warn!(
-            "no leader has reached this member at {}; if that address is wrong, run `conclave \
-             member update {} --peer-urls URL`",
-            own.peer_url,
-            own.id
-        );
+        let topology = &context.settings.topology;
+        let own = topology.own();
+        let is_local = |it: &Member| it.peer_url.host() == "localhost";
+        match topology.others().find(|it| is_local(it) && !is_local(own)) {
+            Some(other) => tracing::warn!(
+                "no leader has reached this member, and it cannot reach member {0} at {1}, which \
+                 is this machine; run `conclave member update {0} --peer-urls URL`",
+                other.id,
+                other.peer_url
+            ),
+            None => tracing::warn!(
+                "no leader has reached this member at {}; if that address is wrong, run `conclave \
+                 member update {} --peer-urls URL`",
+                own.peer_url,
+                own.id
+            ),
+        }
     }
 }
 

@@ -45,6 +45,10 @@ pub(crate) fn settings(options: &Options) -> Result<Settings, ServerError> {
 pub(crate) fn check_resources(settings: &Settings) -> Result<(), ServerError> {
     check_files(settings)?;
     settings.jwt.as_ref().map(Jwt::open).transpose()?;
+    check_addresses(settings)
+}
+
+pub(super) fn check_addresses(settings: &Settings) -> Result<(), ServerError> {
     bind_all(&settings.listen_client)?;
     bind_all(&settings.listen_peer)?;
     bind_all(&settings.listen_metrics).map(drop)

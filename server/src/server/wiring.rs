@@ -121,11 +121,10 @@ fn replica_config(settings: &Settings) -> Config {
 
 /// Persists each new cluster configuration and updates the peer links.
 fn follow_membership(settings: &Settings, peers: &Arc<Peers>) -> RosterOutlet {
-    let (at_start, data_dir) = (settings.topology.clone(), settings.data_dir.clone());
-    let peers = Arc::clone(peers);
+    let (at_start, peers) = (settings.topology.clone(), Arc::clone(peers));
     Box::new(move |membership| {
         let topology = at_start.with(membership);
-        members::write(&data_dir, &topology)?;
+        members::write(peers.directory.checked_path()?, &topology)?;
         peers.follow(&topology);
         let members = topology.current_members();
         let members = members.map(|it| format!("{} {} {:?}", it.id, it.peer_url, it.suffrage));

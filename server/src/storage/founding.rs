@@ -4,7 +4,8 @@
 //! cluster that these servers had before. The file `founding` has the cluster's ID and the number
 //! of voters that it awaits. It tells the leftovers of an interrupted attempt from those of an
 //! operator's restore. Servers that join meanwhile have it too. The file `founder` has
-//! the same ID, and stays.
+//! the same ID, and stays. So does `beside-backups`, which has the ID and the time if the cluster
+//! began empty although its folder of backups had other snapshots.
 
 use std::{fs, io, path::Path};
 
@@ -12,21 +13,26 @@ use conclave_core::{apply_version::APPLY_VERSION_LATEST, checkpoint::Continuatio
 use conclave_proto::internal::{CheckpointSystem, checkpoint_record::Record};
 
 use super::{
-    CHECKPOINTS, StorageError, failed, replace_file,
+    CHECKPOINTS, StorageError, failed, remove_file, replace_file,
     restore::{self, RestoreError},
     snapshot::Snapshot,
 };
 use crate::{
     config::options::{Settings, Topology},
     random::random,
+    wall_clock,
 };
 
 const FILE: &str = "founding";
 const FOUNDER: &str = "founder";
+const BESIDE_BACKUPS: &str = "beside-backups";
 
 /// What a new cluster begins with.
 pub(crate) enum Seed<'a> {
-    Nothing { keeps_revisions: bool },
+    Nothing {
+        keeps_revisions: bool,
+        is_beside_backups: bool,
+    },
     Snapshot(&'a Snapshot),
 }
 
@@ -39,21 +45,21 @@ pub(crate) fn stage(
     let (path, own) = (&settings.data_dir, settings.topology.own());
     let alone = vec![(own.name.clone(), own.peer_url.clone())];
     let topology = Topology::new(&own.name, alone, &random().to_string())?;
-    record(path, topology.cluster, voters_needed)
-        .and_then(|()| {
-            replace_file(
-                &path.join(FOUNDER),
-                format!("{:x}", topology.cluster).as_bytes(),
-            )
-        })
+    let (keeps_revisions, is_beside_backups) = match seed {
+        Seed::Nothing {
+            keeps_revisions,
+            is_beside_backups,
+        } => (keeps_revisions, is_beside_backups),
+        Seed::Snapshot(_) => (false, false),
+    };
+    let (cluster, now_ms) = (topology.cluster, wall_clock::now_ms());
+    let beside_backups_ms = if is_beside_backups { now_ms } else { 0 };
+    record(path, cluster, voters_needed)
+        .and_then(|()| replace_file(&path.join(FOUNDER), format!("{cluster:x}").as_bytes()))
+        .and_then(|()| write_number(path, BESIDE_BACKUPS, cluster, beside_backups_ms))
         .map_err(failed(path))?;
     let continuation = Continuation {
-        keeps_revisions: matches!(
-            seed,
-            Seed::Nothing {
-                keeps_revisions: true
-            }
-        ),
+        keeps_revisions,
         ..Continuation::default()
     };
     restore::stage(path, &topology, continuation, |sink, importer| {
@@ -84,6 +90,7 @@ pub(crate) fn abandon(data_dir: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
     restore::unstage(data_dir)
+        .and_then(|()| remove_file(data_dir, BESIDE_BACKUPS))
         .and_then(|()| remove_file(data_dir, FOUNDER))
         .and_then(|()| remove_file(data_dir, FILE))
         .map_err(failed(data_dir))
@@ -91,20 +98,7 @@ pub(crate) fn abandon(data_dir: &Path) -> Result<(), StorageError> {
 
 /// Records how many voters a cluster awaits, which is 0 once it serves.
 pub(crate) fn record(data_dir: &Path, cluster: u64, voters_needed: usize) -> io::Result<()> {
-    match voters_needed {
-        0 => remove_file(data_dir, FILE),
-        _ => replace_file(
-            &data_dir.join(FILE),
-            format!("{cluster:x} {voters_needed}\n").as_bytes(),
-        ),
-    }
-}
-
-fn remove_file(data_dir: &Path, name: &str) -> io::Result<()> {
-    match fs::remove_file(data_dir.join(name)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| fs::File::open(data_dir)?.sync_all()),
-    }
+    write_number(data_dir, FILE, cluster, voters_needed as u64)
 }
 
 /// Whether this server has founded the cluster by itself, rather than on an operator's order.
@@ -114,7 +108,27 @@ pub(crate) fn is_founder(data_dir: &Path, cluster: u64) -> bool {
 
 /// What [`record`] has recorded for this cluster.
 pub(crate) fn voters_needed(data_dir: &Path, cluster: u64) -> usize {
-    let text = fs::read_to_string(data_dir.join(FILE)).unwrap_or_default();
+    read_number(data_dir, FILE, cluster) as usize
+}
+
+/// When this server founded the cluster empty beside other snapshots, in Unix milliseconds, or 0.
+pub(crate) fn beside_backups_ms(data_dir: &Path, cluster: u64) -> u64 {
+    read_number(data_dir, BESIDE_BACKUPS, cluster)
+}
+
+/// Stores a number that holds only for one cluster. 0 is stored as no file.
+fn write_number(data_dir: &Path, name: &str, cluster: u64, number: u64) -> io::Result<()> {
+    match number {
+        0 => remove_file(data_dir, name),
+        _ => replace_file(
+            &data_dir.join(name),
+            format!("{cluster:x} {number}\n").as_bytes(),
+        ),
+    }
+}
+
+fn read_number(data_dir: &Path, name: &str, cluster: u64) -> u64 {
+    let text = fs::read_to_string(data_dir.join(name)).unwrap_or_default();
     let number = text.trim().strip_prefix(&format!("{cluster:x} "));
     number.and_then(|it| it.parse().ok()).unwrap_or(0)
 }

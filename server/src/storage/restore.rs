@@ -19,7 +19,7 @@ use std::{
 pub use conclave_core::oracle::{COUNTER_BITS, RAISE_MAX};
 use conclave_core::{
     checkpoint::{self, CheckpointStore as _, Continuation, FirstCheckpoint, Part},
-    disk::is_full,
+    disk::{OpenDirectory, is_full},
     ids::Revision,
     limits,
     log::{Batch, HardState, Log, LogEntry},
@@ -38,7 +38,7 @@ use crate::{
     random,
     storage::{
         self, CHECKPOINTS, LINEAGE, LOG, PAYLOADS, REPLACED, Storage, StorageError, failed,
-        members, payloads, rename,
+        learner, members, payloads, rename,
         snapshot::{Contents, Sink, Snapshot},
     },
 };
@@ -104,7 +104,7 @@ pub fn check(options: &Options) -> Result<(), RestoreError> {
     options.founders()?;
     let path = options.data_dir();
     let is_data = |it: fs::DirEntry| match it.file_name().to_str() {
-        Some(UNFINISHED | "lost+found") => false,
+        Some(UNFINISHED | learner::FILE | "lost+found") => false,
         Some(PAYLOADS) => payloads::exist(&path),
         _ => true,
     };
@@ -311,13 +311,17 @@ pub(super) fn stage<T>(
     read: impl FnOnce(Sink<'_>, &mut Importer) -> io::Result<(Revision, T)>,
 ) -> Result<T, RestoreError> {
     let path = data_dir.join(UNFINISHED);
+    // Staging takes long enough for a volume to be mounted.
+    let directory = OpenDirectory::new(data_dir).map_err(failed(data_dir))?;
     let empty = || {
+        directory.checked_path()?;
         remove(&path)?;
         storage::make_durable(&path)?;
         remove(&payloads::staged(data_dir))
     };
     empty().map_err(failed(data_dir))?;
     let staged = write_state(data_dir, topology.cluster, continuation, read).and_then(|result| {
+        directory.checked_path().map_err(failed(data_dir))?;
         write_log(&path, topology)?;
         members::write(&path, topology).map_err(failed(data_dir))?;
         Ok(result)
@@ -482,7 +486,8 @@ pub enum RestoreError {
     NotEmpty { path: PathBuf },
     #[error(
         "{} has no data to create a cluster from; check --data-dir, use another member, or restore \
-         a snapshot",
+         a snapshot; if --force-new-cluster (CONCLAVE_FORCE_NEW_CLUSTER) is left over from an \
+         earlier repair, remove it, so that this server can join its cluster",
         path.display()
     )]
     NoState { path: PathBuf },

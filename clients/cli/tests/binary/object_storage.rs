@@ -14,7 +14,7 @@ use conclave_client::Put;
 use conclave_testkit::free_ports;
 use rustix::process::Signal;
 
-use crate::support::{Cluster, Directory, Ended, Process, TIMEOUT, conclave, eventually};
+use crate::support::{Cluster, Directory, Ended, Process, TIMEOUT, conclave, eventually, reported};
 
 const MINIO: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -259,6 +259,28 @@ async fn a_schedule_prunes_its_series_but_not_the_last_backup_of_another_cluster
         "{files:?}"
     );
     assert_eq!(storage.files("s3://backups/prod/eu").await, [first]);
+}
+
+#[tokio::test]
+#[ignore = ".ci/run object_storage"]
+async fn no_empty_cluster_is_founded_while_an_object_hides_the_folder() {
+    let (old, storage) = (
+        Cluster::ready("s3-hidden", 1).await,
+        Storage::start("http").await,
+    );
+    storage.must(&save(&old, "s3://backups/prod")).await;
+    for (folder, text) in [
+        ("prod", "s3://backups/prod has the name of the folder"),
+        ("new", "founded an empty cluster"),
+    ] {
+        let ports = free_ports(2);
+        let line = format!(
+            "serve --name {folder} --listen-client-urls http://127.0.0.1:{} \
+             --members {folder}=http://127.0.0.1:{} --restore-from s3://backups/{folder}/*.db",
+            ports[0], ports[1]
+        );
+        reported(&storage.begin(&line, &[]), text).await;
+    }
 }
 
 #[tokio::test]

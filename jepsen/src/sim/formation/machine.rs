@@ -1,235 +1,180 @@
-//! What a server does, one step at a time. Anything may happen between two steps.
-
-use std::mem;
+//! The state of a machine: its disks, its DNS and its server.
 
 use conclave_core::{
-    formation::{Candidate, Directory, Presence, Request, Step, voters_needed},
+    formation::{Candidate, Directory, Identity, Listed, Presence, Step},
     ids::NodeId,
-    roster::{Roster, Suffrage},
+    planted,
+    roster::Roster,
 };
-use conclave_proto::internal::{AddMember, change_members::Change};
 
-use super::{Cluster, MACHINES, Site, checks::Witness, entry};
-use crate::checkers::Verdict;
+use super::checks::Witness;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Machine {
-    pub(super) disk: Option<Disk>,
+    /// The entry of the list that has its name.
+    pub(super) address: usize,
+    /// What is at the path of its data directory.
+    pub(super) disk: Disk,
+    /// A volume that belongs there, but is not mounted.
+    pub(super) unmounted: Option<Disk>,
     pub(super) process: Option<Process>,
+    /// Whether its next start runs 0.1.5.
+    pub(super) is_old: bool,
     pub(super) is_paused: bool,
     /// Those that are cut off reach only each other.
     pub(super) is_cut_off: bool,
+    pub(super) own_name: OwnName,
+    /// An address that this machine resolves to the wrong machine, or to none.
+    pub(super) stale: Option<(usize, Option<usize>)>,
 }
 
-#[derive(Debug)]
+/// How a machine resolves its own name, and where it listens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OwnName {
+    /// Like any other name.
+    Dns,
+    /// Its hosts file has its real address.
+    Hosts,
+    /// Its hosts file has a loopback address, and it listens on its real one.
+    Loopback,
+    /// The same, but it listens on its name, so that nobody else reaches it.
+    ListensOnLoopback,
+}
+
+#[derive(Debug, Default)]
 pub(super) struct Disk {
-    pub(super) cluster: usize,
-    pub(super) node: NodeId,
-    incarnation: u64,
-    /// The newest that this member knows.
-    pub(super) roster: Roster,
+    pub(super) data: Option<Data>,
+    /// The cluster ID in its file `learner`.
+    pub(super) learner_of: Option<u64>,
+    /// The history in which its server has had a learner removed, and that learner.
+    pub(super) removed_learner: Option<(usize, NodeId)>,
+}
+
+/// The data of a member.
+#[derive(Clone, Debug)]
+pub(super) struct Data {
+    pub(super) history: usize,
+    /// With the newest roster in its log.
+    pub(super) identity: Identity,
+    /// The roster in `members.json`, if a crash has left that behind the log.
+    pub(super) lagging: Option<Roster>,
+    pub(super) incarnation: u64,
     pub(super) voters_needed: usize,
+    /// The address of the machine that wrote it, if it was copied from there.
+    pub(super) copied_from: Option<usize>,
 }
 
 #[derive(Debug)]
 pub(super) struct Process {
+    /// The addresses on its list.
     pub(super) list: Vec<usize>,
+    pub(super) entries: Vec<Listed>,
     pub(super) candidate: Candidate,
     pub(super) phase: Phase,
+    /// The responses of its last round, and the machine that each came from.
+    pub(super) round: Vec<(Presence, Option<usize>)>,
+    /// The position that it asks next.
+    pub(super) position: usize,
+    /// Whether it has taken its own address to lead to it, in the last round.
+    pub(super) assumes_own: bool,
+    pub(super) is_old: bool,
+    /// Whether a volume was mounted since it read its directory.
+    pub(super) has_another_directory: bool,
     pub(super) witness: Witness,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    Asking(Vec<Presence>),
+    Asking,
     Acting(Step),
+    /// A sole voter that leads, and asks once more before it serves.
+    Starting,
     Member,
     Idle,
 }
 
 impl Machine {
+    pub(super) fn new(address: usize) -> Self {
+        Self {
+            address,
+            disk: Disk::default(),
+            unmounted: None,
+            process: None,
+            is_old: false,
+            is_paused: false,
+            is_cut_off: false,
+            own_name: OwnName::Dns,
+            stale: None,
+        }
+    }
+
     pub(super) fn is_in(&self, phase: &Phase) -> bool {
         self.process.as_ref().is_some_and(|it| it.phase == *phase)
     }
 
-    /// The machine that its next step asks, if any.
-    pub(super) fn asks_next(&self) -> Option<usize> {
-        let process = self.process.as_ref()?;
-        match &process.phase {
-            Phase::Asking(round) => Some(process.list[round.len()]),
-            _ => None,
-        }
+    /// Panics if it runs no server.
+    pub(super) fn process(&self) -> &Process {
+        self.process.as_ref().expect("the machine runs a server")
     }
 
-    fn directory(&self) -> Directory {
-        match &self.disk {
-            None => Directory::Empty,
-            Some(it) if it.roster.seats.contains_key(&it.node) => {
-                Directory::Member(it.cluster as u64, it.node)
-            }
-            Some(it) => Directory::Removed(it.cluster as u64, it.node),
+    pub(super) fn process_mut(&mut self) -> &mut Process {
+        self.process.as_mut().expect("the machine runs a server")
+    }
+
+    /// Panics if it has no data.
+    pub(super) fn data(&self) -> &Data {
+        self.disk.data.as_ref().expect("a member has data")
+    }
+
+    pub(super) fn data_mut(&mut self) -> &mut Data {
+        self.disk.data.as_mut().expect("a member has data")
+    }
+
+    /// The address that its next step asks, if any.
+    pub(super) fn asks_next(&self) -> Option<usize> {
+        let process = self.process.as_ref()?;
+        (process.phase == Phase::Asking).then(|| process.list[process.position])
+    }
+
+    /// Whether its server stops using what it has read from its directory.
+    pub(super) fn notices_another_directory(&self) -> bool {
+        self.process.as_ref().is_some_and(|it| {
+            it.has_another_directory && !it.is_old && !planted!(WriteToAReplacedDirectory)
+        })
+    }
+
+    /// What a starting server reads from its disk.
+    pub(super) fn directory(&self) -> Directory {
+        let Some(Data {
+            identity, lagging, ..
+        }) = &self.disk.data
+        else {
+            return Directory::Empty;
+        };
+        let mut roster = lagging.as_ref().unwrap_or(&identity.roster).clone();
+        if !roster.seats.contains_key(&identity.node) {
+            return Directory::Removed(identity.cluster, identity.node);
         }
+        if self.is_old {
+            // 0.1.5 treats a sole voter like any other member.
+            roster.seats.entry(NodeId(1)).or_default();
+        }
+        Directory::Member(Identity {
+            roster,
+            ..*identity
+        })
     }
 }
 
-impl Site {
-    pub(super) fn step(&mut self, machine: usize) -> Verdict {
-        let asked = self.machines[machine].asks_next();
-        let response = asked.map(|to| self.ask(machine, to));
-        let Some(process) = &mut self.machines[machine].process else {
-            self.start(machine, Phase::Asking(Vec::new()));
-            return Ok(());
-        };
-        match &mut process.phase {
-            Phase::Asking(round) => {
-                round.extend(response);
-                if round.len() == process.list.len() {
-                    process.phase = Phase::Acting(process.candidate.decide(round));
-                    process.witness.decided();
-                }
-            }
-            Phase::Acting(step) => {
-                let step = mem::replace(step, Step::Resume);
-                process.phase = match step {
-                    Step::Request(..) | Step::Wait(_) => Phase::Asking(Vec::new()),
-                    Step::Resume | Step::Found | Step::Take(..) => Phase::Member,
-                };
-                self.act(machine, step)?;
-            }
-            Phase::Member => self.take_part(machine)?,
-            Phase::Idle => {}
-        }
-        Ok(())
-    }
-
-    fn start(&mut self, machine: usize, phase: Phase) {
-        let directory = self.machines[machine].directory();
-        if directory == Directory::Empty && !self.list.contains(&(machine % MACHINES)) {
-            return;
-        }
-        let list = self.list.iter().copied().map(entry).collect();
-        self.machines[machine].process = Some(Process {
-            list: self.list.clone(),
-            candidate: Candidate::new(entry(machine), list, self.rng.next(), directory),
-            phase,
-            witness: Witness::default(),
-        });
-        self.observe();
-    }
-
-    fn act(&mut self, machine: usize, step: Step) -> Verdict {
-        match step {
-            Step::Resume | Step::Wait(_) => {}
-            Step::Found => self.found(machine)?,
-            Step::Request(cluster, Request::Vacate(node)) => {
-                self.check_eviction(machine, cluster as usize, node)?;
-                self.change(machine, cluster as usize, node, &Change::Remove(true));
-                self.observe();
-            }
-            Step::Request(cluster, Request::Add { is_learner }) => {
-                let add = Change::Add(AddMember {
-                    peer_url: entry(machine).peer_url,
-                    is_learner,
-                    learners_max: 1,
-                });
-                let node = NodeId(self.rng.next());
-                self.change(machine, cluster as usize, node, &add);
-            }
-            Step::Take(node, view) => {
-                // A stale view may show a seat as vacant that a lost directory has taken. The
-                // cluster rejects the new one, which then counts as removed.
-                let cluster = view.cluster as usize;
-                let incarnation = self.rng.next();
-                let is_taken = (self.clusters[cluster].roster).is_taken_from(node, incarnation);
-                self.machines[machine].disk = Some(Disk {
-                    cluster,
-                    node: if is_taken { NodeId(0) } else { node },
-                    incarnation,
-                    roster: view.roster,
-                    voters_needed: view.voters_needed,
-                });
-                self.observe();
-            }
-        }
-        Ok(())
-    }
-
-    fn found(&mut self, machine: usize) -> Verdict {
-        self.check_founding(machine)?;
-        let (node, own) = (NodeId(self.rng.next()), entry(machine));
-        let roster = Roster::default().with(node, |seat| {
-            (seat.name, seat.peer_url) = (own.name, own.peer_url);
-        });
-        self.machines[machine].disk = Some(Disk {
-            cluster: self.clusters.len(),
-            node,
-            incarnation: 0,
-            roster: roster.clone(),
-            voters_needed: voters_needed(self.process(machine).list.len()),
-        });
-        let voters_max = 1;
-        self.clusters.push(Cluster { roster, voters_max });
-        self.observe();
-        Ok(())
-    }
-
-    pub(super) fn process(&self, machine: usize) -> &Process {
-        let process = self.machines[machine].process.as_ref();
-        process.expect("the machine runs a server")
-    }
-
-    /// A member dials a peer, hears from the leader, and serves a client.
-    fn take_part(&mut self, machine: usize) -> Verdict {
-        self.greet(machine);
-        let needed = voters_needed(self.process(machine).list.len());
-        let cluster = self.disk(machine).cluster;
-        let roster = &self.clusters[cluster].roster;
-        if !self.reaches_majority(machine, roster) {
-            return Ok(());
-        }
-        let disk = self.machines[machine].disk.as_mut();
-        let disk = disk.expect("a member has a disk");
-        if disk.roster.version < roster.version {
-            disk.roster.clone_from(roster);
-        }
-        if roster.voters().count() >= disk.voters_needed.min(needed) {
-            disk.voters_needed = 0;
-        }
-        match roster.seats.get(&disk.node) {
-            None => self.start(machine, Phase::Idle),
-            Some(seat) if seat.is_vacant() => {
-                let next = roster.with(disk.node, |seat| {
-                    (seat.name, seat.incarnation) = (entry(machine).name, disk.incarnation);
-                });
-                self.commit(machine, cluster, next);
-            }
-            Some(seat) if !seat.votes() => {
-                let next = roster.with(disk.node, |seat| seat.suffrage = Suffrage::Voter);
-                self.commit(machine, cluster, next);
-            }
-            Some(_) if disk.voters_needed == 0 => self.check_write(cluster)?,
-            Some(_) => {}
-        }
-        Ok(())
-    }
-
-    fn disk(&self, machine: usize) -> &Disk {
-        let disk = self.machines[machine].disk.as_ref();
-        disk.expect("a member has a disk")
-    }
-
-    fn greet(&mut self, from: usize) {
-        let to = self.rng.index(MACHINES);
-        if self.machines[to].disk.is_some() || !self.reaches(from, to) {
-            return;
-        }
-        if let Ok([sender, receiver]) = self.machines.get_disjoint_mut([from, to])
-            && let (Some(Disk { roster, .. }), Some(process)) =
-                (&sender.disk, &mut receiver.process)
-            && (roster.seats.values()).any(|it| it.peer_url == entry(to).peer_url)
-        {
-            process.candidate.greeted(roster);
-            process.witness.is_greeted |= !process.list.contains(&from);
+impl Data {
+    pub(super) fn new(history: usize, identity: Identity, incarnation: u64) -> Self {
+        Self {
+            history,
+            identity,
+            lagging: None,
+            incarnation,
+            voters_needed: 0,
+            copied_from: None,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Grants the seats that starting servers request at the peer port, with the same checks as an
-//! operator's calls.
+//! operator's calls. Unlike an operator, a server must also be the one at the address that it names.
 
 use conclave_core::{
     auth::{Caller, ROOT},
@@ -34,23 +34,35 @@ pub(crate) async fn grant_all(etcd: Etcd, mut applications: mpsc::Receiver<Appli
         if !outcome.is_closed() {
             let granted = Box::pin(grant(&etcd, request, origin.is_certified));
             let granted = caller::at(origin.address.into(), granted).await;
-            outcome.send(granted.map_err(explain)).ok();
+            outcome.send(granted).ok();
         }
     }
 }
 
-async fn grant(etcd: &Etcd, request: SeatRequest, is_certified: bool) -> Result<(), Error> {
+async fn grant(etcd: &Etcd, request: SeatRequest, is_certified: bool) -> Result<(), String> {
     if !etcd.handle.knows_users() {
-        return Err(ApiError::CatchingUp.into());
+        return Err(explain(ApiError::CatchingUp.into()));
     }
     let identity = match is_certified {
         true => Caller::Member.into(),
-        false => log_in(etcd, &request).await?,
+        false => log_in(etcd, &request).await.map_err(explain)?,
     };
-    match request.vacates {
-        0 => caller::scope(identity, add(etcd, request)).await,
-        _ => caller::scope(identity, vacate(etcd, request)).await,
-    }
+    let method = match request.vacates {
+        0 => Method::MemberAdd,
+        _ => Method::MemberRemove,
+    };
+    caller::scope(identity, async {
+        // First, so that only a caller with the permission can make this member dial an address.
+        etcd.admit_caller(method)
+            .await
+            .map_err(|it| explain(it.into()))?;
+        etcd.peers.confirm(&request).await?;
+        match request.vacates {
+            0 => add(etcd, request).await.map_err(explain),
+            _ => vacate(etcd, request).await.map_err(explain),
+        }
+    })
+    .await
 }
 
 async fn log_in(etcd: &Etcd, request: &SeatRequest) -> Result<Identity, Error> {
@@ -63,7 +75,6 @@ async fn log_in(etcd: &Etcd, request: &SeatRequest) -> Result<Identity, Error> {
 }
 
 async fn add(etcd: &Etcd, request: SeatRequest) -> Result<(), Error> {
-    etcd.admit_caller(Method::MemberAdd).await?;
     let request = MemberAddRequest {
         peer_ur_ls: vec![request.peer_url],
         is_learner: request.is_learner,
@@ -72,7 +83,6 @@ async fn add(etcd: &Etcd, request: SeatRequest) -> Result<(), Error> {
 }
 
 async fn vacate(etcd: &Etcd, request: SeatRequest) -> Result<(), Error> {
-    etcd.admit_caller(Method::MemberRemove).await?;
     let (id, roster) = (
         request.vacates,
         etcd.peers.named_roster(&etcd.handle.status()),

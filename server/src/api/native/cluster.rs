@@ -1,6 +1,6 @@
 //! `conclave.v1.Cluster`.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use async_trait::async_trait;
 use conclave_core::replica::{AnswerBody, Role, Status as NodeStatus};
@@ -19,6 +19,8 @@ use crate::{
 };
 
 const UNEXPECTED_RESPONSE: ApiError = ApiError::Internal("cluster");
+/// How long the status mentions that the cluster began empty beside backups: a day, like the alert.
+const FOUNDING_SHOWN_MS: u64 = 86_400_000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterService(pub(crate) Arc<ServiceContext>);
@@ -114,7 +116,8 @@ async fn accept_clocks(context: &ServiceContext) -> Result<v1::AcceptClocksRespo
 
 pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
     let settings = &context.settings;
-    let status = context.handle.status();
+    let (status, now_ms) = (context.handle.status(), wall_clock::now_ms());
+    let founded_ms = (context.metrics.founded_beside_backups_ms).load(Ordering::Relaxed);
     v1::StatusResponse {
         header: context.header(status.revision, status.term),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -154,7 +157,11 @@ pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
             .collect(),
         apply_version: status.apply_version,
         queue_disk: Some(context.queue_disk()),
-        timestamps_ahead_ms: oracle::ahead_ms(context, wall_clock::now_ms()),
+        timestamps_ahead_ms: oracle::ahead_ms(context, now_ms),
+        founded_beside_backups_ms: match now_ms.saturating_sub(founded_ms) {
+            ..FOUNDING_SHOWN_MS => founded_ms,
+            _ => 0,
+        },
     }
 }
 

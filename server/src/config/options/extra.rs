@@ -2,6 +2,8 @@
 
 use std::{str::FromStr, time::Duration};
 
+use conclave_core::formation::Listed;
+
 /// Additional options for [`Server::start_with`](crate::Server::start_with). Start from
 /// [`ExtraOptions::default`] and set fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +35,8 @@ pub struct ExtraOptions {
     pub queue_disk_bytes: Option<u64>,
     /// The number of voters that a new cluster awaits before it serves clients.
     pub(crate) voters_needed: usize,
+    /// The entries of `--members`, if any.
+    pub(crate) list: Vec<Listed>,
 }
 
 /// When metrics show queue names. Otherwise the queues are aggregated into one.

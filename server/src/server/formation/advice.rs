@@ -1,21 +1,31 @@
 //! Says what a waiting server awaits, and what an operator can do about it.
 
-use conclave_core::formation::{Listed, Obstacle, Presence};
+use conclave_core::{
+    formation::{Listed, Obstacle, Presence},
+    roster::Roster,
+};
 
 use super::{place::Place, round::Round};
+use crate::config::options::Url;
 
 pub(super) const IDLE: &str = "this member was removed, and stays idle; stop this server for good, \
     or restart it to join again";
 
 pub(super) fn on(obstacle: &Obstacle, place: &Place, round: &Round) -> String {
     let name = |position: usize| place.list[position].0.as_str();
-    let names = |cluster| Vec::from_iter(round.members_of(cluster).map(name)).join(", ");
+    let names = |cluster| Vec::from_iter(round.members_of(cluster).map(|it| name(it.0))).join(", ");
     match obstacle {
         Obstacle::OwnAddress => own_address(place, round),
         Obstacle::Silent(silent) => format!(
             "no cluster responds, and none is founded until all listed servers do; start {}, or \
              take any that are gone for good off --members on all servers",
             Vec::from_iter(silent.iter().map(|it| silence(*it, place, round))).join(", ")
+        ),
+        Obstacle::SameProcess(first, second) => format!(
+            "no cluster is founded while one server responds for both {} and {}; correct the DNS \
+             or --members",
+            name(*first),
+            name(*second)
         ),
         Obstacle::Removed(position) => format!(
             "no cluster responds, and none is founded while {} has the data of a former member; \
@@ -25,7 +35,7 @@ pub(super) fn on(obstacle: &Obstacle, place: &Place, round: &Round) -> String {
         ),
         Obstacle::OtherList(position) => format!(
             "no cluster is founded while {} has another list ({}); give all servers the same \
-             --members, in the same order",
+             --members, in the same order, or correct the DNS if that is another server",
             name(*position),
             list_of(&round.found[*position])
         ),
@@ -53,20 +63,88 @@ pub(super) fn on(obstacle: &Obstacle, place: &Place, round: &Round) -> String {
              correct --name and --members, or run `conclave member remove {id}` if this server \
              replaces it"
         ),
-        Obstacle::Rival(position, cluster) => format!(
-            "this server has the data of cluster {:x}, but {} belongs to cluster {cluster:x}, which \
-             may be serving; if that one is obsolete, stop its servers and restart this one; if \
-             this server's data is obsolete, move {} away and restart",
-            place.settings.topology.cluster,
-            name(*position),
+        Obstacle::Rival(position, cluster) => rival(place, round, *position, *cluster),
+        Obstacle::Copy(position) => copy(place, name(*position)),
+        Obstacle::Outdated => outdated(place),
+    }
+}
+
+fn rival(place: &Place, round: &Round, position: usize, cluster: u64) -> String {
+    let own = &place.settings.topology;
+    let other = match cluster == own.cluster {
+        true => "another cluster with the same ID".to_owned(),
+        false => format!("cluster {cluster:x}"),
+    };
+    let theirs = match &round.found[position] {
+        Presence::Member(view) => voters_in(&view.roster),
+        _ => "not responding now".to_owned(),
+    };
+    format!(
+        "this server has the data of cluster {:x} ({}), but {} belongs to {other} ({theirs}), which \
+         may be serving; if that one is obsolete, stop its servers and restart this one; if this \
+         server's data is obsolete, move {} away and restart",
+        own.cluster,
+        voters_in(&own.membership()),
+        place.list[position].0,
+        place.settings.data_dir.display()
+    )
+}
+
+/// Helps an operator to tell the real cluster from an accidental one.
+fn voters_in(roster: &Roster) -> String {
+    let urls = Vec::from_iter(
+        roster
+            .voters()
+            .map(|it| roster.seats[&it].peer_url.as_str()),
+    );
+    match urls[..] {
+        [url] if url == Url::localhost(2380).recorded() => {
+            "one voter at localhost, as after a start or restore with default settings".to_owned()
+        }
+        [url] => format!("one voter at {url}"),
+        _ => format!("{} voters", urls.len()),
+    }
+}
+
+/// Advice for a starting member that the list does not have at its `recorded` address.
+pub(super) fn unlisted(place: &Place, recorded: &Url) -> String {
+    match place.list.iter().find(|it| it.1.is_same_endpoint(recorded)) {
+        Some((other, _)) => format!(
+            "this server has the data of the member at {recorded}, which --members calls {other}; \
+             if this machine is a clone of that one, move {} away and restart; otherwise correct \
+             --name or the list",
             place.settings.data_dir.display()
+        ),
+        None => format!(
+            "--members does not list this member at {recorded}, so it cannot replace itself if it \
+             loses its disk, and new members may not reach it; correct the list, or run `conclave \
+             member update`"
         ),
     }
 }
 
+fn copy(place: &Place, original: &str) -> String {
+    format!(
+        "this server has the data of a cluster's only voter at the address of {original}, as a \
+         clone of that machine would; to join that cluster, move {} away and restart; if the member \
+         has moved here instead, take {original} off this server's --members, restart, and run \
+         `conclave member update`",
+        place.settings.data_dir.display()
+    )
+}
+
+fn outdated(place: &Place) -> String {
+    format!(
+        "this server's data is older than what another member knows of it, as after a machine was \
+         reverted to an image; to join the cluster again, move {} away and restart; if the other \
+         members are obsolete instead, stop them and restart this server",
+        place.settings.data_dir.display()
+    )
+}
+
 fn own_address(place: &Place, round: &Round) -> String {
     let name = &place.settings.name;
-    match place.list.iter().position(|it| it.0 == *name) {
+    match place.position() {
         None => format!(
             "this member was removed, and --members does not list `{name}`; stop this server for \
              good, or add it to the list"

@@ -3,29 +3,35 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use conclave_core::{
-    formation::{Candidate, Directory, Obstacle, Request, Step},
+    formation::{Candidate, Directory, Obstacle, Request, Rivals, Step},
     ids::NodeId,
 };
 use conclave_proto::internal::SeatRequest;
 use tokio::{task, time};
 
 use super::{
-    Plan, advice, founder::Founder, lobby::Lobby, member::Admission, place::Place, round::Round,
+    Plan, advice,
+    founder::Founder,
+    lobby::Lobby,
+    member::{Admission, End},
+    own_name,
+    place::Place,
+    round::{RESUME_WITHIN, Round},
 };
 use crate::{
     peers::{Dialler, seats},
     random::random,
-    server::ServerError,
-    storage::{founding, removed},
+    server::{ServerError, startup, systemd},
+    storage::{founding, learner, removed},
 };
 
 const ROUND_EVERY: Duration = Duration::from_millis(250);
 /// A rejected request costs the cluster a password check or a log entry.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// The longest that silent servers delay the restart of a member.
-const RESUME_WITHIN: Duration = Duration::from_secs(2);
-/// Otherwise a round leaves time for a slow name server.
+/// A round of a server that is not merely restarting leaves time for a slow name server.
 const ROUND_WITHIN: Duration = Duration::from_secs(20);
+/// How often a server looks up its own name while that does not lead to its machine.
+const LOOKUP_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Applicant<'a> {
     place: Place,
@@ -46,65 +52,119 @@ impl<'a> Applicant<'a> {
     }
 
     /// Returns when the server may start as a member, which an idle one never may.
-    pub(super) async fn run(mut self, is_idle: bool) -> Result<Admission, ServerError> {
-        if is_idle {
-            let lobby = self.lobby(Directory::Removed(0, NodeId(0)));
-            lobby.open(&self.place.settings)?;
-            lobby.stay(advice::IDLE);
-            return pending().await;
+    pub(super) async fn run(mut self, last: &End) -> Result<Admission, ServerError> {
+        let (directory, rivals) = match last {
+            End::Removed => return self.stay_idle().await,
+            End::Yielded(rivals) => (self.place.directory.clone(), rivals.clone()),
+            End::Rejected => (self.place.directory.clone(), Rivals::default()),
+        };
+        let candidate = self.candidate(directory.unwrap_or(Directory::Empty));
+        let checked = Arc::clone(&self.place.data);
+        let lobby = Lobby::new(candidate.remembering(rivals), Some(checked));
+        self.await_addresses(&lobby).await?;
+        let hint = own_name::unreachable(&self.place);
+        let (may_resume, hint) = tokio::join!(self.may_resume(&lobby), hint);
+        if let Some(hint) = hint {
+            tracing::warn!("{hint}");
+            lobby.add_to_waits(hint);
         }
-        if let Some(directory) = self.place.directory {
-            let lobby = self.lobby(directory);
-            // A probe that succeeded now would not expect the long silence of reading a log.
-            if !self.may_resume(&lobby).await {
-                lobby.open(&self.place.settings)?;
-                while !self.advance(&lobby).await? {
-                    time::sleep(ROUND_EVERY).await;
-                }
+        // A probe that succeeded now would not expect the long silence of reading a log.
+        if !may_resume {
+            lobby.open(&self.place.settings)?;
+            while !self.advance(&lobby).await? {
+                time::sleep(ROUND_EVERY).await;
             }
         }
         Admission::new(self.place, self.founder.staged)
     }
 
-    fn lobby(&self, directory: Directory) -> Arc<Lobby> {
-        let (own, list) = (self.place.own(), self.place.entries());
-        Lobby::new(Candidate::new(own, list, random(), directory))
+    /// Ignores its directory, since deleting that is no reason to join again.
+    async fn stay_idle(self) -> Result<Admission, ServerError> {
+        let lobby = Lobby::new(self.candidate(Directory::Removed(0, NodeId(0))), None);
+        self.await_addresses(&lobby).await?;
+        lobby.open(&self.place.settings)?;
+        lobby.stay(advice::IDLE);
+        pending().await
+    }
+
+    fn candidate(&self, directory: Directory) -> Candidate {
+        Candidate::new(self.place.own(), self.place.entries(), random(), directory)
+    }
+
+    /// Waits until the server's own name leads to an address on which it can listen.
+    async fn await_addresses(&self, lobby: &Arc<Lobby>) -> Result<(), ServerError> {
+        if !self.place.lacks_address {
+            return Ok(());
+        }
+        loop {
+            let mut settings = self.place.settings.clone();
+            if lobby.has_probes() {
+                settings.listen_metrics.clear();
+            }
+            let checked = task::spawn_blocking(move || startup::check_addresses(&settings)).await;
+            let Ok(Err(error)) = checked else {
+                return Ok(());
+            };
+            let reason = self.place.awaited.reason(&error).ok_or(error)?;
+            // The probes' address may be the one that is missing.
+            lobby.open_probes(&self.place.settings).ok();
+            // `systemctl start` would otherwise wait with the server.
+            systemd::notify(systemd::READY);
+            lobby.wait(&reason);
+            time::sleep(LOOKUP_EVERY).await;
+        }
     }
 
     async fn may_resume(&self, lobby: &Lobby) -> bool {
-        if self.place.directory == Some(Directory::Empty) {
-            return false;
+        match self.place.directory {
+            None => true,
+            Some(Directory::Empty) => false,
+            Some(_) => {
+                let round = Round::ask(&self.dialler, &self.place, RESUME_WITHIN).await;
+                lobby.candidate().decide(&round.found) == Step::Resume
+            }
         }
-        let round = Round::ask(&self.dialler, &self.place.list, RESUME_WITHIN).await;
-        lobby.candidate().decide(&round.found) == Step::Resume
+    }
+
+    /// Asks all servers. If its own name resolves to loopback, this one counts as found.
+    async fn ask(&self, lobby: &Lobby) -> Round {
+        let round = Round::ask(&self.dialler, &self.place, ROUND_WITHIN);
+        let (mut round, own) = tokio::join!(round, own_name::on_loopback(&self.place));
+        if let Some((position, _)) = own {
+            round.assume_own(position, lobby.candidate().presence());
+        }
+        round
     }
 
     /// Asks all servers, and acts on their responses. Returns whether the server may start.
     async fn advance(&mut self, lobby: &Lobby) -> Result<bool, ServerError> {
-        let round = Round::ask(&self.dialler, &self.place.list, ROUND_WITHIN).await;
+        let round = self.ask(lobby).await;
+        let data_dir = self.place.data.check()?;
         let step = lobby.candidate().decide(&round.found);
-        let settings = &self.place.settings;
         if !matches!(
             step,
             Step::Found
                 | Step::Wait(Obstacle::Founder | Obstacle::Silent(_) | Obstacle::OwnAddress)
         ) {
             self.founder.staged = None;
-            founding::abandon(&settings.data_dir)?;
+            founding::abandon(data_dir)?;
         }
         let attempt = match step {
             Step::Resume => return Ok(true),
             // Staging takes time, so it needed this round to confirm that all are still empty.
             Step::Found if self.founder.staged.is_some() => {
-                founding::commit(&settings.data_dir)?;
+                founding::commit(data_dir)?;
                 return Ok(true);
             }
-            Step::Found => self.founder.stage(settings, self.plan, lobby).await,
+            Step::Found => self.founder.stage(&self.place, self.plan, lobby).await,
             Step::Take(node, view) => match self.check_room() {
                 Ok(()) => return self.place.take(node, &view).map(|()| true),
                 lacking => lacking,
             },
-            Step::Request(cluster, request) => self.request(&round, cluster, request).await,
+            Step::Request(cluster, request) => {
+                let process = lobby.candidate().process();
+                self.request(&round, cluster, request, process).await
+            }
             Step::Wait(obstacle) => {
                 lobby.wait(&advice::on(&obstacle, &self.place, &round));
                 Ok(())
@@ -131,25 +191,44 @@ impl<'a> Applicant<'a> {
         }
     }
 
-    async fn request(&self, round: &Round, cluster: u64, request: Request) -> Result<(), String> {
+    /// Whether the server is to be a learner. Notes that on the disk if its former member tells.
+    fn is_learner(&self, cluster: u64, request: Request) -> Result<bool, String> {
+        let path = &self.place.settings.data_dir;
+        let known = match request {
+            Request::Vacate { is_learner, .. } if is_learner => {
+                learner::record(path, cluster).map(|()| true)
+            }
+            Request::Vacate { .. } => learner::forget(path).map(|()| false),
+            Request::Add => learner::is_recorded(path, cluster),
+        };
+        known.map_err(|error| format!("cannot use {}: {error}", path.display()))
+    }
+
+    async fn request(
+        &self,
+        round: &Round,
+        cluster: u64,
+        request: Request,
+        process: u64,
+    ) -> Result<(), String> {
         self.check_room()?;
-        let grantors = round.grantors(cluster);
+        let (grantors, is_learner) = (round.grantors(cluster), self.is_learner(cluster, request)?);
         // At random, since one of them may be sick.
         let Some(chosen) = (random() as usize).checked_rem(grantors.len()) else {
-            return self.request_as_client(request).await;
+            return self.request_as_client(round, request, is_learner).await;
         };
-        let (grantor, url) = &self.place.list[grantors[chosen]];
+        let (position, view) = grantors[chosen];
+        let (grantor, url) = &self.place.list[position];
         let (own, (user, password)) = (
             self.place.own(),
             self.plan.login.clone().unwrap_or_default(),
         );
-        let (vacates, is_learner, done) = match request {
-            Request::Vacate(node) => (
+        let (vacates, done) = match request {
+            Request::Vacate { node, .. } => (
                 node.0,
-                false,
                 "removed this server's former member, whose data is lost",
             ),
-            Request::Add { is_learner } => (0, is_learner, "added this server to the cluster"),
+            Request::Add => (0, "added this server to the cluster"),
         };
         let request = SeatRequest {
             name: own.name,
@@ -158,25 +237,34 @@ impl<'a> Applicant<'a> {
             is_learner,
             user,
             password,
+            process,
         };
-        let granted = seats::request(&self.dialler, url, cluster, request).await;
+        let granted = seats::request(&self.dialler, url, view, request).await;
         granted
             .map_err(|error| format!("{grantor} has not granted this server a seat: {error}"))?;
         tracing::info!(through = grantor, "{done}");
         Ok(())
     }
 
-    async fn request_as_client(&self, request: Request) -> Result<(), String> {
+    async fn request_as_client(
+        &self,
+        round: &Round,
+        request: Request,
+        is_learner: bool,
+    ) -> Result<(), String> {
         let own = self.place.own();
         let remedy = match (request, self.plan.add_as_client.clone()) {
-            (Request::Vacate(node), _) => format!("run `conclave member remove {node}`"),
-            (Request::Add { is_learner: false }, Some(add)) => {
+            (Request::Vacate { node, .. }, _) => format!(
+                "make sure that {} leads to this machine, and run `conclave member remove {node}`",
+                own.peer_url
+            ),
+            (Request::Add, Some(add)) if !is_learner && !round.assumes_own => {
                 let mut options = self.place.options.clone();
                 options.initial_cluster.clone_from(&self.plan.members);
                 let added = task::spawn_blocking(move || add(options)).await;
                 return added.map_err(|error| error.to_string())?;
             }
-            (Request::Add { is_learner }, _) => format!(
+            (Request::Add, _) => format!(
                 "run `conclave member add {} --peer-urls {}{}`",
                 own.name,
                 own.peer_url,

@@ -3,6 +3,7 @@
 use std::{
     error::Error,
     iter,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -12,12 +13,12 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{Plan, lobby::Lobby};
+use super::{Plan, lobby::Lobby, place::Place};
 use crate::{
     config::options::{ClusterState, Settings},
     storage::{
         founding::{self, Seed},
-        snapshot::source::{self, Found},
+        snapshot::source::{self, Newest},
     },
 };
 
@@ -28,12 +29,16 @@ const FORMER_HOLDERS_WITHIN: Duration = Duration::from_secs(30);
 /// An attempt may be a large download. So the pause after it is as long as all failed ones
 /// together, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+/// The settings that forbid founding any empty cluster.
+const EXPECTS_DATA: &str = "--initial-cluster-state=existing and any --join";
 
-/// A cluster that is ready to be committed.
+/// What a cluster that is ready to be committed begins with.
 #[derive(Debug)]
-pub(super) struct Staged {
-    /// The name of its snapshot, and when that was saved.
-    pub(super) snapshot: Option<(String, SystemTime)>,
+pub(super) enum Staged {
+    /// The snapshot with this name, which was saved at this time.
+    Restored(String, SystemTime),
+    /// Nothing, although the folder of `--restore-from` may have these other snapshots.
+    Empty(Vec<String>),
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +53,7 @@ impl Founder {
     /// Sets `staged`, or returns why the server must wait.
     pub(super) async fn stage(
         &mut self,
-        settings: &Settings,
+        place: &Place,
         plan: &Plan,
         lobby: &Lobby,
     ) -> Result<(), String> {
@@ -56,7 +61,7 @@ impl Founder {
         if let Some((reason, _)) = self.failure.as_ref().filter(|it| began < it.1) {
             return Err(reason.clone());
         }
-        let staged = attempt(settings, plan, lobby).await;
+        let staged = attempt(place, plan, lobby).await;
         self.spent += began.elapsed();
         let retry_at = Instant::now() + self.spent.min(PAUSE_MAX);
         self.failure = staged.as_ref().err().map(|it| (it.clone(), retry_at));
@@ -66,27 +71,26 @@ impl Founder {
     }
 }
 
-async fn attempt(settings: &Settings, plan: &Plan, lobby: &Lobby) -> Result<Staged, String> {
+async fn attempt(place: &Place, plan: &Plan, lobby: &Lobby) -> Result<Staged, String> {
     let began = Instant::now();
     if let Some(location) = &plan.restore_from {
         lobby.stay(&format!("all listed servers are empty: reading {location}"));
     }
-    let found = find(settings, plan).await?;
-    let snapshot = found.as_ref().map(|it| (it.name.clone(), it.saved_at));
-    write(settings.clone(), plan, found).await?;
+    let newest = find(&place.settings, plan).await?;
+    let staged = write(place, plan, newest).await?;
     time::sleep_until(lobby.opened_at().unwrap_or(began) + FORMER_PEERS_WITHIN).await;
-    if snapshot.is_some() {
+    if matches!(staged, Staged::Restored(..)) {
         lobby.stay("giving the lock holders of the lost cluster 30 seconds to notice");
         time::sleep_until(began + FORMER_HOLDERS_WITHIN).await;
     }
-    Ok(Staged { snapshot })
+    Ok(staged)
 }
 
-/// The snapshot to begin with; `None` for an empty cluster.
-async fn find(settings: &Settings, plan: &Plan) -> Result<Option<Found>, String> {
+/// What to begin with, or why the settings forbid that.
+async fn find(settings: &Settings, plan: &Plan) -> Result<Newest, String> {
     let found = match plan.restore_from.clone() {
         Some(location) => blocking(move || source::newest(&location)).await,
-        None => Ok(None),
+        None => Ok(Newest::Unmatched(Vec::new())),
     };
     let expects_data =
         settings.cluster_state == ClusterState::Existing || plan.add_as_client.is_some();
@@ -95,32 +99,70 @@ async fn find(settings: &Settings, plan: &Plan) -> Result<Option<Found>, String>
             "all listed servers are empty, but --restore-from cannot be read: {error}; repair \
              that, name another snapshot, or remove the setting to found an empty cluster"
         )),
-        Ok(None) if expects_data => Err("all listed servers are empty, and there is no snapshot; \
-            name one in --restore-from, or remove --join and --initial-cluster-state=existing to \
-            found an empty cluster"
-            .to_owned()),
+        Ok(Newest::Unmatched(others)) if !others.is_empty() && (plan.is_strict || expects_data) => {
+            Err(format!(
+                "all listed servers are empty, and no snapshot matches --restore-from, but {}; \
+                 correct --restore-from, or, to found an empty cluster, remove {}",
+                describe(&others),
+                if expects_data {
+                    EXPECTS_DATA
+                } else {
+                    "--restore-strict"
+                }
+            ))
+        }
+        Ok(Newest::Unmatched(_)) if expects_data => Err(format!(
+            "all listed servers are empty, and there is no snapshot; mount their volumes, name a \
+             snapshot in --restore-from, or remove {EXPECTS_DATA} to found an empty cluster"
+        )),
         found => found,
     }
 }
 
-async fn write(settings: Settings, plan: &Plan, found: Option<Found>) -> Result<(), String> {
+/// Describes the snapshots that do not match, of which there must be some.
+pub(super) fn describe(others: &[String]) -> String {
+    let example = others.last().map_or("", String::as_str).escape_debug();
+    match others.len() {
+        1 => format!("its folder has the snapshot {example}"),
+        count => format!("its folder has {count} others, such as {example}"),
+    }
+}
+
+async fn write(place: &Place, plan: &Plan, newest: Newest) -> Result<Staged, String> {
     let (keeps_revisions, needed) = (plan.keeps_revisions, voters_needed(plan.members.len()));
-    let name = found.as_ref().map(|it| it.name.clone());
+    let (settings, data) = (place.settings.clone(), Arc::clone(&place.data));
+    let staged = match &newest {
+        Newest::Found(it) => Staged::Restored(it.name.clone(), it.saved_at),
+        Newest::Unmatched(others) => Staged::Empty(others.clone()),
+    };
     let written = blocking(move || {
-        let seed = found.as_ref().map(|it| Seed::Snapshot(&it.snapshot));
-        founding::stage(
-            &settings,
-            seed.unwrap_or(Seed::Nothing { keeps_revisions }),
-            needed,
-        )
+        let seed = match &newest {
+            Newest::Found(it) => Seed::Snapshot(&it.snapshot),
+            Newest::Unmatched(others) => Seed::Nothing {
+                keeps_revisions,
+                is_beside_backups: !others.is_empty(),
+            },
+        };
+        // Reading the snapshot has taken time.
+        data.check()?;
+        founding::stage(&settings, seed, needed)
     });
-    written.await.map_err(|error| match name {
-        Some(name) => format!(
+    let written = written.await;
+    // The snapshot is not to blame then.
+    place
+        .data
+        .unreplaced()
+        .map_err(|_| "the data directory was replaced")?;
+    match (written, staged) {
+        (Ok(()), staged) => Ok(staged),
+        (Err(error), Staged::Restored(name, _)) => Err(format!(
             "cannot restore {name}: {error}; if it is damaged, delete it, or name an older one in \
              --restore-from"
-        ),
-        None => format!("cannot found a cluster: {error}; check the disk"),
-    })
+        )),
+        (Err(error), Staged::Empty(_)) => {
+            Err(format!("cannot found a cluster: {error}; check the disk"))
+        }
+    }
 }
 
 /// Runs `work` on another thread. An error comes with its causes.

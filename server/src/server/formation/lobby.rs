@@ -15,13 +15,14 @@ use axum::{
     extract::State,
     http::{StatusCode, Uri},
 };
-use conclave_core::formation::Candidate;
+use conclave_core::formation::{Candidate, Presence};
 use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
 
+use super::directory::DataDirectory;
 use crate::{
     api::{connections, routes::Routes},
-    config::options::{Settings, Topology},
+    config::options::Settings,
     metrics::Metrics,
     net::{self, ConnectionReceiver},
     peers::seats,
@@ -40,7 +41,10 @@ const WARN_EVERY: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Lobby {
     candidate: Mutex<Candidate>,
+    /// The directory that the candidate describes, unless it no longer matters.
+    data: Option<Arc<DataDirectory>>,
     notice: Mutex<Notice>,
+    has_probes: OnceLock<()>,
     opened_at: OnceLock<Instant>,
 }
 
@@ -48,6 +52,8 @@ pub(super) struct Lobby {
 #[derive(Debug, Default)]
 struct Notice {
     text: String,
+    /// A likely cause of any wait.
+    hint: Option<String>,
     /// The texts that were logged since the last warning.
     logged: Vec<String>,
     warn_at: Option<Instant>,
@@ -58,10 +64,12 @@ struct Notice {
 }
 
 impl Lobby {
-    pub(super) fn new(candidate: Candidate) -> Arc<Self> {
+    pub(super) fn new(candidate: Candidate, data: Option<Arc<DataDirectory>>) -> Arc<Self> {
         Arc::new(Self {
             candidate: Mutex::new(candidate),
+            data,
             notice: Mutex::default(),
+            has_probes: OnceLock::new(),
             opened_at: OnceLock::new(),
         })
     }
@@ -80,6 +88,10 @@ impl Lobby {
         self.opened_at.get().copied()
     }
 
+    pub(super) fn has_probes(&self) -> bool {
+        self.has_probes.get().is_some()
+    }
+
     /// Listens until the runtime ends.
     pub(super) fn open(self: &Arc<Self>, settings: &Settings) -> Result<(), ServerError> {
         let metrics = Arc::new(Metrics::new());
@@ -87,13 +99,22 @@ impl Lobby {
             bind_all(&settings.listen_peer)?,
             peer_acceptors(settings, &metrics)?,
         )?;
+        self.open_probes(settings)?;
+        tokio::spawn(Arc::clone(self).serve_peers(accept(peers)));
+        self.opened_at.get_or_init(Instant::now);
+        systemd::notify(systemd::READY);
+        Ok(())
+    }
+
+    /// Like [`Lobby::open`], but only for probes. It does nothing if they are open already.
+    pub(super) fn open_probes(self: &Arc<Self>, settings: &Settings) -> Result<(), ServerError> {
+        if self.has_probes() {
+            return Ok(());
+        }
         let probes = listen_all(
             bind_all(&settings.listen_metrics)?,
-            client_acceptors(settings, &metrics)?,
+            client_acceptors(settings, &Arc::new(Metrics::new()))?,
         )?;
-        tokio::spawn(
-            Arc::clone(self).serve_peers(accept(peers), Arc::new(settings.topology.clone())),
-        );
         let routes = Routes::of_http(Router::new().fallback(probe).with_state(Arc::clone(self)));
         tokio::spawn(connections::serve(
             routes,
@@ -102,28 +123,33 @@ impl Lobby {
             0,
             pending(),
         ));
-        self.opened_at.get_or_init(Instant::now);
-        systemd::notify(systemd::READY);
+        self.has_probes.get_or_init(|| ());
         Ok(())
     }
 
-    async fn serve_peers(
-        self: Arc<Self>,
-        connections: ConnectionReceiver,
-        recorded: Arc<Topology>,
-    ) {
+    async fn serve_peers(self: Arc<Self>, connections: ConnectionReceiver) {
         let mut connections = pin!(net::incoming(connections).filter_map(Result::ok));
         while let Some(connection) = connections.next().await {
-            let (lobby, recorded) = (Arc::clone(&self), Arc::clone(&recorded));
+            let lobby = Arc::clone(&self);
             tokio::spawn(async move {
-                let outsider = lobby.candidate().outsider();
-                if let Some(roster) =
-                    seats::serve_while_waiting(connection, outsider, &recorded).await
-                {
+                let served = seats::serve_while_waiting(connection, || lobby.presence());
+                if let Some(roster) = served.await {
                     lobby.candidate().greeted(&roster);
                 }
             });
         }
+    }
+
+    fn presence(&self) -> Presence {
+        match self.data.as_ref().is_none_or(|it| it.check().is_ok()) {
+            true => self.candidate().presence(),
+            false => Presence::Silent,
+        }
+    }
+
+    /// Appends a likely cause to the reason of every wait.
+    pub(super) fn add_to_waits(&self, hint: String) {
+        self.notice().hint = Some(hint);
     }
 
     /// Reports why the server cannot go on.
@@ -133,7 +159,8 @@ impl Lobby {
             .live_until
             .get_or_insert_with(|| Instant::now() + LIVE_FOR);
         notice.is_busy = false;
-        notice.post(&format!("waiting: {reason}"));
+        let hint = String::from_iter(notice.hint.iter().map(|it| format!("; also, {it}")));
+        notice.post(&format!("waiting: {reason}{hint}"));
     }
 
     /// Reports a state that a restart must not interrupt.
@@ -200,12 +227,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_long_wait_fails_the_liveness_probe() {
         let (name, peer_url) = Default::default();
-        let lobby = Lobby::new(Candidate::new(
-            Listed { name, peer_url },
-            Vec::new(),
-            1,
-            Directory::Empty,
-        ));
+        let candidate = Candidate::new(Listed { name, peer_url }, Vec::new(), 1, Directory::Empty);
+        let lobby = Lobby::new(candidate, None);
         let get = async |path| probe(State(Arc::clone(&lobby)), Uri::from_static(path)).await;
         lobby.wait("for b");
         assert_eq!(get("/livez").await.0, StatusCode::OK);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use conclave_core::{
-    formation::{Presence, voters_needed},
+    formation::{Rivals, voters_needed},
     replica::Fatal,
 };
 use tokio::{
@@ -14,7 +14,12 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{Plan, founder::Staged, place::Place, round::Round};
+use super::{
+    Plan, advice,
+    founder::{self, Staged},
+    place::Place,
+    rivals,
+};
 use crate::{
     api::{
         etcd::{Etcd, create_root},
@@ -22,8 +27,13 @@ use crate::{
     },
     config::options::{ExtraOptions, Options, Url},
     node::{caller, context::ServiceContext},
-    server::{HEALTH_EVERY, Server, ServerError, WATCH_EVERY, shutdown::Requests, systemd},
-    storage::{self, failed, founding, members, removed},
+    server::{
+        HEALTH_EVERY, Server, ServerError, WATCH_EVERY,
+        halt::{self, Halt},
+        shutdown::Requests,
+        systemd,
+    },
+    storage::{self, failed, founding, learner, members, removed},
     wall_clock,
 };
 
@@ -39,19 +49,23 @@ pub(super) struct Admission {
 }
 
 /// Why a member has ended without an error, unless it was stopped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum End {
     /// It was removed while it served. Joining again would undo what the operator wants.
     Removed,
     /// It had lost its seat before it started.
     Rejected,
+    /// It was a sole voter, and has stopped for these.
+    Yielded(Rivals),
 }
 
 impl Admission {
     /// Unlocks the directory.
     pub(super) fn new(place: Place, founded: Option<Staged>) -> Result<Self, ServerError> {
         let (mut options, mut extra) = (place.options.clone(), place.settings.extra.clone());
-        let data_dir = &place.settings.data_dir;
+        let data_dir = place.data.unreplaced()?;
+        learner::forget(data_dir).map_err(failed(data_dir))?;
+        extra.list = place.entries();
         if place.directory.is_some()
             && let Some(recorded) = members::load(data_dir)?
         {
@@ -64,10 +78,7 @@ impl Admission {
                 .listed_url()
                 .is_none_or(|it| !it.is_same_endpoint(own))
             {
-                tracing::warn!(
-                    "--members does not list this member at {own}, so it cannot replace itself if it \
-                     loses its disk; correct the list, or run `conclave member update`"
-                );
+                tracing::warn!("{}", advice::unlisted(&place, own));
             }
         }
         Ok(Self {
@@ -96,30 +107,53 @@ pub(super) fn run(
         .filter(|_| plan.creates_root)
         .map(|it| it.1);
     let server = Server::start_and(&options, &extra, |context| prepare(context, password))?;
-    server
-        .control
-        .spawn(warn_of_rivals(Arc::clone(&server.context), list));
+    let context = Arc::clone(&server.context);
     systemd::notify("STATUS=");
-    match founded.map(|it| it.snapshot) {
-        Some(Some((name, saved_at))) => report_restore(&server.context, &name, saved_at),
-        Some(None) if plan.restore_from.is_some() => tracing::warn!(
+    report_founding(&context, plan, founded);
+    let halt = async {
+        tokio::select! {
+            halt = halt::watch(Arc::clone(&context)) => halt,
+            halt = rivals::watch(&context, &list) => halt,
+        }
+    };
+    let data_dir = options.data_dir();
+    let node = match server.run(shutdown, halt) {
+        Ok(None) if context.handle.status().leaders_seen.0 > 0 => return Ok(End::Removed),
+        Ok(None) => return Ok(End::Rejected),
+        Ok(Some(Halt::Yielded(rivals))) => return Ok(End::Yielded(rivals)),
+        Ok(Some(Halt::Replaced(node))) | Err(ServerError::Fatal(Fatal::Replaced { node })) => node,
+        Ok(Some(halt)) => return Err(halt.into_error(&data_dir)),
+        Err(error) => return Err(error),
+    };
+    tracing::warn!(member = %node, "the cluster knows this member with another data directory");
+    let checked = context.peers.directory.checked_path();
+    (checked.and_then(|it| storage::mark_replaced(it, node))).map_err(failed(&data_dir))?;
+    Ok(End::Rejected)
+}
+
+/// Logs what a cluster that was just `founded` began with, and sets the metrics for that.
+fn report_founding(context: &ServiceContext, plan: &Plan, founded: Option<Staged>) {
+    let settings = &context.settings;
+    let beside_backups_ms =
+        founding::beside_backups_ms(&settings.data_dir, settings.topology.cluster);
+    (context.metrics.founded_beside_backups_ms).store(beside_backups_ms, Ordering::Relaxed);
+    match founded {
+        Some(Staged::Restored(name, saved_at)) => report_restore(context, &name, saved_at),
+        Some(Staged::Empty(others)) if !others.is_empty() => tracing::error!(
+            pattern = plan.restore_from,
+            "all listed servers were empty: founded an empty cluster, since no snapshot matches \
+             --restore-from, but {}; to restore one, stop all servers, move their data directories \
+             away, and correct --restore-from",
+            founder::describe(&others)
+        ),
+        Some(Staged::Empty(_)) if plan.restore_from.is_some() => tracing::warn!(
             pattern = plan.restore_from,
             "all listed servers were empty, and no snapshot matches: founded an empty cluster"
         ),
-        Some(None) => tracing::info!("all listed servers were empty: founded an empty cluster"),
-        None => {}
-    }
-    let handle = server.context.handle.clone();
-    match server.run(shutdown) {
-        Ok(()) if handle.status().leaders_seen.0 > 0 => Ok(End::Removed),
-        Ok(()) => Ok(End::Rejected),
-        Err(ServerError::Fatal(Fatal::Replaced { node })) => {
-            tracing::warn!(member = %node, "the cluster knows this member with another data directory");
-            let data_dir = options.data_dir();
-            storage::mark_replaced(&data_dir, node).map_err(failed(&data_dir))?;
-            Ok(End::Rejected)
+        Some(Staged::Empty(_)) => {
+            tracing::info!("all listed servers were empty: founded an empty cluster");
         }
-        Err(error) => Err(error),
+        None => {}
     }
 }
 
@@ -137,34 +171,9 @@ fn report_restore(context: &ServiceContext, snapshot: &str, saved_at: SystemTime
     );
 }
 
-/// An operator's restores or forced starts can make two clusters. Neither knows which should yield.
-async fn warn_of_rivals(context: Arc<ServiceContext>, list: Vec<(String, Url)>) {
-    loop {
-        time::sleep(WARN_EVERY).await;
-        let (status, mut strangers) = (context.handle.status(), list.clone());
-        strangers.retain(|(_, url)| {
-            status
-                .roster
-                .seats
-                .values()
-                .all(|it| it.peer_url != url.recorded())
-        });
-        let round = Round::ask(&context.peers.dialler, &strangers, WARN_EVERY).await;
-        for ((name, _), presence) in strangers.iter().zip(round.found) {
-            if matches!(presence, Presence::Member(it) if it.cluster != context.settings.topology.cluster)
-            {
-                tracing::error!(
-                    server = name,
-                    "a listed server belongs to another cluster, which may grant the same locks; \
-                     stop the servers of the obsolete one, and move their data directories away"
-                );
-            }
-        }
-    }
-}
-
 /// A founder creates root while it is alone, so no member ever serves without authentication.
 async fn prepare(context: Arc<ServiceContext>, root_password: Option<String>) {
+    context.peers.started().await;
     let is_founder = context.peers.voters_needed() > 0 && context.settings.topology.version == 0;
     if let Some(password) = root_password.filter(|_| is_founder) {
         let etcd = Etcd(Arc::clone(&context));
@@ -194,7 +203,8 @@ async fn finish_founding(context: &ServiceContext) {
         }
         time::sleep(WATCH_EVERY).await;
     }
-    if let Err(error) = founding::record(&context.settings.data_dir, 0, 0) {
+    let checked = context.peers.directory.checked_path();
+    if let Err(error) = checked.and_then(|it| founding::record(it, 0, 0)) {
         tracing::warn!(%error, "cannot remove the file `founding` from the data directory");
     }
     context.peers.finish_founding();
@@ -206,8 +216,11 @@ async fn delete_former_files(context: &ServiceContext) {
     while !(context.votes() && http::is_ready(context).await.is_ok() && has_bodies()) {
         time::sleep(HEALTH_EVERY).await;
     }
-    let settings = Arc::clone(&context.settings);
-    let delete = move || removed::delete(&settings.data_dir, settings.topology.cluster);
+    let (directory, cluster) = (
+        Arc::clone(&context.peers.directory),
+        context.settings.topology.cluster,
+    );
+    let delete = move || removed::delete(directory.checked_path()?, cluster);
     if let Ok(Err(error)) = task::spawn_blocking(delete).await {
         tracing::warn!(%error, "cannot delete the files of the removed member");
     }

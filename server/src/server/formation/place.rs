@@ -1,13 +1,18 @@
 //! What a server knows before it asks anybody: its settings, its list and its data directory.
 
-use std::{fs::File, path::Path};
+use std::{
+    fs::{self, File},
+    path::Path,
+    sync::Arc,
+};
 
 use conclave_core::{
-    formation::{Directory, Listed, View},
+    disk::OpenDirectory,
+    formation::{Directory, Identity, Listed, View},
     ids::NodeId,
 };
 
-use super::Plan;
+use super::{Plan, directory::DataDirectory, own_name::Awaited};
 use crate::{
     config::options::{ExtraOptions, Member, Options, Settings, Topology, Url, parse_member},
     server::{ServerError, startup},
@@ -28,22 +33,29 @@ pub(super) struct Place {
     pub(super) list: Vec<(String, Url)>,
     /// `None` if the others have no say: the start is forced, or the directory names no cluster.
     pub(super) directory: Option<Directory>,
+    pub(super) data: Arc<DataDirectory>,
+    pub(super) awaited: Awaited,
+    /// Whether one of those addresses is missing.
+    pub(super) lacks_address: bool,
     _lock: Option<File>,
 }
 
 impl Place {
     /// Locks the directory, and checks all that could make the start fail after a seat was taken.
     pub(super) fn find(
-        options: &Options,
+        given: &Options,
         extra: &ExtraOptions,
         plan: &Plan,
     ) -> Result<Self, ServerError> {
-        let (list, data_dir) = (parse_list(&plan.members)?, options.data_dir());
-        let mut options = options.clone();
+        let (list, data_dir) = (parse_list(&plan.members)?, given.data_dir());
+        let mut options = given.clone();
+        let listed = list.iter().find(|it| it.0 == options.name).map(|it| &it.1);
+        let awaited = Awaited::new(listed, options.listen_peer_urls.is_empty());
         if options.listen_peer_urls.is_empty() {
-            let own = list.iter().filter(|it| it.0 == options.name);
-            options.listen_peer_urls = own.map(|it| it.1.to_string()).collect();
+            options.listen_peer_urls.extend(listed.map(Url::to_string));
         }
+        let opened = data_dir.is_dir().then(|| OpenDirectory::new(&data_dir));
+        let opened = opened.transpose().map_err(failed(&data_dir))?;
         let lock = storage::lock_if_exists(&data_dir)?;
         restore::move_in(&data_dir)?;
         founding::abandon(&data_dir)?;
@@ -67,24 +79,36 @@ impl Place {
         settings.backups.take_if(|it| {
             plan.restore_from.is_some() && !Store::is_url(&it.directory) && !it.directory.exists()
         });
-        startup::check_resources(&settings)?;
+        let lacks_address = match startup::check_resources(&settings) {
+            Err(error) if awaited.reason(&error).is_some() => true,
+            checked => checked.map(|()| false)?,
+        };
         storage::make_durable(&data_dir).map_err(failed(&data_dir))?;
+        // What was read counts only if the directory was open, since a volume may have come since.
+        let Some(opened) = opened else {
+            fs::read_dir(&data_dir).map_err(failed(&data_dir))?;
+            return Self::find(given, extra, plan);
+        };
         Ok(Self {
             options,
             settings,
             list,
             directory,
-            _lock: match lock {
-                None => storage::lock_if_exists(&data_dir)?,
-                lock => lock,
-            },
+            data: Arc::new(DataDirectory::new(opened)?),
+            awaited,
+            lacks_address,
+            _lock: lock,
         })
     }
 
-    /// This server's address according to the list, if it is on it.
+    /// This server's position on the list, if it is on it.
+    pub(super) fn position(&self) -> Option<usize> {
+        self.list.iter().position(|it| it.0 == self.settings.name)
+    }
+
+    /// Its address according to the list.
     pub(super) fn listed_url(&self) -> Option<&Url> {
-        let own = self.list.iter().find(|it| it.0 == self.settings.name);
-        own.map(|it| &it.1)
+        self.position().map(|it| &self.list[it].1)
     }
 
     pub(super) fn own(&self) -> Listed {
@@ -118,7 +142,7 @@ impl Place {
             Some(Directory::Removed(UNKNOWN_CLUSTER, _)) => {
                 removed::set_aside(data_dir, view.cluster, id, &successor)
             }
-            Some(Directory::Member(cluster, _) | Directory::Removed(cluster, _)) => {
+            Some(Directory::Member(Identity { cluster, .. }) | Directory::Removed(cluster, _)) => {
                 removed::set_aside(data_dir, cluster, topology.own().id, &successor)
             }
             Some(Directory::Empty) | None => members::write(data_dir, &successor),
@@ -143,7 +167,11 @@ fn classify(data_dir: &Path, recorded: Option<&Topology>) -> Option<Directory> {
         Some(it) if it.removed.contains(&it.own().id) => {
             Directory::Removed(it.cluster, it.own().id)
         }
-        Some(it) => Directory::Member(it.cluster, it.own().id),
+        Some(it) => Directory::Member(Identity {
+            cluster: it.cluster,
+            node: it.own().id,
+            roster: it.membership(),
+        }),
         None if !storage::is_new(data_dir) => return None,
         // The volume of the job bodies has outlived the other one.
         None if payloads::exist(data_dir) => orphaned,

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use conclave_core::formation::Presence;
+use conclave_core::formation::{Presence, View};
 use futures_util::future::join_all;
 use tokio::time;
 
-use crate::{
-    config::options::Url,
-    peers::{Dialler, seats},
-};
+use super::place::Place;
+use crate::peers::{Dialler, seats};
+
+/// The longest that silent servers delay each of the two rounds of a restarting member.
+pub(super) const RESUME_WITHIN: Duration = Duration::from_secs(2);
 
 /// The responses, in the order of the list.
 #[derive(Debug, Default)]
@@ -17,35 +18,54 @@ pub(super) struct Round {
     pub(super) found: Vec<Presence>,
     /// Why each is silent, or else whether it understands requests for seats.
     pub(super) details: Vec<Result<bool, String>>,
+    /// Whether this server merely assumes that its address leads the others to it.
+    pub(super) assumes_own: bool,
 }
 
 impl Round {
-    pub(super) async fn ask(dialler: &Dialler, list: &[(String, Url)], within: Duration) -> Self {
-        let asked = list
-            .iter()
-            .map(|it| time::timeout(within, seats::ask(dialler, &it.1)));
+    pub(super) async fn ask(dialler: &Dialler, place: &Place, within: Duration) -> Self {
+        let entries = place.entries();
+        let asked = (place.list.iter())
+            .map(|it| time::timeout(within, seats::ask(dialler, &it.1, &entries)));
         let responses = join_all(asked).await.into_iter().map(|it| match it {
             Ok(Ok((presence, grants_seats))) => (presence, Ok(grants_seats)),
             Ok(Err(error)) => (Presence::Silent, Err(error.to_string())),
             Err(_) => (Presence::Silent, Err("timed out".to_owned())),
         });
         let (found, details) = responses.unzip();
-        Self { found, details }
+        Self {
+            found,
+            details,
+            assumes_own: false,
+        }
     }
 
-    /// The positions of the servers that belong to a cluster.
-    pub(super) fn members_of(&self, cluster: u64) -> impl Iterator<Item = usize> {
-        let belongs =
-            move |it: &Presence| matches!(it, Presence::Member(it) if it.cluster == cluster);
-        (0..self.found.len()).filter(move |it| belongs(&self.found[*it]))
+    /// Takes this server to be at a position, unless another one has responded there.
+    pub(super) fn assume_own(&mut self, position: usize, own: Presence) {
+        self.assumes_own = true;
+        if self.found[position] == Presence::Silent {
+            self.found[position] = own;
+        }
     }
 
-    /// Those of them that can grant a seat.
-    pub(super) fn grantors(&self, cluster: u64) -> Vec<usize> {
-        let grants = |at: &usize| {
-            matches!(&self.found[*at], Presence::Member(it) if it.has_leader)
-                && self.details[*at] == Ok(true)
-        };
-        self.members_of(cluster).filter(grants).collect()
+    /// The servers that belong to a cluster, with their positions.
+    pub(super) fn members_of(&self, cluster: u64) -> impl Iterator<Item = (usize, &View)> {
+        let found = self.found.iter().enumerate();
+        found.filter_map(move |(position, presence)| match presence {
+            Presence::Member(view) if view.cluster == cluster => Some((position, view)),
+            _ => None,
+        })
+    }
+
+    /// Those of them to ask for a seat. A member of 0.1.5 would remove a healthy successor of this
+    /// server, so it is asked only if there is no other, and the address is known to lead here.
+    pub(super) fn grantors(&self, cluster: u64) -> Vec<(usize, &View)> {
+        let grants =
+            |(at, view): &(usize, &View)| view.has_leader() && self.details[*at] == Ok(true);
+        let mut grantors = Vec::from_iter(self.members_of(cluster).filter(grants));
+        if self.assumes_own || grantors.iter().any(|it| it.1.confirms_requests()) {
+            grantors.retain(|it| it.1.confirms_requests());
+        }
+        grantors
     }
 }

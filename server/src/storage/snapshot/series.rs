@@ -15,7 +15,7 @@ use super::{
 };
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-const COMPLETE: &str = ".db";
+pub(super) const COMPLETE: &str = ".db";
 /// Follows [`COMPLETE`] while a file is being written.
 pub(super) const UNFINISHED: &str = ".part";
 

@@ -16,6 +16,15 @@ pub(crate) struct Found {
     pub(crate) saved_at: SystemTime,
 }
 
+/// What a location holds.
+#[derive(Debug)]
+pub(crate) enum Newest {
+    Found(Found),
+    /// No file matches. These are the other snapshots of the folder, which may be the wanted ones:
+    /// after a disaster, the cluster may have been installed under another name.
+    Unmatched(Vec<String>),
+}
+
 /// Checks only the syntax.
 pub(crate) fn check(location: &str) -> Result<(), String> {
     let (path, (directory, file)) = (Path::new(location), split(location));
@@ -41,22 +50,50 @@ pub(crate) fn check(location: &str) -> Result<(), String> {
     Err(problem.to_owned())
 }
 
-/// Opens the named file, or the newest match, blocking. Returns `None` only if the directory or
-/// bucket was listed and has no match. It never falls back to an older file.
-pub(crate) fn newest(location: &str) -> io::Result<Option<Found>> {
+/// Opens the named file, or the newest match, blocking. Returns [`Newest::Unmatched`] only if the
+/// directory or bucket was listed. It never falls back to an older file.
+pub(crate) fn newest(location: &str) -> io::Result<Newest> {
     check(location).map_err(io::Error::other)?;
     let (store, (directory, pattern)) = (Store::of(location.as_ref())?, split(location));
     if !pattern.contains('*') {
-        return open(&store, location.to_owned()).map(Some);
+        return open(&store, location.to_owned()).map(Newest::Found);
     }
     let is_match = |file: &str| matches(pattern, file) && !file.ends_with(series::UNFINISHED);
-    let Some(file) = choose(pattern, store.list(directory.as_ref(), &is_match)?)? else {
-        return Ok(None);
+    let is_wanted = |file: &str| is_match(file) || file.ends_with(series::COMPLETE);
+    let files = store.list(directory.as_ref(), &is_wanted)?;
+    if files.is_empty() {
+        check_is_folder(&store, directory)?;
+    }
+    let (matching, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|it| is_match(&it.name));
+    let Some(file) = choose(pattern, matching)? else {
+        let names = others.into_iter().map(|it| it.name);
+        return Ok(Newest::Unmatched(names.collect()));
     };
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{file}: {error}"));
     open(&store, format!("{directory}{file}"))
-        .map(Some)
+        .map(Newest::Found)
         .map_err(named)
+}
+
+/// MinIO lists nothing in a folder once an object has the folder's name, as after
+/// `snapshot save s3://backups/prod`. So an empty listing then proves nothing.
+fn check_is_folder(store: &Store, directory: &str) -> io::Result<()> {
+    let (Store::Bucket(bucket), name) = (store, directory.trim_end_matches('/')) else {
+        return Ok(());
+    };
+    let object = url(name.as_ref())?;
+    if object.check_object().is_err() {
+        return Ok(());
+    }
+    match bucket.open(&object) {
+        Ok(object) if object.bytes() > 0 => Err(io::Error::other(format!(
+            "the object {name} has the name of the folder, and may hide the backups in it: move \
+             that object away"
+        ))),
+        Err(error) if error.kind() == io::ErrorKind::Other => Err(error),
+        // It is missing, beyond this key's permissions, or an empty marker for the folder.
+        _ => Ok(()),
+    }
 }
 
 fn open(store: &Store, name: String) -> io::Result<Found> {
@@ -170,6 +207,6 @@ mod tests {
             let error = find(pattern).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{pattern}: {error}");
         }
-        assert!(find("b-*.db").unwrap().is_none());
+        assert!(matches!(find("b-*.db"), Ok(Newest::Unmatched(others)) if others.len() == 5));
     }
 }

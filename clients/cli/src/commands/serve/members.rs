@@ -27,6 +27,10 @@ pub(crate) struct MembersArgs {
     /// newest match, or empty if there is none.
     #[arg(long, requires = "members", value_name = "LOCATION", value_parser = parse_location)]
     restore_from: Option<String>,
+    /// Wait, rather than found an empty cluster, if no snapshot matches --restore-from but its folder
+    /// has others.
+    #[arg(long, requires = "members")]
+    restore_strict: bool,
     /// Found the cluster with authentication enabled. Needs CONCLAVE_USER=root and CONCLAVE_PASSWORD.
     #[arg(long, requires = "members")]
     create_root: bool,
@@ -58,6 +62,7 @@ fn plan(args: &ServeArgs, global: Global) -> Result<Plan, Failure> {
     let (given, mut plan) = (args.formation.clone(), Plan::default());
     plan.members = given.members;
     plan.restore_from = given.restore_from;
+    plan.is_strict = given.restore_strict;
     plan.keeps_revisions = given.keep_revisions;
     plan.creates_root = given.create_root;
     plan.login =

@@ -1,0 +1,91 @@
+//! Notices that the data directory of a waiting server is no longer what it has read.
+//!
+//! After a power cut, two servers start before their volumes are mounted, and wait for the third.
+//! Then the volumes appear. If the servers still took themselves for empty, they would found a
+//! cluster, and overwrite the real data. An operator who copies the data back under a waiting server
+//! has the same effect.
+//!
+//! So a server checks its directory in each round, and before each response, request and write. It
+//! starts again from data that has appeared all at once, but not from files that may still be arriving:
+//! it would take the end of half a log for a write that a crash has interrupted.
+
+use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path, time::SystemTime};
+
+use conclave_core::disk::OpenDirectory;
+
+use crate::storage::{CHECKPOINTS, StorageError, failed, is_new, members};
+
+/// A data directory as it was when the server read it.
+#[derive(Debug)]
+pub(super) struct DataDirectory {
+    opened: OpenDirectory,
+    opened_at: SystemTime,
+    device: u64,
+    /// `members.json`, and whether there are checkpoints.
+    contents: (Option<Vec<u8>>, bool),
+}
+
+impl DataDirectory {
+    /// `opened` must be from before the server read anything, and it must have finished changing it.
+    pub(super) fn new(opened: OpenDirectory) -> Result<Self, StorageError> {
+        let path = opened.path();
+        Ok(Self {
+            opened_at: SystemTime::now(),
+            device: fs::metadata(path).map_err(failed(path))?.dev(),
+            contents: contents(path).map_err(failed(path))?,
+            opened,
+        })
+    }
+
+    /// Whether another directory has taken its place, from which the server can begin anew. Fails
+    /// if it cannot.
+    ///
+    /// A server that `has_run` as a member needs data there. If its volume was merely unmounted, it
+    /// would otherwise help to found an empty cluster.
+    pub(super) fn has_successor(&self, has_run: bool) -> Result<bool, StorageError> {
+        let path = self.opened.path();
+        let Err(replaced) = self.unreplaced() else {
+            return Ok(false);
+        };
+        // A directory that was made here while the server ran is a copy, and not a volume.
+        let is_whole = |it: fs::Metadata| {
+            it.dev() != self.device || it.created().is_ok_and(|at| at < self.opened_at)
+        };
+        match is_new(path) {
+            true if has_run => Err(replaced),
+            false if !fs::metadata(path).is_ok_and(is_whole) => Err(changed(path)),
+            _ => Ok(true),
+        }
+    }
+
+    /// The path, unless the directory was replaced.
+    pub(super) fn unreplaced(&self) -> Result<&Path, StorageError> {
+        self.opened
+            .checked_path()
+            .map_err(failed(self.opened.path()))
+    }
+
+    /// The path, unless the directory was replaced or its contents have changed.
+    pub(super) fn check(&self) -> Result<&Path, StorageError> {
+        let path = self.unreplaced()?;
+        match contents(path).map_err(failed(path))? == self.contents {
+            true => Ok(path),
+            false => Err(changed(path)),
+        }
+    }
+}
+
+fn changed(data_dir: &Path) -> StorageError {
+    failed(data_dir)(io::Error::other(
+        "its files have changed under this server; start it again once they are complete",
+    ))
+}
+
+fn contents(data_dir: &Path) -> io::Result<(Option<Vec<u8>>, bool)> {
+    let members = data_dir.join(members::FILE);
+    let members = members.try_exists()?.then(|| fs::read(members));
+    Ok((
+        members.transpose()?,
+        data_dir.join(CHECKPOINTS).try_exists()?,
+    ))
+}
