@@ -112,7 +112,8 @@ pub(crate) enum Command {
     /// Show server status.
     #[command(after_help = STATUS_HELP)]
     Status {
-        /// Health check: exit 0 if every endpoint is ready, otherwise 1. Needs no authentication.
+        /// Health check: exit 0 if every endpoint is ready and all belong to one cluster, otherwise 1.
+        /// Needs no authentication.
         #[arg(long)]
         check: bool,
     },

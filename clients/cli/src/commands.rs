@@ -5,6 +5,7 @@ pub(crate) mod bench;
 pub(crate) mod callers;
 pub(crate) mod certs;
 pub(crate) mod check_data;
+pub(crate) mod clusters;
 pub(crate) mod compact;
 pub(crate) mod counter;
 pub(crate) mod dev;

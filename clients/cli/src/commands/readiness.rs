@@ -3,6 +3,7 @@
 use conclave_client::{Error, Readiness};
 use serde_json::{Value, json};
 
+use super::clusters;
 use crate::common::{
     connect,
     failure::{ENDPOINTS_HINT, Failure, GENERAL},
@@ -12,11 +13,15 @@ use crate::common::{
 
 /// `conclave status --check`. Container runtimes expect exit code 1 from a failed check.
 pub(crate) async fn check(global: Global) -> Result<u8, Failure> {
-    let servers = probe(&global).await?;
+    let client = connect::builder(&global)?.connect()?;
+    let servers = client.readiness().await;
+    let split = clusters::difference(&client, &servers).await;
     match global.output {
         Format::Json => {
             let entry = |it: &Readiness| add_to(json!({ "endpoint": it.endpoint }), it);
-            output::json(&json!({ "servers": Vec::from_iter(servers.iter().map(entry)) }))?;
+            output::json(
+                &json!({ "servers": Vec::from_iter(servers.iter().map(entry)), "problem": split }),
+            )?;
         }
         Format::Table => {
             for server in servers.iter().filter(|it| it.result.is_ok()) {
@@ -24,7 +29,7 @@ pub(crate) async fn check(global: Global) -> Result<u8, Failure> {
             }
         }
     }
-    let problems = Vec::from_iter(servers.iter().filter_map(problem));
+    let problems = Vec::from_iter(split.into_iter().chain(servers.iter().filter_map(problem)));
     match problems.is_empty() {
         true => Ok(0),
         false => Err(Failure::new(GENERAL, problems.join("; "))),

@@ -48,7 +48,7 @@ AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL and AWS_CA_BUNDLE.
 Examples:
   conclave snapshot save backup.db
   conclave snapshot status backup.db
-  conclave snapshot restore backup.db --data-dir /var/lib/conclave/default";
+  conclave snapshot restore --help";
 
 const SAVE_HELP: &str = "\
 If the snapshot goes to stdout, the summary goes to stderr. A pipe gets the data as it arrives, so
@@ -63,10 +63,12 @@ Examples:
   conclave snapshot save backup.db --data-dir /var/lib/conclave/default";
 
 const RESTORE_HELP: &str = "\
-Stop all old servers first. Run this once for each member, with the same file and the same flags,
-apart from its name, URL and directory. Then start them all. Keys keep their revisions. New
-revisions, tokens and timestamps continue from the clock, and so above those of the old cluster.
-Leases are preserved; other sessions end.
+Stop all old servers first. With --initial-cluster, run this once for each member, with the same
+file and the same flags, apart from its name, URL and directory. Without it, the result is a cluster
+of one: run it on ONE machine only, and let the others join with empty directories.
+
+Keys keep their revisions. New revisions, tokens and timestamps continue from the clock, and so above
+those of the old cluster. Leases are preserved; other sessions end.
 
 A snapshot of 0.1.2 or later keeps its apply version if a member starts with --hold-upgrade,
 except with --keep-revisions or --min-timestamp.

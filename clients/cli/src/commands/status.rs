@@ -1,7 +1,7 @@
 //! `conclave status`.
 
 use crate::{
-    commands::readiness,
+    commands::{clusters, readiness},
     common::{
         connect::connect,
         duration,
@@ -18,11 +18,13 @@ use serde_json::{Value, json};
 
 pub(crate) const STATUS_HELP: &str = "\
 Exit code 0 if any server responds, 69 if none does. A server that is not ready reports
-why, and which members are missing. --check runs the /readyz checks.
+why, and which members are missing. --check runs the /readyz checks, and also fails
+if the endpoints belong to different clusters.
 
 APPLY_VERSION is the apply version in force. During an upgrade, a note lists each member's version.
 While jobs have bodies on disk, a note shows how much of the disk they use.
-Another warns while timestamps are more than ten seconds ahead of the clock.
+Another warns while timestamps are more than ten seconds ahead of the clock, and one for a day
+after a cluster began empty beside snapshots that --restore-from does not match.
 
 Examples:
   conclave status --check
@@ -39,13 +41,14 @@ const LEGACY_VERSION: &str = "0.1.0";
 pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
     let client = connect(&global)?;
     let (servers, probes) = tokio::join!(client.status(), client.readiness());
+    let split = clusters::difference(&client, &probes).await;
     let pairs = servers.iter().zip(&probes);
     match global.output {
         Format::Json => {
             let servers: Vec<Value> = pairs
                 .map(|(status, probe)| readiness::add_to(server(status), probe))
                 .collect();
-            output::json(&json!({ "servers": servers }))?;
+            output::json(&json!({ "servers": servers, "problem": split }))?;
         }
         Format::Table => {
             let header = [
@@ -67,7 +70,10 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
             for status in &statuses {
                 let wrong = status.clocks.iter().filter(|clock| is_wrong(clock));
                 wrong.for_each(|clock| report_clock_skew(clock, status));
-                if let Some(note) = disk_note(status) {
+                for note in [disk_note(status), founding_note(status)]
+                    .into_iter()
+                    .flatten()
+                {
                     output::report_line(&note);
                 }
             }
@@ -85,7 +91,7 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
     if servers.iter().all(|server| server.status.is_err()) {
         return Err(no_status(&servers, &probes));
     }
-    for problem in servers.iter().zip(&probes).filter_map(problem) {
+    for problem in servers.iter().zip(&probes).filter_map(problem).chain(split) {
         output::report_line(&problem);
     }
     Ok(0)
@@ -207,6 +213,17 @@ fn disk_note(status: &StatusResponse) -> Option<String> {
     Some(note)
 }
 
+/// Warns that the cluster may have begun empty by mistake.
+fn founding_note(status: &StatusResponse) -> Option<String> {
+    (status.founded_beside_backups_ms != 0).then(|| {
+        format!(
+            "{} founded this cluster EMPTY within the last day, since no snapshot matched \
+             --restore-from, although its folder has others; see that server's log",
+            output::plain(&status.member_name)
+        )
+    })
+}
+
 fn disk_json(disk: QueueDiskStatus) -> Value {
     json!({
         "used_bytes": disk.used_bytes,
@@ -284,6 +301,7 @@ fn server(server: &ServerStatus) -> Value {
         "queue_disk": status.queue_disk.map(disk_json),
         "alarms": status.alarms,
         "timestamps_ahead_ms": status.timestamps_ahead_ms,
+        "founded_beside_backups_ms": status.founded_beside_backups_ms,
         "clocks": status.clocks.iter().map(clock).collect::<Vec<_>>(),
         "members": status.members.iter().map(member).collect::<Vec<_>>(),
     })

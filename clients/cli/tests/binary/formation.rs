@@ -1,5 +1,7 @@
 //! `conclave serve --members`: servers that found, join and leave their cluster by themselves.
 
+mod identity;
+
 use std::{fs, net::TcpStream, time::Duration};
 
 use conclave_client::{Client, Get, Put};
@@ -346,10 +348,12 @@ async fn a_renamed_member_replaces_itself_and_deletes_the_packs_that_outlived_it
     cluster.spawn_with(0, &["--name=old", &first]);
     put(&cluster).await;
     (1..3).for_each(|node| start(&mut cluster, node, 3, ""));
-    ready(cluster.ports(1).0).await;
-    ready(cluster.ports(2).0).await;
+    // Its address alone could be one that another environment has reused.
+    logs(&cluster, 1, "which has no entry of this list").await;
     assert_eq!(cluster.stop(0).await, 0);
     start(&mut cluster, 0, 3, "");
+    ready(cluster.ports(1).0).await;
+    ready(cluster.ports(2).0).await;
     eventually("the new name", async || {
         ok(&cluster, "member list").await.find("n0")
     })
@@ -363,24 +367,8 @@ async fn a_renamed_member_replaces_itself_and_deletes_the_packs_that_outlived_it
 }
 
 #[tokio::test]
-#[ignore = ".ci/run formation"]
-async fn two_clusters_with_one_list_are_reported() {
-    let mut cluster = servers("formation-rivals", 2);
-    start_all(&mut cluster, 2, "").await;
-    cluster.kill(1);
-    cluster.kill(0);
-    start_all(&mut cluster, 2, "--force-new-cluster").await;
-    let is_reported = async || {
-        cluster
-            .log(0)
-            .find("a listed server belongs to another cluster")
-    };
-    within(Duration::from_secs(120), "an error", is_reported).await;
-}
-
-#[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn a_server_joins_members_of_the_last_release_as_their_client() {
+async fn a_server_joins_members_of_0_1_4_as_their_client() {
     let mut cluster = servers("formation-released", 1);
     cluster.install(0, &released("0.1.4"));
     cluster.spawn(0);

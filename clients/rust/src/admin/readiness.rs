@@ -33,6 +33,13 @@ pub struct Readiness {
     /// The names of the voters, as far as the server knows. Empty before 0.1.5.
     #[doc(hidden)]
     pub voters: Vec<String>,
+    /// The ID of its cluster, in hexadecimal. `None` before 0.1.6.
+    #[doc(hidden)]
+    pub cluster_id: Option<String>,
+    /// If the server is ready, a text that identifies its term and its leader's process. `None`
+    /// before 0.1.6.
+    #[doc(hidden)]
+    pub leader: Option<String>,
 }
 
 impl Client {
@@ -50,11 +57,13 @@ pub(super) async fn probe(endpoint: String, channel: Channel) -> Readiness {
         Ok(checked) => checked.map_err(|status| describe(&status)),
         Err(_) => Err("no response".to_owned()),
     };
-    let names = |key| response.iter().flat_map(|it| texts(it, key)).collect();
+    let names = |key| Vec::from_iter(response.iter().flat_map(|it| texts(it, key)));
     Readiness {
         endpoint,
         missing_members: names("conclave-missing-bin"),
         voters: names("conclave-voter-bin"),
+        cluster_id: names("conclave-cluster-bin").pop(),
+        leader: names("conclave-leader-bin").pop(),
         result: response.map_or_else(
             |message| Err(Error::Unreachable { message }),
             |it| verdict(&it),
