@@ -118,6 +118,9 @@ restore:
   # What the cluster starts from if all volumes are empty: an s3:// URL, or a path on `backup.claim`,
   # which all members then mount. NAME-*.db is the newest of a series. By default, that at `backup.url`.
   from: ""
+  # Whether the pods wait, rather than start an empty cluster, if no backup matches `from` but its folder
+  # has others, as after a release was installed under another name. Releases that share a folder cannot use it.
+  strict: false
   # A file on a `backup.claim` that members cannot share. While it is set, only the first member runs.
   snapshot: ""
   # For `snapshot`: the flag --large-revisions of `conclave snapshot restore`.

@@ -31,6 +31,7 @@ OPTIONS = {
     f"{RESTORE},restore.largeRevisions=true": "--large",
     "bootstrap.enabled=false": "CONCLAVE_JOIN:",
     f"{BUCKET},backup.caSecret=ca": f'FROM: "s3://bucket/a/{NAMESPACE}_conclave-*.db"',
+    f"{BUCKET},restore.strict=true": 'CONCLAVE_RESTORE_STRICT: "true"',
     "restore.from=s3://other/a.db": 'FROM: "s3://other/a.db"',
     f"{RESTORE},restore.from=a-*.db": 'FROM: "/backups/a-*.db"',
     f"{AUTH},auth.users.a.secret=b,auth.users.a.secretKey=c,auth.users.gone=null": "key: c\n",

@@ -197,3 +197,8 @@ groups:
           and (max_over_time(conclave_automatic_restore_timestamp_seconds[1d]) > 0) > time() - 86400)
         annotations:
           summary: "all members were empty, so the cluster restored a snapshot that was {{ $value | humanizeDuration }} old; later changes are lost"
+      - alert: ConclaveFoundedBesideBackups
+        # For a day, even if the member is replaced.
+        expr: (max by (job) (max_over_time(conclave_founded_beside_backups_timestamp_seconds[1d])) > 0) > time() - 86400
+        annotations:
+          summary: "the cluster started EMPTY, since no snapshot matched --restore-from, although its folder has others"

@@ -94,6 +94,8 @@
 {{- fail "set quota instead of settings.quota-backend-bytes, so that the memory limit follows it" }}
 {{- else if eq $flag "restore-from" }}
 {{- fail "set restore.from instead of settings.restore-from, so that the members can reach the backups" }}
+{{- else if eq $flag "restore-strict" }}
+{{- fail "set restore.strict instead of settings.restore-strict, so that a change restarts no member" }}
 {{- else if regexMatch "^(name|data-dir|members|join|force-new-cluster|initial-cluster|peer-tls|(peer-)?(cert|key|trusted-ca)-file|listen-(client|peer|metrics)-urls|.*advertise-.*)$" $flag }}
 {{- fail (printf "settings.%s is not allowed: the chart manages the members' names, addresses, certificates and membership" $flag) }}
 {{- end }}

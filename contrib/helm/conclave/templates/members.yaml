@@ -8,5 +8,8 @@ data:
   CONCLAVE_MEMBERS: {{ include "conclave.memberList" (list . (include "conclave.replicas" .) (include "conclave.domain" .)) }}
   {{- with include "conclave.restoreFrom" . }}
   CONCLAVE_RESTORE_FROM: {{ quote . }}
+  {{- if $.Values.restore.strict }}
+  CONCLAVE_RESTORE_STRICT: "true"
+  {{- end }}
   {{- end }}
 {{- end }}

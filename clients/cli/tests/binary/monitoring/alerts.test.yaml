@@ -429,3 +429,16 @@ tests:
       - eval_time: 20m
         alertname: ConclaveRestoredAutomatically
         exp_alerts: []
+  - interval: 1h
+    input_series:
+      - {series: 'conclave_founded_beside_backups_timestamp_seconds{job="c",instance="a"}', values: 0 3600x30}
+      - {series: 'conclave_founded_beside_backups_timestamp_seconds{job="d",instance="b"}', values: 0x31}
+    alert_rule_test:
+      - eval_time: 2h
+        alertname: ConclaveFoundedBesideBackups
+        exp_alerts:
+          - exp_labels: {job: c}
+            exp_annotations: {summary: "the cluster started EMPTY, since no snapshot matched --restore-from, although its folder has others"}
+      - eval_time: 26h
+        alertname: ConclaveFoundedBesideBackups
+        exp_alerts: []
