@@ -10,7 +10,8 @@
 //! [`succession`] checks priorities and transfers, and [`slots`] serves and checks slots.
 //! [`backlog`] keeps large jobs waiting, [`bodies`] verifies them, and [`packs`] damages their files.
 //! [`disasters`] is a separate run with lost disks and restores, which [`ledger`] checks. So is
-//! [`formation`], whose servers look after their own membership.
+//! [`formation`], whose servers look after their own membership, and [`machines`], which also gives
+//! each its own network, DNS records and mounts.
 //!
 //! A run has the same phases as in the simulator: faults, recovery within a deadline, and a drain
 //! after which nothing may be left over. The simulator's checkers then check the history. A lock is
@@ -32,6 +33,7 @@ mod generations;
 mod history;
 mod holders;
 mod ledger;
+mod machines;
 mod members;
 mod nemesis;
 mod ordered;
@@ -110,6 +112,7 @@ Examples:
   conclave-jepsen real --minutes 60 --nodes 5 --members
   conclave-jepsen real --minutes 10 --nodes 5 --disasters
   conclave-jepsen real --minutes 10 --nodes 5 --formation
+  conclave-jepsen real --minutes 10 --machines
   conclave-jepsen real --minutes 2 --drift 900   (positive control: must find a violation)
 
 Exit codes:
@@ -167,6 +170,11 @@ pub(crate) struct Options {
     /// add, remove and cut off any of them at any time.
     #[arg(long, conflicts_with_all = ["secure", "members", "faults", "disasters"])]
     formation: bool,
+    /// Instead of the usual faults and clients, run servers with `serve --members` on separate
+    /// machines, whose disks are cloned, reverted and mounted late, and whose DNS records are wrong.
+    /// Runs each kind at least once. Needs user namespaces, iproute2 and util-linux.
+    #[arg(long, conflicts_with_all = ["secure", "members", "faults", "disasters", "formation"])]
+    machines: bool,
     /// Seed for faults and clients; by default derived from the current time.
     #[arg(long)]
     seed: Option<u64>,
@@ -230,6 +238,10 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
         None => build()?,
     };
     say(&format!("seed={seed} directory={}\n", directory.display()));
+    let length = Duration::from_secs_f64(options.minutes * 60.0);
+    if options.machines {
+        return machines::run(&binary, &directory, options.nodes, Rng::new(seed), length);
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -247,7 +259,6 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
         if options.disasters || options.formation {
             // These runs write few entries.
             cluster.checkpoint_every = 40;
-            let length = Duration::from_secs_f64(options.minutes * 60.0);
             return match options.formation {
                 true => formation::run(cluster, Rng::new(seed), length).await,
                 false => disasters::run(cluster, Rng::new(seed), length).await,

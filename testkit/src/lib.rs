@@ -2,6 +2,7 @@
 
 mod admission;
 mod etcd;
+pub mod machines;
 mod proxy;
 
 use std::{

@@ -38,6 +38,7 @@ mod lock_command;
 mod lock_modes;
 mod lock_sets;
 mod lock_sets_under_load;
+mod machines;
 mod member_remove;
 mod members;
 mod memory;

@@ -1,0 +1,61 @@
+//! Faults that change what is at the path of a running server's data directory.
+//!
+//! After a power cut, a service may start before its volume is mounted. It finds an empty directory,
+//! and a moment later the real data is at the same path. The server must neither overwrite that
+//! data, nor keep telling the others that it has none.
+
+use super::Effect;
+use crate::real::machines::site::{Site, settles, start_and_watch, watch};
+
+/// All machines boot without their volumes. Those of all but the last appear while their servers
+/// wait for it. They are a majority, and must serve the data without a restart.
+pub(super) fn mount_under_waiting(site: &mut Site) -> Effect {
+    site.kill_all();
+    for server in &mut site.servers {
+        server.machine.disks.unmount();
+    }
+    let last = site.any();
+    let early = site.all_but(last);
+    site.start(&early);
+    let mut took_effect = true;
+    for node in &early {
+        took_effect &= settles(&mut site.servers[*node]) && site.servers[*node].has_waited();
+    }
+    for node in &early {
+        site.servers[*node].machine.disks.mount();
+    }
+    start_and_watch(&mut site.servers[last]);
+    site.check_writes(&early)?;
+    site.discard_data(last);
+    site.servers[last].machine.disks.mount();
+    Ok(took_effect)
+}
+
+/// A machine boots without its volume, and replaces its former member. Then that one's data appears.
+pub(super) fn mount_under_member(site: &mut Site) -> Effect {
+    let node = site.any();
+    site.servers[node].kill();
+    site.servers[node].machine.disks.unmount();
+    site.servers[node].start();
+    site.await_voters()?;
+    let disks = &mut site.servers[node].machine.disks;
+    let had_member = disks.has_member();
+    disks.mount();
+    let took_effect = had_member && disks.has_member();
+    watch();
+    site.discard_data(node);
+    Ok(took_effect)
+}
+
+/// A member loses its volume for a while, and then restarts with it.
+pub(super) fn unmount_under_member(site: &mut Site) -> Effect {
+    let node = site.any();
+    site.await_writes(&[node])?;
+    let server = &mut site.servers[node];
+    server.machine.disks.unmount();
+    let took_effect = !server.machine.disks.has_member();
+    watch();
+    server.stop();
+    server.machine.disks.mount();
+    Ok(took_effect)
+}
