@@ -13,7 +13,7 @@ use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path, time::SystemTime};
 
 use conclave_core::disk::OpenDirectory;
 
-use crate::storage::{CHECKPOINTS, StorageError, failed, is_new, members};
+use crate::storage::{CHECKPOINTS, LOG, StorageError, failed, members};
 
 /// A data directory as it was when the server read it.
 #[derive(Debug)]
@@ -21,8 +21,7 @@ pub(super) struct DataDirectory {
     opened: OpenDirectory,
     opened_at: SystemTime,
     device: u64,
-    /// `members.json`, and whether there are checkpoints.
-    contents: (Option<Vec<u8>>, bool),
+    contents: Contents,
 }
 
 impl DataDirectory {
@@ -32,7 +31,7 @@ impl DataDirectory {
         Ok(Self {
             opened_at: SystemTime::now(),
             device: fs::metadata(path).map_err(failed(path))?.dev(),
-            contents: contents(path).map_err(failed(path))?,
+            contents: Contents::of(path).map_err(failed(path))?,
             opened,
         })
     }
@@ -40,19 +39,20 @@ impl DataDirectory {
     /// Whether another directory has taken its place, from which the server can begin anew. Fails
     /// if it cannot.
     ///
-    /// A server that `has_run` as a member needs data there. If its volume was merely unmounted, it
-    /// would otherwise help to found an empty cluster.
+    /// A server that has had data, from its start or because it `has_run` as a member, needs data
+    /// there. If its volume was merely unmounted, it would otherwise help to found an empty cluster.
     pub(super) fn has_successor(&self, has_run: bool) -> Result<bool, StorageError> {
         let path = self.opened.path();
         let Err(replaced) = self.unreplaced() else {
             return Ok(false);
         };
-        // A directory that was made here while the server ran is a copy, and not a volume.
-        let is_whole = |it: fs::Metadata| {
-            it.dev() != self.device || it.created().is_ok_and(|at| at < self.opened_at)
+        // A directory that was made while the server ran is a copy. Not all file systems tell.
+        let is_whole = |it: fs::Metadata| match it.created() {
+            Ok(created_at) => created_at < self.opened_at,
+            Err(_) => it.dev() != self.device,
         };
-        match is_new(path) {
-            true if has_run => Err(replaced),
+        match Contents::of(path).map_err(failed(path))?.is_empty() {
+            true if has_run || !self.contents.is_empty() => Err(replaced),
             false if !fs::metadata(path).is_ok_and(is_whole) => Err(changed(path)),
             _ => Ok(true),
         }
@@ -68,7 +68,7 @@ impl DataDirectory {
     /// The path, unless the directory was replaced or its contents have changed.
     pub(super) fn check(&self) -> Result<&Path, StorageError> {
         let path = self.unreplaced()?;
-        match contents(path).map_err(failed(path))? == self.contents {
+        match Contents::of(path).map_err(failed(path))? == self.contents {
             true => Ok(path),
             false => Err(changed(path)),
         }
@@ -81,11 +81,25 @@ fn changed(data_dir: &Path) -> StorageError {
     ))
 }
 
-fn contents(data_dir: &Path) -> io::Result<(Option<Vec<u8>>, bool)> {
-    let members = data_dir.join(members::FILE);
-    let members = members.try_exists()?.then(|| fs::read(members));
-    Ok((
-        members.transpose()?,
-        data_dir.join(CHECKPOINTS).try_exists()?,
-    ))
+/// The parts of a member's data that a waiting server never writes itself.
+#[derive(Debug, Default, PartialEq)]
+struct Contents {
+    members: Option<Vec<u8>>,
+    has_log: bool,
+    has_checkpoints: bool,
+}
+
+impl Contents {
+    fn of(data_dir: &Path) -> io::Result<Self> {
+        let members = data_dir.join(members::FILE);
+        Ok(Self {
+            members: (members.try_exists()?.then(|| fs::read(members))).transpose()?,
+            has_log: data_dir.join(LOG).try_exists()?,
+            has_checkpoints: data_dir.join(CHECKPOINTS).try_exists()?,
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }

@@ -55,6 +55,9 @@ async fn the_check_tells_a_cluster_from_its_copy() {
     start(&mut cluster, 0, 2, "");
     put(&cluster).await;
     fs::rename(cluster.data_dir(1), cluster.directory().join("away")).unwrap();
+    // It could not tell this from an unmount, after which it must not count as empty.
+    assert_eq!(cluster.ended(1).await, 1);
+    start(&mut cluster, 1, 2, "");
     ready(cluster.ports(1).0).await;
     ok(&cluster, "status --check").await;
     assert!(has_key(&cluster).await);
@@ -189,7 +192,7 @@ async fn data_that_is_copied_under_a_waiting_server_or_taken_from_a_running_one_
     assert_eq!(cluster.ended(0).await, 1);
     assert!(cluster.log(0).contains("was moved or deleted") && !data.exists());
 
-    // A copy ends it, both into its directory and in place of it.
+    // The first part of a copy ends it, both into its directory and in place of it.
     for is_in_place in [true, false] {
         fs::remove_file(cluster.log_file(0)).unwrap();
         start(&mut cluster, 0, 2, "");
@@ -198,7 +201,8 @@ async fn data_that_is_copied_under_a_waiting_server_or_taken_from_a_running_one_
         if !is_in_place {
             fs::remove_dir_all(&data).unwrap();
         }
-        copy(&away, &data);
+        fs::create_dir_all(&data).unwrap();
+        copy(&away.join("log"), &data.join("log"));
         cluster.signal(0, Signal::CONT);
         assert_eq!(cluster.ended(0).await, 1);
         assert!(cluster.log(0).contains("its files have changed"));
