@@ -66,6 +66,9 @@ fn misdirect(site: &mut Site, stale: usize) {
             .machine
             .hosts
             .set(&name, site.other_environment.machine.address);
+        // Otherwise it would refuse a seat only because it cannot reach the server that asks.
+        let hosts = &mut site.other_environment.machine.hosts;
+        hosts.set(&server.name, server.machine.address);
     }
 }
 

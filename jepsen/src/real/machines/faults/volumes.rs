@@ -4,8 +4,16 @@
 //! and a moment later the real data is at the same path. The server must neither overwrite that
 //! data, nor keep telling the others that it has none.
 
+use conclave_testkit::machines::{Server, becomes_true};
+
 use super::Effect;
-use crate::real::machines::site::{Site, settles, start_and_watch, watch};
+use crate::{
+    checkers::broken,
+    real::{
+        WAIT_TIMEOUT,
+        machines::site::{Site, expect, members_of, settles, start_and_watch},
+    },
+};
 
 /// All machines boot without their volumes. Those of all but the last appear while their servers
 /// wait for it. They are a majority, and must serve the data without a restart.
@@ -38,12 +46,20 @@ pub(super) fn mount_under_member(site: &mut Site) -> Effect {
     site.servers[node].machine.disks.unmount();
     site.servers[node].start();
     site.await_voters()?;
+    let witness = site.any_but(node);
+    let before = members_of(&site.servers[witness])?;
     let disks = &mut site.servers[node].machine.disks;
     let had_member = disks.has_member();
     disks.mount();
     let took_effect = had_member && disks.has_member();
-    watch();
-    site.discard_data(node);
+    // That data is a removed member's, so a server that starts from it replaces itself once more.
+    let has_changed = |it: &Server| it.api().members().filter(|it| *it != before);
+    expect(
+        &site.servers[witness],
+        "see the server replace itself",
+        has_changed,
+    )?;
+    site.await_voters()?;
     Ok(took_effect)
 }
 
@@ -54,7 +70,12 @@ pub(super) fn unmount_under_member(site: &mut Site) -> Effect {
     let server = &mut site.servers[node];
     server.machine.disks.unmount();
     let took_effect = !server.machine.disks.has_member();
-    watch();
+    if !becomes_true(WAIT_TIMEOUT, || !server.is_running()) {
+        broken(
+            "keeps_data",
+            format!("{} runs without its volume", server.name),
+        )?;
+    }
     server.stop();
     server.machine.disks.mount();
     Ok(took_effect)
