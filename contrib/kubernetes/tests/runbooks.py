@@ -140,7 +140,8 @@ def install_the_released_chart(cluster: Cluster) -> None:
     bucket = "url: s3://backups/production\n  secret: conclave-s3"
     chart = ("contrib/helm/conclave", "released.tgz")
     default_size = ("storage:\n  size: 30Gi\n", "")
-    follow(cluster, "Install", 1, chart, default_size, (bucket, "claim: conclave-backups"))
+    claim, lenient = (bucket, "claim: conclave-backups"), ("restore:\n  strict: true\n", "")
+    follow(cluster, "Install", 1, chart, default_size, claim, lenient)
     expect_clean_start(cluster)
     assert "0.1.4" in conclave(cluster, "--version")
     assert are_backups_suspended(cluster)
