@@ -257,13 +257,18 @@ impl Site {
         }
     }
 
-    /// A member waits only if it has met another history of its own environment.
+    /// A member waits only if it has met another history of its own environment, or if it was
+    /// reverted to an image whose `members.json` shows a sole voter.
     pub(super) fn check_decision(&mut self, machine: usize, step: &Step) -> Verdict {
+        let data = self.machines[machine].disk.data.as_ref();
+        let is_reverted = data.is_some_and(|it| it.copied_from.is_some() && it.lagging.is_some());
         let process = self.machines[machine].process_mut();
         process.witness.was_warned = process.witness.is_greeted;
         match step {
             Step::Wait(Obstacle::Rival(..))
-                if !process.witness.has_met_another && !process.has_another_directory =>
+                if !(process.witness.has_met_another
+                    || process.has_another_directory
+                    || is_reverted) =>
             {
                 self.blame(
                     &[machine],
