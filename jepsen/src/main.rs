@@ -19,8 +19,8 @@
 //! served again. Finally, clients finish, and nothing may be left over. See [`checkers`] for the
 //! invariants.
 //!
-//! Not modelled: gRPC and its connections, threads, full disks, restores, and CPU time. The loss of an
-//! entire disk is modelled only without Raft. Other tests cover those with real processes.
+//! Not modelled: gRPC and its connections, threads, and CPU time. Restores, and the loss or copy of
+//! an entire disk, are modelled only without Raft. Other tests cover those with real processes.
 
 mod checkers;
 mod output;

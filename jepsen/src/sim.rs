@@ -4,7 +4,7 @@
 //! clients, of which each seed draws a [`mix`], and which may run as [`users`]. [`faults`] injects faults, [`members`] adds and removes
 //! servers, and [`context`] is the shared state.
 //! [`checks`] feeds the checkers, using [`replay`] for committed entries.
-//! [`formation`] is a smaller world of its own, in which servers lose their disks.
+//! [`formation`] is a smaller world of its own, in which disks and DNS records change under servers.
 
 mod alarm;
 mod checks;

@@ -69,6 +69,24 @@ async fn ok(cluster: &Cluster, line: &str) -> String {
     ended.stdout
 }
 
+/// Adds and starts n1 as a learner of n0, and returns its peer URL.
+async fn add_learner(cluster: &mut Cluster) -> String {
+    let url = format!("http://127.0.0.1:{}", cluster.ports(1).1);
+    ok(
+        cluster,
+        &format!("member add n1 --learner --peer-urls {url}"),
+    )
+    .await;
+    start(cluster, 1, 2, "");
+    learner_serves(cluster).await;
+    url
+}
+
+async fn learner_serves(cluster: &Cluster) {
+    let serves = async || http_get(cluster.ports(1).0, "/readyz?exclude=non_learner");
+    eventually("a learner", serves).await;
+}
+
 fn former_members(cluster: &Cluster, node: usize) -> Vec<String> {
     let paths = fs::read_dir(cluster.data_dir(node)).unwrap();
     let paths = paths.map(|it| it.unwrap().path().display().to_string());
@@ -243,19 +261,10 @@ async fn a_member_that_learns_of_its_removal_after_its_start_joins_again() {
 async fn a_learner_stays_one_and_neither_a_twin_nor_a_namesake_evicts_it() {
     let mut cluster = servers("formation-learner", 3);
     start_all(&mut cluster, 1, "").await;
-    let url = format!("http://127.0.0.1:{}", cluster.ports(1).1);
-    ok(
-        &cluster,
-        &format!("member add n1 --learner --peer-urls {url}"),
-    )
-    .await;
-    let port = cluster.ports(1).0;
-    let serves = async || http_get(port, "/readyz?exclude=non_learner");
-    start(&mut cluster, 1, 2, "");
-    eventually("a learner", serves).await;
+    let url = add_learner(&mut cluster).await;
     wipe(&mut cluster, 1);
     start(&mut cluster, 1, 2, "");
-    eventually("a learner", serves).await;
+    learner_serves(&cluster).await;
 
     start(
         &mut cluster,

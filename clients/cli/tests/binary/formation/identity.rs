@@ -6,8 +6,10 @@ use std::{fs, path::Path, process::Command, time::Duration};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{has_key, list, logs, ok, put, servers, start, start_all, wipe};
-use crate::support::{Cluster, eventually, http_get, ready, released, within};
+use super::{
+    add_learner, has_key, learner_serves, list, logs, ok, put, servers, start, start_all, wipe,
+};
+use crate::support::{Cluster, http_get, ready, released, within};
 
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-aT").args([from, to]).status();
@@ -133,15 +135,7 @@ async fn a_reverted_sole_voter_stops_with_a_list_and_without() {
 async fn a_sole_voter_whose_list_of_members_lags_behind_its_log_resumes() {
     let mut cluster = servers("identity-lagging", 2);
     start_alone(&mut cluster, 0).await;
-    let url = format!("http://127.0.0.1:{}", cluster.ports(1).1);
-    ok(
-        &cluster,
-        &format!("member add n1 --learner --peer-urls {url}"),
-    )
-    .await;
-    start(&mut cluster, 1, 2, "");
-    let learner = async || http_get(cluster.ports(1).0, "/readyz?exclude=non_learner");
-    eventually("a learner", learner).await;
+    add_learner(&mut cluster).await;
     let file = cluster.data_dir(0).join("members.json");
     let before = fs::read(&file).unwrap();
     ok(&cluster, "member promote n1").await;
@@ -157,16 +151,7 @@ async fn a_sole_voter_whose_list_of_members_lags_behind_its_log_resumes() {
 async fn a_learner_that_restarts_after_its_removal_joins_as_a_learner() {
     let mut cluster = servers("identity-learner", 2);
     start_alone(&mut cluster, 0).await;
-    let url = format!("http://127.0.0.1:{}", cluster.ports(1).1);
-    ok(
-        &cluster,
-        &format!("member add n1 --learner --peer-urls {url}"),
-    )
-    .await;
-    let port = cluster.ports(1).0;
-    let serves = async || http_get(port, "/readyz?exclude=non_learner");
-    start(&mut cluster, 1, 2, "");
-    eventually("a learner", serves).await;
+    add_learner(&mut cluster).await;
     wipe(&mut cluster, 1);
     // Without room for a learner, it stays between its removal and its addition.
     cluster.kill(0);
@@ -175,7 +160,7 @@ async fn a_learner_that_restarts_after_its_removal_joins_as_a_learner() {
     logs(&cluster, 1, "removed this server's former member").await;
     (0..2).for_each(|node| cluster.kill(node));
     (0..2).for_each(|node| start(&mut cluster, node, 2, ""));
-    eventually("a learner", serves).await;
+    learner_serves(&cluster).await;
     let members = cluster.client().members().list().await.unwrap();
     assert!(members.iter().any(|it| it.name == "n1" && it.is_learner));
     let json = fs::read_to_string(cluster.data_dir(0).join("members.json")).unwrap();
