@@ -257,18 +257,13 @@ impl Site {
         }
     }
 
-    /// A member waits only if it has met another history of its own environment, or if it was
-    /// reverted to an image whose `members.json` shows a sole voter.
+    /// A member waits only if it has met another history of its own environment.
     pub(super) fn check_decision(&mut self, machine: usize, step: &Step) -> Verdict {
-        let data = self.machines[machine].disk.data.as_ref();
-        let is_reverted = data.is_some_and(|it| it.copied_from.is_some() && it.lagging.is_some());
         let process = self.machines[machine].process_mut();
         process.witness.was_warned = process.witness.is_greeted;
         match step {
             Step::Wait(Obstacle::Rival(..))
-                if !(process.witness.has_met_another
-                    || process.has_another_directory
-                    || is_reverted) =>
+                if !process.witness.has_met_another && !process.has_another_directory =>
             {
                 self.blame(
                     &[machine],
@@ -363,7 +358,8 @@ impl Site {
             self.machines[grantor].data().history,
         );
         // A request of 0.1.5 names no process, so a stale record can confirm it with any empty server.
-        let excused = if self.machines[grantor].stale.is_some() {
+        // And such a server ignores a volume with its own member that has appeared under it.
+        let excused = if self.machines[grantor].stale.is_some() || by == home {
             by
         } else {
             grantor

@@ -106,8 +106,12 @@ impl Site {
         let machine = &self.machines[index];
         let (process, data) = (machine.process(), machine.data());
         let (node, mut roster) = (data.identity.node, data.identity.roster.clone());
-        if let Some(seat) = roster.seats.get_mut(&node).filter(|it| !it.is_vacant()) {
-            seat.name = self.entry(machine.address).name;
+        // A member reports the names under which the others run, not those of their first starts.
+        for (id, seat) in roster.seats.iter_mut().filter(|it| !it.1.is_vacant()) {
+            let address = (*id == node).then_some(machine.address);
+            if let Some(address) = address.or_else(|| seat.peer_url.parse().ok()) {
+                seat.name = self.entry(address).name;
+            }
         }
         View {
             cluster: data.identity.cluster,

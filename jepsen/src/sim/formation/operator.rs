@@ -308,8 +308,10 @@ impl Site {
         self.run_as_member(machine);
     }
 
+    /// No image is taken in the instant in which `members.json` lags behind the log.
     fn image(&self, machine: usize) -> Option<(Data, u64)> {
         let mut data = self.machines[machine].disk.data.clone()?;
+        data.lagging = None;
         data.copied_from = data.copied_from.or(Some(self.machines[machine].address));
         let token = self.histories[data.history].token;
         Some((data, token))
