@@ -60,7 +60,8 @@ impl Resizer {
         }
         let any = id(context.any_server());
         // A member without state cannot lead, so the others must remain a majority.
-        match self.size < members && context.without_state.is_none() {
+        let may_remove = context.without_state.is_none() && !may_lose_a_last_copy(context);
+        match self.size < members && may_remove {
             true => (any, Change::Remove(true), Operation::MemberRemoved),
             false => (
                 any,
@@ -69,6 +70,14 @@ impl Resizer {
             ),
         }
     }
+}
+
+/// Whether a removal could take the last copy of a job's body with it.
+///
+/// A real leader rejects such a removal, since the members' disk reports say how many bodies each
+/// lacks. Here only seeds with finite disks have those reports, so in others the operator abstains.
+fn may_lose_a_last_copy(context: &SimContext) -> bool {
+    context.settings.space.is_none() && !context.checks.replay.payloads.damaged.is_empty()
 }
 
 impl Paced for Resizer {
