@@ -3,9 +3,10 @@
 use crate::{
     auth::{Denied, Permit},
     ids::{Index, NodeId},
-    machine::Machine,
+    machine::{Context, Machine},
     node::{Handle, Sent},
     session::Session,
+    space::{Rules, Shares, Space},
 };
 
 impl<M: Machine> Handle<M> {
@@ -22,5 +23,25 @@ impl Permit<'_> {
     #[deprecated(since = "0.1.3", note = "see `owns`")]
     pub fn use_session(&self, session: &Session) -> Result<(), Denied> {
         self.check_owner(session)
+    }
+}
+
+impl Context<'_> {
+    /// The limits for space; `None` if the entry was stamped before apply version 8.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.6", note = "use `rules`")]
+    pub fn shares(&self) -> Option<Shares<'_>> {
+        match self.rules() {
+            Rules::Current(shares) => Some(shares),
+            Rules::V7(_) | Rules::V6 => None,
+        }
+    }
+
+    /// The use of the quota by the rules of apply version 7; `None` if the entry predates that.
+    #[doc(hidden)]
+    #[deprecated(since = "0.1.6", note = "use `rules`")]
+    pub fn space(&self) -> Option<Space> {
+        let has_ceiling = !matches!(self.rules(), Rules::V6);
+        has_ceiling.then(|| Space::of_entry(&self.view(), &self.footprint))
     }
 }

@@ -66,6 +66,8 @@ pub mod state;
 mod wall_clock;
 pub mod watch;
 
+#[doc(hidden)]
+pub use self::space::DiskRoom;
 pub use self::{
     apply_version::{
         APPLY_VERSION, HISTORY_SINCE, LOCK_SETS_SINCE, PARTIES_SINCE,

@@ -23,11 +23,11 @@ use crate::{
     history::{self, Category, Recorder},
     ids::{LogTime, Revision, SessionId},
     keyspace::{Change, Keyspace, Overlay, Record, Writes},
-    payloads::{DiskRoom, Live, Payload},
+    payloads::{Live, Payload},
     records::Records,
     requests::RequestStatus,
     session::{EndReason, Session, Sessions},
-    space::{Consumer, Footprint, Shares, Space, Tier},
+    space::{Consumer, DiskRoom, Footprint, Rules, Tier},
     system::{ForcedRelease, System},
 };
 
@@ -386,7 +386,7 @@ pub struct Context<'a> {
     /// The records without history, with this command's writes on top.
     pub records: Overlay<'a>,
     state: View<'a>,
-    footprint: Footprint,
+    pub(crate) footprint: Footprint,
     staged: Staged,
 }
 
@@ -459,12 +459,11 @@ impl<'a> Context<'a> {
         self.state.system.lacks_room
     }
 
-    /// The limits for space, and their use before this command; `None` if the entry was stamped
-    /// before apply version 8.
+    /// The rules for space, and its use before this command.
     #[doc(hidden)]
-    #[inline]
-    pub fn shares(&self) -> Option<Shares<'_>> {
-        Shares::of(&self.state, &self.footprint)
+    #[inline(always)]
+    pub fn rules(&self) -> Rules<'_> {
+        Rules::of(&self.state, &self.footprint)
     }
 
     /// Declares at which mark core rejects this command, unless it only deletes.
@@ -480,21 +479,10 @@ impl<'a> Context<'a> {
         self.state.system.timer_turn
     }
 
-    /// The use of the quota by the rules of apply version 7; `None` if the entry predates that.
-    #[doc(hidden)]
-    pub fn space(&self) -> Option<Space> {
-        let system = self.state.system;
-        let (quota, ceiling) = (system.quota_bytes, system.ceiling_bytes);
-        (ceiling != 0).then(|| Space::new(self.state, self.footprint, quota, ceiling))
-    }
-
     /// Declares that the command adds these bytes. Core rejects it if the consumer may not grow.
     #[doc(hidden)]
     pub fn needs_space(&mut self, consumer: Consumer, bytes: u64) {
-        self.staged.lacks_space |= !match self.shares() {
-            Some(shares) => shares.admits_other(consumer, bytes),
-            None => (self.space()).is_none_or(|it| it.admits_other(consumer, bytes)),
-        };
+        self.staged.lacks_space |= !self.rules().admits_other(consumer, bytes);
     }
 
     /// The use of the disk before this command.

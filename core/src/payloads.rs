@@ -18,7 +18,6 @@
 //! A live payload that a member still cannot read is [`Missing`], and is fetched from another one.
 //!
 //! In reading order:
-//! - `room`: how the queues share the disk, as part of applying;
 //! - `intake`: decides on the event loop when to seal, and sends [`Cut`]s to the store;
 //! - `store`: what all threads use; `fresh` and `catalog` are its two tables; `reads`: its reads;
 //! - `upkeep`: writes, merges, verifies and deletes packs; `pack`: their format.
@@ -28,7 +27,6 @@ mod fresh;
 mod intake;
 mod pack;
 mod reads;
-mod room;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -38,11 +36,13 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use self::intake::{Intake, Urge};
+// Releases up to 0.1.5 had it here.
+pub use crate::DiskRoom;
+
 pub use self::{
     intake::Cut,
     pack::{name as pack_name, number as pack_number},
     reads::{Found, Missing},
-    room::DiskRoom,
     store::{Pin, Store, Usage},
     upkeep::{Importer, Tolerance},
 };

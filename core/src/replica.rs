@@ -51,6 +51,7 @@ mod reads;
 mod recovery;
 mod requests;
 mod saving;
+mod space;
 mod status;
 mod versions;
 

@@ -16,20 +16,29 @@
 //! `measurement` turns a member's disks into a report, and `disks` turns all reports into spare
 //! bytes. From those, the leader computes the marks of each entry, so applying reads no setting.
 
+mod disk_room;
 mod disks;
+mod marks;
 mod measurement;
 mod room;
-mod v7;
+mod rules;
+mod shares;
+pub(crate) mod v7;
 
-use conclave_proto::internal::Marks;
-
-pub(crate) use self::disks::{Disks, Mark, Member, Spare};
 pub use self::{
+    disk_room::DiskRoom,
     measurement::{Measurement, Relief, Tightness, Volumes},
     room::Room,
+    rules::Rules,
+    shares::Shares,
     v7::Space,
 };
-use crate::{limits, machine::View, payloads::DiskRoom, planted};
+pub(crate) use self::{
+    disks::{Disks, Mark, Member, Spare},
+    marks::{Limits, Settings},
+    rules::{rejects_lease, rejects_session, rejects_writes},
+};
+use crate::{limits, machine::View};
 
 /// The number of checkpoints while a new one is written.
 pub(crate) const CHECKPOINTS: u64 = 3;
@@ -70,100 +79,6 @@ pub enum Tier {
     Keys,
     /// That of locks, whether or not the alarm is raised.
     Locks,
-}
-
-/// The limits of an entry, and their use before one of its commands.
-#[derive(Clone, Copy, Debug)]
-pub struct Shares<'a> {
-    state: &'a View<'a>,
-    footprint: &'a Footprint,
-    marks: &'a Marks,
-}
-
-impl<'a> Shares<'a> {
-    /// `None` if the entry that is being applied has no marks.
-    #[inline]
-    pub(crate) fn of(state: &'a View<'a>, footprint: &'a Footprint) -> Option<Self> {
-        let marks = state.system.marks.as_ref()?;
-        Some(Self {
-            state,
-            footprint,
-            marks,
-        })
-    }
-
-    /// The room for the projected size.
-    #[inline]
-    pub fn state(self) -> Room {
-        let quota = self.quota();
-        Room {
-            used: self.projected_bytes(),
-            ceiling: self.state.system.ceiling_bytes,
-            follow_ups: or(self.marks.follow_ups_bytes, Mark::FollowUps.of_quota(quota)),
-            hard_limit: quota.saturating_add(locks_share(quota) / 2),
-            stage: self.marks.stage_bytes,
-            factor: Room::STATE_FACTOR,
-        }
-    }
-
-    /// The room for payloads.
-    #[inline]
-    pub fn payloads(self) -> Room {
-        let ceiling = self.state.system.queue_disk.limit_bytes;
-        Room {
-            used: self.footprint.payload_bytes,
-            ceiling,
-            follow_ups: or(self.marks.follow_up_payloads_bytes, ceiling),
-            hard_limit: u64::MAX,
-            stage: self.marks.stage_bytes,
-            factor: Room::PAYLOADS_FACTOR,
-        }
-    }
-
-    /// Whether a disk, and not the quota, determines the ceiling of the projected size.
-    pub fn is_bound_by_free_space(self) -> bool {
-        self.state.system.ceiling_bytes < Mark::Ceiling.of_quota(self.quota())
-    }
-
-    /// Whether locks stay within their mark with these further bytes. What jobs have reserved does
-    /// not count, so locks also go on beside a backlog that has reserved too much.
-    #[inline]
-    pub fn admits_locks(self, bytes: u64) -> bool {
-        let size = kept_bytes(self.state, self.marks.counts_history);
-        size + bytes <= self.quota().saturating_add(locks_share(self.quota()))
-    }
-
-    /// Whether keys may grow. The write that crosses their mark passes, and may raise the alarm.
-    #[inline]
-    pub(crate) fn admits_keys(self) -> bool {
-        self.projected_bytes() <= or(self.marks.keys_bytes, self.quota())
-            || planted!(LetKeysTakeTheReserve)
-    }
-
-    pub(crate) fn counts_history(self) -> bool {
-        self.marks.counts_history
-    }
-
-    pub(crate) fn admits_other(self, consumer: Consumer, gain: u64) -> bool {
-        let of_jobs = self.footprint.job_bytes + self.footprint.batch_bytes;
-        let others = self.state.records.bytes().saturating_sub(of_jobs);
-        let keyspace = self.state.keyspace;
-        let size = match consumer {
-            Consumer::Records => others,
-            Consumer::Keys => others + keyspace.bytes() - keyspace.history_bytes(),
-        };
-        let gain = gain.cast_signed();
-        self.state().admits(size, gain, gain) || planted!(LetSequencesFillTheQuota)
-    }
-
-    #[inline]
-    fn projected_bytes(self) -> u64 {
-        kept_bytes(self.state, self.marks.counts_history) + self.footprint.uncounted_bytes
-    }
-
-    fn quota(self) -> u64 {
-        self.state.system.quota_bytes
-    }
 }
 
 /// The use of space, by one member's settings and all members' disks.
@@ -230,8 +145,4 @@ pub(crate) fn locks_share(quota: u64) -> u64 {
 /// Whether less than an eighth of a ceiling is left.
 pub(crate) fn is_short(used: u64, ceiling: u64) -> bool {
     used > ceiling - ceiling / 8
-}
-
-fn or(stamped: u64, default: u64) -> u64 {
-    if stamped == 0 { default } else { stamped }
 }

@@ -6,7 +6,7 @@
 //! In reading order:
 //! - [`records`], [`session`], [`requests`], [`system`]: the parts of the state besides the keys;
 //! - `session_commands`: opening and ending sessions; `dedup`: running a request only once;
-//! - `access`, `session_access`: permission checks; `room`: checks for space; `query`: queries;
+//! - `access`, `session_access`: permission checks; `query`: queries;
 //! - `recorded`: events for the history; `restored`: the first entry after a restore;
 //! - `frozen`: point-in-time views.
 
@@ -19,7 +19,6 @@ mod recorded;
 pub mod records;
 pub mod requests;
 mod restored;
-mod room;
 pub mod session;
 mod session_access;
 mod session_commands;
@@ -52,7 +51,7 @@ use crate::{
         Written,
     },
     payloads::{Live, Payload},
-    space::Tier,
+    space::{self, Footprint, Need, Tier},
 };
 
 pub use self::{
@@ -370,6 +369,17 @@ impl<M: Machine> State<M> {
         &self.machine
     }
 
+    /// All that takes space.
+    #[inline]
+    pub(crate) fn usage(&self) -> (View<'_>, Footprint) {
+        (self.view(), self.machine.footprint())
+    }
+
+    /// What this state needs on disk.
+    pub(crate) fn need(&self) -> Need {
+        Need::of(&self.view(), self.machine.footprint())
+    }
+
     /// A read-only view for queries.
     pub fn view(&self) -> View<'_> {
         View {
@@ -421,7 +431,7 @@ impl<M: Machine> State<M> {
             self.system.quota_bytes = 0;
             self.system.ceiling_bytes = 0;
             self.system.queue_disk = QueueDisk::default();
-            self.system.marks = None;
+            self.system.generation = system::Generation::default();
         }
         self.applied = index;
         self.term = term;
@@ -684,7 +694,7 @@ impl<M: Machine> State<M> {
         self.machine.follow(&mut overlay);
         let ranges = std::mem::take(&mut overlay.deleted_ranges);
         let writes = overlay.into_writes();
-        if self.lacks_space_for(Tier::Keys, &[&writes]) {
+        if space::rejects_writes(self.usage(), Tier::Keys, &[&writes]) {
             return None;
         }
         let changes = Changes {
@@ -751,7 +761,9 @@ impl<M: Machine> State<M> {
         };
         let (written, staged) = context.into_parts();
         let writes = [&written.keys, &written.records];
-        if staged.lacks_space || !staged.gives_back && self.lacks_space_for(staged.tier, &writes) {
+        if staged.lacks_space
+            || !staged.gives_back && space::rejects_writes(self.usage(), staged.tier, &writes)
+        {
             return Outcome::Done(AnswerBody::NoSpace);
         }
         let mut changes = self.keep(written);

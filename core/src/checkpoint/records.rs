@@ -571,7 +571,7 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         lacks_room: _,
         ceiling_bytes: _,
         queue_disk: _,
-        marks: _,
+        generation: _,
         timer_turn: _,
         quota_bytes: _,
         is_busy: _,

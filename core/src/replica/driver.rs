@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use conclave_proto::internal::PeerMessage;
 
-use super::{Failure, LogRead, Replica, Status, leader::Limits};
+use super::{Failure, LogRead, Replica, Status};
 use crate::{
     checkpoint::Part,
     flow::Rates,
@@ -44,7 +44,7 @@ impl<M: Machine> Replica<M> {
     }
 
     pub(crate) fn space(&self) -> space::Report {
-        Limits::of(&self.base, &self.payloads).report()
+        super::space::report(&self.base, &self.payloads)
     }
 
     /// This node's status as of its last iteration.

@@ -17,7 +17,6 @@ mod compaction;
 mod expiry;
 mod forwarded;
 mod liveness;
-mod marks;
 mod members;
 mod piggybacked;
 mod proposals;
@@ -31,7 +30,6 @@ use std::collections::BTreeMap;
 use conclave_proto::internal::{Forward, command::Body};
 
 pub use self::compaction::Retention;
-pub(super) use self::marks::Limits;
 use self::{
     batching::Batching, commits::Commits, compaction::Compactor, expiry::Expiry, forwarded::Taken,
     liveness::Liveness, members::Followers, piggybacked::Piggybacked, timestamps::Timestamps,

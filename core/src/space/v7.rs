@@ -4,10 +4,16 @@
 //! is the *projected size*: the state without its history, plus what the stored jobs will need.
 //!
 //! While space is short, a consumer may grow only as long as it is smaller than the room that is
-//! left. That stops the largest first, and always leaves room for a smaller one.
+//! left. That stops the largest first, and always leaves room for a smaller one. Payloads share their
+//! own limit in the same way.
 
-use super::{Consumer, Footprint};
+use conclave_proto::internal::QueueDisk;
+
+use super::{Consumer, DiskRoom, Footprint, Report, Settings, kept_bytes};
 use crate::{limits, machine::View};
+
+/// On a full disk, a pipeline goes on only while its next stage is smaller than this.
+const MOVED_BYTES_MAX: u64 = 4 << 20;
 
 /// The use of the quota before a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +33,14 @@ impl Space {
         (quota - reserved).saturating_sub(history).max(1)
     }
 
-    pub(crate) fn new(state: View<'_>, footprint: Footprint, quota: u64, ceiling: u64) -> Self {
+    /// By the limits of the entry that is being applied.
+    #[cold]
+    pub(crate) fn of_entry(state: &View<'_>, footprint: &Footprint) -> Self {
+        let system = state.system;
+        Self::new(*state, *footprint, system.quota_bytes, system.ceiling_bytes)
+    }
+
+    fn new(state: View<'_>, footprint: Footprint, quota: u64, ceiling: u64) -> Self {
         let live_keys = state.keyspace.bytes() - state.keyspace.history_bytes();
         let records = state.records.bytes();
         Self {
@@ -73,5 +86,53 @@ impl Space {
     fn fits(self, is_short: bool, size: u64, gain: u64, total: u64) -> bool {
         let size = if is_short { size } else { 0 };
         size + gain + total <= self.room()
+    }
+}
+
+impl DiskRoom {
+    /// Whether large queues may not grow.
+    pub fn is_short(self) -> bool {
+        let ample = self.limit_bytes() / limits::QUOTA_PARTS_FREE;
+        let ample = ample.max(self.limits.inline_bytes_max.into());
+        self.is_full() || self.limit_bytes() != 0 && self.room() < ample
+    }
+
+    /// Whether a queue with `size` bytes of payloads may `gain` more, in a command that adds `total`.
+    pub fn admits(self, size: u64, gain: u64, total: u64) -> bool {
+        let size = if self.is_short() { size } else { 0 };
+        !self.is_full() && size + gain + total <= self.room()
+    }
+
+    /// Whether a queue with `size` bytes of payloads may get a new one in place of others. Those may
+    /// share packs with live ones, and then free nothing.
+    pub fn admits_move(self, size: u64) -> bool {
+        !self.is_full() || size < MOVED_BYTES_MAX
+    }
+
+    fn room(self) -> u64 {
+        self.limit_bytes().saturating_sub(self.used_bytes())
+    }
+}
+
+/// The ceiling that a leader stamps.
+pub(crate) fn ceiling(state: &View<'_>, settings: Settings) -> u64 {
+    let history = u64::from(settings.counts_history) * state.keyspace.history_bytes();
+    Space::ceiling(settings.quota, history)
+}
+
+/// The use of space, given the limit for payloads that a leader would stamp.
+pub(crate) fn report(
+    (state, footprint): (View<'_>, Footprint),
+    settings: Settings,
+    limit: Option<QueueDisk>,
+) -> Report {
+    let payloads = DiskRoom::new(limit.unwrap_or_default(), footprint.payload_bytes);
+    let space = Space::new(state, footprint, settings.quota, ceiling(&state, settings));
+    Report {
+        projected_bytes: kept_bytes(&state, false) + footprint.uncounted_bytes,
+        is_quota_short: space.is_short(),
+        is_disk_short: payloads.is_short(),
+        disks_reject_keys: false,
+        payloads,
     }
 }

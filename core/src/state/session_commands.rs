@@ -18,6 +18,7 @@ use crate::{
     planted,
     requests::{NotRun, RequestStatus, Requests},
     session::{EndReason, Secret, Session},
+    space,
     system::Ended,
 };
 
@@ -33,7 +34,7 @@ impl<M: Machine> State<M> {
         if let Some(again) = secret.and_then(|secret| self.opened_with(secret)) {
             return again;
         }
-        if self.lacks_space_for_session() {
+        if space::rejects_session(self.usage()) {
             return AnswerBody::NoSpace;
         }
         let session = self.next_session_id();
@@ -56,7 +57,7 @@ impl<M: Machine> State<M> {
         grant: &GrantLease,
         applied: &mut Applied<M>,
     ) -> AnswerBody<M> {
-        if self.lacks_space_for_lease() {
+        if space::rejects_lease(self.usage()) {
             return AnswerBody::NoSpace;
         }
         let session = match grant.session_id {

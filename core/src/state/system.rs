@@ -52,6 +52,15 @@ pub(crate) struct Ended {
     pub(crate) secret: Option<Secret>,
 }
 
+/// Which [rules for space](crate::space::Rules) apply to an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) enum Generation {
+    Current(Marks),
+    V7,
+    #[default]
+    V6,
+}
+
 /// The system table.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct System {
@@ -69,8 +78,8 @@ pub struct System {
     pub(crate) ceiling_bytes: u64,
     /// The same for its limits on [payloads](crate::payloads).
     pub(crate) queue_disk: QueueDisk,
-    /// The same for its other marks, and apply version 8.
-    pub(crate) marks: Option<Marks>,
+    /// The same for the rules that its stamp calls for.
+    pub(crate) generation: Generation,
     /// See [`Context::timer_turn`](crate::machine::Context::timer_turn).
     pub(crate) timer_turn: Option<usize>,
     /// The number of sessions opened so far, from which ids are derived.
@@ -206,7 +215,11 @@ impl System {
         self.quota_bytes = quota_bytes;
         self.ceiling_bytes = ceiling_bytes;
         self.queue_disk = queue_disk.unwrap_or_default();
-        self.marks = marks;
+        self.generation = match (marks, ceiling_bytes) {
+            (Some(marks), _) => Generation::Current(marks),
+            (None, 1..) => Generation::V7,
+            (None, 0) => Generation::V6,
+        };
     }
 
     /// Sets the wall-clock time, even backwards.

@@ -181,10 +181,7 @@ fn slot_bytes(key: &[u8], value: &[u8]) -> u64 {
 }
 
 fn fits(context: &Context<'_>, bytes: u64) -> bool {
-    match context.shares() {
-        Some(shares) => shares.admits_locks(bytes),
-        None => context.view().bytes() + bytes <= context.quota_bytes(),
-    }
+    context.rules().admits_slots(&context.view(), bytes)
 }
 
 pub(super) fn leave(

@@ -22,8 +22,8 @@ use super::{
     queue_index::QueueIndex,
     results::ResultChanges,
     retries::{Retries, TIMED_OUT},
-    room::{Gain, Growth},
     settings::with_defaults,
+    space::{Gain, Growth},
     status::Status,
     stored,
     totals::TotalsDeltas,
@@ -121,7 +121,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             }
             self.add(newest, &mut job, superseded, growth)?;
         }
-        self.check_half_of_quota(growth)?;
+        self.check_whole_put(growth)?;
         if newest > before {
             (self.context.records).put_message(stored::NEWEST, &Newest { newest }, None);
         }
@@ -310,16 +310,6 @@ impl<'a, 'b> Commands<'a, 'b> {
 
     pub(super) fn has_version(&self, since: u32) -> bool {
         self.context.view().system.apply_version() >= since
-    }
-
-    /// Whether nothing may grow: at the quota, or up to apply version 6 at half of it.
-    pub(super) fn forbids_growth(&self) -> bool {
-        self.is_at_half_of_quota() || self.context.view().system.is_out_of_space()
-    }
-
-    /// Whether the records take half of the quota, which is their limit up to apply version 6.
-    pub(super) fn is_at_half_of_quota(&self) -> bool {
-        self.context.lacks_room() && self.context.space().is_none()
     }
 
     /// The log time `ms` from now. 0 stays 0, which means "immediately" or "never".

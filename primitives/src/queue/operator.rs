@@ -16,7 +16,7 @@ use super::{
     index::JobNumber,
     queue_index::QueueIndex,
     replace::restarted,
-    room::Growth,
+    space::Growth,
     status::{Stage, Status},
     stored,
 };

@@ -8,7 +8,8 @@ use std::mem;
 use bytes::Bytes;
 use conclave_core::{
     keyspace::Record,
-    payloads::{DiskRoom, Payload, PayloadRef},
+    payloads::{Payload, PayloadRef},
+    space::DiskRoom,
 };
 use conclave_proto::internal::{Job, JobHeader, JobPayload, PayloadInfo};
 use prost::Message as _;

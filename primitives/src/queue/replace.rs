@@ -17,7 +17,7 @@ use super::{
     commands::{Commands, or},
     index::JobNumber,
     payload,
-    room::{Gain, Growth},
+    space::{Gain, Growth},
     status::Status,
     stored,
 };

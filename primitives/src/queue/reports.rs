@@ -13,7 +13,7 @@ use super::{
     commands::{Commands, after},
     index::JobNumber,
     replace::restarted,
-    room::{Gain, Growth},
+    space::{Gain, Growth},
     stored,
 };
 

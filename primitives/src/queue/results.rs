@@ -85,26 +85,28 @@ impl Commands<'_, '_> {
             ..end
         };
         let key = stored::result_key(number);
-        let bytes = |finished: &FinishedJob| size(&key, finished.encoded_len());
-        let queue = QueueHash::of(&job.queue);
-        match self.context.shares().map(|it| it.state()) {
-            Some(room) if !self.make_room_for_result(room, queue, bytes(&finished)) => {
-                drop_result(&mut finished);
-                if !self.make_room_for_result(room, queue, bytes(&finished)) {
-                    let holdings = self.turnover.holdings.get_or_insert_default();
-                    holdings.add(queue, bytes(&finished), &self.index.results);
-                }
-            }
-            None if !self.evict_for(bytes(&finished)) => drop_result(&mut finished),
-            _ => {}
-        }
+        self.fit_result(&key, &mut finished);
         if planted!(LoseTheResult) {
             finished.result.clear();
         }
-        self.turnover.added_bytes += bytes(&finished);
+        self.turnover.added_bytes += size(&key, finished.encoded_len());
         self.context
             .records
             .put(key, finished.encode_to_vec().into(), None);
+    }
+
+    /// Evicts other results for this one, or else drops it. The rest of the job is kept in any case.
+    pub(super) fn fit_result_into(&mut self, room: Room, key: &[u8], finished: &mut FinishedJob) {
+        let queue = QueueHash::of(&finished.queue);
+        if self.make_room_for_result(room, queue, size(key, finished.encoded_len())) {
+            return;
+        }
+        drop_result(finished);
+        let bytes = size(key, finished.encoded_len());
+        if !self.make_room_for_result(room, queue, bytes) {
+            let holdings = self.turnover.holdings.get_or_insert_default();
+            holdings.add(queue, bytes, &self.index.results);
+        }
     }
 
     /// Adds these bytes to a queue's holding, and evicts results until they fit. Returns whether they
@@ -151,7 +153,7 @@ fn fits((room, share): (Room, u64), size: u64, added: u64, freed: u64) -> bool {
     room.admits(size, gain, gain) || room.is_small(after) && room.admits_follow_ups(gain)
 }
 
-fn drop_result(finished: &mut FinishedJob) {
+pub(super) fn drop_result(finished: &mut FinishedJob) {
     finished.result_dropped |= !finished.result.is_empty();
     finished.result.clear();
 }

@@ -14,7 +14,7 @@ use super::{
     conflict::{Conflict, check_job},
     cost,
     history::Run,
-    room::Growth,
+    space::Growth,
     stored,
 };
 use crate::name::validate_name;

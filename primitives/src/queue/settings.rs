@@ -11,7 +11,7 @@ use super::{
     cost,
     queue_index::QueueIndex,
     rate::Bucket,
-    room::{Gain, Growth},
+    space::{Gain, Growth},
     stored,
 };
 use crate::name::validate_name;

@@ -39,7 +39,7 @@ impl Default for Retention {
 
 impl Retention {
     /// Whether history may be dropped for space, however recent it is.
-    pub(super) fn yields_to_space(&self) -> bool {
+    pub(crate) fn yields_to_space(&self) -> bool {
         self.bytes < u64::MAX
     }
 }

@@ -7,7 +7,7 @@ use conclave_proto::internal::{
 };
 use prost::Message as _;
 
-use super::{Leader, Leadership, Limits, TIMER_RETRY_US, wall_clock::wall_ms};
+use super::{Leader, Leadership, TIMER_RETRY_US, wall_clock::wall_ms};
 use crate::{
     apply_version::{QUOTA_IN_ENTRIES_SINCE, WALL_CLOCK_SINCE},
     ids::{Index, NodeId, SessionId},
@@ -19,6 +19,7 @@ use crate::{
         Failure, Role,
         base::{Base, own},
         packing::packed,
+        space,
         versions::next_version,
     },
     space::Mark,
@@ -93,7 +94,7 @@ impl<M: Machine> Leader<'_, M> {
         let base = &*self.base;
         let (version, quota_bytes) = (base.apply_version(), base.config.quota_bytes);
         let since = |first: u32, value: u64| if version >= first { value } else { 0 };
-        let (ceiling_bytes, queue_disk, marks) = Limits::of(base, self.payloads).stamp();
+        let (ceiling_bytes, queue_disk, marks) = space::stamp(base, self.payloads);
         Stamp {
             log_time_ms: base.clock.log_time(),
             date_ms: match agreed_date_ms {

@@ -16,7 +16,7 @@ use crate::queue::{index::JobNumber, per_queue::PerQueue, queue_index::QueueInde
 /// How a command changes the sizes of queues.
 #[derive(Default)]
 pub(in crate::queue) struct Growth {
-    /// Whether to ignore the size limits of queues.
+    /// Whether to ignore the size limits of queues, as schedules do up to apply version 4.
     pub(super) is_unlimited: bool,
     /// The schedule that enqueues the jobs, and its run time.
     pub(in crate::queue) schedule: String,
@@ -114,6 +114,15 @@ impl Growth {
         self.projected += gain.bytes + gain.overhead;
         self.payload += gain.payload;
         *gained
+    }
+
+    /// Like [`Growth::add`], for a queue that may have no index yet.
+    #[inline]
+    pub(super) fn add_to(&mut self, queue: &str, index: Option<&QueueIndex>, gain: Gain) -> Gain {
+        match index {
+            Some(index) => self.add(&index.name, gain),
+            None => self.add(&queue.into(), gain),
+        }
     }
 
     /// Whether the state does not grow.

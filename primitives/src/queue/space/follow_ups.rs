@@ -1,19 +1,26 @@
-//! The two cases in which follow-up jobs may take a queue beyond its threshold, so that full queues
-//! can drain:
+//! Lets a pipeline drain when the space for jobs has run out.
+//!
+//! A worker that finishes a job in `orders` may enqueue a follow-up job in `charge`, in the same
+//! command. If a full cluster rejected that, no job of `orders` could ever finish, and no space would
+//! return. So follow-up jobs may take a queue beyond its threshold in two cases:
 //!
 //! - **The queue is small**, as the next stage of a pipeline is while it has workers.
 //! - **They leave a queue that is at least as large, and grow little.** The largest queue of a cycle
 //!   can thus always move on. If jobs could move to any queue, a stage without workers would take
 //!   all the room, while the stage before it stays small and keeps accepting jobs.
 //!
-//! Beyond their mark, they may add nothing, or only little to a small queue.
+//! Both hold up to the mark for follow-up jobs, which lies above the ceiling. Beyond it, a report may
+//! use only the space that its finished jobs free, and an eighth more if the next queue is small.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use conclave_core::{planted, space::Room};
+use conclave_core::{
+    planted,
+    space::{Room, Shares},
+};
 use conclave_proto::internal::{NewJob, job_state::State};
 
 use super::{Gain, Growth, growth::Resource};
@@ -49,18 +56,30 @@ struct Move<'a> {
     room: Room,
 }
 
+/// Each resource with its room before the command, and the limit to name if that does not suffice.
+type Rooms = [(Resource, Room, Shortage); 2];
+
 impl Commands<'_, '_> {
+    pub(super) fn rooms(&self, shares: Shares<'_>) -> Rooms {
+        Resource::ALL.map(|resource| {
+            let room = resource.room(shares);
+            let shortage = match room.is_only_for_small() {
+                true => Shortage::FreeSpace,
+                false => self.shortage_of(resource, shares),
+            };
+            (resource, room, shortage)
+        })
+    }
+
     /// Enqueues the jobs of a report that has finished these. Only the whole shows whether it has
     /// room, since any of its jobs may use the space that it frees.
-    pub(in crate::queue) fn put_after(
+    pub(super) fn put_follow_ups(
         &mut self,
+        rooms: Rooms,
         finished: &[JobNumber],
         jobs: Vec<NewJob>,
         growth: &mut Growth,
     ) -> Result<Numbers, Error> {
-        if finished.is_empty() || self.context.shares().is_none() {
-            return self.put_all(jobs, growth);
-        }
         self.count_ended_batches(finished, &jobs, growth);
         let groups = self.count_ended_groups(finished, &jobs, growth);
         growth.finished = Some(Box::new(Finished {
@@ -70,7 +89,7 @@ impl Commands<'_, '_> {
             new_labels: 0,
         }));
         let numbers = self.put_all(jobs, growth)?;
-        self.check_follow_ups(growth)?;
+        self.check_follow_ups(rooms, growth)?;
         // The marks decide, also while the alarm waits for an operator.
         self.context.gives_back();
         Ok(numbers)
@@ -128,24 +147,20 @@ impl Commands<'_, '_> {
         }
     }
 
-    fn check_follow_ups(&self, growth: &Growth) -> Result<(), Error> {
-        let Some((shares, finished)) = self.context.shares().zip(growth.finished.as_deref()) else {
+    fn check_follow_ups(&self, rooms: Rooms, growth: &Growth) -> Result<(), Error> {
+        let Some(finished) = growth.finished.as_deref() else {
             return Ok(());
         };
-        for resource in Resource::ALL {
+        for (resource, room, shortage) in rooms {
             let moved = Move {
                 index: self.index,
                 growth,
                 finished,
                 resource,
-                room: resource.room(shares),
+                room,
             };
             for (queue, gained) in growth.by_queue.iter() {
                 if !moved.is_admitted(queue, gained) {
-                    let shortage = match moved.room.is_only_for_small() {
-                        true => Shortage::FreeSpace,
-                        false => self.shortage_of(resource, shares),
-                    };
                     return Err(Error::Full(shortage, queue.to_owned()));
                 }
             }

@@ -1,14 +1,16 @@
-//! The decisions for entries without marks, which were stamped up to apply version 7.
+//! The decisions of apply version 7. Results are evicted in the same way since version 5.
 //!
 //! They are frozen, and pinned by the recorded logs in `tests/fixtures`.
 
 use std::ops::Bound;
 
-use conclave_core::{apply_version::EVICTIONS_BY_SIZE_SINCE, limits};
+use conclave_core::{apply_version::EVICTIONS_BY_SIZE_SINCE, limits, space::Space};
+use conclave_proto::internal::FinishedJob;
+use prost::Message as _;
 
-use super::{Gain, Growth};
+use super::{Gain, Growth, exceeds_limits};
 use crate::queue::{
-    Error, Rejection, Shortage,
+    Error, Shortage,
     commands::Commands,
     queue_index::QueueIndex,
     results::{self, ResultChanges},
@@ -16,21 +18,52 @@ use crate::queue::{
 };
 
 impl Commands<'_, '_> {
+    pub(super) fn admit_job_v7(
+        &self,
+        space: Space,
+        (queue, index): (&str, Option<&QueueIndex>),
+        gain: Gain,
+        growth: &mut Growth,
+    ) -> Result<(), Error> {
+        match self.admit_v7(space, (queue, index), gain, growth) {
+            Err(Error::Full(Shortage::SharedSpace, _)) if self.only_moves(space, index, growth) => {
+                Ok(())
+            }
+            admitted => admitted,
+        }
+    }
+
+    pub(super) fn admit_v7(
+        &self,
+        space: Space,
+        (queue, index): (&str, Option<&QueueIndex>),
+        gain: Gain,
+        growth: &mut Growth,
+    ) -> Result<(), Error> {
+        let gained = growth.add_to(queue, index, gain);
+        let shortage = (exceeds_limits(index, gained).then_some(Shortage::OwnLimit))
+            .or_else(|| self.disk_shortage(index, gain, gained, growth))
+            .or_else(|| {
+                (!has_space(space, index, gained, growth)).then_some(Shortage::SharedSpace)
+            });
+        shortage.map_or(Ok(()), |it| Err(Error::Full(it, queue.to_owned())))
+    }
+
     /// Whether the command only moves jobs, from queues that are at least as large as `to`. That lets
     /// pipelines and cycles run without any room. If jobs could move to a larger queue, a stage
     /// without workers would take all the room, one job at a time. So would new labels, as long as
     /// there is room to lose.
-    pub(super) fn only_moves(&self, to: Option<&QueueIndex>, growth: &Growth) -> bool {
+    fn only_moves(&self, space: Space, to: Option<&QueueIndex>, growth: &Growth) -> bool {
         let size = |index: Option<&QueueIndex>| index.map_or(0, QueueIndex::size);
         let is_large = |queue: &str| size(self.index.queue(queue)) >= size(to);
         let adds_labels = growth.projected > growth.new_indexes.cast_signed();
-        let has_room = self.context.space().is_some_and(|space| space.room() > 0);
+        let has_room = space.room() > 0;
         growth.adds_nothing() && !(adds_labels && has_room) && growth.adds_nothing_to(is_large)
     }
 
     /// Why the disk has no room for a gain, with which the queue has `gained` this much in all. As
     /// with the quota, jobs may move to a queue that is no larger than the one that they leave.
-    pub(super) fn disk_shortage(
+    fn disk_shortage(
         &self,
         index: Option<&QueueIndex>,
         gain: Gain,
@@ -56,40 +89,27 @@ impl Commands<'_, '_> {
         })
     }
 
-    pub(super) fn has_space(
-        &self,
-        index: Option<&QueueIndex>,
-        gained: Gain,
-        growth: &Growth,
-    ) -> bool {
-        let (Some(space), gain @ 1..) = (self.context.space(), gained.bytes + gained.overhead)
-        else {
-            return true;
-        };
-        let (size, total) = (index.map_or(0, QueueIndex::size), growth.projected.max(0));
-        space.admits(size, gain.cast_unsigned(), total.cast_unsigned())
-    }
-
-    /// Up to apply version 6, no queue grows once the records take half of the quota.
-    pub(in crate::queue) fn check_half_of_quota(&self, growth: &Growth) -> Result<(), Error> {
-        let applies = self.is_at_half_of_quota();
-        match growth.by_queue.iter().next() {
-            Some((queue, _)) if applies && !growth.is_unlimited && !growth.adds_nothing() => {
-                Err(Rejection::Full(queue.to_owned()).into())
-            }
-            _ => Ok(()),
+    /// `space` is `None` before version 7.
+    pub(super) fn fit_result_v7(
+        &mut self,
+        space: Option<Space>,
+        key: &[u8],
+        finished: &mut FinishedJob,
+    ) {
+        if !self.evict_for(space, results::size(key, finished.encoded_len())) {
+            results::drop_result(finished);
         }
     }
 
     /// Evicts the oldest results until these bytes fit, and returns whether they do.
-    pub(in crate::queue) fn evict_for(&mut self, bytes: u64) -> bool {
+    fn evict_for(&mut self, space: Option<Space>, bytes: u64) -> bool {
         // A new leader may have stamped this entry before it had applied the upgrade.
         if self.context.quota_bytes() == 0 {
             return false;
         }
         let results = &self.index.results;
         let share = self.context.quota_bytes() / limits::QUOTA_PARTS_RESULTS;
-        let budget = share.min(match self.context.space() {
+        let budget = share.min(match space {
             _ if self.forbids_growth() => results.bytes(),
             // Like a queue, they may grow until they are as large as the room that is left.
             Some(space) if space.is_short() => {
@@ -127,6 +147,17 @@ impl Commands<'_, '_> {
         }
         fits(turnover)
     }
+}
+
+pub(super) fn has_space(
+    space: Space,
+    index: Option<&QueueIndex>,
+    gained: Gain,
+    growth: &Growth,
+) -> bool {
+    let gain = gained.bytes + gained.overhead;
+    let (size, total) = (index.map_or(0, QueueIndex::size), growth.projected.max(0));
+    gain <= 0 || space.admits(size, gain.cast_unsigned(), total.cast_unsigned())
 }
 
 fn payload_bytes(index: Option<&QueueIndex>) -> u64 {

@@ -1,21 +1,23 @@
 //! Decides whether a queue may grow: within its own limits, and in the space that all share.
 //!
-//! The rule for that space is [`Room::admits`](conclave_core::space::Room::admits), and `follow_ups`
-//! has its only exceptions. An entry without marks is applied by the older rules in `v7`.
+//! [`conclave_core::space`] explains the rule with an example. This file has the questions that
+//! commands ask, and passes each to the [generation of rules](Rules) that the entry calls for. Today's
+//! answers are in `threshold`, and `follow_ups` has their only exceptions. `v7` and `v6` are frozen.
 
 mod follow_ups;
 mod growth;
+mod threshold;
+mod v6;
 mod v7;
 
 use std::borrow::Cow;
 
-use conclave_core::{planted, space::Shares};
-use conclave_proto::internal::Job;
+use conclave_core::{planted, space::Rules};
+use conclave_proto::internal::{FinishedJob, Job, NewJob};
 
-use self::growth::Resource;
 pub(super) use self::growth::{Gain, Growth};
 use super::{
-    Error, Rejection, Shortage,
+    Error, Numbers,
     commands::{Commands, or},
     cost,
     entry::Entry,
@@ -52,13 +54,10 @@ impl Commands<'_, '_> {
             payload: payload::bytes(job).into(),
             overhead: overhead.cast_signed(),
         };
-        match self.make_room(&job.queue, index, gain, growth) {
-            Err(Error::Full(Shortage::SharedSpace, _))
-                if self.context.shares().is_none() && self.only_moves(index, growth) =>
-            {
-                Ok(())
-            }
-            made => made,
+        match self.context.rules() {
+            Rules::Current(shares) => self.admit_job(shares, (job, index), gain, growth),
+            Rules::V7(space) => self.admit_job_v7(space, (&job.queue, index), gain, growth),
+            Rules::V6 => v6::admit((&job.queue, index), gain, growth),
         }
     }
 
@@ -79,18 +78,11 @@ impl Commands<'_, '_> {
                 finished.moved_indexes += cost::GROUP_BYTES;
             }
         }
-        if !job.batch.is_empty()
-            && self.context.shares().is_some()
-            && self.index.batches.get(&job.batch).is_none()
-            && growth.batches.insert(job.batch.clone())
-        {
-            bytes += cost::of_batch(&job.batch);
-        }
         growth.new_indexes += bytes;
         bytes
     }
 
-    /// Counts a gain of a queue, if there is room for it.
+    /// Counts any other gain of a queue, if there is room for it.
     pub(super) fn make_room(
         &self,
         queue: &str,
@@ -98,36 +90,50 @@ impl Commands<'_, '_> {
         gain: Gain,
         growth: &mut Growth,
     ) -> Result<(), Error> {
-        let gained = match index {
-            Some(index) => growth.add(&index.name, gain),
-            None => growth.add(&queue.into(), gain),
-        };
-        let shortage = match self.context.shares() {
-            _ if growth.is_unlimited => None,
-            _ if exceeds_limits(index, gained) => Some(Shortage::OwnLimit),
-            // Follow-up jobs are checked together.
-            Some(_) if growth.finished.is_some() => None,
-            Some(shares) => (Resource::ALL.into_iter())
-                .find(|it| !admits(*it, shares, index, gained, growth))
-                .map(|it| self.shortage_of(it, shares)),
-            None => self.disk_shortage(index, gain, gained, growth).or_else(|| {
-                (!self.has_space(index, gained, growth)).then_some(Shortage::SharedSpace)
-            }),
-        };
-        shortage.map_or(Ok(()), |shortage| match self.context.space() {
-            Some(_) => Err(Error::Full(shortage, queue.to_owned())),
-            None => Err(Rejection::Full(queue.to_owned()).into()),
-        })
+        match self.context.rules() {
+            Rules::Current(shares) => self.admit(shares, (queue, index), gain, growth),
+            Rules::V7(space) => self.admit_v7(space, (queue, index), gain, growth),
+            Rules::V6 => v6::admit((queue, index), gain, growth),
+        }
     }
 
-    /// The limit that determines the ceiling of a resource.
-    fn shortage_of(&self, resource: Resource, shares: Shares<'_>) -> Shortage {
-        match resource {
-            Resource::State if !shares.is_bound_by_free_space() => Shortage::SharedSpace,
-            Resource::Payloads if !self.context.disk_room().is_bound_by_free_space() => {
-                Shortage::DiskLimit
+    /// Fails if the jobs of a put, which had room one by one, have none together.
+    pub(super) fn check_whole_put(&self, growth: &Growth) -> Result<(), Error> {
+        match self.context.rules() {
+            Rules::Current(_) | Rules::V7(_) => Ok(()),
+            Rules::V6 => v6::check_half_of_quota(self.context, growth),
+        }
+    }
+
+    /// Whether no queue may grow, whatever its size.
+    pub(super) fn forbids_growth(&self) -> bool {
+        match self.context.rules() {
+            Rules::Current(_) | Rules::V7(_) => self.context.view().system.is_out_of_space(),
+            Rules::V6 => v6::forbids_growth(self.context),
+        }
+    }
+
+    /// Enqueues the jobs of a report that has finished these.
+    pub(super) fn put_after(
+        &mut self,
+        finished: &[JobNumber],
+        jobs: Vec<NewJob>,
+        growth: &mut Growth,
+    ) -> Result<Numbers, Error> {
+        match self.context.rules() {
+            Rules::Current(shares) if !finished.is_empty() => {
+                self.put_follow_ups(self.rooms(shares), finished, jobs, growth)
             }
-            _ => Shortage::FreeSpace,
+            Rules::Current(_) | Rules::V7(_) | Rules::V6 => self.put_all(jobs, growth),
+        }
+    }
+
+    /// Makes room for a finished job that is stored under this key, or else drops its result.
+    pub(super) fn fit_result(&mut self, key: &[u8], finished: &mut FinishedJob) {
+        match self.context.rules() {
+            Rules::Current(shares) => self.fit_result_into(shares.state(), key, finished),
+            Rules::V7(space) => self.fit_result_v7(Some(space), key, finished),
+            Rules::V6 => self.fit_result_v7(None, key, finished),
         }
     }
 
@@ -140,16 +146,18 @@ impl Commands<'_, '_> {
         growth: &mut Growth,
     ) -> Cow<'e, str> {
         let paid = before.len().max(cost::ERROR_BYTES);
-        let may_be_cut = error.len() > paid && self.context.space().is_some();
-        let Some(Entry { queue, .. }) = self.index.entry(number).filter(|_| may_be_cut) else {
+        let Some(Entry { queue, .. }) = self.index.entry(number).filter(|_| error.len() > paid)
+        else {
             return error.into();
         };
-        let more = (error.len() - paid) as i64;
-        let gained = growth.add(queue, Gain::overhead(more));
-        let index = self.index.queue(queue);
-        let fits = match self.context.shares() {
-            Some(shares) => admits(Resource::State, shares, index, gained, growth),
-            None => self.has_space(index, gained, growth),
+        let (index, more) = (self.index.queue(queue), (error.len() - paid) as i64);
+        let gain = Gain::overhead(more);
+        let fits = match self.context.rules() {
+            Rules::Current(shares) => {
+                threshold::admits_error(shares, index, growth.add(queue, gain), growth)
+            }
+            Rules::V7(space) => v7::has_space(space, index, growth.add(queue, gain), growth),
+            Rules::V6 => true,
         };
         if fits || planted!(KeepWholeErrors) {
             return error.into();
@@ -162,24 +170,12 @@ impl Commands<'_, '_> {
     pub(super) fn has_space_for_wait(&self) -> bool {
         let (size, gain) = (self.index.waits() * cost::WAIT_BYTES, cost::WAIT_BYTES);
         size < WAITS_BYTES_MIN.max(self.context.quota_bytes() / QUOTA_PARTS_WAITS)
-            || match self.context.shares() {
-                Some(shares) => shares.state().admits(size, gain as i64, gain as i64),
-                None => (self.context.space()).is_none_or(|it| it.admits(size, gain, gain)),
+            || match self.context.rules() {
+                Rules::Current(shares) => shares.state().admits(size, gain as i64, gain as i64),
+                Rules::V7(space) => space.admits(size, gain, gain),
+                Rules::V6 => true,
             }
     }
-}
-
-/// Whether a queue that has `gained` this much in a command is within its threshold.
-#[inline]
-fn admits(
-    resource: Resource,
-    shares: Shares<'_>,
-    index: Option<&QueueIndex>,
-    gained: Gain,
-    growth: &Growth,
-) -> bool {
-    let (gain, total) = (resource.of_gain(&gained), resource.of_command(growth));
-    (resource.room(shares)).admits(resource.of_queue(index), gain, total)
 }
 
 /// At most `bytes` of a longer text. Errors start with their cause, but tracebacks end with it.

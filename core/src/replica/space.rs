@@ -1,0 +1,56 @@
+//! Connects a replica with [the rules for space](crate::space): passes them its state, its settings
+//! and the members' disks, and chooses those of the apply version in force.
+
+use conclave_proto::internal::{Marks, QueueDisk};
+
+use super::{base::Base, payloads::Payloads};
+use crate::{
+    apply_version::{MARKS_SINCE, SHARED_SPACE_SINCE},
+    machine::Machine,
+    space::{Limits, Report, Settings, v7},
+};
+
+fn settings<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Settings {
+    Settings {
+        quota: base.config.quota_bytes,
+        counts_history: !(base.config.retention).is_some_and(|it| it.yields_to_space()),
+        payloads: payloads.setting(),
+    }
+}
+
+fn limits<'a, M: Machine>(base: &'a Base<M>, payloads: &'a Payloads) -> Limits<'a> {
+    Limits::new(
+        base.state.usage(),
+        settings(base, payloads),
+        payloads.disks(),
+    )
+}
+
+/// The ceiling, the limit for payloads and the other marks, as far as the apply version has them.
+pub(super) fn stamp<M: Machine>(
+    base: &Base<M>,
+    payloads: &Payloads,
+) -> (u64, Option<QueueDisk>, Option<Marks>) {
+    match base.apply_version() {
+        MARKS_SINCE.. => {
+            let limits = limits(base, payloads);
+            (limits.ceiling(), limits.queue_disk(), Some(limits.marks()))
+        }
+        SHARED_SPACE_SINCE => {
+            let ceiling = v7::ceiling(&base.state.view(), settings(base, payloads));
+            (ceiling, payloads.queue_disk_v7(), None)
+        }
+        _ => (0, None, None),
+    }
+}
+
+pub(super) fn report<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Report {
+    match base.apply_version() {
+        MARKS_SINCE.. => limits(base, payloads).report(payloads.disks_reject_keys()),
+        _ => v7::report(
+            base.state.usage(),
+            settings(base, payloads),
+            payloads.queue_disk_v7(),
+        ),
+    }
+}

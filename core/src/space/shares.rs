@@ -1,0 +1,115 @@
+//! Today's rule for space: compares what is stored with the marks of the entry that is applied.
+//!
+//! Members have different disks and may have different settings, yet all must reject the same
+//! commands. So this reads only the replicated state, and the marks that the leader has stamped.
+
+use conclave_proto::internal::Marks;
+
+use super::{Consumer, Footprint, Mark, Room, Tier, kept_bytes, locks_share};
+use crate::{keyspace::Writes, machine::View, planted};
+
+/// The limits of an entry, and their use before one of its commands.
+#[derive(Clone, Copy, Debug)]
+pub struct Shares<'a> {
+    state: &'a View<'a>,
+    footprint: &'a Footprint,
+    marks: &'a Marks,
+}
+
+impl<'a> Shares<'a> {
+    #[inline]
+    pub(super) fn new(state: &'a View<'a>, footprint: &'a Footprint, marks: &'a Marks) -> Self {
+        Self {
+            state,
+            footprint,
+            marks,
+        }
+    }
+
+    /// The room for the projected size.
+    #[inline]
+    pub fn state(self) -> Room {
+        let quota = self.quota();
+        Room {
+            used: self.projected_bytes(),
+            ceiling: self.state.system.ceiling_bytes,
+            follow_ups: or(self.marks.follow_ups_bytes, Mark::FollowUps.of_quota(quota)),
+            hard_limit: quota.saturating_add(locks_share(quota) / 2),
+            stage: self.marks.stage_bytes,
+            factor: Room::STATE_FACTOR,
+        }
+    }
+
+    /// The room for payloads.
+    #[inline]
+    pub fn payloads(self) -> Room {
+        let ceiling = self.state.system.queue_disk.limit_bytes;
+        Room {
+            used: self.footprint.payload_bytes,
+            ceiling,
+            follow_ups: or(self.marks.follow_up_payloads_bytes, ceiling),
+            hard_limit: u64::MAX,
+            stage: self.marks.stage_bytes,
+            factor: Room::PAYLOADS_FACTOR,
+        }
+    }
+
+    /// Whether a disk, and not the quota, determines the ceiling of the projected size.
+    pub fn is_bound_by_free_space(self) -> bool {
+        self.state.system.ceiling_bytes < Mark::Ceiling.of_quota(self.quota())
+    }
+
+    /// Whether locks stay within their mark with these further bytes. What jobs have reserved does
+    /// not count, so locks also go on beside a backlog that has reserved too much.
+    #[inline]
+    pub fn admits_locks(self, bytes: u64) -> bool {
+        let size = kept_bytes(self.state, self.marks.counts_history);
+        size + bytes <= self.quota().saturating_add(locks_share(self.quota()))
+    }
+
+    /// Whether keys may grow. The write that crosses their mark passes, and may raise the alarm.
+    #[inline]
+    pub(super) fn admits_keys(self) -> bool {
+        self.projected_bytes() <= or(self.marks.keys_bytes, self.quota())
+            || planted!(LetKeysTakeTheReserve)
+    }
+
+    /// Whether the puts among these writes are beyond the mark of their tier.
+    #[inline]
+    pub(super) fn stops(self, tier: Tier, writes: &[&Writes]) -> bool {
+        let is_alarmed = self.state.system.is_out_of_space();
+        let grows = || writes.iter().map(|it| it.added_bytes()).sum::<i64>() > 0;
+        match tier {
+            Tier::Work => is_alarmed,
+            Tier::Locks if !planted!(StopLocksWithKeys) => !self.admits_locks(0),
+            Tier::Keys | Tier::Locks => {
+                is_alarmed || !self.admits_keys() && (self.marks.counts_history || grows())
+            }
+        }
+    }
+
+    pub(super) fn admits_other(self, consumer: Consumer, gain: u64) -> bool {
+        let of_jobs = self.footprint.job_bytes + self.footprint.batch_bytes;
+        let others = self.state.records.bytes().saturating_sub(of_jobs);
+        let keyspace = self.state.keyspace;
+        let size = match consumer {
+            Consumer::Records => others,
+            Consumer::Keys => others + keyspace.bytes() - keyspace.history_bytes(),
+        };
+        let gain = gain.cast_signed();
+        self.state().admits(size, gain, gain) || planted!(LetSequencesFillTheQuota)
+    }
+
+    #[inline]
+    fn projected_bytes(self) -> u64 {
+        kept_bytes(self.state, self.marks.counts_history) + self.footprint.uncounted_bytes
+    }
+
+    fn quota(self) -> u64 {
+        self.state.system.quota_bytes
+    }
+}
+
+fn or(stamped: u64, default: u64) -> u64 {
+    if stamped == 0 { default } else { stamped }
+}
