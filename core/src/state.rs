@@ -8,12 +8,13 @@
 //! - `session_commands`: opening and ending sessions; `dedup`: running a request only once;
 //! - `access`, `session_access`: permission checks; `query`: queries;
 //! - `recorded`: events for the history; `restored`: the first entry after a restore;
-//! - `frozen`: point-in-time views.
+//! - `frozen`: point-in-time views; `legacy`: the rules of the first apply versions.
 
 mod access;
 mod dedup;
 mod deletions;
 mod frozen;
+mod legacy;
 pub(crate) mod query;
 mod recorded;
 pub mod records;

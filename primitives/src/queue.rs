@@ -44,6 +44,7 @@ mod firing;
 mod group;
 mod history;
 mod index;
+mod legacy;
 mod operator;
 mod parking;
 #[doc(hidden)]

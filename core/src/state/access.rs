@@ -7,7 +7,7 @@ use conclave_proto::internal::{
     guarded_write::Write, operation::Operation,
 };
 
-use super::{State, session_access::Legacy};
+use super::{State, legacy::Legacy};
 use crate::{
     auth::{Denied, Permit},
     ids::SessionId,

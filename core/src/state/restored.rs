@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use conclave_proto::internal::FinishRestore;
 
-use super::{Applied, State};
+use super::{Applied, State, legacy};
 use crate::{
     apply_version::{FLOORS_SINCE, HISTORY_GAPS_SINCE, HISTORY_SINCE, RESTORE_NUMBERING_SINCE},
     history::{Category, Event, RESTORED, Restore, Subject, event},
@@ -27,7 +27,7 @@ const EPOCH_MS: u64 = 1_577_836_800_000;
 const REVISIONS_PER_S: u64 = 1 << 16;
 /// The rate under apply version 4 and for snapshots descended from its restores. Stays below 2^53
 /// for 270 years.
-const LARGE_REVISIONS_PER_S: u64 = 1 << 20;
+pub(super) const LARGE_REVISIONS_PER_S: u64 = 1 << 20;
 /// The assumed age of a snapshot that is ahead of the wall clock, which implies a wrong clock.
 const ASSUMED_AGE_MS: u64 = 24 * 3_600_000;
 
@@ -119,27 +119,29 @@ fn first_timestamp(saved: u64, floor: u64, wall_ms: u64) -> u64 {
 }
 
 fn first_revision(saved: Revision, wall_ms: u64, apply_version: u32) -> Revision {
-    let is_old = apply_version < RESTORE_NUMBERING_SINCE;
-    let per_s = match is_old {
-        true => LARGE_REVISIONS_PER_S,
-        false => revisions_per_s(saved),
-    };
-    let in_ms = |ms: u64| ms.saturating_mul(per_s) / 1_000;
-    let (by_clock, leap) = (
-        in_ms(wall_ms.saturating_sub(EPOCH_MS)),
-        in_ms(ASSUMED_AGE_MS),
-    );
+    if apply_version < RESTORE_NUMBERING_SINCE {
+        return legacy::first_revision_v4(saved, wall_ms);
+    }
+    let (by_clock, leap) = by_clock_and_leap(wall_ms, revisions_per_s(saved));
     // Each case increases with time, so a second restore of the snapshot starts higher, unless the
     // wall clock has meanwhile approached or passed the snapshot.
     match saved.checked_sub(by_clock) {
-        _ if is_old => beyond(saved, by_clock, leap),
         None => by_clock,
         Some(ahead) if ahead <= leap => by_clock + 2 * leap,
         Some(_) => saved + by_clock + leap,
     }
 }
 
-fn beyond(saved: u64, by_clock: u64, leap: u64) -> u64 {
+/// At this rate, the revision that the wall clock has reached, and the revisions of [`ASSUMED_AGE_MS`].
+pub(super) fn by_clock_and_leap(wall_ms: u64, per_s: u64) -> (Revision, u64) {
+    let in_ms = |ms: u64| ms.saturating_mul(per_s) / 1_000;
+    (
+        in_ms(wall_ms.saturating_sub(EPOCH_MS)),
+        in_ms(ASSUMED_AGE_MS),
+    )
+}
+
+pub(super) fn beyond(saved: u64, by_clock: u64, leap: u64) -> u64 {
     match by_clock > saved {
         true => by_clock,
         false => saved.saturating_add(leap),

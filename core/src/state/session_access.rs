@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::State;
+use super::{State, legacy::Legacy};
 use crate::{
     apply_version::UNIFIED_SESSION_ACCESS_SINCE,
     auth::{Denied, Permit},
@@ -12,15 +12,6 @@ use crate::{
     machine::Machine,
     session::Session,
 };
-
-/// The check that a field gets before [`UNIFIED_SESSION_ACCESS_SINCE`]. Needed for replay and older
-/// members.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Legacy {
-    Unchecked,
-    Owner,
-    OwnerAndKeys,
-}
 
 impl<M: Machine> State<M> {
     /// Checks that the caller may renew, end, watch, act for or bind to this session.
@@ -55,11 +46,7 @@ impl<M: Machine> State<M> {
         if self.has_unified_access() {
             return self.permits_session(permit, id);
         }
-        match (self.session_to_check(permit, id), legacy) {
-            (None, _) | (_, Legacy::Unchecked) => Ok(()),
-            (Some(session), Legacy::Owner) => permit.check_owner(session),
-            (Some(session), Legacy::OwnerAndKeys) => self.check_owner_and_keys(permit, id, session),
-        }
+        self.permits_field_v4(permit, id, legacy)
     }
 
     /// The user who, with this request, becomes the owner of a session opened before `auth enable`.
@@ -97,7 +84,7 @@ impl<M: Machine> State<M> {
     }
 
     /// `None` if there is no such session, or the caller may do everything.
-    fn session_to_check(&self, permit: &Permit<'_>, id: SessionId) -> Option<&Session> {
+    pub(super) fn session_to_check(&self, permit: &Permit<'_>, id: SessionId) -> Option<&Session> {
         permit
             .administer()
             .err()
@@ -106,7 +93,7 @@ impl<M: Machine> State<M> {
 
     /// A session without a secret may be a lease from etcd's lock service, so etcd's key rule
     /// applies to its owner too.
-    fn check_owner_and_keys(
+    pub(super) fn check_owner_and_keys(
         &self,
         permit: &Permit<'_>,
         id: SessionId,

@@ -14,6 +14,7 @@ use super::{
     conflict::{Conflict, check_job},
     cost,
     history::Run,
+    legacy,
     space::Growth,
     stored,
 };
@@ -53,12 +54,7 @@ impl Commands<'_, '_> {
             self.context.needs_space(Consumer::Records, gain);
         }
         let schedule = match before {
-            _ if !self.has_policies() => JobSchedule {
-                dates: Vec::new(),
-                known_ms: wall_ms,
-                cron_as_written: String::new(),
-                ..schedule
-            },
+            _ if !self.has_policies() => legacy::declared_v4(schedule, wall_ms),
             _ if conclave_core::planted!(ResetTheSchedule) => begun(schedule, wall_ms),
             Some(before) if has_same_rule(&before, &schedule) => {
                 if (&before.job, before.skips_missed) == (&schedule.job, schedule.skips_missed) {
@@ -127,9 +123,7 @@ impl Commands<'_, '_> {
         let job = Vec::from_iter(schedule.job.clone().filter(|_| !is_skipped));
         if !self.has_policies() {
             self.write_schedule(key, &schedule);
-            let put = self.put_all(job, &mut Growth::unlimited());
-            debug_assert!(put.is_ok(), "the schedule's queue name is valid");
-            return;
+            return self.put_scheduled_v4(job);
         }
         if conclave_core::planted!(PutADateTwice) {
             self.put_all(job.clone(), &mut Growth::scheduled(name, run_ms))

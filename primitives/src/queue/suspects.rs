@@ -16,7 +16,7 @@ use conclave_core::{
 };
 use conclave_proto::internal::{Job, JobState, Queue};
 
-use super::{index::JobNumber, retries::WORKER_LOST, settings::attempts_max, stored};
+use super::{index::JobNumber, legacy, settings::attempts_max, stored};
 
 /// An earlier attempt is a suspect only if it is the last, since most workers die for other reasons.
 const ATTEMPT_MIN: u32 = 3;
@@ -42,11 +42,7 @@ pub(super) fn describe_attempt(
     job.last_attempt = state.attempts >= attempts_max(job, settings) && state.restart.is_none();
     job.suspect = match apply_version >= SUSPECTS_SINCE {
         true => state.suspect_until_ms != 0,
-        // There are no marks yet, but workers of 0.1.4 protect themselves by this flag.
-        false => {
-            let is_at_risk = job.last_attempt || state.attempts >= ATTEMPT_MIN;
-            is_at_risk && state.attempts > 1 && state.error == WORKER_LOST
-        }
+        false => legacy::is_suspect_v7(job, state),
     };
 }
 

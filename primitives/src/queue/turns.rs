@@ -21,26 +21,11 @@ impl<'a> Commands<'a, '_> {
         state: &mut JobState,
         session: Option<SessionId>,
     ) {
-        if self.has_version(GROUP_TURNS_SINCE) {
-            state.group_turn =
-                planted!(ForgetTheTurnOfAGroup, None, pick.turn.or(state.group_turn));
-            return self.write(pick.number, state, session);
+        if !self.has_version(GROUP_TURNS_SINCE) {
+            return self.write_claim_v6(pick, state, session);
         }
-        // Earlier versions stamp the job and the next one, and each ranks by its own stamp.
-        state.turn = pick.turn;
+        state.group_turn = planted!(ForgetTheTurnOfAGroup, None, pick.turn.or(state.group_turn));
         self.write(pick.number, state, session);
-        if let Some(successor) = pick.turn.and_then(|_| self.successor(pick.number)) {
-            let stamped = JobState {
-                turn: pick.turn,
-                ..self.state(successor)
-            };
-            self.rewrite_unclaimed(successor, stamped);
-        }
-    }
-
-    fn successor(&self, number: JobNumber) -> Option<JobNumber> {
-        let group = self.index.group_of(self.index.entry(number)?)?;
-        group.waiting_after(number).map(|(next, _)| next)
     }
 
     /// The turn that puts a job behind all current ones, if this apply version moves jobs.
