@@ -14,6 +14,7 @@
 //! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
 //! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, slots, a history with gaps and busy sources, and job bodies on disk |
 //! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, turns for timers, the bench, moving slots, minimum holds, one suspect per worker, events for ended claims, safe points, a floor for timestamps, and restores that keep revisions |
+//! | 9 | 0.1.6 | 5 | results, errors and scheduled runs follow a majority of the disks |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
@@ -22,7 +23,7 @@ pub const APPLY_VERSION: u32 = 6;
 
 /// The highest apply version that this binary supports.
 #[doc(hidden)]
-pub const APPLY_VERSION_LATEST: u32 = 8;
+pub const APPLY_VERSION_LATEST: u32 = 9;
 
 /// The apply version of the first release, and the lowest that members accept.
 pub const APPLY_VERSION_FIRST: u32 = 1;
@@ -172,3 +173,6 @@ pub const SAFE_POINTS_SINCE: u32 = 8;
 pub const FLOORS_SINCE: u32 = 8;
 /// The entry of a membership change says what has changed, which the history then records.
 pub(crate) const MEMBER_EVENTS_SINCE: u32 = 8;
+
+/// Entries carry the marks of a majority of the disks, for data that would otherwise be lost.
+pub(crate) const MAJORITY_MARKS_SINCE: u32 = 9;

@@ -235,6 +235,7 @@ plants! {
     TrustAnyAddress "trust-any-address" 1,
     CountAProcessTwice "count-a-process-twice" 35,
     ForgetALearner "forget-a-learner" 4,
+    CompactForOneDisk "compact-for-one-disk" 1,
 }
 
 /// The planted bugs of payloads.

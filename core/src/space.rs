@@ -18,6 +18,7 @@
 
 mod disk_room;
 mod disks;
+mod history;
 mod marks;
 mod measurement;
 mod room;
@@ -27,6 +28,7 @@ pub(crate) mod v7;
 
 pub use self::{
     disk_room::DiskRoom,
+    history::EarlyCompaction,
     measurement::{Measurement, Relief, Tightness, Volumes},
     room::Room,
     rules::Rules,
@@ -35,13 +37,14 @@ pub use self::{
 };
 pub(crate) use self::{
     disks::{Disks, Mark, Member, Spare},
+    history::is_in_the_way,
     marks::{Limits, Settings},
     rules::{rejects_lease, rejects_session, rejects_writes},
 };
 use crate::{limits, machine::View};
 
 /// The number of checkpoints while a new one is written.
-pub(crate) const CHECKPOINTS: u64 = 3;
+const CHECKPOINTS: u64 = 3;
 /// The share of locks beyond a small quota.
 const LOCKS_BYTES_MIN: u64 = 4 << 20;
 /// What a key or record takes in a checkpoint, beyond its name and value.
@@ -124,13 +127,13 @@ impl Need {
 }
 
 /// About what this many records of this total size take in a checkpoint.
-pub(crate) fn encoded_bytes(bytes: u64, count: usize) -> u64 {
+fn encoded_bytes(bytes: u64, count: usize) -> u64 {
     bytes.saturating_sub(count as u64 * (limits::RECORD_OVERHEAD_BYTES - ENCODED_OVERHEAD_BYTES))
 }
 
 /// The size of the state without the history that can be compacted.
 #[inline]
-pub(crate) fn kept_bytes(state: &View<'_>, counts_history: bool) -> u64 {
+fn kept_bytes(state: &View<'_>, counts_history: bool) -> u64 {
     match counts_history {
         true => state.bytes(),
         false => state.bytes() - state.keyspace.history_bytes(),
@@ -143,6 +146,6 @@ pub(crate) fn locks_share(quota: u64) -> u64 {
 }
 
 /// Whether less than an eighth of a ceiling is left.
-pub(crate) fn is_short(used: u64, ceiling: u64) -> bool {
+fn is_short(used: u64, ceiling: u64) -> bool {
     used > ceiling - ceiling / 8
 }

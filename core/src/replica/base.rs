@@ -15,6 +15,7 @@ use crate::{
     ids::{LogTime, NodeId, RequestNumber, Term},
     machine::Machine,
     roster::Roster,
+    space::EarlyCompaction,
     state::State,
     wall_clock::WallClock,
 };
@@ -42,6 +43,8 @@ pub(super) struct Base<M: Machine> {
     /// The count of publications that `status.members` reflects.
     pub(super) published_seen: u64,
     next_publish_us: u64,
+    /// The latest that this process has proposed, in any term.
+    pub(super) early_compaction: Option<EarlyCompaction>,
 }
 
 impl<M: Machine> Base<M> {
@@ -67,12 +70,19 @@ impl<M: Machine> Base<M> {
             audit: Audit::default(),
             status: Status::default(),
             published_seen: 0,
+            early_compaction: None,
             next_publish_us: now.boot_us,
         }
     }
 
     pub(super) fn roster(&self) -> &Arc<Roster> {
         self.consensus.membership()
+    }
+
+    /// The name that a member has published, or else its ID.
+    pub(super) fn name_of(&self, id: NodeId) -> String {
+        let published = self.state.system().members().get(&id);
+        published.map_or_else(|| id.to_string(), |it| it.name.clone())
     }
 
     pub(super) fn apply_version(&self) -> u32 {

@@ -255,6 +255,12 @@ impl<M: Machine> Replica<M> {
         self.payloads.tightness()
     }
 
+    /// The latest compaction that this member has proposed for lack of disk space.
+    #[doc(hidden)]
+    pub fn early_compaction(&self) -> Option<&space::EarlyCompaction> {
+        self.base.early_compaction.as_ref()
+    }
+
     /// How fast this member may add bulk data to the logs.
     #[doc(hidden)]
     pub fn bulk_rates(&self) -> Rates {

@@ -5,7 +5,7 @@ use conclave_proto::internal::{Marks, QueueDisk};
 
 use super::{base::Base, payloads::Payloads};
 use crate::{
-    apply_version::{MARKS_SINCE, SHARED_SPACE_SINCE},
+    apply_version::{MAJORITY_MARKS_SINCE, MARKS_SINCE, SHARED_SPACE_SINCE},
     machine::Machine,
     space::{Limits, Report, Settings, v7},
 };
@@ -32,9 +32,15 @@ pub(super) fn stamp<M: Machine>(
     payloads: &Payloads,
 ) -> (u64, Option<QueueDisk>, Option<Marks>) {
     match base.apply_version() {
-        MARKS_SINCE.. => {
+        version @ MARKS_SINCE.. => {
             let limits = limits(base, payloads);
-            (limits.ceiling(), limits.queue_disk(), Some(limits.marks()))
+            let marks = Marks {
+                of_majority: limits
+                    .majority_marks()
+                    .filter(|_| version >= MAJORITY_MARKS_SINCE),
+                ..limits.marks()
+            };
+            (limits.ceiling(), limits.queue_disk(), Some(marks))
         }
         SHARED_SPACE_SINCE => {
             let ceiling = v7::ceiling(&base.state.view(), settings(base, payloads));
@@ -46,7 +52,7 @@ pub(super) fn stamp<M: Machine>(
 
 pub(super) fn report<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Report {
     match base.apply_version() {
-        MARKS_SINCE.. => limits(base, payloads).report(payloads.disks_reject_keys()),
+        MARKS_SINCE.. => limits(base, payloads).report(),
         _ => v7::report(
             base.state.usage(),
             settings(base, payloads),

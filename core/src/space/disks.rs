@@ -3,6 +3,8 @@
 //! New work follows the tightest member. The other marks follow a majority, so that a disk which
 //! another program has filled costs only its member. They also follow the size of each voter's disk,
 //! so that the cluster's own data never outgrows the smallest.
+//!
+//! A member that is down may keep writes waiting, but is never a reason to discard data.
 
 use conclave_proto::internal::VolumeReport;
 use smallvec::SmallVec;
@@ -55,6 +57,12 @@ pub(crate) struct Spare {
     pub(crate) payloads: i64,
 }
 
+impl Spare {
+    pub(super) fn least(self) -> i64 {
+        self.checkpoints.min(self.payloads)
+    }
+}
+
 /// A member that is not behind, and has reported its disks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Member {
@@ -64,7 +72,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    fn spare(&self, mark: Mark, need: Need) -> Spare {
+    pub(super) fn spare(&self, mark: Mark, need: Need) -> Spare {
         let left = |volume: VolumeReport, needed: u64| {
             let taken = mark.kept_free(volume).saturating_add(needed);
             signed(volume.capacity_bytes) - signed(taken)
@@ -106,7 +114,7 @@ impl Disks {
     pub(crate) fn spare(&self, mark: Mark, need: Need) -> Spare {
         let of = |part: fn(Spare) -> i64| match mark {
             Mark::Ceiling => self.of_tightest(|it| part(it.spare(mark, need))),
-            Mark::FollowUps | Mark::Keys => self.of_majority(|it| part(it.spare(mark, need))),
+            Mark::FollowUps | Mark::Keys => self.of_quorum(|it| part(it.spare(mark, need))),
         };
         Spare {
             checkpoints: of(|it| it.checkpoints),
@@ -125,15 +133,20 @@ impl Disks {
         let limit = |member: &Member| {
             let spare = member.spare(Mark::FollowUps, need);
             let bytes = member.volumes.of_packs().reserve_bytes / RESERVE_PARTS_STAGE;
-            (spare.checkpoints.min(spare.payloads) < 0).then_some(bytes.max(1))
+            (spare.least() < 0).then_some(bytes.max(1))
         };
         self.members.iter().filter_map(limit).min()
     }
 
-    /// The smallest reserve; 0 if there are no reports.
-    pub(crate) fn reserve_bytes(&self) -> u64 {
-        let all = self.members.iter().map(|it| it.volumes.data.reserve_bytes);
-        all.min().unwrap_or(0)
+    /// The voters' disks, as if other programs had no files on the fullest of them. Those are as
+    /// many as cannot make a majority: one of three, or two of five.
+    pub(crate) fn of_majority(&self, need: Need) -> Self {
+        let mut members = Vec::from_iter(self.members.iter().copied().filter(|it| it.votes));
+        members.sort_by_key(|it| it.spare(Mark::Ceiling, need).least());
+        for member in members.iter_mut().take(self.voters / 2) {
+            *member = member.unshared();
+        }
+        Self { members, ..*self }
     }
 
     /// How fast one member may add bulk data to the logs, which also store rejected commands.
@@ -146,7 +159,7 @@ impl Disks {
         let for_log = |it: &Member| signed(it.volumes.data.slack_bytes);
         let for_packs = self.of_tightest(|it| signed(it.volumes.of_packs().slack_bytes));
         let tightest = (self.of_tightest(for_log)).min(self.free_of_older.map_or(i64::MAX, signed));
-        let majority = self.of_majority(for_log);
+        let majority = self.of_quorum(for_log);
         Rates {
             jobs: rate(tightest, tightest.min(for_packs)),
             others: rate(majority, majority),
@@ -157,7 +170,8 @@ impl Disks {
         self.members.iter().map(figure).min().unwrap_or(i64::MAX)
     }
 
-    fn of_majority(&self, figure: impl Fn(&Member) -> i64) -> i64 {
+    /// What the best majority of the reporting voters has, and each voter's disk would have if unshared.
+    fn of_quorum(&self, figure: impl Fn(&Member) -> i64) -> i64 {
         let voters = self.members.iter().filter(|it| it.votes);
         let mut figures = SmallVec::<[i64; 8]>::from_iter(voters.clone().map(&figure));
         figures.sort_unstable();
@@ -217,6 +231,14 @@ mod tests {
         let Rates { jobs, others } = disks.rates(16);
         let rates = [jobs, others].map(|it| (it.bytes_per_second, it.is_exhausted));
         assert_eq!(rates, [(2, true), (31, false)]);
+    }
+
+    #[test]
+    fn data_is_discarded_only_for_a_majority_or_a_disk_that_is_too_small() {
+        let (filled, ample) = ((500, 9_000), (2_000, 0));
+        let lacks_room = |reported: &[_]| spare(&disks(reported).of_majority(NEED))[0] < 0;
+        assert!(!lacks_room(&[ample, filled, ample]) && !lacks_room(&[ample, filled]));
+        assert!(lacks_room(&[filled, ample, filled]) && lacks_room(&[(500, 0), ample, ample]));
     }
 
     #[test]

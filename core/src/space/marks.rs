@@ -4,12 +4,15 @@
 //! state takes 100 MiB, and a disk has 30 MiB to spare above its reserve, the state may grow by
 //! 10 MiB, since it is in three checkpoints. The ceiling is then 110 MiB, unless the quota allows less.
 
-use conclave_proto::internal::{Marks, QueueDisk, queue_disk::Bound};
+use conclave_proto::internal::{MajorityMarks, Marks, QueueDisk, queue_disk::Bound};
 
 use super::{
     CHECKPOINTS, DiskRoom, Disks, Footprint, Mark, Need, Report, Spare, is_short, kept_bytes,
 };
 use crate::machine::View;
+
+/// Far more than all commands that can be under way need on disk.
+const AMPLE_BYTES: i64 = 1 << 30;
 
 /// What the operator has set on one member.
 #[derive(Clone, Copy, Debug)]
@@ -51,19 +54,46 @@ impl<'a> Limits<'a> {
         }
     }
 
-    pub(crate) fn report(&self, disks_reject_keys: bool) -> Report {
-        let limit = self.queue_disk().unwrap_or_default();
-        let used = self.footprint.payload_bytes;
-        let is_near = |ceiling| is_short(self.projected_bytes(), ceiling);
+    pub(crate) fn report(&self) -> Report {
         Report {
             projected_bytes: kept_bytes(&self.state, false) + self.footprint.uncounted_bytes,
-            is_quota_short: is_near(Mark::Ceiling.of_quota(self.settings.quota)),
-            is_disk_short: self.spare.checkpoints.min(self.spare.payloads) <= 0
-                || (self.lowered(Mark::Ceiling, self.spare)).is_some_and(is_near)
-                || limit.limit_bytes != 0 && is_short(used, limit.limit_bytes),
-            disks_reject_keys,
-            payloads: DiskRoom::new(limit, used),
+            is_quota_short: is_short(
+                self.projected_bytes(),
+                Mark::Ceiling.of_quota(self.settings.quota),
+            ),
+            is_disk_short: self.is_disk_short(),
+            disks_reject_keys: self.spare.checkpoints < 0
+                && self.disks.spare(Mark::Keys, self.need).checkpoints < 0,
+            payloads: self.disk_room(),
         }
+    }
+
+    fn is_disk_short(&self) -> bool {
+        self.is_free_space_short() || self.is_setting_short()
+    }
+
+    /// Whether some disk stops the largest queues, or is about to.
+    pub(super) fn is_free_space_short(&self) -> bool {
+        let (ceiling, room) = (self.lowered(Mark::Ceiling, self.spare), self.disk_room());
+        self.spare.least() <= 0
+            || ceiling.is_some_and(|it| is_short(self.projected_bytes(), it))
+            || room.is_bound_by_free_space() && self.are_payloads_near(room.limit_bytes())
+    }
+
+    /// Whether the operator's limit for payloads does.
+    pub(super) fn is_setting_short(&self) -> bool {
+        (self.settings.payloads).is_some_and(|it| self.are_payloads_near(it.limit_bytes))
+    }
+
+    fn are_payloads_near(&self, limit: u64) -> bool {
+        limit != 0 && is_short(self.footprint.payload_bytes, limit)
+    }
+
+    pub(super) fn disk_room(&self) -> DiskRoom {
+        DiskRoom::new(
+            self.queue_disk().unwrap_or_default(),
+            self.footprint.payload_bytes,
+        )
     }
 
     /// The ceiling for the projected size. Never 0.
@@ -105,7 +135,25 @@ impl<'a> Limits<'a> {
             keys_bytes: self.lowered(Mark::Keys, keys).unwrap_or(0),
             follow_up_payloads_bytes: payloads.unwrap_or(0),
             stage_bytes: disks.stage_bytes(self.need).unwrap_or(0),
+            of_majority: None,
         }
+    }
+
+    /// The marks for [`Disks::of_majority`], unless they would make no difference.
+    pub(crate) fn majority_marks(&self) -> Option<MajorityMarks> {
+        // Far from the ceilings, the threshold admits any command.
+        if self.spare.least() > AMPLE_BYTES && !self.is_disk_short() {
+            return None;
+        }
+        let disks = self.disks.of_majority(self.need);
+        let limits = Limits::new((self.state, self.footprint), self.settings, &disks);
+        let marks = limits.marks();
+        Some(MajorityMarks {
+            ceiling_bytes: limits.ceiling(),
+            payloads_bytes: limits.payloads_mark(limits.spare),
+            follow_ups_bytes: marks.follow_ups_bytes,
+            stage_bytes: marks.stage_bytes,
+        })
     }
 
     /// The mark for the projected size, if the disks allow less than the quota. Never 0.

@@ -54,6 +54,30 @@ impl<'a> Shares<'a> {
         }
     }
 
+    /// Like [`Shares::state`], for data that is lost if it does not fit, since no caller could send it
+    /// again. It does not matter here if other programs have filled a minority of the disks.
+    pub fn state_of_majority(self) -> Room {
+        self.marks.of_majority.map_or_else(
+            || self.state(),
+            |marks| Room {
+                ceiling: marks.ceiling_bytes,
+                follow_ups: or(
+                    marks.follow_ups_bytes,
+                    Mark::FollowUps.of_quota(self.quota()),
+                ),
+                stage: marks.stage_bytes,
+                ..self.state()
+            },
+        )
+    }
+
+    /// The same for the ceiling of [`Shares::payloads`].
+    pub fn payloads_of_majority(self) -> Room {
+        let room = self.payloads();
+        let ceiling = (self.marks.of_majority).map_or(room.ceiling, |it| it.payloads_bytes);
+        Room { ceiling, ..room }
+    }
+
     /// Whether a disk, and not the quota, determines the ceiling of the projected size.
     pub fn is_bound_by_free_space(self) -> bool {
         self.state.system.ceiling_bytes < Mark::Ceiling.of_quota(self.quota())

@@ -131,7 +131,9 @@ impl Commands<'_, '_> {
     /// Makes room for a finished job that is stored under this key, or else drops its result.
     pub(super) fn fit_result(&mut self, key: &[u8], finished: &mut FinishedJob) {
         match self.context.rules() {
-            Rules::Current(shares) => self.fit_result_into(shares.state(), key, finished),
+            Rules::Current(shares) => {
+                self.fit_result_into(shares.state_of_majority(), key, finished)
+            }
             Rules::V7(space) => self.fit_result_v7(Some(space), key, finished),
             Rules::V6 => self.fit_result_v7(None, key, finished),
         }

@@ -115,7 +115,7 @@ pub fn conclave_at(program: &Path) -> Command {
 }
 
 /// The highest apply version of the current code.
-pub const APPLY_VERSION: u32 = 8;
+pub const APPLY_VERSION: u32 = 9;
 /// The last release, and its highest apply version.
 pub const LAST_RELEASE: (&str, u32) = ("0.1.5", 8);
 /// The releases before it.

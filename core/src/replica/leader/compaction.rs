@@ -6,13 +6,15 @@ use conclave_proto::internal::{Compact, command};
 
 use super::Leader;
 use crate::{
-    ids::{Index, LogTime, Revision},
+    ids::{Index, LogTime, NodeId, Revision},
     keyspace::Keyspace,
     limits,
     machine::Machine,
     replica::base::own,
-    space::{self, CHECKPOINTS, Mark},
+    space::{self, EarlyCompaction},
 };
+
+const WARN_EVERY_US: u64 = 60_000_000;
 
 /// The history retention policy: whatever `revisions` or `ms` retains, up to `bytes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +25,7 @@ pub struct Retention {
     pub ms: u64,
     /// Above this history size ([`crate::keyspace::Record::bytes`]), the older half is dropped
     /// regardless of the other rules. Unless it is `u64::MAX`, history is also dropped to stay
-    /// within the quota and the disks.
+    /// within the quota and a majority of the disks.
     pub bytes: u64,
 }
 
@@ -52,6 +54,7 @@ pub(super) struct Compactor {
     next_ms: LogTime,
     /// The newest entry that compacts.
     entry: Index,
+    next_warning_us: u64,
 }
 
 impl Compactor {
@@ -125,37 +128,28 @@ impl<M: Machine> Leader<'_, M> {
         }
     }
 
-    /// Drops history when the quota or a disk is nearly used up, if the retention policy allows it.
+    /// Drops history when the quota or most disks are nearly used up, if the retention policy allows it.
     /// Returns whether a compaction is under way that may bring the state within the quota.
     pub(super) fn compact_for_space(&mut self) -> bool {
         let (bytes, quota) = (self.base.state.bytes(), self.base.config.quota_bytes);
         let history = self.base.state.keyspace().history_bytes();
         let free = i128::from(quota) - i128::from(bytes);
-        if is_in_the_way(history, free, quota / limits::QUOTA_PARTS_FREE) {
-            return self.drop_history(bytes.saturating_sub(quota));
+        if space::is_in_the_way(history, free, quota / limits::QUOTA_PARTS_FREE) {
+            return self.drop_history(bytes.saturating_sub(quota), Vec::new());
         }
-        // Locks go on beyond the quota, and their history must not grow for ever.
-        if free < 0 && history > space::locks_share(quota) / 4 || self.is_history_filling_disks() {
-            self.drop_history(0);
+        let (state, disks) = (&self.base.state, self.payloads.disks());
+        if free < 0 && history > space::locks_share(quota) / 4 {
+            // Locks go on beyond the quota, and their history must not grow for ever.
+            self.drop_history(0, Vec::new());
+        } else if let Some(members) = disks.filled_by_history(state.keyspace(), state.need()) {
+            self.drop_history(0, members);
         }
         false
     }
 
-    fn is_history_filling_disks(&self) -> bool {
-        let (state, disks) = (&self.base.state, self.payloads.disks());
-        let (keyspace, need, reserve) = (state.keyspace(), state.need(), disks.reserve_bytes());
-        let versions = keyspace.version_count() - keyspace.len();
-        let history = CHECKPOINTS * space::encoded_bytes(keyspace.history_bytes(), versions);
-        let spare = |mark| i128::from(disks.spare(mark, need).checkpoints);
-        // Less is not worth the revisions of watchers.
-        history > reserve / 64
-            && spare(Mark::Ceiling) < reserve.into()
-            && (is_in_the_way(history, spare(Mark::Ceiling), reserve)
-                || spare(Mark::Keys) < history.min(reserve).into())
-    }
-
-    /// Drops some history, at least `excess` bytes. Returns whether a compaction is under way.
-    fn drop_history(&mut self, excess: u64) -> bool {
+    /// Drops some history, at least `excess` bytes, for the disks of these members or else for the
+    /// quota. Returns whether a compaction is under way.
+    fn drop_history(&mut self, excess: u64, members: Vec<NodeId>) -> bool {
         let (state, compactor) = (&self.base.state, &mut self.own.compactor);
         let keyspace = state.keyspace();
         if compactor.entry > state.applied() || keyspace.has_superseded() {
@@ -167,9 +161,41 @@ impl<M: Machine> Leader<'_, M> {
         let retention =
             retention.filter(|it| it.yields_to_space() || !state.system().is_out_of_space());
         let revision = retention.and_then(|it| compactor.for_space(it, keyspace, now, excess));
-        revision
-            .inspect(|at| self.propose_compaction(*at))
-            .is_some()
+        let Some(revision) = revision else {
+            return false;
+        };
+        // A fixed retention gives up only what it would have dropped anyway.
+        if retention.is_some_and(Retention::yields_to_space) {
+            self.note_early_compaction(revision, members);
+        }
+        self.propose_compaction(revision);
+        true
+    }
+
+    /// Nothing brings that history back, so the operator must learn why it has gone.
+    fn note_early_compaction(&mut self, revision: Revision, members: Vec<NodeId>) {
+        let at_us = self.base.now.boot_us;
+        if at_us >= self.own.compactor.next_warning_us {
+            self.own.compactor.next_warning_us = at_us + WARN_EVERY_US;
+            let names = Vec::from_iter(members.iter().map(|it| self.base.name_of(*it)));
+            let cause = match names.is_empty() {
+                true => "the quota is nearly used up",
+                false => "the disks of most members are nearly full",
+            };
+            let members = Some(names.join(",")).filter(|it| !it.is_empty());
+            tracing::warn!(
+                revision,
+                members,
+                "compacting the history of keys early, since {cause}"
+            );
+        }
+        if !members.is_empty() {
+            self.base.early_compaction = Some(EarlyCompaction {
+                revision,
+                members,
+                at_us,
+            });
+        }
     }
 
     /// If raft-rs rejects it, the next check retries.
@@ -181,12 +207,6 @@ impl<M: Machine> Leader<'_, M> {
         let compact = own(command::Body::Compact(Compact { revision }));
         self.propose_once(vec![compact], |it| &mut it.compactor.entry);
     }
-}
-
-/// Whether history takes more than half of what the live data leaves, and less than `ample` is free.
-/// It is not in the way if the live data alone exceeds the limit.
-fn is_in_the_way(history: u64, free: i128, ample: u64) -> bool {
-    free.max(0) < history.min(ample).into() && -free <= history.into()
 }
 
 #[cfg(test)]

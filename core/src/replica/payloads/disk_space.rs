@@ -121,10 +121,6 @@ impl Payloads {
         self.reports.rates
     }
 
-    pub(crate) fn disks_reject_keys(&self) -> bool {
-        self.reports.reject_keys
-    }
-
     /// Whether a member is known to lack no more payloads than one that is about to be removed.
     /// Otherwise that one may have their last copies. One that is down can always be removed.
     pub(crate) fn can_replace<M: Machine>(

@@ -4,7 +4,7 @@
 //! A job takes two resources: its record is part of the state, and a large body is a payload on
 //! disk. A queue must pass [the threshold](conclave_core::space::Room::admits) for both.
 
-use conclave_core::space::Shares;
+use conclave_core::space::{Room, Shares};
 use conclave_proto::internal::Job;
 
 use super::{Gain, Growth, exceeds_limits, growth::Resource};
@@ -44,7 +44,7 @@ impl Commands<'_, '_> {
             // Follow-up jobs are checked together.
             Some(_) => None,
             None => (Resource::ALL.into_iter())
-                .find(|it| !admits(*it, shares, index, gained, growth))
+                .find(|it| !admits(*it, room_for(*it, shares, growth), index, gained, growth))
                 .map(|it| self.shortage_of(it, shares)),
         };
         shortage.map_or(Ok(()), |it| Err(Error::Full(it, queue.to_owned())))
@@ -62,6 +62,16 @@ impl Commands<'_, '_> {
     }
 }
 
+/// A producer can put its job again, but a schedule would skip its run.
+#[inline]
+fn room_for(resource: Resource, shares: Shares<'_>, growth: &Growth) -> Room {
+    match resource {
+        _ if growth.schedule.is_empty() => resource.room(shares),
+        Resource::State => shares.state_of_majority(),
+        Resource::Payloads => shares.payloads_of_majority(),
+    }
+}
+
 /// Whether a queue may keep the whole of an error text, with which it has `gained` this much.
 pub(super) fn admits_error(
     shares: Shares<'_>,
@@ -69,18 +79,24 @@ pub(super) fn admits_error(
     gained: Gain,
     growth: &Growth,
 ) -> bool {
-    admits(Resource::State, shares, index, gained, growth)
+    admits(
+        Resource::State,
+        shares.state_of_majority(),
+        index,
+        gained,
+        growth,
+    )
 }
 
 /// Whether a queue that has `gained` this much in a command is within its threshold.
 #[inline]
 fn admits(
     resource: Resource,
-    shares: Shares<'_>,
+    room: Room,
     index: Option<&QueueIndex>,
     gained: Gain,
     growth: &Growth,
 ) -> bool {
     let (gain, total) = (resource.of_gain(&gained), resource.of_command(growth));
-    (resource.room(shares)).admits(resource.of_queue(index), gain, total)
+    room.admits(resource.of_queue(index), gain, total)
 }
