@@ -176,3 +176,6 @@ pub(crate) const MEMBER_EVENTS_SINCE: u32 = 8;
 
 /// Entries carry the marks of a majority of the disks, for data that would otherwise be lost.
 pub(crate) const MAJORITY_MARKS_SINCE: u32 = 9;
+/// The key of a sequence can be proposed without its value, if a disk has no room for it.
+#[doc(hidden)]
+pub const TRIMMED_SEQUENCES_SINCE: u32 = 9;

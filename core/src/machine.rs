@@ -27,7 +27,7 @@ use crate::{
     records::Records,
     requests::RequestStatus,
     session::{EndReason, Session, Sessions},
-    space::{Consumer, DiskRoom, Footprint, Rules, Tier},
+    space::{Consumer, DiskRoom, Footprint, Forecast, Rules, Tier},
     system::{ForcedRelease, System},
 };
 
@@ -74,6 +74,13 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     #[doc(hidden)]
     fn resolve_flow(&self, flow: Flow) -> Flow {
         flow
+    }
+
+    /// The command without the data that the disks are [expected to reject](Forecast), if it has any.
+    /// Applying that must never store anything incomplete.
+    #[doc(hidden)]
+    fn trim(&self, _state: View<'_>, _command: &Bytes, _forecast: &Forecast) -> Option<Bytes> {
+        None
     }
 
     /// Builds the index from keys and records. Must equal the incrementally maintained index.
@@ -483,6 +490,12 @@ impl<'a> Context<'a> {
     #[doc(hidden)]
     pub fn needs_space(&mut self, consumer: Consumer, bytes: u64) {
         self.staged.lacks_space |= !self.rules().admits_other(consumer, bytes);
+    }
+
+    /// Has core reject the command for lack of space.
+    #[doc(hidden)]
+    pub fn lacks_space(&mut self) {
+        self.staged.lacks_space = true;
     }
 
     /// The use of the disk before this command.

@@ -502,7 +502,11 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             inputs.push(self.start(scan));
             self.scans.start(self.last_number);
         }
-        while let Some(decision) = self.window.pop(self.iteration_us) {
+        while let Some(mut decision) = self.window.pop(self.iteration_us) {
+            // A disk may have filled while it waited.
+            if let Decision::Start(request) = &mut decision {
+                window::trim(&self.replica, request);
+            }
             inputs.extend(self.carry_out(decision));
         }
         while let Some(request) = self.scans.next_uncounted() {
@@ -525,6 +529,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     fn admit(&mut self, mut request: Queued<M>) -> Option<Input<M>> {
         let machine = self.replica.state().machine();
         request.flow = request.flow.map(|flow| machine.resolve_flow(flow));
+        window::trim(&self.replica, &mut request);
         let decision = match self.scans.admit(request, self.replica.state().keyspace()) {
             Decision::Start(request) => window::admit(&mut self.window, request, self.iteration_us),
             decision => decision,
@@ -537,7 +542,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             Decision::Start(request) => return Some(self.start(request)),
             Decision::Queued => {}
             Decision::Rejected(request) => {
-                request.respond.fail(Failure::Overloaded);
+                (request.respond).call(self.replica.rejection(request.flow), Timing::default());
                 (self.responded)();
             }
         }

@@ -236,6 +236,8 @@ plants! {
     CountAProcessTwice "count-a-process-twice" 35,
     ForgetALearner "forget-a-learner" 4,
     CompactForOneDisk "compact-for-one-disk" 1,
+    LogRejectedBodies "log-rejected-bodies" 1,
+    CallAFullDiskAnOverload "call-a-full-disk-an-overload" 1,
 }
 
 /// The planted bugs of payloads.

@@ -18,6 +18,7 @@
 
 mod disk_room;
 mod disks;
+mod forecast;
 mod history;
 mod marks;
 mod measurement;
@@ -28,6 +29,7 @@ pub(crate) mod v7;
 
 pub use self::{
     disk_room::DiskRoom,
+    forecast::Forecast,
     history::EarlyCompaction,
     measurement::{Measurement, Relief, Tightness, Volumes},
     room::Room,

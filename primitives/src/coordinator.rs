@@ -18,7 +18,7 @@ use conclave_core::{
     machine::{Cause, Changes, Context, Executed, Machine, NamedSessions, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
-    space::Footprint,
+    space::{Footprint, Forecast},
 };
 use conclave_proto::internal::{self, Guard, Request};
 pub use wire::command;
@@ -98,6 +98,16 @@ impl Coordinator {
     #[doc(hidden)]
     pub fn queue_of(&self, job: queue::JobNumber) -> Option<&str> {
         self.queues.queue_of(job)
+    }
+
+    fn trimmed(&self, state: View<'_>, command: &Bytes, forecast: &Forecast) -> Option<Bytes> {
+        let mut whole = wire::decode(command.clone())?;
+        let has_changed = match &mut whole.command {
+            Command::Queue(command) => self.queues.trim(command, forecast),
+            Command::Sequence(command) => sequence::trim(state, command, forecast),
+            _ => false,
+        };
+        has_changed.then(|| wire::encode(whole))
     }
 }
 

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::SEQUENCES_SINCE,
+    apply_version::{SEQUENCES_SINCE, TRIMMED_SEQUENCES_SINCE},
     auth::{Denied, Permit},
     flow::Flow,
     history::Recorder,
@@ -20,7 +20,7 @@ use conclave_core::{
     planted,
     records::Records,
     session::EndReason,
-    space::Consumer,
+    space::{Consumer, Forecast},
 };
 use conclave_proto::internal::{
     Request, Sequence, SequenceAnswer, SequenceCommand, SequenceNext, sequence_answer::Answer,
@@ -94,7 +94,7 @@ impl Primitive for Sequences {
     fn sessions(command: &SequenceCommand) -> NamedSessions {
         let lease = match &command.command {
             Some(Command::Next(next)) => Some(SessionId(next.lease)),
-            Some(Command::Forget(_)) | None => None,
+            Some(Command::Forget(_) | Command::NextWithoutRoom(_)) | None => None,
         };
         NamedSessions {
             lease,
@@ -102,8 +102,11 @@ impl Primitive for Sequences {
         }
     }
 
-    fn known_since(_: &SequenceCommand) -> u32 {
-        SEQUENCES_SINCE
+    fn known_since(command: &SequenceCommand) -> u32 {
+        match command.command {
+            Some(Command::NextWithoutRoom(_)) => TRIMMED_SEQUENCES_SINCE,
+            Some(Command::Next(_) | Command::Forget(_)) | None => SEQUENCES_SINCE,
+        }
     }
 
     fn frees(command: &SequenceCommand) -> bool {
@@ -155,6 +158,11 @@ impl Primitive for Sequences {
         live(context, command.session_id).map_err(Rejection::SessionEnded)?;
         let reply = match command.command {
             Some(Command::Next(next)) => put_next(context, &command.name, next)?,
+            Some(Command::NextWithoutRoom(_)) => {
+                // Core then responds with its own rejection.
+                context.lacks_space();
+                Reply::Next(0)
+            }
             Some(Command::Forget(_)) | None => {
                 context.records.delete(&record_key(&command.name));
                 Reply::Forgotten
@@ -192,6 +200,17 @@ impl Primitive for Sequences {
     fn may_be_awaited(_: &WaiterId) -> bool {
         false
     }
+}
+
+/// Drops a value that the disks are [expected to reject](Forecast). Returns whether it did.
+pub(crate) fn trim(state: View<'_>, command: &mut SequenceCommand, forecast: &Forecast) -> bool {
+    let is_dropped = matches!(command.command, Some(Command::Next(_)))
+        && forecast.is_full()
+        && state.system.apply_version() >= TRIMMED_SEQUENCES_SINCE;
+    if is_dropped {
+        command.command = Some(Command::NextWithoutRoom(true));
+    }
+    is_dropped
 }
 
 /// The live session with this ID; `None` for 0.

@@ -3,7 +3,7 @@
 use super::Flow;
 
 const SECOND_US: u64 = 1_000_000;
-/// New work that the log has no room for gets 1/n of its rate.
+/// Large writes of keys get 1/n of their rate while the log has no room.
 const PARTS_EXHAUSTED: u64 = 1_024;
 
 /// How fast one member may add to the logs.
@@ -54,14 +54,14 @@ pub(super) struct Pace {
     pub(super) now_us: u64,
     /// A command waits for its own tokens, so a small one can pass while a large one saves up.
     all: Bucket,
-    /// Lets enough new work into an exhausted log that its callers learn why it is rejected.
+    /// Lets a few large writes of keys into an exhausted log, since they may replace as much as they add.
     exhausted: Bucket,
 }
 
 impl Pace {
     pub(super) fn set_rates(&mut self, rates: Rates) {
         self.rates = rates;
-        if !rates.jobs.is_exhausted && !rates.others.is_exhausted {
+        if !rates.others.is_exhausted {
             self.exhausted = Bucket::default();
         }
     }
@@ -93,7 +93,7 @@ impl Pace {
     }
 
     fn exhausted_cost_us(&self, flow: Flow, bytes: u64) -> Option<u64> {
-        let applies = matches!(flow, Flow::Queue(_) | Flow::Keys) && self.rate(flow).is_exhausted;
+        let applies = flow == Flow::Keys && self.rates.others.is_exhausted;
         applies.then(|| PARTS_EXHAUSTED * self.cost_us(flow, bytes))
     }
 

@@ -278,12 +278,13 @@ mod tests {
     fn with_tight_disk(is_exhausted: bool) -> Window<&'static str> {
         let (mut window, mut rates) = (Window::new(Allowance::default()), Rates::default());
         (rates.jobs.bytes_per_second, rates.jobs.is_exhausted) = (2 * JOB, is_exhausted);
+        rates.others = rates.jobs;
         window.set_rates(rates);
         window
     }
 
     #[test]
-    fn an_exhausted_log_takes_reports_but_few_new_jobs() {
+    fn an_exhausted_log_rejects_only_large_keys() {
         let mut window = with_tight_disk(true);
         let mut started = |flow, seconds: std::ops::Range<u64>| {
             let starts = |second: &u64| {
@@ -292,8 +293,9 @@ mod tests {
             };
             seconds.filter(starts).count()
         };
-        assert_eq!(started(Flow::queue("q"), 0..100), 2);
+        assert_eq!(started(Flow::Keys, 0..100), 2);
         assert_eq!(started(Flow::report("q"), 100..200), 100);
+        assert_eq!(started(Flow::queue("q"), 200..300), 100);
     }
 
     fn full() -> Window<&'static str> {

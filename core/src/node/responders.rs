@@ -30,7 +30,7 @@ pub(super) enum Respond<M: Machine> {
 }
 
 impl<M: Machine> Respond<M> {
-    fn call(self, outcome: Result<Answer<M>, Failure>, timing: Timing) {
+    pub(super) fn call(self, outcome: Result<Answer<M>, Failure>, timing: Timing) {
         match self {
             Self::Plain(respond) => respond(outcome),
             Self::Timed(respond) => respond(outcome, timing),

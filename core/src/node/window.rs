@@ -8,6 +8,7 @@ use crate::{
     auth::Caller,
     flow::{Admission, Flow, Window},
     machine::Machine,
+    replica::Replica,
 };
 
 /// A command that frees resources counts as small up to this size, and is never rejected here.
@@ -19,6 +20,15 @@ pub(super) fn flow_of<M: Machine>(request: &Request<M>, bytes: usize) -> Option<
         Request::Command(command) => Flow::by_size(&command.body, bytes),
         Request::PriorityCommand(_) => (bytes > SMALL_PRIORITY_BYTES).then_some(Flow::Other),
         _ => None,
+    }
+}
+
+/// See [`Replica::trim`].
+pub(super) fn trim<M: Machine>(replica: &Replica<M>, queued: &mut Queued<M>) {
+    if let (Some(flow), Request::Command(command)) = (queued.flow, &mut queued.request)
+        && replica.trim(flow, &mut command.body)
+    {
+        queued.bytes = command.body.encoded_len();
     }
 }
 

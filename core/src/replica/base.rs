@@ -85,6 +85,16 @@ impl<M: Machine> Base<M> {
         published.map_or_else(|| id.to_string(), |it| it.name.clone())
     }
 
+    /// The response to a command that this member rejects without proposing it.
+    pub(super) fn answer_now(&self, body: AnswerBody<M>) -> Answer<M> {
+        Answer {
+            revision: self.state.keyspace().revision(),
+            term: self.state.term(),
+            has_waited: false,
+            body,
+        }
+    }
+
     pub(super) fn apply_version(&self) -> u32 {
         self.state.system().apply_version()
     }

@@ -7,7 +7,7 @@ use super::{base::Base, payloads::Payloads};
 use crate::{
     apply_version::{MAJORITY_MARKS_SINCE, MARKS_SINCE, SHARED_SPACE_SINCE},
     machine::Machine,
-    space::{Limits, Report, Settings, v7},
+    space::{Forecast, Limits, Report, Settings, v7},
 };
 
 fn settings<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Settings {
@@ -58,5 +58,15 @@ pub(super) fn report<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Report 
             settings(base, payloads),
             payloads.queue_disk_v7(),
         ),
+    }
+}
+
+/// `None` while the disks have room, or if members would store a job without its body.
+pub(super) fn forecast<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Option<Forecast> {
+    let is_log_exhausted = payloads.rates().jobs.is_exhausted;
+    match base.apply_version() {
+        MARKS_SINCE.. => Forecast::of(&limits(base, payloads), is_log_exhausted),
+        SHARED_SPACE_SINCE => Forecast::of_v7(report(base, payloads).payloads, is_log_exhausted),
+        _ => None,
     }
 }

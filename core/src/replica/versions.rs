@@ -7,7 +7,7 @@
 
 use conclave_proto::internal::{change_members::Change, command::Body};
 
-use super::{Answer, AnswerBody, Failure, base::Base};
+use super::{AnswerBody, Failure, base::Base};
 use crate::{
     apply_version::{
         APPLY_VERSION, APPLY_VERSION_FIRST, AUTH_SINCE, FLOORS_SINCE, GUARDS_SINCE,
@@ -71,12 +71,7 @@ pub(super) fn reject_unknown<M: Machine>(base: &mut Base<M>, number: RequestNumb
     if base.apply_version() == 0 {
         return base.fail(number, Failure::NotAgreed);
     }
-    let response = Answer {
-        revision: base.state.keyspace().revision(),
-        term: base.state.term(),
-        has_waited: false,
-        body: AnswerBody::NotRun(NotRun::UpgradeUnfinished),
-    };
+    let response = base.answer_now(AnswerBody::NotRun(NotRun::UpgradeUnfinished));
     base.output.answers.push((number, Ok(response)));
 }
 

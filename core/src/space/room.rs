@@ -1,5 +1,6 @@
 //! The threshold that decides whether a consumer may grow, and its exceptions for follow-up jobs.
 
+use super::DiskRoom;
 use crate::planted;
 
 /// A consumer is small up to 1/n of the space.
@@ -14,7 +15,8 @@ pub struct Room {
     pub(super) follow_ups: u64,
     /// The limit even for follow-up jobs that add little to a small queue. No disk lowers it.
     pub(super) hard_limit: u64,
-    /// 0 unless some disk has no room for follow-up jobs. It then defines what is small.
+    /// While some disk is beyond the mark for follow-up jobs, they may go only to a queue below this
+    /// size, usually 4 MiB. That is enough for a pipeline's next stage if it has workers. Otherwise 0.
     pub(super) stage: u64,
     pub(super) factor: u64,
 }
@@ -23,7 +25,20 @@ impl Room {
     /// A sole consumer stops at 88% of the ceiling.
     pub(super) const STATE_FACTOR: u64 = 64;
     /// It stops at 15/16.
-    pub(super) const PAYLOADS_FACTOR: u64 = 256;
+    const PAYLOADS_FACTOR: u64 = 256;
+
+    /// The room for payloads below this limit, with nothing more for follow-up jobs.
+    #[inline]
+    pub(super) fn of_payloads(limit: DiskRoom) -> Self {
+        Self {
+            used: limit.used_bytes(),
+            ceiling: limit.limit_bytes(),
+            follow_ups: limit.limit_bytes(),
+            hard_limit: u64::MAX,
+            stage: 0,
+            factor: Self::PAYLOADS_FACTOR,
+        }
+    }
 
     /// Whether a consumer of `size` bytes may `gain` more. With the room that the command leaves,
     /// it may reach `max(room, factor * room² / ceiling)`.

@@ -5,7 +5,7 @@
 
 use conclave_proto::internal::Marks;
 
-use super::{Consumer, Footprint, Mark, Room, Tier, kept_bytes, locks_share};
+use super::{Consumer, DiskRoom, Footprint, Mark, Room, Tier, kept_bytes, locks_share};
 use crate::{keyspace::Writes, machine::View, planted};
 
 /// The limits of an entry, and their use before one of its commands.
@@ -43,14 +43,11 @@ impl<'a> Shares<'a> {
     /// The room for payloads.
     #[inline]
     pub fn payloads(self) -> Room {
-        let ceiling = self.state.system.queue_disk.limit_bytes;
+        let limit = DiskRoom::new(self.state.system.queue_disk, self.footprint.payload_bytes);
         Room {
-            used: self.footprint.payload_bytes,
-            ceiling,
-            follow_ups: or(self.marks.follow_up_payloads_bytes, ceiling),
-            hard_limit: u64::MAX,
+            follow_ups: or(self.marks.follow_up_payloads_bytes, limit.limit_bytes()),
             stage: self.marks.stage_bytes,
-            factor: Room::PAYLOADS_FACTOR,
+            ..Room::of_payloads(limit)
         }
     }
 

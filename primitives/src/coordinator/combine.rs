@@ -219,6 +219,10 @@ macro_rules! combine {
                 self.queues.resolve_flow(flow)
             }
 
+            fn trim(&self, state: View<'_>, command: &Bytes, forecast: &Forecast) -> Option<Bytes> {
+                self.trimmed(state, command, forecast)
+            }
+
             fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
                 Self {
                     $($field: Primitive::rebuild(keyspace, records),)*

@@ -8,12 +8,15 @@ use super::{Command, Guarded, Rejection, Reply};
 
 /// Encodes a command for the log.
 pub fn command(command: impl Into<Guarded>) -> Body {
-    let Guarded { guard, command } = command.into();
+    Body::Machine(encode(command.into()))
+}
+
+pub(super) fn encode(Guarded { guard, command }: Guarded) -> Bytes {
     let whole = PrimitiveCommand {
         guard,
         ..command.into_schema()
     };
-    Body::Machine(whole.encode_to_vec().into())
+    whole.encode_to_vec().into()
 }
 
 /// Decodes a command; `None` if it has parts that this version does not know.

@@ -7,6 +7,7 @@
 mod follow_ups;
 mod growth;
 mod threshold;
+mod trim;
 mod v6;
 mod v7;
 
