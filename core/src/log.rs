@@ -474,7 +474,9 @@ impl<D: Disk> Log<D> {
     }
 
     /// Whether the disk has room to reserve anew what ending a segment early gives up.
-    fn can_replace_reserved(&self) -> bool {
+    fn can_replace_reserved(&mut self) -> bool {
+        // Only trying shows whether the disk has an inode for the next segment.
+        self.reserve();
         let needed = 2 * self.layout.reserved_bytes();
         let has_room = self.disk.free_bytes().is_none_or(|free| free >= needed);
         if !has_room {

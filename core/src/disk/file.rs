@@ -28,6 +28,8 @@ pub struct FileDisk {
     directory: OpenDirectory,
     /// The file written last. Only one is kept open, to save file descriptors.
     current: Option<Current>,
+    /// The last reservation has found no space or no inode.
+    is_full: bool,
     /// Holds the lock until dropped.
     _lock: File,
 }
@@ -54,6 +56,7 @@ impl FileDisk {
         Ok(Self {
             directory: OpenDirectory::new(path)?,
             current: None,
+            is_full: false,
             _lock: lock,
         })
     }
@@ -74,6 +77,7 @@ impl FileDisk {
         Ok(Self {
             directory,
             current: None,
+            is_full: false,
             _lock: lock,
         })
     }
@@ -157,7 +161,9 @@ impl Disk for FileDisk {
 
     fn reserve(&mut self, name: &str, bytes: u64) {
         let path = self.directory.checked_path();
-        if let Err(error) = path.and_then(|it| reservation::reserve(it, name, bytes)) {
+        let reserved = path.and_then(|it| reservation::reserve(it, name, bytes));
+        self.is_full = reserved.as_ref().is_err_and(super::is_full);
+        if let Err(error) = reserved {
             tracing::debug!(file = name, %error, "cannot allocate space ahead");
         }
     }
@@ -172,7 +178,7 @@ impl Disk for FileDisk {
     fn free_bytes(&self) -> Option<u64> {
         Volume::of(self.directory.path())
             .ok()
-            .map(|it| it.free_bytes)
+            .map(|it| if self.is_full { 0 } else { it.free_bytes })
     }
 }
 

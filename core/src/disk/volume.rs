@@ -2,9 +2,6 @@
 
 use std::{io, path::Path};
 
-/// With fewer free inodes, a disk counts as full. A checkpoint takes about 15.
-const INODES_MIN: u64 = 64;
-
 /// A file system at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
@@ -22,20 +19,24 @@ impl Volume {
         total_bytes: 1 << 60,
     };
 
+    /// The free inodes that a directory's file system reports, if it counts any. One that creates them
+    /// on demand may always report none, so this proves nothing.
+    pub(crate) fn free_inodes(directory: &Path) -> Option<u64> {
+        let stats = rustix::fs::statvfs(directory).ok()?;
+        (stats.f_files != 0).then_some(stats.f_favail)
+    }
+
     /// Measures the file system that a directory is on.
     #[doc(hidden)]
     pub fn of(directory: &Path) -> io::Result<Self> {
         let stats = rustix::fs::statvfs(directory)?;
-        // Some file systems have no fixed number of inodes.
-        let has_inodes = stats.f_files == 0 || stats.f_favail >= INODES_MIN;
-        let free_blocks = if has_inodes { stats.f_bavail } else { 0 };
         let for_root = stats.f_bfree.saturating_sub(stats.f_bavail);
         let bytes =
             |blocks: u64| (blocks.saturating_mul(stats.f_frsize)).min(Self::AMPLE.total_bytes);
         Ok(match stats.f_blocks {
             0 => Self::AMPLE,
             blocks => Self {
-                free_bytes: bytes(free_blocks),
+                free_bytes: bytes(stats.f_bavail),
                 total_bytes: bytes(blocks.saturating_sub(for_root)),
             },
         })

@@ -27,6 +27,8 @@ pub(super) struct Attempts {
     writing: Option<Index>,
     /// When the next one may begin, if the last one has failed.
     retry_us: Option<u64>,
+    /// The last one has failed for lack of space, and no measurement has explained that.
+    pub(super) was_refused: bool,
     next_warning_us: u64,
 }
 
@@ -110,6 +112,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     fn postpone_checkpoint(&mut self, error: &WriteError) {
         let (attempts, now_us) = (&mut self.attempts, self.iteration_us);
         attempts.retry_us = Some(now_us + RETRY_AFTER_US);
+        attempts.was_refused = matches!(error, WriteError::Full(_));
         if now_us >= attempts.next_warning_us {
             attempts.next_warning_us = now_us + WARN_EVERY_US;
             tracing::warn!("{error}; retrying every ten seconds");
@@ -140,7 +143,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 
     fn checkpointed(&mut self, at: Index) {
-        self.attempts.retry_us = None;
+        (self.attempts.retry_us, self.attempts.was_refused) = (None, false);
         self.replica.checkpointed(at);
         self.shared.checkpoint.store(at, Ordering::Relaxed);
     }

@@ -1,4 +1,9 @@
 //! The thread that measures the disks. It does nothing else, so that it goes on while a write hangs.
+//!
+//! A file system's figures do not tell everything. It may refuse writes beside gigabytes of free
+//! space, for lack of inodes or at a user's quota. Yet ceph-fuse and GPFS report no free inodes and
+//! create any file. So only a real write decides: a volume counts as full from a checkpoint or pack
+//! that it refuses until one that it accepts. A low count of inodes is just a reason to try one early.
 
 use std::{
     fs, io,
@@ -13,25 +18,30 @@ use std::{
     time::Duration,
 };
 
-use super::Node;
+use super::{Node, packer::Packer};
 use crate::{
     disk::{Disk, Volume},
     log::Layout,
     machine::Machine,
     payloads::Store,
-    space::{Measurement, Volumes},
+    space::{Measurement, Tightness, Volumes},
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often a measurement is tried, if files are written or deleted during it.
 const ATTEMPTS: usize = 3;
+/// With fewer free inodes, a checkpoint may soon fail. It takes about 15.
+const INODES_MIN: u64 = 64;
 /// The unit of a file's count of blocks.
 const BLOCK_BYTES: u64 = 512;
 
 /// A handle to the thread, which ends once this is dropped.
 #[derive(Debug)]
 pub(super) struct Gauge {
-    readings: Receiver<Measurement>,
+    /// Each with the free inodes of the data directory.
+    readings: Receiver<(Measurement, Option<u64>)>,
+    /// The lowest of those counts since it was last [`INODES_MIN`] or more.
+    fewest_inodes: u64,
     _running: Sender<()>,
 }
 
@@ -99,8 +109,9 @@ impl Gauge {
                     // A volume in a pool shrinks as the others fill, which does not make it too small.
                     largest = measurement.volumes.data.total_bytes.max(largest);
                     measurement.volumes.data.total_bytes = largest;
+                    let inodes = Volume::free_inodes(sources.data_dir());
                     // An error means that the node was dropped.
-                    sender.send(measurement).ok();
+                    sender.send((measurement, inodes)).ok();
                     wake();
                 }
                 if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
@@ -112,25 +123,59 @@ impl Gauge {
         thread.spawn(measure_all)?;
         Ok(Self {
             readings,
+            fewest_inodes: INODES_MIN,
             _running: running,
         })
+    }
+
+    /// The newest measurement, and whether the inodes have reached a new low.
+    fn read(&mut self) -> Option<(Measurement, bool)> {
+        let (measurement, inodes) = self.readings.try_iter().last()?;
+        let before = self.fewest_inodes;
+        let few = inodes.filter(|it| *it < INODES_MIN);
+        self.fewest_inodes = few.map_or(INODES_MIN, |it| it.min(before));
+        Some((measurement, self.fewest_inodes < before))
     }
 }
 
 impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Passes the newest reading to the replica, and frees space if needed.
     pub(super) fn read_gauge(&mut self) {
-        let newest = |gauge: &Gauge| gauge.readings.try_iter().last();
-        let Some(measurement) = self.gauge.as_ref().and_then(newest) else {
+        let Some((mut measurement, lacks_inodes)) = self.gauge.as_mut().and_then(Gauge::read)
+        else {
             return;
         };
-        if let Some(relief) = self.replica.disk_measured(measurement) {
-            self.free_space(relief);
+        if lacks_inodes {
+            (self.shared.wanted).fetch_max(self.schedule.newest() + 1, Ordering::Relaxed);
         }
         let free = measurement.volumes.map(|it| it.free_bytes);
         let least = free.data.min(free.of_packs());
         if least < Volume::AMPLE.free_bytes {
             self.shared.free_bytes.store(least, Ordering::Relaxed);
         }
+        let refuses_writes = self.discount_refused(&mut measurement);
+        self.replica.set_refuses_writes(refuses_writes);
+        if let Some(relief) = self.replica.disk_measured(measurement) {
+            self.free_space(relief);
+        }
+    }
+
+    /// Takes the free space from each volume that has refused a write although it seems to have
+    /// room. Returns whether there is one.
+    fn discount_refused(&mut self, measurement: &mut Measurement) -> bool {
+        let reports = measurement.report(self.replica.state().need());
+        let is_ample = reports.map(|it| Tightness::of(it) == Tightness::Ample);
+        // If the figures explain the failure, they will also show its end, sooner than a retry.
+        self.attempts.was_refused &= is_ample.data;
+        let refuses_packs =
+            is_ample.of_packs() && self.packer.as_ref().is_some_and(Packer::refuses_packs);
+        let Volumes { data, packs } = &mut measurement.volumes;
+        if self.attempts.was_refused {
+            data.free_bytes = 0;
+        }
+        if refuses_packs {
+            packs.as_mut().unwrap_or(data).free_bytes = 0;
+        }
+        self.attempts.was_refused || refuses_packs
     }
 }

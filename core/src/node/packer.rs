@@ -99,6 +99,11 @@ impl Pass {
 }
 
 impl Packer {
+    /// Whether the last new pack has failed for lack of space.
+    pub(super) fn refuses_packs(&self) -> bool {
+        self.space.refuses_packs.load(Ordering::Relaxed)
+    }
+
     /// Whether a new pack or a merge waits because the disk has no room for it.
     pub(super) fn lacks_space(&self) -> bool {
         let flags = [&self.space.refuses_packs, &self.space.refuses_merges];

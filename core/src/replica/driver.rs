@@ -252,6 +252,11 @@ impl<M: Machine> Replica<M> {
         measurement.relief(self.base.state.need())
     }
 
+    /// Says whether the next measurement shows no free space only because a write has failed.
+    pub(crate) fn set_refuses_writes(&mut self, refuses: bool) {
+        self.payloads.set_refuses_writes(refuses);
+    }
+
     /// How full this member's disks are.
     #[doc(hidden)]
     pub fn disk_tightness(&self) -> Volumes<Tightness> {

@@ -69,6 +69,8 @@ pub(crate) struct Member {
     pub(crate) id: NodeId,
     pub(crate) votes: bool,
     pub(crate) volumes: Volumes<VolumeReport>,
+    /// A volume counts as full because a write has failed, although it has free space.
+    pub(crate) refuses_writes: bool,
 }
 
 impl Member {
@@ -200,6 +202,7 @@ mod tests {
         let member = |&(capacity_bytes, foreign_bytes): &(u64, u64)| Member {
             id: NodeId(capacity_bytes),
             votes: true,
+            refuses_writes: false,
             volumes: Volumes {
                 data: VolumeReport {
                     slack_bytes: capacity_bytes - 500,

@@ -41,7 +41,9 @@ impl Disks {
 fn is_filled_by(member: &Member, history: u64, need: Need) -> bool {
     let reserve = member.volumes.data.reserve_bytes;
     let spare = |mark| i128::from(member.spare(mark, need).checkpoints);
-    history > reserve / RESERVE_PARTS_NEGLIGIBLE
+    // Smaller checkpoints would free no inodes.
+    !member.refuses_writes
+        && history > reserve / RESERVE_PARTS_NEGLIGIBLE
         && (is_in_the_way(history, spare(Mark::Ceiling), reserve)
             || spare(Mark::Keys) < history.min(reserve).into())
 }

@@ -27,6 +27,7 @@ pub(super) struct DiskReports {
     /// What follows from that, once the member has caught up. It is fixed until the next one.
     room: Option<DiskReport>,
     tightness: Volumes<Tightness>,
+    refuses_writes: bool,
     own: Option<DiskReport>,
     sent_us: u64,
     /// The others' reports, and when they expire.
@@ -46,6 +47,7 @@ impl DiskReports {
                 id,
                 votes: base.roster().voters().any(|it| it == id),
                 volumes: Volumes { data, packs },
+                refuses_writes: report.refuses_writes,
             })
         };
         let others = self.others.iter().map(|(id, (report, _))| (*id, *report));
@@ -107,6 +109,10 @@ impl Payloads {
         (self.reports.measured, self.reports.room) = (Some(measurement), None);
         self.reports.tightness = measurement.report(base.state.need()).map(Tightness::of);
         self.report(base, is_behind);
+    }
+
+    pub(crate) fn set_refuses_writes(&mut self, refuses: bool) {
+        self.reports.refuses_writes = refuses;
     }
 
     pub(crate) fn tightness(&self) -> Volumes<Tightness> {
@@ -182,6 +188,7 @@ impl Payloads {
             false => *self.reports.room.get_or_insert_with(measured_room),
         };
         report.lags = self.lags();
+        report.refuses_writes = self.reports.refuses_writes;
         report.missing = self.missing(is_behind).unwrap_or(UNKNOWN);
         self.reports.own = Some(report);
         self.reports.summarize(base);
