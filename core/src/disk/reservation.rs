@@ -23,14 +23,15 @@ pub(super) fn reserve(directory: &Path, name: &str, bytes: u64) -> io::Result<()
         fs::rename(&spare, &path)?;
     }
     allocate(&open(&path)?, bytes)?;
-    let spare = open_empty(&spare)?;
-    // A failed attempt may keep all the space that was left.
-    allocate(&spare, bytes).or_else(|_| spare.set_len(0))
+    allocate(&open_empty(&spare)?, bytes)
 }
 
 /// See [`Disk::release`](super::Disk::release).
 pub(super) fn release(path: &Path) -> io::Result<()> {
-    let file = File::options().write(true).open(path)?;
+    free_unused(&File::options().write(true).open(path)?)
+}
+
+fn free_unused(file: &File) -> io::Result<()> {
     file.set_len(file.metadata()?.len())
 }
 
@@ -52,7 +53,13 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     // On a full disk, some file systems refuse even what the file already has.
     if file.metadata()?.blocks() * BLOCK_BYTES < bytes {
         #[cfg(target_os = "linux")]
-        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, bytes)?;
+        if let Err(error) =
+            rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, bytes)
+        {
+            // On ext4, a failed attempt keeps all the space that was left.
+            free_unused(file)?;
+            return Err(error.into());
+        }
     }
     Ok(())
 }
