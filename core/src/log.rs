@@ -408,6 +408,11 @@ impl<D: Disk> Log<D> {
         self.state.last_included.0
     }
 
+    /// The size of new segments.
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.layout.segment_bytes
+    }
+
     /// Reserves the space for the current segment and the next one, as far as the disk has it.
     pub(crate) fn reserve(&mut self) {
         (self.disk).reserve(&self.tail.name, self.layout.reserved_bytes());

@@ -195,6 +195,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         written_bytes: log.written_bytes(),
         packer: None,
         gauge: None,
+        segment_bytes: log.segment_bytes(),
         log: Some(log),
         log_reader: None,
         window: Window::new(allowance),
@@ -247,6 +248,8 @@ pub struct Node<M: Machine, D: Disk> {
     handed: u64,
     /// [`Log::written_bytes`] after the last save.
     written_bytes: u64,
+    /// The size of the log's new segments.
+    segment_bytes: u64,
     checkpoints: Writer<M>,
     schedule: Schedule,
     attempts: Attempts,

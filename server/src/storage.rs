@@ -111,7 +111,7 @@ impl Storage {
         let directory = Arc::new(OpenDirectory::new(path).map_err(failed(path))?);
         let disk = path.join(LOG).exists().then(|| disk(path)).transpose()?;
         let log_reader = disk.as_ref().map(FileDisk::reader);
-        let opened = disk.map_or(Ok(None), |disk| Log::open_lazily(disk, Layout::default()));
+        let opened = disk.map_or(Ok(None), |disk| Log::open_lazily(disk, layout(settings)));
         let opened = opened.map_err(unusable(path))?;
         let Some(((log, recovered, evicted), log_reader)) = opened.zip(log_reader) else {
             return match path.join(CHECKPOINTS).is_dir() || payloads::exist(path) {
@@ -166,7 +166,8 @@ impl Storage {
         // Before the log, since a joining member's ID cannot be derived from flags.
         members::write(path, &settings.topology).map_err(failed(path))?;
         let log_reader = disk.reader();
-        let log = Log::create(disk, identity, membership).map_err(unusable(path))?;
+        let log = Log::create_with(disk, layout(settings), identity, membership)
+            .map_err(unusable(path))?;
         Ok(Self {
             directory,
             log,
@@ -178,6 +179,17 @@ impl Storage {
             checkpoints: open_checkpoints(path)?,
             payloads: payloads::open(path, settings.allowance())?,
         })
+    }
+}
+
+fn layout(settings: &Settings) -> Layout {
+    let default = Layout::default();
+    Layout {
+        segment_bytes: settings
+            .extra
+            .log_segment_bytes
+            .unwrap_or(default.segment_bytes),
+        ..default
     }
 }
 

@@ -10,7 +10,6 @@ use crate::{
     disk::Disk,
     ids::Index,
     limits,
-    log::Layout,
     machine::Machine,
     replica::{Fatal, Input},
     space::{Relief, Tightness},
@@ -54,10 +53,10 @@ pub(super) struct DeletionPause {
 impl DeletionPause {
     const LENGTH_US: u64 = 150_000;
 
-    fn begin(now_us: u64, written_bytes: u64) -> Self {
+    fn begin(now_us: u64, written_bytes: u64, segment_bytes: u64) -> Self {
         Self {
             until_us: now_us + Self::LENGTH_US,
-            until_bytes: written_bytes + Layout::default().segment_bytes / 2,
+            until_bytes: written_bytes + segment_bytes / 2,
         }
     }
 
@@ -259,7 +258,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             .compact(upto.max(log.last_included()))
             .map_err(storage)?
         {
-            self.deletion_pause = DeletionPause::begin(boot_us(), self.written_bytes);
+            self.deletion_pause =
+                DeletionPause::begin(boot_us(), self.written_bytes, self.segment_bytes);
             self.replica.compact_log(upto);
             let bytes = log.bytes();
             tracing::info!(upto, bytes, "compacted the log");

@@ -21,7 +21,6 @@ use std::{
 use super::{Node, packer::Packer};
 use crate::{
     disk::{Disk, Volume},
-    log::Layout,
     machine::Machine,
     payloads::Store,
     space::{Measurement, Tightness, Volumes},
@@ -50,6 +49,7 @@ pub(super) struct Sources {
     pub(super) checkpoints: PathBuf,
     pub(super) packs: PathBuf,
     pub(super) store: Arc<Store>,
+    pub(super) segment_bytes: u64,
     pub(super) old_log_bytes: Arc<AtomicU64>,
 }
 
@@ -80,7 +80,7 @@ impl Sources {
         let usage = self.store.usage();
         Ok(Measurement {
             volumes,
-            segment_bytes: Layout::default().segment_bytes,
+            segment_bytes: self.segment_bytes,
             old_log_bytes: self.old_log_bytes.load(Ordering::Relaxed),
             checkpoint_bytes: bytes_below(&self.checkpoints),
             pack_bytes: usage.file_bytes,

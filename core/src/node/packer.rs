@@ -231,6 +231,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             checkpoints,
             packs: directory.clone(),
             store: Arc::clone(&store),
+            segment_bytes: self.segment_bytes,
             old_log_bytes: Arc::clone(&self.shared.old_log_bytes),
         };
         self.gauge = Some(Gauge::start(sources, Arc::clone(&self.shared.wake))?);

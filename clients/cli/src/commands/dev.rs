@@ -103,6 +103,7 @@ struct ServerSpec {
     listen_peer: String,
     data_dir: PathBuf,
     log: PathBuf,
+    segment_mib: u64,
 }
 
 #[derive(Debug)]
@@ -118,6 +119,7 @@ struct Server {
 #[derive(Debug)]
 struct Directory {
     path: PathBuf,
+    segment_mib: u64,
     _temporary: Option<TempDir>,
 }
 
@@ -288,7 +290,11 @@ impl Directory {
             let temporary = TempDir::with_prefix("conclave-dev-")?;
             (temporary.path().to_owned(), Some(temporary))
         };
-        Ok(Directory { path, _temporary })
+        Ok(Directory {
+            segment_mib: segment_mib(&path),
+            path,
+            _temporary,
+        })
     }
 
     fn plan(&self, number: usize, port: u16, peer_host: &str) -> ServerSpec {
@@ -299,9 +305,20 @@ impl Directory {
             listen_peer: format!("{HOST}:{}", port + 1),
             data_dir: self.path.join(&name),
             log: self.path.join(format!("{name}.log")),
+            segment_mib: self.segment_mib,
             name,
         }
     }
+}
+
+/// The size of the logs' segments. Each server allocates two in advance and keeps sixteen free, so
+/// with the usual 16 MiB, three servers would leave no room for a job in a `/tmp` of 128 MiB.
+fn segment_mib(directory: &Path) -> u64 {
+    let stats = rustix::fs::statvfs(directory)
+        .ok()
+        .filter(|it| it.f_blocks != 0);
+    let free_mib = stats.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize) >> 20);
+    (free_mib / 64).clamp(1, 16)
 }
 
 fn start_all(
@@ -344,6 +361,7 @@ fn start(plan: &ServerSpec, members: &str, tls: Option<&Tls>) -> Result<Server, 
         .args(["--initial-cluster", members])
         .args(["--initial-cluster-state", "new"])
         .args(more)
+        .arg(format!("--log-segment-mib={}", plan.segment_mib))
         .arg("--stop-on-stdin-eof")
         // Ctrl-C must reach only this process, which then stops the servers gracefully.
         .process_group(0)

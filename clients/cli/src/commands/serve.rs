@@ -218,6 +218,9 @@ pub(crate) struct ServeArgs {
     /// Stop on stdin EOF; for programs that spawn servers.
     #[arg(long, hide = true)]
     pub(crate) stop_on_stdin_eof: bool,
+    /// Size of the log's segments; for `conclave dev` on a small disk.
+    #[arg(long, hide = true, value_parser = clap::value_parser!(u64).range(1..=16))]
+    pub(crate) log_segment_mib: Option<u64>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     #[command(flatten)]
@@ -367,6 +370,7 @@ fn extra_options(args: &ServeArgs) -> ExtraOptions {
     extra.peer_skip_client_san_verification = args.tls.peer_skip_client_san_verification;
     extra.leader_priority = args.leader_priority;
     extra.queue_disk_bytes = args.queue_disk_bytes;
+    extra.log_segment_bytes = args.log_segment_mib.map(|it| it << 20);
     extra.slow_request_threshold = Some(args.warning_unary_request_duration);
     extra.transfer_bytes_per_second = args.transfer_bytes_per_second;
     extra

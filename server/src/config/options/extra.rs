@@ -33,6 +33,9 @@ pub struct ExtraOptions {
     /// The most that the bodies of all jobs may take on disk. `None` means eight times the quota.
     /// With 0, new bodies stay in memory and count towards the quota.
     pub queue_disk_bytes: Option<u64>,
+    /// The size of the log's segments, to which the disk's reserve is proportional. `None` means 16 MiB.
+    #[doc(hidden)]
+    pub log_segment_bytes: Option<u64>,
     /// The number of voters that a new cluster awaits before it serves clients.
     pub(crate) voters_needed: usize,
     /// The entries of `--members`, if any.
