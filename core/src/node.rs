@@ -605,7 +605,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             self.attempts.has_failed() || self.packer.as_ref().is_some_and(Packer::lacks_space);
         shared.postpones_writes.store(postpones, Ordering::Relaxed);
         (shared.holds_back_jobs).store(replica.holds_back_jobs(), Ordering::Relaxed);
-        *unpoisoned(shared.space.lock()) = replica.space();
+        let space = replica.space();
+        *unpoisoned(shared.space.lock()) = (space, replica.space_effects(&space));
         *unpoisoned(shared.watch_buffer.lock()) = replica.watch_buffer();
         // Cleared before the status is published, and set after it.
         let knows_users = replica.knows_users();

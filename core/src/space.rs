@@ -1,20 +1,59 @@
-//! How everything that is stored shares the quota and the disks.
+//! Decides whether something may be stored: how jobs, keys and locks share the quota and the disks.
 //!
-//! What counts is the *projected size*: the state, plus what the stored jobs will need, and without
-//! the history of keys unless its retention is fixed. Each kind of write stops at its own *mark*:
+//! A queue without workers grows until something stops it. If that were a full disk, or one limit for
+//! all, it would take the other queues and the locks down with it. So writes stop one kind after the
+//! other as space runs out: large queues first, then all new jobs, then keys, and locks last.
 //!
-//! | who | part of the quota | leaves free on disk |
-//! |---|---|---|
-//! | new work; this mark is the *ceiling* | 15/16 | the reserve |
-//! | follow-up jobs | 31/32 | half of it |
-//! | keys and etcd's leases | all | a quarter |
-//! | native sessions, locks, elections and slots | 1/16 more | nothing |
+//! # An example
 //!
-//! Below the ceiling, one [threshold](Room::admits) stops the largest consumers first. Payloads
-//! have a ceiling and a mark of their own.
+//! Three members have a quota of 1,024 MiB, and a disk of 8,000 MiB each. Keys take 100 MiB, the queue
+//! `mail` 10 MiB, and the queue `video` grows. New jobs must stay below the *ceiling* of 960 MiB.
 //!
-//! `measurement` turns a member's disks into a report, and `disks` turns all reports into spare
-//! bytes. From those, the leader computes the marks of each entry, so applying reads no setting.
+//! 1. **`video` stops at 744 MiB.** That leaves 106 MiB of *room* below the ceiling, for which the
+//!    threshold further down allows no larger queue. `mail`, keys and locks go on.
+//! 2. **Keys grow to 196 MiB, and `mail` stops too**, since no more room is left than its own size.
+//!    A new, empty queue still gets a few jobs. From 206 MiB on, none does.
+//! 3. **Keys stop at 270 MiB**, where the total reaches the quota. Locks have 64 MiB more.
+//! 4. An operator purges `video`, and all goes on. Then **another program leaves only 50 MiB free on one
+//!    disk**. That is less than its *reserve* of 256 MiB, so all queues reject new jobs. Keys go on,
+//!    because the other two disks are a majority. Workers drain the queues, and nothing is discarded.
+//! 5. **A second disk gets as full**, and keys stop too. Locks still go on.
+//!
+//! # The rule
+//!
+//! Each kind of write stops at its own *mark*, which the quota or the disks set, whichever allows less:
+//!
+//! | what | part of the quota | must leave free | on which disks |
+//! |---|---|---|---|
+//! | new jobs, counters, schedules and keys of sequences; this mark is the ceiling | 15/16 | the reserve | all |
+//! | follow-up jobs, which a worker enqueues as it finishes a job | 31/32 | half of it | a majority |
+//! | keys, barriers and etcd's leases | all | a quarter | a majority |
+//! | native sessions, locks, elections and slots | 17/16 | nothing | |
+//!
+//! Below the ceiling, a queue may grow only up to the [threshold](Room::admits)
+//! `max(room, 64 × room² / ceiling)`. Claiming and finishing jobs, deletes and releases always work, and
+//! so does a put that leaves its key no larger. But once the state itself exceeds the quota, the NOSPACE
+//! alarm stops all puts of keys and jobs until an operator clears it. A disk never raises that alarm.
+//!
+//! - **The quota** counts the *projected size*: the state, plus what stored jobs will need when they
+//!   are claimed and fail. The history of keys counts only if its retention is fixed. A job's body above
+//!   256 bytes is a *payload* on disk, and those have a ceiling of their own, `--queue-disk-bytes`.
+//! - **A disk** must hold the state three times, for its checkpoints, and the payloads once. Only what is
+//!   left then counts as free. The reserve is at most a quarter of the disk.
+//! - **A majority** means more than half of all voters. A member that is down stops no jobs, but is no
+//!   part of a majority with room. And no majority overrules a voter whose disk would be too small even
+//!   without the files of other programs.
+//! - **A rejected write can be repeated, but discarded data is gone.** So the history of keys is
+//!   compacted early only if it is in the way on most disks. Results, error texts and scheduled runs,
+//!   which nobody could send again, are kept even if other programs have filled a minority.
+//!
+//! # The code
+//!
+//! `measurement` turns a member's disks into a report, and `disks` turns all reports into spare bytes.
+//! From those, `marks` computes what the leader stamps on each entry, so applying reads no disk and no
+//! setting. `rules` chooses how an entry is judged: by `shares` and `room`, or by the frozen `v7`.
+//! Outside of applying, `forecast` keeps rejected bodies out of the log, `history` decides about early
+//! compaction, and `restrictions` explains it all to operators.
 
 mod disk_room;
 mod disks;
@@ -22,6 +61,7 @@ mod forecast;
 mod history;
 mod marks;
 mod measurement;
+mod restrictions;
 mod room;
 mod rules;
 mod shares;
@@ -32,6 +72,7 @@ pub use self::{
     forecast::Forecast,
     history::EarlyCompaction,
     measurement::{Measurement, Relief, Tightness, Volumes},
+    restrictions::{Cause, Effects, FullDisk, Restriction, Stopped},
     room::Room,
     rules::Rules,
     shares::Shares,

@@ -54,6 +54,9 @@ pub const ALLOW_STALE_HEADER: &str = "conclave-allow-stale";
 /// With this metadata key set to `1`, `Session.Renew` repeats the session's recent events.
 pub const RENEWAL_EVENTS_HEADER: &str = "conclave-renewal-events";
 
+/// This trailer of etcd's "database space exceeded" has the cause and the remedy, in UTF-8.
+pub const CAUSE_TRAILER: &str = "conclave-cause-bin";
+
 /// The value that etcd's API shows for the key of a leader that was forced out, while its successor
 /// waits for it.
 pub const FORCED_OUT_VALUE: &str = "(no leader: waiting for the former one to stop)";

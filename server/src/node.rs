@@ -25,6 +25,7 @@ pub(crate) mod pauses;
 pub(crate) mod replicated;
 pub(crate) mod schedules;
 pub(crate) mod session_hub;
+pub(crate) mod space;
 pub(crate) mod status;
 pub(crate) mod target;
 pub(crate) mod wal_writer;

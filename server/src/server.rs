@@ -342,9 +342,6 @@ impl Server {
         tokio::spawn(caller::as_member(space::warn_while_short(Arc::clone(
             &context,
         ))));
-        tokio::spawn(caller::as_member(space::warn_while_disk_is_short(
-            Arc::clone(&context),
-        )));
         tokio::spawn(repair::keep_repairing(Arc::clone(&context)));
         tokio::spawn(eviction::evict_stalled_readers(Arc::clone(&context)));
         let serves = std::mem::take(&mut self.serves);

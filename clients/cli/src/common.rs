@@ -15,5 +15,6 @@ pub(crate) mod process;
 pub(crate) mod progress;
 pub(crate) mod runtime;
 pub(crate) mod session;
+pub(crate) mod space;
 pub(crate) mod timestamp;
 pub(crate) mod waiting;

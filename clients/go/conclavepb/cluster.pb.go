@@ -75,8 +75,9 @@ type StatusResponse struct {
 	CompactedRevision uint64 `protobuf:"varint,11,opt,name=compacted_revision,json=compactedRevision,proto3" json:"compacted_revision,omitempty"`
 	// The size counted against the quota.
 	StateBytes uint64 `protobuf:"varint,12,opt,name=state_bytes,json=stateBytes,proto3" json:"state_bytes,omitempty"`
-	// NOSPACE while the state is at its quota and cannot grow. CLOCK (leader only) while a clock is a
-	// second or more off the cluster's wall-clock time.
+	// NOSPACE once the state has exceeded its quota, until it is disarmed. Otherwise LOWSPACE while all
+	// new jobs or more are rejected for lack of space; `space_notices` has the cause. CLOCK (leader only)
+	// while a clock is a second or more off the cluster's wall-clock time.
 	Alarms []string `protobuf:"bytes,13,rep,name=alarms,proto3" json:"alarms,omitempty"`
 	// Reported by the leader only.
 	Clocks []*Clock `protobuf:"bytes,14,rep,name=clocks,proto3" json:"clocks,omitempty"`
@@ -89,8 +90,10 @@ type StatusResponse struct {
 	// If this member founded an empty cluster within the last day, although the folder of its
 	// --restore-from had other snapshots: when, in Unix milliseconds. Otherwise 0, as before 0.1.6.
 	FoundedBesideBackupsMs uint64 `protobuf:"varint,18,opt,name=founded_beside_backups_ms,json=foundedBesideBackupsMs,proto3" json:"founded_beside_backups_ms,omitempty"`
-	unknownFields          protoimpl.UnknownFields
-	sizeCache              protoimpl.SizeCache
+	// What a lack of space does to the cluster, the most severe first. Empty before 0.1.6.
+	SpaceNotices  []*SpaceNotice `protobuf:"bytes,19,rep,name=space_notices,json=spaceNotices,proto3" json:"space_notices,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -249,6 +252,96 @@ func (x *StatusResponse) GetFoundedBesideBackupsMs() uint64 {
 	return 0
 }
 
+func (x *StatusResponse) GetSpaceNotices() []*SpaceNotice {
+	if x != nil {
+		return x.SpaceNotices
+	}
+	return nil
+}
+
+// What one limit for space rejects, or has discarded.
+type SpaceNotice struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What is rejected: `large_queues`, `large_jobs`, `jobs`, `keys` or `locks`, each with all before
+	// it. `upgrade` if more will be once an upgrade is finished. `history` for an hour after this
+	// member has, as the leader, compacted the history of keys for lack of disk space.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// `quota`, `queue_disk_bytes` or `free_space`.
+	Limit string `protobuf:"bytes,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// For `free_space`, the names of the members whose disks are the cause.
+	Members []string `protobuf:"bytes,3,rep,name=members,proto3" json:"members,omitempty"`
+	// For people: what happens and why, and what to do about it.
+	Summary       string `protobuf:"bytes,4,opt,name=summary,proto3" json:"summary,omitempty"`
+	Remedy        string `protobuf:"bytes,5,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SpaceNotice) Reset() {
+	*x = SpaceNotice{}
+	mi := &file_conclave_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SpaceNotice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SpaceNotice) ProtoMessage() {}
+
+func (x *SpaceNotice) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SpaceNotice.ProtoReflect.Descriptor instead.
+func (*SpaceNotice) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *SpaceNotice) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *SpaceNotice) GetLimit() string {
+	if x != nil {
+		return x.Limit
+	}
+	return ""
+}
+
+func (x *SpaceNotice) GetMembers() []string {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *SpaceNotice) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+func (x *SpaceNotice) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
 // The bodies and headers of jobs that a member keeps on disk.
 type QueueDiskStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -274,7 +367,7 @@ type QueueDiskStatus struct {
 
 func (x *QueueDiskStatus) Reset() {
 	*x = QueueDiskStatus{}
-	mi := &file_conclave_v1_cluster_proto_msgTypes[2]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -286,7 +379,7 @@ func (x *QueueDiskStatus) String() string {
 func (*QueueDiskStatus) ProtoMessage() {}
 
 func (x *QueueDiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_cluster_proto_msgTypes[2]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -299,7 +392,7 @@ func (x *QueueDiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueDiskStatus.ProtoReflect.Descriptor instead.
 func (*QueueDiskStatus) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *QueueDiskStatus) GetUsedBytes() uint64 {
@@ -369,7 +462,7 @@ type Clock struct {
 
 func (x *Clock) Reset() {
 	*x = Clock{}
-	mi := &file_conclave_v1_cluster_proto_msgTypes[3]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -381,7 +474,7 @@ func (x *Clock) String() string {
 func (*Clock) ProtoMessage() {}
 
 func (x *Clock) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_cluster_proto_msgTypes[3]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -394,7 +487,7 @@ func (x *Clock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Clock.ProtoReflect.Descriptor instead.
 func (*Clock) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Clock) GetMemberId() uint64 {
@@ -421,7 +514,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_conclave_v1_cluster_proto_msgTypes[4]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -433,7 +526,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_cluster_proto_msgTypes[4]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -446,7 +539,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CompactRequest) GetRevision() uint64 {
@@ -465,7 +558,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_conclave_v1_cluster_proto_msgTypes[5]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -477,7 +570,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_cluster_proto_msgTypes[5]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -490,7 +583,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CompactResponse) GetHeader() *ResponseHeader {
@@ -517,7 +610,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_conclave_v1_cluster_proto_msgTypes[6]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -529,7 +622,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_cluster_proto_msgTypes[6]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -542,7 +635,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Member) GetId() uint64 {
@@ -595,7 +688,7 @@ type AcceptClocksRequest struct {
 
 func (x *AcceptClocksRequest) Reset() {
 	*x = AcceptClocksRequest{}
-	mi := &file_conclave_v1_cluster_proto_msgTypes[7]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -607,7 +700,7 @@ func (x *AcceptClocksRequest) String() string {
 func (*AcceptClocksRequest) ProtoMessage() {}
 
 func (x *AcceptClocksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_cluster_proto_msgTypes[7]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -620,7 +713,7 @@ func (x *AcceptClocksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClocksRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClocksRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 type AcceptClocksResponse struct {
@@ -636,7 +729,7 @@ type AcceptClocksResponse struct {
 
 func (x *AcceptClocksResponse) Reset() {
 	*x = AcceptClocksResponse{}
-	mi := &file_conclave_v1_cluster_proto_msgTypes[8]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -648,7 +741,7 @@ func (x *AcceptClocksResponse) String() string {
 func (*AcceptClocksResponse) ProtoMessage() {}
 
 func (x *AcceptClocksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_cluster_proto_msgTypes[8]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -661,7 +754,7 @@ func (x *AcceptClocksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClocksResponse.ProtoReflect.Descriptor instead.
 func (*AcceptClocksResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AcceptClocksResponse) GetHeader() *ResponseHeader {
@@ -693,7 +786,7 @@ type DisarmRequest struct {
 
 func (x *DisarmRequest) Reset() {
 	*x = DisarmRequest{}
-	mi := &file_conclave_v1_cluster_proto_msgTypes[9]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -705,7 +798,7 @@ func (x *DisarmRequest) String() string {
 func (*DisarmRequest) ProtoMessage() {}
 
 func (x *DisarmRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_cluster_proto_msgTypes[9]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -718,7 +811,7 @@ func (x *DisarmRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisarmRequest.ProtoReflect.Descriptor instead.
 func (*DisarmRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 type DisarmResponse struct {
@@ -730,7 +823,7 @@ type DisarmResponse struct {
 
 func (x *DisarmResponse) Reset() {
 	*x = DisarmResponse{}
-	mi := &file_conclave_v1_cluster_proto_msgTypes[10]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +835,7 @@ func (x *DisarmResponse) String() string {
 func (*DisarmResponse) ProtoMessage() {}
 
 func (x *DisarmResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_cluster_proto_msgTypes[10]
+	mi := &file_conclave_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +848,7 @@ func (x *DisarmResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisarmResponse.ProtoReflect.Descriptor instead.
 func (*DisarmResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_conclave_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DisarmResponse) GetHeader() *ResponseHeader {
@@ -770,7 +863,7 @@ var File_conclave_v1_cluster_proto protoreflect.FileDescriptor
 const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x19conclave/v1/cluster.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\x0f\n" +
-	"\rStatusRequest\"\xbf\x05\n" +
+	"\rStatusRequest\"\xfe\x05\n" +
 	"\x0eStatusResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x1f\n" +
@@ -793,7 +886,14 @@ const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"queue_disk\x18\x10 \x01(\v2\x1c.conclave.v1.QueueDiskStatusR\tqueueDisk\x12.\n" +
 	"\x13timestamps_ahead_ms\x18\x11 \x01(\x04R\x11timestampsAheadMs\x129\n" +
-	"\x19founded_beside_backups_ms\x18\x12 \x01(\x04R\x16foundedBesideBackupsMs\"\x9d\x02\n" +
+	"\x19founded_beside_backups_ms\x18\x12 \x01(\x04R\x16foundedBesideBackupsMs\x12=\n" +
+	"\rspace_notices\x18\x13 \x03(\v2\x18.conclave.v1.SpaceNoticeR\fspaceNotices\"\x83\x01\n" +
+	"\vSpaceNotice\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\tR\x05limit\x12\x18\n" +
+	"\amembers\x18\x03 \x03(\tR\amembers\x12\x18\n" +
+	"\asummary\x18\x04 \x01(\tR\asummary\x12\x16\n" +
+	"\x06remedy\x18\x05 \x01(\tR\x06remedy\"\x9d\x02\n" +
 	"\x0fQueueDiskStatus\x12\x1d\n" +
 	"\n" +
 	"used_bytes\x18\x01 \x01(\x04R\tusedBytes\x12\x1f\n" +
@@ -848,42 +948,44 @@ func file_conclave_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_conclave_v1_cluster_proto_rawDescData
 }
 
-var file_conclave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_conclave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_conclave_v1_cluster_proto_goTypes = []any{
 	(*StatusRequest)(nil),        // 0: conclave.v1.StatusRequest
 	(*StatusResponse)(nil),       // 1: conclave.v1.StatusResponse
-	(*QueueDiskStatus)(nil),      // 2: conclave.v1.QueueDiskStatus
-	(*Clock)(nil),                // 3: conclave.v1.Clock
-	(*CompactRequest)(nil),       // 4: conclave.v1.CompactRequest
-	(*CompactResponse)(nil),      // 5: conclave.v1.CompactResponse
-	(*Member)(nil),               // 6: conclave.v1.Member
-	(*AcceptClocksRequest)(nil),  // 7: conclave.v1.AcceptClocksRequest
-	(*AcceptClocksResponse)(nil), // 8: conclave.v1.AcceptClocksResponse
-	(*DisarmRequest)(nil),        // 9: conclave.v1.DisarmRequest
-	(*DisarmResponse)(nil),       // 10: conclave.v1.DisarmResponse
-	(*ResponseHeader)(nil),       // 11: conclave.v1.ResponseHeader
+	(*SpaceNotice)(nil),          // 2: conclave.v1.SpaceNotice
+	(*QueueDiskStatus)(nil),      // 3: conclave.v1.QueueDiskStatus
+	(*Clock)(nil),                // 4: conclave.v1.Clock
+	(*CompactRequest)(nil),       // 5: conclave.v1.CompactRequest
+	(*CompactResponse)(nil),      // 6: conclave.v1.CompactResponse
+	(*Member)(nil),               // 7: conclave.v1.Member
+	(*AcceptClocksRequest)(nil),  // 8: conclave.v1.AcceptClocksRequest
+	(*AcceptClocksResponse)(nil), // 9: conclave.v1.AcceptClocksResponse
+	(*DisarmRequest)(nil),        // 10: conclave.v1.DisarmRequest
+	(*DisarmResponse)(nil),       // 11: conclave.v1.DisarmResponse
+	(*ResponseHeader)(nil),       // 12: conclave.v1.ResponseHeader
 }
 var file_conclave_v1_cluster_proto_depIdxs = []int32{
-	11, // 0: conclave.v1.StatusResponse.header:type_name -> conclave.v1.ResponseHeader
-	6,  // 1: conclave.v1.StatusResponse.members:type_name -> conclave.v1.Member
-	3,  // 2: conclave.v1.StatusResponse.clocks:type_name -> conclave.v1.Clock
-	2,  // 3: conclave.v1.StatusResponse.queue_disk:type_name -> conclave.v1.QueueDiskStatus
-	11, // 4: conclave.v1.CompactResponse.header:type_name -> conclave.v1.ResponseHeader
-	11, // 5: conclave.v1.AcceptClocksResponse.header:type_name -> conclave.v1.ResponseHeader
-	11, // 6: conclave.v1.DisarmResponse.header:type_name -> conclave.v1.ResponseHeader
-	0,  // 7: conclave.v1.Cluster.Status:input_type -> conclave.v1.StatusRequest
-	4,  // 8: conclave.v1.Cluster.Compact:input_type -> conclave.v1.CompactRequest
-	9,  // 9: conclave.v1.Cluster.Disarm:input_type -> conclave.v1.DisarmRequest
-	7,  // 10: conclave.v1.Cluster.AcceptClocks:input_type -> conclave.v1.AcceptClocksRequest
-	1,  // 11: conclave.v1.Cluster.Status:output_type -> conclave.v1.StatusResponse
-	5,  // 12: conclave.v1.Cluster.Compact:output_type -> conclave.v1.CompactResponse
-	10, // 13: conclave.v1.Cluster.Disarm:output_type -> conclave.v1.DisarmResponse
-	8,  // 14: conclave.v1.Cluster.AcceptClocks:output_type -> conclave.v1.AcceptClocksResponse
-	11, // [11:15] is the sub-list for method output_type
-	7,  // [7:11] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	12, // 0: conclave.v1.StatusResponse.header:type_name -> conclave.v1.ResponseHeader
+	7,  // 1: conclave.v1.StatusResponse.members:type_name -> conclave.v1.Member
+	4,  // 2: conclave.v1.StatusResponse.clocks:type_name -> conclave.v1.Clock
+	3,  // 3: conclave.v1.StatusResponse.queue_disk:type_name -> conclave.v1.QueueDiskStatus
+	2,  // 4: conclave.v1.StatusResponse.space_notices:type_name -> conclave.v1.SpaceNotice
+	12, // 5: conclave.v1.CompactResponse.header:type_name -> conclave.v1.ResponseHeader
+	12, // 6: conclave.v1.AcceptClocksResponse.header:type_name -> conclave.v1.ResponseHeader
+	12, // 7: conclave.v1.DisarmResponse.header:type_name -> conclave.v1.ResponseHeader
+	0,  // 8: conclave.v1.Cluster.Status:input_type -> conclave.v1.StatusRequest
+	5,  // 9: conclave.v1.Cluster.Compact:input_type -> conclave.v1.CompactRequest
+	10, // 10: conclave.v1.Cluster.Disarm:input_type -> conclave.v1.DisarmRequest
+	8,  // 11: conclave.v1.Cluster.AcceptClocks:input_type -> conclave.v1.AcceptClocksRequest
+	1,  // 12: conclave.v1.Cluster.Status:output_type -> conclave.v1.StatusResponse
+	6,  // 13: conclave.v1.Cluster.Compact:output_type -> conclave.v1.CompactResponse
+	11, // 14: conclave.v1.Cluster.Disarm:output_type -> conclave.v1.DisarmResponse
+	9,  // 15: conclave.v1.Cluster.AcceptClocks:output_type -> conclave.v1.AcceptClocksResponse
+	12, // [12:16] is the sub-list for method output_type
+	8,  // [8:12] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_cluster_proto_init() }
@@ -898,7 +1000,7 @@ func file_conclave_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_cluster_proto_rawDesc), len(file_conclave_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

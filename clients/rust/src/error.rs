@@ -398,7 +398,7 @@ fn etcd(status: &Status) -> Option<Failure> {
         }
         ("mvcc: database space exceeded", _) => rejected(Error::Server {
             reason: "NO_SPACE".to_owned(),
-            message,
+            message: with_cause(status),
         }),
         ("user name is empty", _) => rejected(Error::Server {
             reason: "LOGIN_NEEDED".to_owned(),
@@ -436,6 +436,15 @@ fn etcd(status: &Status) -> Option<Failure> {
             message,
         }),
         _ => None,
+    }
+}
+
+/// etcd's message, and the cause if the server has named one.
+fn with_cause(status: &Status) -> String {
+    let cause = status.metadata().get_bin(conclave_proto::CAUSE_TRAILER);
+    match cause.and_then(|it| it.to_bytes().ok()) {
+        Some(cause) => format!("{}: {}", status.message(), String::from_utf8_lossy(&cause)),
+        None => status.message().to_owned(),
     }
 }
 

@@ -106,7 +106,7 @@ pub use conclave_proto::v1::{
     DeadlockWait, ElectionInfo, HistoryEvent, HistoryGap, HistoryHolder, JobInfo, Leader, LockInfo,
     Member, QueueDiskStatus, QueueInfo, QueueOrdering, QueuePolicy, QueueSettings, QueueTotals,
     SafePointHold, SafePointInfo, SafePointPin, ScheduleInfo, SessionInfo, SetQueuePolicyRequest,
-    SlotMember, SlotsInfo, StatusResponse, StepDown, TakenJob,
+    SlotMember, SlotsInfo, SpaceNotice, StatusResponse, StepDown, TakenJob,
 };
 #[cfg(feature = "discovery")]
 pub use discovery::{

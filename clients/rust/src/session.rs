@@ -23,8 +23,8 @@ use std::{
 };
 
 use conclave_proto::v1::{
-    CloseSessionRequest, OpenSessionRequest, RenewSessionRequest, RequestNumber,
-    WatchSessionsRequest,
+    CloseSessionRequest, OpenSessionRequest, RenewSessionRequest, RequestNumber, SpaceNotice,
+    StatusRequest, WatchSessionsRequest, cluster_client::ClusterClient,
 };
 use tokio::{
     sync::{Notify, watch},
@@ -52,7 +52,7 @@ use crate::{
     },
     queue::{Queue, merge::Merger},
     session_state::{LossReason, SessionState, Status},
-    transport::{CALL_TIMEOUT, Failed, Transport, connections::Api},
+    transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, Failed, Transport, connections::Api},
 };
 
 /// Options for opening a session.
@@ -360,6 +360,14 @@ impl Session {
     /// Strips the namespace from the full name of a lock or election.
     pub(crate) fn relative<'a>(&self, name: &'a str) -> &'a str {
         self.core().namespace.relative(name)
+    }
+
+    /// What the current server says about a lack of space; nothing if it does not respond promptly.
+    #[doc(hidden)]
+    pub async fn space_notices(&self) -> Vec<SpaceNotice> {
+        let call = |line| async move { ClusterClient::new(line).status(StatusRequest {}).await };
+        let status = self.core().transport.once(ATTEMPT_TIMEOUT, call).await;
+        status.map(|it| it.space_notices).unwrap_or_default()
     }
 
     pub(crate) fn core(&self) -> &Arc<Core> {

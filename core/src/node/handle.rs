@@ -187,7 +187,13 @@ impl<M: Machine> Handle<M> {
     /// The use of the quota and the disks.
     #[doc(hidden)]
     pub fn space(&self) -> space::Report {
-        *unpoisoned(self.shared.space.lock())
+        unpoisoned(self.shared.space.lock()).0
+    }
+
+    /// What is rejected for lack of space, and why.
+    #[doc(hidden)]
+    pub fn space_effects(&self) -> space::Effects {
+        unpoisoned(self.shared.space.lock()).1.clone()
     }
 
     /// The free space of this member's disk, or of the fuller one if the packs have their own.

@@ -33,7 +33,7 @@ pub(super) struct Shared<M: Machine> {
     pub(super) log_cache_bytes: AtomicU64,
     /// See [`Log::old_bytes`].
     pub(super) old_log_bytes: Arc<AtomicU64>,
-    pub(super) space: Mutex<space::Report>,
+    pub(super) space: Mutex<(space::Report, space::Effects)>,
     pub(super) free_bytes: AtomicU64,
     pub(super) holds_back_jobs: AtomicBool,
     pub(super) is_disk_slow: AtomicBool,

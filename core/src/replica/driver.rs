@@ -50,6 +50,10 @@ impl<M: Machine> Replica<M> {
         super::space::report(&self.base, &self.payloads)
     }
 
+    pub(crate) fn space_effects(&self, report: &space::Report) -> space::Effects {
+        super::space::effects(&self.base, &self.payloads, report)
+    }
+
     /// This node's status as of its last iteration.
     pub fn status(&self) -> &Status {
         &self.base.status

@@ -7,8 +7,11 @@ use super::{base::Base, payloads::Payloads};
 use crate::{
     apply_version::{MAJORITY_MARKS_SINCE, MARKS_SINCE, SHARED_SPACE_SINCE},
     machine::Machine,
-    space::{Forecast, Limits, Report, Settings, v7},
+    space::{Effects, Forecast, Limits, Report, Settings, v7},
 };
+
+/// How long the status shows an early compaction.
+const COMPACTION_SHOWN_US: u64 = 3_600_000_000;
 
 fn settings<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Settings {
     Settings {
@@ -68,5 +71,27 @@ pub(super) fn forecast<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Optio
         MARKS_SINCE.. => Forecast::of(&limits(base, payloads), is_log_exhausted),
         SHARED_SPACE_SINCE => Forecast::of_v7(report(base, payloads).payloads, is_log_exhausted),
         _ => None,
+    }
+}
+
+/// The effects of the use of space in this [`report`].
+pub(super) fn effects<M: Machine>(base: &Base<M>, payloads: &Payloads, report: &Report) -> Effects {
+    let mut current = limits(base, payloads).restrictions(payloads.rates());
+    let (now, after_upgrade) = match base.apply_version() {
+        // A new cluster has yet to agree on a version.
+        0 => (Vec::new(), Vec::new()),
+        MARKS_SINCE.. => (current, Vec::new()),
+        _ => {
+            let now = v7::restrictions(report, base.state.system().is_out_of_space());
+            current.retain(|(stopped, _)| now.iter().all(|(before, _)| before < stopped));
+            (now, current)
+        }
+    };
+    let compaction = base.early_compaction.as_ref();
+    let compaction = compaction.filter(|it| base.now.boot_us < it.at_us + COMPACTION_SHOWN_US);
+    Effects {
+        now,
+        after_upgrade,
+        compaction: compaction.cloned(),
     }
 }

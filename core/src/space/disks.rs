@@ -124,12 +124,6 @@ impl Disks {
         }
     }
 
-    /// The members whose checkpoints are beyond a mark.
-    pub(crate) fn beyond(&self, mark: Mark, need: Need) -> impl Iterator<Item = NodeId> {
-        let is_beyond = move |it: &&Member| it.spare(mark, need).checkpoints < 0;
-        self.members.iter().filter(is_beyond).map(|it| it.id)
-    }
-
     /// The size up to which follow-up jobs may enlarge a queue, if any disk is beyond their mark.
     pub(crate) fn stage_bytes(&self, need: Need) -> Option<u64> {
         let limit = |member: &Member| {
@@ -250,7 +244,6 @@ mod tests {
         let needed = disks(&[(500, 9_000), (2_000, 0)]);
         for disks in [too_small, needed] {
             assert_eq!(spare(&disks), [-256, -128, -64]);
-            assert!(disks.beyond(Mark::Keys, NEED).eq([NodeId(500)]));
         }
         assert_eq!(spare(&disks(&[])), [i64::MAX; 3]);
     }

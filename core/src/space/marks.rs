@@ -27,13 +27,13 @@ pub(crate) struct Settings {
 /// The limits that a member would stamp now.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits<'a> {
-    state: View<'a>,
+    pub(super) state: View<'a>,
     footprint: Footprint,
-    settings: Settings,
-    disks: &'a Disks,
-    need: Need,
+    pub(super) settings: Settings,
+    pub(super) disks: &'a Disks,
+    pub(super) need: Need,
     /// Below the ceiling.
-    spare: Spare,
+    pub(super) spare: Spare,
 }
 
 impl<'a> Limits<'a> {
@@ -57,15 +57,22 @@ impl<'a> Limits<'a> {
     pub(crate) fn report(&self) -> Report {
         Report {
             projected_bytes: kept_bytes(&self.state, false) + self.footprint.uncounted_bytes,
-            is_quota_short: is_short(
-                self.projected_bytes(),
-                Mark::Ceiling.of_quota(self.settings.quota),
-            ),
+            is_quota_short: self.is_quota_short(),
             is_disk_short: self.is_disk_short(),
-            disks_reject_keys: self.spare.checkpoints < 0
-                && self.disks.spare(Mark::Keys, self.need).checkpoints < 0,
+            disks_reject_keys: self.disks_reject_keys(),
             payloads: self.disk_room(),
         }
+    }
+
+    pub(super) fn is_quota_short(&self) -> bool {
+        is_short(
+            self.projected_bytes(),
+            Mark::Ceiling.of_quota(self.settings.quota),
+        )
+    }
+
+    pub(super) fn disks_reject_keys(&self) -> bool {
+        self.spare.checkpoints < 0 && self.disks.spare(Mark::Keys, self.need).checkpoints < 0
     }
 
     fn is_disk_short(&self) -> bool {
@@ -170,7 +177,7 @@ impl<'a> Limits<'a> {
         setting.min(used.saturating_add_signed(spare.payloads).max(1))
     }
 
-    fn projected_bytes(&self) -> u64 {
+    pub(super) fn projected_bytes(&self) -> u64 {
         kept_bytes(&self.state, self.settings.counts_history) + self.footprint.uncounted_bytes
     }
 }

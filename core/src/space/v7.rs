@@ -9,7 +9,10 @@
 
 use conclave_proto::internal::QueueDisk;
 
-use super::{Consumer, DiskRoom, Footprint, Report, Settings, kept_bytes};
+use super::{
+    Cause, Consumer, DiskRoom, Footprint, Report, Restriction, Settings, Stopped, kept_bytes,
+    restrictions::in_order,
+};
 use crate::{limits, machine::View};
 
 /// On a full disk, a pipeline goes on only while its next stage is smaller than this.
@@ -135,4 +138,17 @@ pub(crate) fn report(
         disks_reject_keys: false,
         payloads,
     }
+}
+
+/// What is rejected according to that report. The NOSPACE alarm stops even locks.
+pub(crate) fn restrictions(report: &Report, is_alarmed: bool) -> Vec<Restriction> {
+    let large_if = |is_short: bool| is_short.then_some(Stopped::LargeQueues);
+    let by_quota = large_if(report.is_quota_short).max(is_alarmed.then_some(Stopped::Locks));
+    let by_disk =
+        large_if(report.is_disk_short).max(report.payloads.is_full().then_some(Stopped::Jobs));
+    let disk = match report.payloads.is_bound_by_free_space() {
+        true => Cause::Disks(Vec::new()),
+        false => Cause::QueueDiskBytes,
+    };
+    in_order([by_quota.zip(Some(Cause::Quota)), by_disk.zip(Some(disk))])
 }

@@ -21,7 +21,7 @@ test.describe("with little space for job bodies", () => {
     await putJobs(cluster, 36);
     await expect(ui.main).toContainText(/running out.*use 3.3 MiB of 4 MiB.*raise --queue-disk-bytes/s);
     await expect(putJobs(cluster, 12)).rejects.toThrow("is full");
-    await expect(ui.main).toContainText("Disk space is short: the largest queues reject jobs");
+    await expect(ui.main).toContainText(/the largest queues are full.*raise --queue-disk-bytes/s);
     await ui.audit();
     await cluster.call("v1/queue/purge", { queue: "videos" });
     await expect(ui.main).toContainText("Nothing needs attention");
@@ -55,7 +55,7 @@ test.describe("with three members", () => {
     // Its reserve is a quarter of so small a disk, and this leaves less than half of that.
     const { bavail, bsize } = statfsSync(disk);
     writeFileSync(join(disk, "other"), Buffer.alloc(bavail * bsize - 12 * MIB));
-    await expect(ui.main).toContainText(/all queues reject jobs.*free some space on node1, which has the least: \d/s);
+    await expect(ui.main).toContainText(/all queues are full.*the disk of node1 is nearly full.*Free or add space/s);
     await ui.audit();
     rmSync(join(disk, "other"));
     await expect(ui.main).toContainText("Nothing needs attention");

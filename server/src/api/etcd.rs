@@ -47,7 +47,10 @@ use conclave_proto::etcd::{
     v3lockpb::lock_server::LockServer,
 };
 use tokio::time::{self, Instant};
-use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
+use tonic::{
+    Code, Request, Response, Status,
+    metadata::{MetadataMap, MetadataValue},
+};
 
 use self::{
     auth::AuthService, cluster::ClusterService, election::ElectionService, kv::KvService,
@@ -220,11 +223,29 @@ impl Etcd {
                 Ok(response::unary(&self.budget, message.into()))
             }
             Err(error) => {
-                let status = error.into_status();
+                let status = self.explained(error);
                 call.end(status.code());
                 Err(status)
             }
         }
+    }
+
+    /// etcd's clients compare a status with their own copy, so the cause of a lack of space goes into a
+    /// trailer, which they ignore.
+    fn explained(&self, error: Error) -> Status {
+        let cause = if let Error::Api(error) = &error {
+            self.explain_space(error)
+        } else {
+            None
+        };
+        let mut status = error.into_status();
+        if let Some(cause) = cause {
+            let value = MetadataValue::from_bytes(cause.as_bytes());
+            status
+                .metadata_mut()
+                .insert_bin(conclave_proto::CAUSE_TRAILER, value);
+        }
+        status
     }
 
     /// Opens a stream: checks its metadata and tracks it in the metrics until it ends. `open`

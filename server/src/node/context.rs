@@ -509,7 +509,10 @@ impl ServiceContext {
             );
         }
         let leader = leader_address(&self.handle.status());
-        error.into_status(leader.as_deref())
+        let message = self
+            .explain_space(&error)
+            .unwrap_or_else(|| error.to_string());
+        error.status_with(message, leader.as_deref())
     }
 }
 

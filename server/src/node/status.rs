@@ -96,13 +96,18 @@ pub(crate) enum ApiError {
 impl ApiError {
     /// The gRPC status; `leader` is the client address of the leader.
     pub(crate) fn into_status(self, leader: Option<&str>) -> Status {
+        self.status_with(self.to_string(), leader)
+    }
+
+    /// The same with another message.
+    pub(crate) fn status_with(&self, message: String, leader: Option<&str>) -> Status {
         let mut metadata = self.metadata();
-        if let (Some(leader), Self::Failed(_) | Self::CatchingUp) = (leader, &self) {
+        if let (Some(leader), Self::Failed(_) | Self::CatchingUp) = (leader, self) {
             metadata.insert("leader".to_owned(), leader.to_owned());
         }
         let (code, reason) = self.code_and_reason();
         let details = ErrorDetails::with_error_info(reason, DOMAIN, metadata);
-        Status::with_error_details(code, self.to_string(), details)
+        Status::with_error_details(code, message, details)
     }
 
     /// The codes and reasons that clients rely on.

@@ -1,10 +1,9 @@
-//! Warns while the largest queues may not grow. Both tasks must run as the member, which may read
-//! all queues.
+//! Logs [what a lack of space rejects](crate::node::space) when that begins, and again while it lasts.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use conclave_primitives::queue::QueueInfo;
-use tokio::time;
+use conclave_proto::v1::SpaceNotice;
+use tokio::time::{self, Instant};
 
 use crate::{
     api::native::queue,
@@ -15,54 +14,50 @@ use crate::{
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
 
+/// Must run as the member, which may read all queues.
 pub(super) async fn warn_while_short(context: Arc<ServiceContext>) {
+    let mut logged = BTreeMap::<_, Instant>::new();
     loop {
-        let is_short = || context.handle.space().is_quota_short;
-        let (largest_queue, its_bytes) =
-            largest_once(&context, is_short, queue_bytes).await.unzip();
-        tracing::warn!(
-            largest_queue,
-            its_bytes,
-            projected_bytes = context.handle.space().projected_bytes,
-            quota = context.settings.quota_bytes,
-            "space is short, so the largest queues are full: drain or purge them, or raise the quota"
-        );
-        time::sleep(WARN_EVERY).await;
-    }
-}
-
-pub(super) async fn warn_while_disk_is_short(context: Arc<ServiceContext>) {
-    loop {
-        let is_short = || context.queue_disk().is_short;
-        let largest = largest_once(&context, is_short, queue_disk_bytes).await;
-        let ((largest_queue, its_bytes), disk) = (largest.unzip(), context.queue_disk());
-        let remedy = match disk.limited_by_free_space {
-            true => "free space on the member with the fullest disk",
-            false => "raise --queue-disk-bytes",
-        };
-        tracing::warn!(
-            largest_queue,
-            its_bytes,
-            used_bytes = disk.used_bytes,
-            limit_bytes = disk.limit_bytes,
-            free_bytes = disk.free_bytes,
-            "disk space is short, so the largest queues are full: drain or purge them, or {remedy}"
-        );
-        time::sleep(WARN_EVERY).await;
-    }
-}
-
-/// Waits until space is short. Returns the name and size of the largest queue then.
-async fn largest_once(
-    context: &ServiceContext,
-    is_short: impl Fn() -> bool,
-    size: fn(&QueueInfo) -> u64,
-) -> Option<(String, u64)> {
-    while !is_short() || !context.handle.knows_users() {
         time::sleep(CHECK_EVERY).await;
+        logged.retain(|_, at| at.elapsed() < WARN_EVERY);
+        for notice in context.space_notices() {
+            let subject = (
+                notice.kind.clone(),
+                notice.limit.clone(),
+                notice.members.clone(),
+            );
+            // The leader logs a compaction as it proposes it.
+            let is_due = notice.kind != "history" && !logged.contains_key(&subject);
+            if is_due && context.handle.knows_users() {
+                logged.insert(subject, Instant::now());
+                warn(&context, &notice).await;
+            }
+        }
     }
-    let queues = queue::largest(context, |_| ()).await.shown.into_iter();
-    queues
-        .max_by_key(size)
-        .map(|it| (it.name.clone(), size(&it)))
+}
+
+async fn warn(context: &ServiceContext, notice: &SpaceNotice) {
+    let size = |queue: &_| match &*notice.limit {
+        "quota" => queue_bytes(queue),
+        "queue_disk_bytes" => queue_disk_bytes(queue),
+        _ => queue_bytes(queue) + queue_disk_bytes(queue),
+    };
+    let queues = queue::largest(context, |_| ()).await.shown;
+    let (largest, disk) = (
+        queues.iter().max_by_key(|it| size(it)),
+        context.queue_disk(),
+    );
+    tracing::warn!(
+        members = Some(notice.members.join(",")).filter(|it| !it.is_empty()),
+        largest_queue = largest.map(|it| &it.name),
+        its_bytes = largest.map(size),
+        projected_bytes = context.handle.space().projected_bytes,
+        quota = context.settings.quota_bytes,
+        used_bytes = disk.used_bytes,
+        limit_bytes = disk.limit_bytes,
+        free_bytes = disk.free_bytes,
+        "{}; {}",
+        notice.summary,
+        notice.remedy
+    );
 }

@@ -1,5 +1,7 @@
 //! `conclave status`.
 
+use std::collections::BTreeSet;
+
 use crate::{
     commands::{clusters, readiness},
     common::{
@@ -8,11 +10,11 @@ use crate::{
         failure::{Failure, UNREACHABLE},
         global::Global,
         output::{self, Format, hex},
-        timestamp,
+        space, timestamp,
     },
 };
 use conclave_client::{
-    Clock, Error, Member, QueueDiskStatus, Readiness, ServerStatus, StatusResponse,
+    Clock, Error, Member, QueueDiskStatus, Readiness, ServerStatus, SpaceNotice, StatusResponse,
 };
 use serde_json::{Value, json};
 
@@ -22,6 +24,7 @@ why, and which members are missing. --check runs the /readyz checks, and also fa
 if the endpoints belong to different clusters.
 
 APPLY_VERSION is the apply version in force. During an upgrade, a note lists each member's version.
+ALARMS shows NOSPACE or LOWSPACE while writes are rejected for lack of space, and a note says why.
 While jobs have bodies on disk, a note shows how much of the disk they use.
 Another warns while timestamps are more than ten seconds ahead of the clock, and one for a day
 after a cluster began empty beside snapshots that --restore-from does not match.
@@ -77,7 +80,7 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
                     output::report_line(&note);
                 }
             }
-            if let Some(note) = timestamps_note(&statuses) {
+            for note in space_notes(&statuses).chain(timestamps_note(&statuses)) {
                 output::report_line(&note);
             }
             let newest = statuses
@@ -202,15 +205,35 @@ fn disk_note(status: &StatusResponse) -> Option<String> {
         size(disk.file_bytes),
         size(disk.free_bytes)
     );
-    if disk.is_full {
-        note += "; all queues are full, since the disk of some member nearly is";
-    } else if disk.is_short {
-        note += "; the largest queues are full";
+    // Servers before 0.1.6 send no notices.
+    if disk.is_short && status.space_notices.is_empty() {
+        note += match disk.is_full {
+            true => "; all queues are full, since the disk of some member nearly is",
+            false => "; the largest queues are full",
+        };
     }
     if disk.missing_bodies > 0 {
         note += &format!("; missing or corrupt bodies: {}", disk.missing_bodies);
     }
     Some(note)
+}
+
+/// What a lack of space rejects. Each cause comes once, although most members report it.
+fn space_notes(all: &[&StatusResponse]) -> impl Iterator<Item = String> {
+    let mut seen = BTreeSet::new();
+    (all.iter().flat_map(|it| &it.space_notices))
+        .filter(move |it| seen.insert((&it.kind, &it.limit, &it.members)))
+        .map(space::describe)
+}
+
+fn notice_json(notice: &SpaceNotice) -> Value {
+    json!({
+        "kind": notice.kind,
+        "limit": notice.limit,
+        "members": notice.members,
+        "summary": notice.summary,
+        "remedy": notice.remedy,
+    })
 }
 
 /// Warns that the cluster may have begun empty by mistake.
@@ -300,6 +323,7 @@ fn server(server: &ServerStatus) -> Value {
         "state_bytes": status.state_bytes,
         "queue_disk": status.queue_disk.map(disk_json),
         "alarms": status.alarms,
+        "space_notices": Vec::from_iter(status.space_notices.iter().map(notice_json)),
         "timestamps_ahead_ms": status.timestamps_ahead_ms,
         "founded_beside_backups_ms": status.founded_beside_backups_ms,
         "clocks": status.clocks.iter().map(clock).collect::<Vec<_>>(),

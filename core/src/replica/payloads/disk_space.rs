@@ -7,17 +7,16 @@ use conclave_proto::internal::{DiskReport, peer_message::Message};
 
 use super::{Payloads, live_bytes, v7};
 use crate::{
-    apply_version::{MARKS_SINCE, PAYLOADS_SINCE},
+    apply_version::PAYLOADS_SINCE,
     flow::Rates,
     ids::NodeId,
     machine::Machine,
     replica::base::Base,
-    space::{Disks, Mark, Measurement, Member, Tightness, Volumes},
+    space::{Disks, Measurement, Member, Tightness, Volumes},
 };
 
 /// A member that is down holds back no jobs after this long.
 const REPORT_LASTS_US: u64 = 10_000_000;
-const WARN_EVERY_US: u64 = 60_000_000;
 /// What a member reports while it is catching up.
 const UNKNOWN: u64 = u64::MAX;
 
@@ -35,8 +34,6 @@ pub(super) struct DiskReports {
     /// What follows from all reports, as of the last tick.
     disks: Disks,
     rates: Rates,
-    reject_keys: bool,
-    next_warning_us: u64,
 }
 
 impl DiskReports {
@@ -63,26 +60,6 @@ impl DiskReports {
         }
     }
 
-    fn check_room_for_keys<M: Machine>(&mut self, base: &Base<M>) {
-        let need = base.state.need();
-        self.reject_keys = base.apply_version() >= MARKS_SINCE
-            && self.disks.spare(Mark::Keys, need).checkpoints < 0;
-        if self.reject_keys && base.now.boot_us >= self.next_warning_us {
-            self.next_warning_us = base.now.boot_us + WARN_EVERY_US;
-            let known = base.state.system().members();
-            let name = |id| {
-                known
-                    .get(&id)
-                    .map_or_else(|| id.to_string(), |it| it.name.clone())
-            };
-            let members = Vec::from_iter(self.disks.beyond(Mark::Keys, need).map(name)).join(",");
-            tracing::warn!(
-                members,
-                "keys cannot grow, since these members' disks are nearly full: free space there, or delete data"
-            );
-        }
-    }
-
     pub(super) fn all(&self) -> impl Iterator<Item = &DiskReport> {
         let others = self.others.values().map(|(report, _)| report);
         others.chain(&self.own)
@@ -97,7 +74,6 @@ impl Payloads {
     pub(crate) fn review_reports<M: Machine>(&mut self, base: &Base<M>) {
         (self.reports.others).retain(|_, (_, until_us)| base.now.boot_us < *until_us);
         self.reports.summarize(base);
-        self.reports.check_room_for_keys(base);
     }
 
     pub(crate) fn disk_measured<M: Machine>(

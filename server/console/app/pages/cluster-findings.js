@@ -40,6 +40,7 @@ const observedLag = (other) => {
 /** The worst comes first. @type {() => Finding[]} */
 export const clusterFindings = () => [
   ...availability(),
+  ...space(),
   ...storage(),
   ...diskFindings(),
   ...lagging(),
@@ -69,6 +70,21 @@ const availability = () => {
     },
   ];
 };
+
+/** What a lack of space rejects. The NOSPACE alarm has its own finding, with buttons. @type {() => Finding[]} */
+const space = () => {
+  const { alarms, space_notices = [] } = member().status;
+  return space_notices
+    .filter(({ limit }) => limit !== "quota" || !alarms.includes("NOSPACE"))
+    .map(({ kind, summary, remedy }) => ({
+      tone: kind === "upgrade" || kind === "history" ? "warning" : "danger",
+      title: capitalized(summary),
+      detail: `${capitalized(remedy)}.`.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part)),
+    }));
+};
+
+/** @type {(text: string) => string} */
+const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 /** @type {() => Finding[]} */
 const storage = () => {

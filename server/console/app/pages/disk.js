@@ -45,29 +45,23 @@ export const diskUse = (other) => {
 };
 
 /** @type {() => Finding[]} */
-export const diskFindings = () => [...shortage(), ...missingBodies()];
+export const diskFindings = () => [...runningOut(), ...missingBodies()];
 
-/** @type {() => Finding[]} */
-const shortage = () => {
+/** Once jobs are rejected, the server's notices take over. @type {() => Finding[]} */
+const runningOut = () => {
   const disk = clusterDisk();
-  if (!disk) return [];
+  if (!disk || disk.is_short) return [];
   const [used, limit] = [Number(disk.used_bytes), Number(disk.limit_bytes)];
-  if (!disk.is_short && (limit === 0 || used < USED_WARNING * limit)) return [];
+  if (limit === 0 || used < USED_WARNING * limit) return [];
   const remedy = disk.limited_by_free_space ? freeSpace() : html`raise <code>--queue-disk-bytes</code> on all members`;
-  const use = !disk.is_full && `Job bodies use ${size(used)} of ${size(limit)}.`;
+  const use = `Job bodies use ${size(used)} of ${size(limit)}.`;
   return [
     {
-      tone: disk.is_short ? "danger" : "warning",
-      title: shortageTitle(disk),
+      tone: "warning",
+      title: "Disk space for jobs is running out",
       detail: html`${use} Drain or purge the largest ${link("queues", {}, "queues")}, or ${remedy}.`,
     },
   ];
-};
-
-/** @type {(disk: Disk) => string} */
-const shortageTitle = ({ is_full, is_short }) => {
-  if (is_full) return "A member's disk is nearly full: all queues reject jobs";
-  return is_short ? "Disk space is short: the largest queues reject jobs" : "Disk space for jobs is running out";
 };
 
 /** A member that has not reported may be the fullest. @type {() => View} */

@@ -141,6 +141,10 @@ pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
         state_bytes: status.state_bytes,
         alarms: [
             ("NOSPACE", status.is_out_of_space()),
+            (
+                "LOWSPACE",
+                !status.is_out_of_space() && context.is_low_on_space(),
+            ),
             ("CLOCK", status.is_clock_wrong()),
         ]
         .into_iter()
@@ -156,6 +160,7 @@ pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
             })
             .collect(),
         apply_version: status.apply_version,
+        space_notices: context.space_notices(),
         queue_disk: Some(context.queue_disk()),
         timestamps_ahead_ms: oracle::ahead_ms(context, now_ms),
         founded_beside_backups_ms: match now_ms.saturating_sub(founded_ms) {

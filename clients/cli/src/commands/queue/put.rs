@@ -25,6 +25,7 @@ use crate::common::{
     output::{self, Format},
     process::Signals,
     session::{Ended, in_session},
+    space,
 };
 
 /// Maximum protobuf framing overhead per header or batch name.
@@ -65,7 +66,13 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
             };
             is_first = false;
             let jobs = bodies.into_iter().map(|body| job(body, &args));
-            put.extend(queue.put_all(jobs).await?);
+            match queue.put_all(jobs).await {
+                Err(Error::QueueFull { queue }) => {
+                    let why = space::why_full(&queue, &session).await;
+                    return Ok(Err(Failure::new(HELD, why)));
+                }
+                jobs => put.extend(jobs?),
+            }
         }
     };
     let ended = in_session(global, &purpose, &mut signals, put_all).await;
@@ -78,9 +85,6 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
             };
         }
         Ended::Done(Ok(Err(failure))) => (failure, true),
-        Ended::Done(Err(error @ Error::QueueFull { .. })) => {
-            (Failure::new(HELD, output::plain(&error.to_string())), true)
-        }
         Ended::Done(Err(Error::NotHolder { message })) => {
             let lock = guard.map_or(String::new(), |grant| grant.name);
             let lost = output::plain(&format!("`{lock}`: {message}"));
@@ -92,16 +96,19 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
         }
         Ended::Stopped(code) => (Failure::new(code, "stopped"), is_first),
     };
-    let put = match (args.lines, is_known) {
-        (true, true) => format!("; {} already enqueued", render::count(put.len() as u64)),
-        (true, false) => {
-            let put = render::count(put.len() as u64);
-            format!("; {put} already enqueued, possibly more")
-        }
+    let put = progress(args.lines, put.len(), is_known);
+    Err(Failure::new(failure.code, format!("{failure}{put}")))
+}
+
+/// The end of a failure's message: how many jobs were enqueued, and whether that is certain.
+fn progress(has_lines: bool, count: usize, is_known: bool) -> String {
+    let count = render::count(count as u64);
+    match (has_lines, is_known) {
+        (true, true) => format!("; {count} already enqueued"),
+        (true, false) => format!("; {count} already enqueued, possibly more"),
         (false, true) => String::new(),
         (false, false) => "; the job may have been enqueued".to_owned(),
-    };
-    Err(Failure::new(failure.code, format!("{failure}{put}")))
+    }
 }
 
 /// Does what has to happen before the first job is enqueued.

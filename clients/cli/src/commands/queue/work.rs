@@ -106,6 +106,7 @@ async fn serve(
         slots: args.jobs.into(),
         runner: Rc::new(Runner {
             args: Rc::clone(args),
+            session: session.clone(),
             signal_state,
             orphans: Orphans::adopt(),
             failures: Cell::new(0),

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, io, pin::pin, process::Stdio, rc::Rc, time::Duration};
 
-use conclave_client::{Claim, ClaimEnd, Error, Job, NewJob};
+use conclave_client::{Claim, ClaimEnd, Error, Job, NewJob, Session};
 use rustix::{
     io::Errno,
     process::{Pid, Signal},
@@ -31,6 +31,7 @@ use crate::{
         failure::{Failure, LOST},
         namespace, output,
         process::{command, exit_code, not_started, pid},
+        space,
     },
 };
 
@@ -51,6 +52,7 @@ const EXIT_SNOOZE: u8 = 75;
 /// State shared by all jobs of a worker.
 pub(super) struct Runner {
     pub(super) args: Rc<WorkArgs>,
+    pub(super) session: Session,
     pub(super) signal_state: watch::Receiver<SignalState>,
     pub(super) orphans: Orphans,
     pub(super) failures: Cell<u64>,
@@ -296,10 +298,11 @@ impl Runner {
         let mut is_reported = false;
         loop {
             match claim.complete(output.clone(), [job.clone()]).await {
-                Err(error @ Error::QueueFull { .. }) => {
+                Err(Error::QueueFull { queue }) => {
                     if !is_reported {
-                        let number = claim.number();
-                        output::report_line(&format!("{error}: job {number} is waiting for space"));
+                        let (number, why) =
+                            (claim.number(), space::why_full(&queue, &self.session).await);
+                        output::report_line(&format!("job {number} is waiting for space: {why}"));
                     }
                     is_reported = true;
                 }
