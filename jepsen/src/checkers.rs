@@ -15,6 +15,7 @@ pub(crate) mod equal_state;
 pub(crate) mod fairness;
 pub(crate) mod fenced;
 pub(crate) mod fifo;
+pub(crate) mod full_disks;
 pub(crate) mod guarded;
 pub(crate) mod isolation;
 pub(crate) mod jobs;

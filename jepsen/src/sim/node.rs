@@ -7,6 +7,7 @@
 mod checkpoints;
 mod damage;
 mod faults;
+mod full_disk;
 mod install;
 mod iteration;
 mod leases;
@@ -42,7 +43,7 @@ pub(crate) use self::{
 use super::{
     alarm::Alarm,
     clock::Clock,
-    context::{Call, CallInfo, SimContext},
+    context::{CallInfo, SimContext},
     sickness::{Files, Health},
     slow_leader::SlowDisk,
 };
@@ -120,8 +121,10 @@ struct Running {
     handed: u64,
     /// The size of those in the last sync.
     sync_bytes: u64,
-    /// Calls with bulk data, and their sizes.
-    window: Window<(Call, u64)>,
+    /// Calls with bulk data.
+    window: Window<requests::Bulk>,
+    /// What it has measured and decided about its disk.
+    disk_facts: full_disk::Facts,
     callers: BTreeMap<u64, Caller>,
     /// Calls that were abandoned before they arrived.
     hung_up: BTreeSet<(usize, u64)>,

@@ -249,6 +249,7 @@ counted! {
         SpaceShort = "space_short",
         WritePostponed = "write_postponed",
         LockedDuringAlarm = "locked_during_alarm",
+        PutWithoutRoom = "put_without_room",
         CycleMoved = "cycle_moved",
         IndexRebuilt = "index_rebuilt",
     }

@@ -7,7 +7,7 @@ use conclave_core::{
     ids::NodeId,
     limits,
     log::Batch,
-    replica::{Answer, AnswerBody, Failure, Finished, Input, Role, SessionEventBody},
+    replica::{Answer, Failure, Finished, Input, Role, SessionEventBody},
     roster::Roster,
     session::EndReason,
 };
@@ -326,9 +326,7 @@ impl Running {
             let reply = match result {
                 Ok(mut response) => {
                     self.lease_responded(node, number, &caller, &response.body, context);
-                    if matches!(response.body, AnswerBody::NoSpace) {
-                        context.did(Operation::NoSpace);
-                    }
+                    self.check_cause((caller.actor, caller.id), &response.body, context);
                     let (now_us, state) = (context.now_us, self.replica.state());
                     let (about, checks) = (caller.about, &mut context.checks);
                     if checks.responded(about, caller.sent, &response, now_us, state) {

@@ -4,7 +4,7 @@ use conclave_core::{
     auth,
     flow::{Admission, Flow},
     machine::Machine as _,
-    replica::{Failure, Input},
+    replica::{Input, Replica},
 };
 use conclave_primitives::Coordinator;
 use conclave_proto::internal::{PeerMessage, command};
@@ -15,6 +15,27 @@ use crate::sim::{
     users,
     workloads::plain::{NOTICED_US, Plain},
 };
+
+/// A call that passes through the window.
+#[derive(Debug)]
+pub(super) struct Bulk {
+    pub(super) call: Call,
+    pub(super) flow: Flow,
+    bytes: u64,
+    pub(super) arrived_us: u64,
+    /// It has new jobs, and this node's disk was full then.
+    pub(super) lacks_room: bool,
+}
+
+impl Bulk {
+    fn trim(&mut self, replica: &Replica<Coordinator>) {
+        if let CallBody::Command(body) | CallBody::CommandOf(_, body) = &mut self.call.body
+            && replica.trim(self.flow, body)
+        {
+            self.bytes = body.encoded_len() as u64;
+        }
+    }
+}
 
 impl Node {
     pub(crate) fn peer(&mut self, from: usize, message: PeerMessage, context: &mut SimContext) {
@@ -55,17 +76,37 @@ impl Node {
             return self.start_call(call, None, context);
         };
         let flow = running.replica.state().machine().resolve_flow(flow);
-        let admission = running.window.admit(flow, bytes, (call, bytes), now_us);
+        let (arrived_us, lacks_room) = (context.now_us, running.has_no_room_for(&call));
+        let mut bulk = Bulk {
+            call,
+            flow,
+            bytes,
+            arrived_us,
+            lacks_room,
+        };
+        bulk.trim(&running.replica);
+        let admission = running.window.admit(flow, bulk.bytes, bulk, now_us);
         self.carry_out(admission, context);
     }
 
-    fn carry_out(&mut self, admission: Admission<(Call, u64)>, context: &mut SimContext) {
+    fn carry_out(&mut self, admission: Admission<Bulk>, context: &mut SimContext) {
+        let Some(running) = &mut self.running else {
+            return;
+        };
         match admission {
-            Admission::Start((call, bytes)) => self.start_call(call, Some(bytes), context),
+            Admission::Start(mut bulk) => {
+                bulk.trim(&running.replica);
+                running.check_start(&bulk, context);
+                self.start_call(bulk.call, Some(bulk.bytes), context);
+            }
             Admission::Queued => {}
-            Admission::Rejected((call, _)) => {
-                let reply = Reply::Failure(Failure::Overloaded);
-                context.send_reply(self.index, call.actor, call.id, reply);
+            Admission::Rejected(bulk) => {
+                let response = running.replica.rejection(Some(bulk.flow));
+                if response.is_err() {
+                    running.check_overload(&bulk, context);
+                }
+                let reply = response.map_or_else(Reply::Failure, |it| Reply::Answer(Box::new(it)));
+                context.send_reply(self.index, bulk.call.actor, bulk.call.id, reply);
             }
         }
     }
@@ -87,6 +128,8 @@ impl Node {
         running.window.allow_for_syncs(replica.sync_latency_us());
         running.window.set_rates(replica.bulk_rates());
         running.window.release(now_us, is_pending);
+        running.check_iteration(context);
+        let replica = &running.replica;
         running.window.follow(replica.status().leader);
         while let Some(admission) = self.running.as_mut().and_then(|it| it.window.pop(now_us)) {
             self.carry_out(admission, context);

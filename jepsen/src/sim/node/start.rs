@@ -158,6 +158,7 @@ impl Node {
             handed: 0,
             sync_bytes: 0,
             window: Window::new(allowance),
+            disk_facts: Default::default(),
             callers: BTreeMap::new(),
             hung_up: BTreeSet::new(),
             calls: 0,

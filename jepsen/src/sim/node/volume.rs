@@ -86,6 +86,7 @@ impl Node {
             packed_bytes,
         };
         context.trace(format_args!("node {}: {measurement:?}", self.index));
+        running.note_disk(self.index, &measurement, context);
         match running.replica.disk_measured(measurement) {
             Some(Relief::Checkpoint) => running.schedule.want(running.replica.state().applied()),
             Some(Relief::DropFallback) if running.adopts.is_none() => {
