@@ -2,6 +2,7 @@
 
 mod damage;
 mod erasing;
+mod explained;
 mod full_disks;
 mod mix;
 mod sick_disks;

@@ -168,3 +168,32 @@ async fn dev_reports_at_once_that_a_server_cannot_start() {
     assert!(ended.stderr.contains("server node2 exited"), "{ended:?}");
     assert!(servers(&directory).is_empty());
 }
+
+#[tokio::test]
+#[ignore = ".ci/run space"]
+async fn dev_takes_jobs_in_a_small_tmp() {
+    for size in ["64m", "128m"] {
+        let directory = Directory::new("dev-small");
+        let temporary = directory.path().join("temporary");
+        let wrapper = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/on_small_disk");
+        // Together, the three logs get more than the smaller disk holds.
+        let script = "for _ in $(seq 60); do head -c 400000 /dev/zero | conclave queue put q --file /dev/stdin; conclave queue purge q; done";
+        let mut command = std::process::Command::new(wrapper);
+        command.args([
+            "dev",
+            "--port",
+            &port().to_string(),
+            "--",
+            "sh",
+            "-ec",
+            script,
+        ]);
+        command.envs([("TMPDIR", &temporary), ("DISK_PATH", &temporary)]);
+        command.envs([
+            ("DISK_BYTES", size),
+            ("DISK_PROGRAM", env!("CARGO_BIN_EXE_conclave")),
+        ]);
+        let ended = Process::start(directory.path(), &mut command).ended().await;
+        assert_eq!(ended.code, 0, "{size}: {ended:?}");
+    }
+}

@@ -23,7 +23,7 @@ use super::{
     stub, work,
 };
 use crate::{
-    support::{Cluster, Directory, eventually, ready},
+    support::{Cluster, Directory, Process, eventually, ready},
     upgrade::make_leader,
 };
 
@@ -73,13 +73,13 @@ pub(super) fn start_on_disks(mib: &[Option<u64>], flags: &'static [&str]) -> Opt
 }
 
 /// The path at which other processes find a member's small disk.
-fn small_disk(cluster: &Cluster, node: usize) -> PathBuf {
+pub(super) fn small_disk(cluster: &Cluster, node: usize) -> PathBuf {
     let (pid, path) = (cluster.pid(node), cluster.data_dir(node));
     format!("/proc/{pid}/root{}", path.display()).into()
 }
 
 /// Lets another program take all but this much of a member's small disk.
-fn leave_free(cluster: &Cluster, node: usize, bytes: u64) {
+pub(super) fn leave_free(cluster: &Cluster, node: usize, bytes: u64) {
     let disk = small_disk(cluster, node);
     let stats = rustix::fs::statvfs(&disk).unwrap();
     let excess = (stats.f_bavail * stats.f_frsize).saturating_sub(bytes);
@@ -172,9 +172,9 @@ async fn a_nearly_full_disk_rejects_jobs_and_stops_no_member() {
         rejection(&cluster, "small", "tiny".to_owned()).await
     })
     .await;
-    assert!(why.contains("the disk of a member is nearly full"), "{why}");
+    assert!(why.contains("the disk of n2 is nearly full"), "{why}");
     assert_eq!(cluster.metric(0, "conclave_queue_disk_short").await, 1);
-    // Rejected jobs are logged too, and these are more than the log has allocated and is free.
+    // If their bodies were logged, these would be more than the log has allocated and is free.
     for _ in 0..50 {
         rejection(&cluster, "flood", "x".repeat(MIB as usize)).await;
     }
@@ -212,15 +212,83 @@ async fn a_member_goes_on_without_inodes() {
     fs::create_dir(&files).unwrap();
     assert!((0..10_000).any(|at| File::create(files.join(at.to_string())).is_err()));
     await_metric(&cluster, "conclave_disk_rejects_keys", 1).await;
-    log_until(&cluster, 1, "a failed write", || {
-        cluster.log(0).contains("retrying")
-    })
-    .await;
-    assert!(rejection(&cluster, "q", body(0)).await.is_some());
-    assert_a_lock_is_granted(&cluster).await;
+    let why = rejection(&cluster, "q", body(0)).await.unwrap();
+    assert!(
+        why.contains("n0 refuses writes") && why.contains("inodes"),
+        "{why}"
+    );
+    // The second would need another file for the log.
+    for _ in 0..3 {
+        let mut maintenance = MaintenanceClient::new(channel(&cluster, 0));
+        maintenance
+            .defragment(DefragmentRequest {})
+            .await
+            .unwrap_err();
+        assert_a_lock_is_granted(&cluster).await;
+    }
     fs::remove_dir_all(files).unwrap();
+    await_metric(&cluster, "conclave_disk_rejects_keys", 0).await;
     checkpoint(&cluster, [0]).await;
     drain(&cluster, 0..10).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run space"]
+async fn a_low_count_of_inodes_rejects_nothing_while_writes_succeed() {
+    let Some(cluster) = start_on_disks(&[Some(256)], &[]) else {
+        return;
+    };
+    let (queue, disk) = (queue(&cluster).await, small_disk(&cluster, 0));
+    for at in 60..rustix::fs::statvfs(&disk).unwrap().f_favail {
+        File::create(disk.join(at.to_string())).unwrap();
+    }
+    let has_tried = async || fs::read_dir(disk.join("checkpoints")).unwrap().next();
+    eventually("a checkpoint", has_tried).await.unwrap();
+    put(&queue, 0..10).await;
+    cluster
+        .client()
+        .kv()
+        .put(Put::new("key", "value"))
+        .await
+        .unwrap();
+    assert!(
+        disk_status(&cluster, 0).await["free_bytes"]
+            .as_u64()
+            .unwrap()
+            > 200 * MIB
+    );
+}
+
+/// Unlike tmpfs, ext4 keeps what a failed allocation has got. Only root can mount it.
+#[tokio::test]
+#[ignore = ".ci/run space"]
+async fn a_start_on_a_nearly_full_ext4_leaves_its_free_space() {
+    const MOUNT: &str = "rm -f image; truncate -s 14M image; mkfs.ext4 -qF -m 0 image; mkdir -p disk; mount -o loop image disk";
+    let directory = Directory::new("full-ext4");
+    let in_namespace = |script: &str| {
+        let mut command = Command::new("unshare");
+        command
+            .args(["--mount", "sh", "-ec", script, "-"])
+            .current_dir(directory.path());
+        command
+    };
+    if !in_namespace(MOUNT).status().unwrap().success() {
+        return conclave_testkit::skip("root, mkfs.ext4 and a loop device");
+    }
+    let ports = conclave_testkit::free_ports(2);
+    let [client, peer] = [0, 1].map(|it| format!("http://127.0.0.1:{}", ports[it]));
+    let mut serve = in_namespace(&format!(
+        "{MOUNT}; exec \"$1\" serve --data-dir disk/data --listen-client-urls {client} \
+         --advertise-client-urls {client} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
+    ));
+    let _server = Process::start(directory.path(), serve.arg(env!("CARGO_BIN_EXE_conclave")));
+    ready(ports[0]).await;
+    let status = directory
+        .run(&format!("status -o json --endpoints {client}"))
+        .await
+        .json();
+    let free_bytes = status["servers"][0]["queue_disk"]["free_bytes"].as_u64();
+    assert!(free_bytes.unwrap() > 8 * MIB, "{status}");
 }
 
 #[tokio::test]

@@ -158,6 +158,13 @@ async fn a_full_cluster_of_0_1_4_grants_locks_throughout_its_upgrade() {
         .await
         .unwrap();
     for node in 0..3 {
+        if node == 1 {
+            let status = super::explained::await_notice(&cluster, "upgrade").await;
+            assert!(
+                status.to_string().contains("finished, keys cannot grow"),
+                "{status}"
+            );
+        }
         replace(&mut cluster, node, env!("CARGO_BIN_EXE_conclave").as_ref()).await;
         assert_a_lock_is_granted(&cluster).await;
     }
@@ -172,6 +179,34 @@ async fn a_full_cluster_of_0_1_4_grants_locks_throughout_its_upgrade() {
     ok(&cluster, "purge small").await;
     kv.put(Put::new("more", "")).await.unwrap();
     assert_equal(&mut cluster).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run upgrades"]
+async fn a_member_warns_before_the_switch_if_its_disk_will_be_too_small_for_the_jobs() {
+    let directory = Directory::new("small-upgrade");
+    let (path, old) = (directory.path().join("n0.conclave"), released("0.1.4"));
+    let wrapper = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/on_small_disk");
+    let environment = Box::new(move |_, command: &mut Command| {
+        command
+            .env("DISK_PATH", &path)
+            .env("DISK_BYTES", "96m")
+            .env("DISK_PROGRAM", env!("CARGO_BIN_EXE_conclave"));
+    });
+    let cluster = Cluster::start_programs(directory, &[&wrapper, &old], environment);
+    let queue = queue(&cluster).await;
+    for _ in 0..60 {
+        queue.put_all(vec!["job"; 1_000]).await.unwrap();
+    }
+    let warning =
+        "once the upgrade is finished, keys cannot grow, and all queues are full: the disk of n0";
+    eventually("a warning", async || cluster.log(0).find(warning)).await;
+    let shown = cluster.run(["status"]).await.stderr;
+    assert!(
+        shown.contains(warning) && shown.contains("--hold-upgrade"),
+        "{shown}"
+    );
+    assert_eq!(cluster.run(["kv", "put", "new", "value"]).await.code, 0);
 }
 
 #[tokio::test]
