@@ -20,7 +20,7 @@ pub use self::{
 };
 
 /// Other commands up to this size are limited only by their number.
-pub(crate) const SMALL_BYTES: usize = 1 << 10;
+const SMALL_BYTES: usize = 1 << 10;
 
 /// Commands that enter the log in order. When they have to wait, flows take turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -494,7 +494,7 @@ impl<'a> Context<'a> {
 
     /// Has core reject the command for lack of space.
     #[doc(hidden)]
-    pub fn lacks_space(&mut self) {
+    pub fn reject_for_space(&mut self) {
         self.staged.lacks_space = true;
     }
 

@@ -544,8 +544,11 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         match decision {
             Decision::Start(request) => return Some(self.start(request)),
             Decision::Queued => {}
-            Decision::Rejected(request) => {
-                (request.respond).call(self.replica.rejection(request.flow), Timing::default());
+            Decision::Rejected(mut request) => {
+                let Some(response) = window::reject(&self.replica, &mut request) else {
+                    return Some(self.start(request));
+                };
+                request.respond.call(response, Timing::default());
                 (self.responded)();
             }
         }

@@ -160,7 +160,7 @@ impl Primitive for Sequences {
             Some(Command::Next(next)) => put_next(context, &command.name, next)?,
             Some(Command::NextWithoutRoom(_)) => {
                 // Core then responds with its own rejection.
-                context.lacks_space();
+                context.reject_for_space();
                 Reply::Next(0)
             }
             Some(Command::Forget(_)) | None => {

@@ -1,9 +1,9 @@
 //! Keeps the log from growing faster than the members can measure their disks and shrink it.
 
-use super::Flow;
+use super::{Flow, SMALL_BYTES};
 
 const SECOND_US: u64 = 1_000_000;
-/// Large writes of keys get 1/n of their rate while the log has no room.
+/// Large commands with new data get 1/n of their rate while the log has no room.
 const PARTS_EXHAUSTED: u64 = 1_024;
 
 /// How fast one member may add to the logs.
@@ -54,14 +54,15 @@ pub(super) struct Pace {
     pub(super) now_us: u64,
     /// A command waits for its own tokens, so a small one can pass while a large one saves up.
     all: Bucket,
-    /// Lets a few large writes of keys into an exhausted log, since they may replace as much as they add.
+    /// Lets a few large commands into an exhausted log, since they may replace as much as they add.
+    /// New jobs are not among them: they have [lost their bodies](crate::space::Forecast) by then.
     exhausted: Bucket,
 }
 
 impl Pace {
     pub(super) fn set_rates(&mut self, rates: Rates) {
         self.rates = rates;
-        if !rates.others.is_exhausted {
+        if !rates.jobs.is_exhausted && !rates.others.is_exhausted {
             self.exhausted = Bucket::default();
         }
     }
@@ -93,7 +94,9 @@ impl Pace {
     }
 
     fn exhausted_cost_us(&self, flow: Flow, bytes: u64) -> Option<u64> {
-        let applies = flow == Flow::Keys && self.rates.others.is_exhausted;
+        let applies = matches!(flow, Flow::Queue(_) | Flow::Keys)
+            && bytes > SMALL_BYTES as u64
+            && self.rate(flow).is_exhausted;
         applies.then(|| PARTS_EXHAUSTED * self.cost_us(flow, bytes))
     }
 

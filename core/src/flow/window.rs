@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn an_exhausted_log_rejects_only_large_keys() {
+    fn an_exhausted_log_takes_reports_and_small_puts_but_few_large_ones() {
         let mut window = with_tight_disk(true);
         let mut started = |flow, seconds: std::ops::Range<u64>| {
             let starts = |second: &u64| {
@@ -295,7 +295,11 @@ mod tests {
         };
         assert_eq!(started(Flow::Keys, 0..100), 2);
         assert_eq!(started(Flow::report("q"), 100..200), 100);
-        assert_eq!(started(Flow::queue("q"), 200..300), 100);
+        assert_eq!(started(Flow::queue("q"), 200..300), 0);
+        assert_eq!(
+            window.admit(Flow::queue("q"), 100, "", 0),
+            Admission::Start("")
+        );
     }
 
     fn full() -> Window<&'static str> {

@@ -8,7 +8,7 @@ use crate::{
     auth::Caller,
     flow::{Admission, Flow, Window},
     machine::Machine,
-    replica::Replica,
+    replica::{Answer, Failure, Replica},
 };
 
 /// A command that frees resources counts as small up to this size, and is never rejected here.
@@ -30,6 +30,19 @@ pub(super) fn trim<M: Machine>(replica: &Replica<M>, queued: &mut Queued<M>) {
     {
         queued.bytes = command.body.encoded_len();
     }
+}
+
+/// See [`Replica::reject`].
+pub(super) fn reject<M: Machine>(
+    replica: &Replica<M>,
+    queued: &mut Queued<M>,
+) -> Option<Result<Answer<M>, Failure>> {
+    let (Some(flow), Request::Command(command)) = (queued.flow, &mut queued.request) else {
+        return Some(Err(Failure::Overloaded));
+    };
+    let response = replica.reject(flow, &mut command.body);
+    queued.bytes = command.body.encoded_len();
+    response
 }
 
 pub(super) fn admit<M: Machine>(

@@ -4,17 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use conclave_proto::internal::PeerMessage;
 
-use conclave_proto::internal::command::Body;
-
-use super::{Answer, AnswerBody, Failure, LogRead, Replica, Status};
+use super::{Failure, LogRead, Replica, Status};
 use crate::{
     checkpoint::Part,
-    flow::{Flow, Rates},
+    flow::Rates,
     ids::{Index, LogTime, NodeId, RequestNumber},
     log::LogEntry,
     machine::Machine,
     payloads::{Cut, Store, Urge},
-    planted,
     roster::Roster,
     space::{self, Measurement, Relief, Tightness, Volumes},
     state::State,
@@ -289,40 +286,10 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Drops from a command of this flow what the disks are [expected to reject](space::Forecast).
-    /// Returns whether it has changed.
-    #[doc(hidden)]
-    pub fn trim(&self, flow: Flow, body: &mut Body) -> bool {
-        let (Flow::Queue(_), Body::Machine(command)) = (flow, body) else {
-            return false;
-        };
-        let state = &self.base.state;
-        let forecast = self.forecast().filter(|_| !planted!(LogRejectedBodies));
-        let trimmed = forecast.and_then(|it| state.machine().trim(state.view(), command, &it));
-        trimmed.map(|it| *command = it).is_some()
-    }
-
-    /// The response to a command of this flow that the window has rejected. Clients retry after an
-    /// overload, which is in vain if the disks are the cause. A write of keys has no request ID, so
-    /// it cannot be the repetition of one that has succeeded.
-    #[doc(hidden)]
-    pub fn rejection(&self, flow: Option<Flow>) -> Result<Answer<M>, Failure> {
-        let lacks_space =
-            || self.bulk_rates().others.is_exhausted || self.space().disks_reject_keys;
-        match flow == Some(Flow::Keys) && lacks_space() && !planted!(CallAFullDiskAnOverload) {
-            true => Ok(self.base.answer_now(AnswerBody::NoSpace)),
-            false => Err(Failure::Overloaded),
-        }
-    }
-
     /// Whether new jobs should wait for the packs. On a full disk, they must fail instead.
     pub(crate) fn holds_back_jobs(&self) -> bool {
         self.payloads.holds_back_jobs(self.base.consensus.leader())
             && self.forecast().is_none_or(|it| it.admits_job(0, 1, 1))
-    }
-
-    fn forecast(&self) -> Option<space::Forecast> {
-        super::space::forecast(&self.base, &self.payloads)
     }
 }
 

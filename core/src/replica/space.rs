@@ -1,12 +1,14 @@
 //! Connects a replica with [the rules for space](crate::space): passes them its state, its settings
 //! and the members' disks, and chooses those of the apply version in force.
 
-use conclave_proto::internal::{Marks, QueueDisk};
+use conclave_proto::internal::{Marks, QueueDisk, command::Body};
 
-use super::{base::Base, payloads::Payloads};
+use super::{Answer, AnswerBody, Failure, Replica, base::Base, payloads::Payloads};
 use crate::{
     apply_version::{MAJORITY_MARKS_SINCE, MARKS_SINCE, SHARED_SPACE_SINCE},
+    flow::Flow,
     machine::Machine,
+    planted,
     space::{Effects, Forecast, Limits, Report, Settings, v7},
 };
 
@@ -64,16 +66,6 @@ pub(super) fn report<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Report 
     }
 }
 
-/// `None` while the disks have room, or if members would store a job without its body.
-pub(super) fn forecast<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Option<Forecast> {
-    let is_log_exhausted = payloads.rates().jobs.is_exhausted;
-    match base.apply_version() {
-        MARKS_SINCE.. => Forecast::of(&limits(base, payloads), is_log_exhausted),
-        SHARED_SPACE_SINCE => Forecast::of_v7(report(base, payloads).payloads, is_log_exhausted),
-        _ => None,
-    }
-}
-
 /// The effects of the use of space in this [`report`].
 pub(super) fn effects<M: Machine>(base: &Base<M>, payloads: &Payloads, report: &Report) -> Effects {
     let mut current = limits(base, payloads).restrictions(payloads.rates());
@@ -94,4 +86,68 @@ pub(super) fn effects<M: Machine>(base: &Base<M>, payloads: &Payloads, report: &
         after_upgrade,
         compaction: compaction.cloned(),
     }
+}
+
+/// Commands that a disk has no room for.
+impl<M: Machine> Replica<M> {
+    /// Drops from a command of this flow what the disks are [expected to reject](Forecast). Returns
+    /// whether it has changed.
+    #[doc(hidden)]
+    pub fn trim(&self, flow: Flow, body: &mut Body) -> bool {
+        matches!(flow, Flow::Queue(_))
+            && !planted!(LogRejectedBodies)
+            && self.trim_for(self.forecast(), body)
+    }
+
+    /// The response to a command that the window has rejected. Clients retry after an overload, which
+    /// is in vain if the disks are the cause. `None` if the command was cut down to a few bytes
+    /// instead, and must start now, so that applying rejects it unless it is a repetition.
+    #[doc(hidden)]
+    pub fn reject(&self, flow: Flow, body: &mut Body) -> Option<Result<Answer<M>, Failure>> {
+        let lacks_space = match flow {
+            _ if planted!(CallAFullDiskAnOverload) => false,
+            Flow::Queue(_) => {
+                let forecast = self.forecast().and_then(Forecast::for_rejected);
+                if self.trim_for(forecast, body) {
+                    return None;
+                }
+                // With a request ID, it may have succeeded before.
+                forecast.is_some() && !has_request_id::<M>(body)
+            }
+            Flow::Keys => self.bulk_rates().others.is_exhausted || self.space().disks_reject_keys,
+            Flow::Report(_) | Flow::OnJob(_) | Flow::Other => false,
+        };
+        let response = lacks_space.then(|| self.base.answer_now(AnswerBody::NoSpace));
+        Some(response.ok_or(Failure::Overloaded))
+    }
+
+    fn trim_for(&self, forecast: Option<Forecast>, body: &mut Body) -> bool {
+        let (Some(forecast), Body::Machine(command)) = (forecast, body) else {
+            return false;
+        };
+        let state = &self.base.state;
+        let trimmed = state.machine().trim(state.view(), command, &forecast);
+        trimmed.map(|it| *command = it).is_some()
+    }
+
+    /// `None` while the disks have room, or if members would store a job without its body.
+    pub(super) fn forecast(&self) -> Option<Forecast> {
+        let is_log_exhausted = self.bulk_rates().jobs.is_exhausted;
+        match self.base.apply_version() {
+            MARKS_SINCE.. => Forecast::of(&limits(&self.base, &self.payloads), is_log_exhausted),
+            SHARED_SPACE_SINCE => Some(Forecast::without_threshold(
+                self.space().payloads,
+                is_log_exhausted,
+            ))
+            .filter(Forecast::is_full),
+            _ => None,
+        }
+    }
+}
+
+fn has_request_id<M: Machine>(body: &Body) -> bool {
+    let Body::Machine(bytes) = body else {
+        return false;
+    };
+    M::decode(bytes.clone()).is_some_and(|it| M::request(&it).is_some())
 }

@@ -6,17 +6,19 @@
 //! unique key may be known. So it proposes the put without the bodies that it expects not to fit.
 //! Applying then finds the repetition or the duplicate, or else rejects the put for lack of disk space.
 //!
+//! Some commands stay large, such as one that replaces a job and so may need no room. A log that cannot
+//! grow takes only a few of those. The rest are [cut down to a rejection](Forecast::rejects_all).
+//!
 //! The expectation rests on reports that are a second old. If it is wrong, a put fails that would
 //! just have fitted. No job is ever stored without its body.
 
 use super::{DiskRoom, Limits, Room};
-use crate::flow::SMALL_BYTES;
 
 /// What one member expects the disks to reject.
 #[derive(Clone, Copy, Debug)]
 pub struct Forecast {
-    /// Some member's log cannot grow, even for a command that stores nothing new.
-    is_log_exhausted: bool,
+    is_full: bool,
+    rejects_all: bool,
     limit: DiskRoom,
     /// `None` unless a disk determines the ceiling for payloads.
     payloads: Option<Room>,
@@ -27,29 +29,39 @@ impl Forecast {
     pub(crate) fn of(limits: &Limits<'_>, is_log_exhausted: bool) -> Option<Self> {
         (is_log_exhausted || limits.is_free_space_short()).then(|| {
             let limit = limits.disk_room();
-            let payloads = limit
-                .is_bound_by_free_space()
-                .then(|| Room::of_payloads(limit));
             Self {
-                is_log_exhausted,
-                limit,
-                payloads,
+                payloads: (limit.is_bound_by_free_space()).then(|| Room::of_payloads(limit)),
+                ..Self::without_threshold(limit, is_log_exhausted)
             }
         })
     }
 
-    /// Apply version 7 has another threshold, so this knows only whether a disk is full.
-    pub(crate) fn of_v7(limit: DiskRoom, is_log_exhausted: bool) -> Option<Self> {
-        (is_log_exhausted || limit.is_full()).then_some(Self {
-            is_log_exhausted,
+    /// Knows only whether a disk is full, which also holds under apply version 7.
+    pub(crate) fn without_threshold(limit: DiskRoom, is_log_exhausted: bool) -> Self {
+        Self {
+            is_full: is_log_exhausted || limit.is_full(),
+            rejects_all: false,
             limit,
             payloads: None,
+        }
+    }
+
+    /// For a command that the window has kept out of the log; `None` unless a disk is full.
+    pub(crate) fn for_rejected(self) -> Option<Self> {
+        self.is_full.then_some(Self {
+            rejects_all: true,
+            ..self
         })
     }
 
     /// Whether no new work fits, however small.
     pub fn is_full(&self) -> bool {
-        self.is_log_exhausted || self.limit.is_full()
+        self.is_full
+    }
+
+    /// Whether the log has no room for this command, so that it must fail even if it adds nothing.
+    pub fn rejects_all(&self) -> bool {
+        self.rejects_all
     }
 
     /// What a job with contents of this size adds to the payloads.
@@ -60,10 +72,5 @@ impl Forecast {
     /// Whether a queue with `size` bytes of payloads may `gain` more, in a put that adds `total`.
     pub fn admits_job(&self, size: u64, gain: i64, total: i64) -> bool {
         !self.is_full() && self.payloads.is_none_or(|it| it.admits(size, gain, total))
-    }
-
-    /// Whether a put may carry this much that replaces other jobs, and so may need no room.
-    pub fn admits_replacements(&self, bytes: usize) -> bool {
-        !self.is_log_exhausted || bytes <= SMALL_BYTES
     }
 }

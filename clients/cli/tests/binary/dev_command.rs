@@ -177,7 +177,7 @@ async fn dev_takes_jobs_in_a_small_tmp() {
         let temporary = directory.path().join("temporary");
         let wrapper = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/on_small_disk");
         // Together, the three logs get more than the smaller disk holds.
-        let script = "for _ in $(seq 60); do head -c 400000 /dev/zero | conclave queue put q --file /dev/stdin; conclave queue purge q; done";
+        let script = "for _ in $(seq 25); do head -c 900000 /dev/zero | conclave queue put q --file /dev/stdin; conclave queue purge q; done";
         let mut command = std::process::Command::new(wrapper);
         command.args([
             "dev",
@@ -193,7 +193,9 @@ async fn dev_takes_jobs_in_a_small_tmp() {
             ("DISK_BYTES", size),
             ("DISK_PROGRAM", env!("CARGO_BIN_EXE_conclave")),
         ]);
-        let ended = Process::start(directory.path(), &mut command).ended().await;
+        let ended = Process::start(directory.path(), &mut command)
+            .ended_within(4 * crate::support::TIMEOUT)
+            .await;
         assert_eq!(ended.code, 0, "{size}: {ended:?}");
     }
 }

@@ -28,12 +28,16 @@ pub(super) struct Bulk {
 }
 
 impl Bulk {
-    fn trim(&mut self, replica: &Replica<Coordinator>) {
-        if let CallBody::Command(body) | CallBody::CommandOf(_, body) = &mut self.call.body
-            && replica.trim(self.flow, body)
-        {
-            self.bytes = body.encoded_len() as u64;
+    fn body(&mut self) -> &mut command::Body {
+        match &mut self.call.body {
+            CallBody::Command(body) | CallBody::CommandOf(_, body) => body,
+            _ => unreachable!("only commands have a flow"),
         }
+    }
+
+    fn trim(&mut self, replica: &Replica<Coordinator>) {
+        replica.trim(self.flow, self.body());
+        self.bytes = self.body().encoded_len() as u64;
     }
 }
 
@@ -100,8 +104,10 @@ impl Node {
                 self.start_call(bulk.call, Some(bulk.bytes), context);
             }
             Admission::Queued => {}
-            Admission::Rejected(bulk) => {
-                let response = running.replica.rejection(Some(bulk.flow));
+            Admission::Rejected(mut bulk) => {
+                let Some(response) = running.replica.reject(bulk.flow, bulk.body()) else {
+                    return self.carry_out(Admission::Start(bulk), context);
+                };
                 if response.is_err() {
                     running.check_overload(&bulk, context);
                 }

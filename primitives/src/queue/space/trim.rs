@@ -14,27 +14,34 @@ use crate::queue::{Queues, index::Index, payload};
 struct Added {
     payloads_by_queue: BTreeMap<String, i64>,
     payloads: i64,
-    replacements: usize,
 }
 
 impl Queues {
-    /// Returns whether the command has changed.
+    /// Returns whether the command has changed. Only for the flow of new jobs, in which a report has
+    /// no claims, and so is just a put.
     pub(crate) fn trim(&self, command: &mut QueueCommand, forecast: &Forecast) -> bool {
-        let Some(Command::Put(put)) = &mut command.command else {
-            return false;
+        let jobs = match &mut command.command {
+            Some(Command::Put(put)) => &mut put.jobs,
+            Some(Command::Finish(finish)) => &mut finish.jobs,
+            _ => return false,
         };
         let (mut added, mut has_changed) = (Added::default(), false);
-        for job in &mut put.jobs {
+        for job in &mut *jobs {
             if added.admits(job, &self.0, forecast) {
                 continue;
             }
+            let may_be_duplicate = !job.key.is_empty() && !job.replace;
+            if !may_be_duplicate || forecast.rejects_all() {
+                // One job fails the whole put, so the others are not needed.
+                *jobs = vec![NewJob {
+                    queue: job.queue.clone(),
+                    lacks_body: true,
+                    ..NewJob::default()
+                }];
+                return true;
+            }
             (job.body, job.headers, job.lacks_body) = (Bytes::new(), Vec::new(), true);
             has_changed = true;
-            // This is no duplicate, so the put fails whatever its other jobs are.
-            if job.key.is_empty() || job.replace {
-                put.jobs = vec![job.clone()];
-                break;
-            }
         }
         has_changed
     }
@@ -46,8 +53,8 @@ impl Added {
         let queue = index.queue(&job.queue);
         let contents = payload::contents_bytes(&job.body, &job.headers);
         if job.replace && queue.is_some_and(|it| it.with_key(&job.key).is_some()) {
-            self.replacements += contents;
-            return forecast.admits_replacements(self.replacements);
+            // It may need no room at all.
+            return !forecast.rejects_all();
         }
         let bytes = forecast.payload_bytes(contents);
         let gained = self.payloads_by_queue.entry(job.queue.clone()).or_default();

@@ -3,15 +3,19 @@
 use std::fs;
 
 use conclave_client::{NewJob, Put};
-use conclave_proto::etcd::etcdserverpb::{PutRequest, kv_client::KvClient};
+use conclave_proto::{
+    etcd::etcdserverpb::{PutRequest, kv_client::KvClient},
+    v1,
+};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::{
-    TTL, body, channel,
+    TTL, body, channel, disk_status,
     full_disks::{leave_free, small_disk, start_on_disks},
     queue,
     space::{MIB, rejection},
+    stub,
 };
 use crate::{
     queue_policies::ok,
@@ -88,10 +92,73 @@ async fn every_put_fails_for_the_full_disk_and_logs_no_body() {
 
 #[tokio::test]
 #[ignore = ".ci/run space"]
+async fn large_commands_that_keep_their_data_cannot_fill_the_log() {
+    let Some(cluster) = start().await else {
+        return;
+    };
+    let job = |key: &str, bytes, replace| v1::NewJob {
+        queue: "q".to_owned(),
+        key: key.to_owned(),
+        body: vec![0; bytes].into(),
+        replace,
+        ..v1::NewJob::default()
+    };
+    let put = async |jobs| {
+        stub(&cluster, 0)
+            .put(v1::PutJobsRequest {
+                jobs,
+                ..Default::default()
+            })
+            .await
+    };
+    // Only a replaced body is in the job's record.
+    for _ in 0..2 {
+        put(vec![job("known", 50_000, true)]).await.unwrap();
+    }
+    leave_free(&cluster, 2, 0);
+    let is_full = async || (disk_status(&cluster, 2).await["free_bytes"] == 0).then_some(());
+    eventually("a measurement", is_full).await;
+    await_notice(&cluster, "jobs").await;
+    put(vec![job("known", 49_000, true)]).await.unwrap();
+    for _ in 0..20 {
+        let keyed = (0..1_000).map(|at| job(&format!("{at:0200}"), 0, false));
+        let finish = v1::FinishJobsRequest {
+            jobs: vec![job("", 900_000, false)],
+            ..Default::default()
+        };
+        for status in [
+            put(keyed.collect()).await.unwrap_err(),
+            put(vec![job("known", 900_000, true)]).await.unwrap_err(),
+            stub(&cluster, 0).finish(finish).await.unwrap_err(),
+        ] {
+            assert!(
+                status.message().starts_with("the queue `q` is full: disk"),
+                "{status}"
+            );
+        }
+        let line = [
+            "queue",
+            "schedule",
+            "s",
+            "q",
+            &body(0).repeat(2),
+            "--every",
+            "1h",
+        ];
+        let ended = cluster.run(line).await;
+        assert!(ended.error_message().contains("NO_SPACE"), "{ended:?}");
+    }
+    let status = status(&cluster).await;
+    assert!(status["log_bytes"].as_u64().unwrap() < 4 * MIB, "{status}");
+}
+
+#[tokio::test]
+#[ignore = ".ci/run space"]
 async fn rejected_keys_raise_an_alarm_that_names_the_disks_and_ends_by_itself() {
     let Some(cluster) = start().await else {
         return;
     };
+    assert_eq!(cluster.run(["kv", "put", "first", "value"]).await.code, 0);
     (1..3).for_each(|node| leave_free(&cluster, node, 10 * MIB));
     let notice = await_notice(&cluster, "keys").await["space_notices"][0].take();
     assert_eq!(notice["members"], json!(["n1", "n2"]));
