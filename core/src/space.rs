@@ -25,27 +25,30 @@
 //!
 //! | what | part of the quota | must leave free | on which disks |
 //! |---|---|---|---|
-//! | new jobs, counters, schedules and keys of sequences; this mark is the ceiling | 15/16 | the reserve | all |
+//! | new jobs, counters, schedules and keys of sequences; this mark is the ceiling | 15/16 | the reserve | all that are up |
 //! | follow-up jobs, which a worker enqueues as it finishes a job | 31/32 | half of it | a majority |
 //! | keys, barriers and etcd's leases | all | a quarter | a majority |
-//! | native sessions, locks, elections and slots | 17/16 | nothing | |
+//! | native sessions, locks, elections and slots | 17/16 | | none: disks do not stop them |
 //!
 //! Below the ceiling, a queue may grow only up to the [threshold](Room::admits)
-//! `max(room, 64 × room² / ceiling)`. Claiming and finishing jobs, deletes and releases always work, and
-//! so does a put that leaves its key no larger. But once the state itself exceeds the quota, the NOSPACE
-//! alarm stops all puts of keys and jobs until an operator clears it. A disk never raises that alarm.
+//! `max(room, 64 × room² / ceiling)`. Claiming and finishing jobs, deletes and releases always work.
+//! A small put that leaves its key no larger passes its mark too. But once the state itself exceeds the
+//! quota, the NOSPACE alarm stops every put of a key or job until an operator clears it. A disk never
+//! raises that alarm.
 //!
 //! - **The quota** counts the *projected size*: the state, plus what stored jobs will need when they
-//!   are claimed and fail. The history of keys counts only if its retention is fixed. A job's body above
-//!   256 bytes is a *payload* on disk, and those have a ceiling of their own, `--queue-disk-bytes`.
-//! - **A disk** must hold the state three times, for its checkpoints, and the payloads once. Only what is
-//!   left then counts as free. The reserve is at most a quarter of the disk.
-//! - **A majority** means more than half of all voters. A member that is down stops no jobs, but is no
-//!   part of a majority with room. And no majority overrules a voter whose disk would be too small even
-//!   without the files of other programs.
-//! - **A rejected write can be repeated, but discarded data is gone.** So the history of keys is
-//!   compacted early only if it is in the way on most disks. Results, error texts and scheduled runs,
-//!   which nobody could send again, are kept even if other programs have filled a minority.
+//!   are claimed and fail. The history of keys is compacted to make way, so it does not count, unless the
+//!   operator has fixed its retention. Then every put grows the state. A job's body above 256 bytes is a
+//!   *payload* on disk, and those have a ceiling of their own, `--queue-disk-bytes`.
+//! - **A disk** must hold the state with its history three times, for its checkpoints, and the payloads
+//!   once. Only what is left then counts as free. The reserve is 256 MiB, or a quarter of a disk below 1 GiB.
+//! - **A majority** means more than half of all voters. One that has been silent for ten seconds is down,
+//!   and belongs neither to a majority with room nor to one without. No majority overrules a voter whose
+//!   disk would be beyond the mark even without the files of other programs.
+//! - **A rejected write can be repeated, but discarded data is gone.** So disks cause an early compaction
+//!   only if the history is about to stop jobs or keys on a majority of them. Results, error texts and the
+//!   jobs of schedules, which nobody could send again, stop at the ceiling and are then dropped. But for
+//!   them, the files of other programs count only if they fill a majority of the disks.
 //!
 //! # The code
 //!
@@ -72,7 +75,7 @@ pub use self::{
     forecast::Forecast,
     history::EarlyCompaction,
     measurement::{Measurement, Relief, Tightness, Volumes},
-    restrictions::{Cause, Effects, FullDisk, Restriction, Stopped},
+    restrictions::{Cause, Effects, FullDisk, FullDisks, Restriction, Stopped},
     room::Room,
     rules::Rules,
     shares::Shares,

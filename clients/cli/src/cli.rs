@@ -129,7 +129,7 @@ pub(crate) enum Command {
     /// Discard old revisions of keys, to free space.
     #[command(after_help = COMPACT_HELP)]
     Compact(CompactArgs),
-    /// Clear all alarms.
+    /// Clear the NOSPACE alarm.
     #[command(after_help = DISARM_HELP)]
     Disarm,
     /// Read, write and watch keys.

@@ -263,8 +263,9 @@ func (x *StatusResponse) GetSpaceNotices() []*SpaceNotice {
 type SpaceNotice struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What is rejected: `large_queues`, `large_jobs`, `jobs`, `keys` or `locks`, each with all before
-	// it. `upgrade` if more will be once an upgrade is finished. `history` for an hour after this
-	// member has, as the leader, compacted the history of keys for lack of disk space.
+	// it. `upgrade` if more will be once an upgrade is finished. `results` while results and scheduled
+	// runs are lost. `history` for an hour after this member has,
+	// as the leader, compacted the history of keys for lack of disk space.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// `quota`, `queue_disk_bytes` or `free_space`.
 	Limit string `protobuf:"bytes,2,opt,name=limit,proto3" json:"limit,omitempty"`

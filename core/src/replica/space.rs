@@ -68,7 +68,8 @@ pub(super) fn report<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Report 
 
 /// The effects of the use of space in this [`report`].
 pub(super) fn effects<M: Machine>(base: &Base<M>, payloads: &Payloads, report: &Report) -> Effects {
-    let mut current = limits(base, payloads).restrictions(payloads.rates());
+    let limits = limits(base, payloads);
+    let mut current = limits.restrictions(payloads.rates());
     let (now, after_upgrade) = match base.apply_version() {
         // A new cluster has yet to agree on a version.
         0 => (Vec::new(), Vec::new()),
@@ -82,6 +83,7 @@ pub(super) fn effects<M: Machine>(base: &Base<M>, payloads: &Payloads, report: &
     let compaction = base.early_compaction.as_ref();
     let compaction = compaction.filter(|it| base.now.boot_us < it.at_us + COMPACTION_SHOWN_US);
     Effects {
+        discards_for: limits.discards_for(&now),
         now,
         after_upgrade,
         compaction: compaction.cloned(),

@@ -116,7 +116,7 @@ impl Disks {
     pub(crate) fn spare(&self, mark: Mark, need: Need) -> Spare {
         let of = |part: fn(Spare) -> i64| match mark {
             Mark::Ceiling => self.of_tightest(|it| part(it.spare(mark, need))),
-            Mark::FollowUps | Mark::Keys => self.of_quorum(|it| part(it.spare(mark, need))),
+            Mark::FollowUps | Mark::Keys => self.of_majority(|it| part(it.spare(mark, need))),
         };
         Spare {
             checkpoints: of(|it| it.checkpoints),
@@ -136,7 +136,7 @@ impl Disks {
 
     /// The voters' disks, as if other programs had no files on the fullest of them. Those are as
     /// many as cannot make a majority: one of three, or two of five.
-    pub(crate) fn of_majority(&self, need: Need) -> Self {
+    pub(crate) fn ignoring_minority(&self, need: Need) -> Self {
         let mut members = Vec::from_iter(self.members.iter().copied().filter(|it| it.votes));
         members.sort_by_key(|it| it.spare(Mark::Ceiling, need).least());
         for member in members.iter_mut().take(self.voters / 2) {
@@ -155,7 +155,7 @@ impl Disks {
         let for_log = |it: &Member| signed(it.volumes.data.slack_bytes);
         let for_packs = self.of_tightest(|it| signed(it.volumes.of_packs().slack_bytes));
         let tightest = (self.of_tightest(for_log)).min(self.free_of_older.map_or(i64::MAX, signed));
-        let majority = self.of_quorum(for_log);
+        let majority = self.of_majority(for_log);
         Rates {
             jobs: rate(tightest, tightest.min(for_packs)),
             others: rate(majority, majority),
@@ -167,7 +167,7 @@ impl Disks {
     }
 
     /// What the best majority of the reporting voters has, and each voter's disk would have if unshared.
-    fn of_quorum(&self, figure: impl Fn(&Member) -> i64) -> i64 {
+    fn of_majority(&self, figure: impl Fn(&Member) -> i64) -> i64 {
         let voters = self.members.iter().filter(|it| it.votes);
         let mut figures = SmallVec::<[i64; 8]>::from_iter(voters.clone().map(&figure));
         figures.sort_unstable();
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn data_is_discarded_only_for_a_majority_or_a_disk_that_is_too_small() {
         let (filled, ample) = ((500, 9_000), (2_000, 0));
-        let lacks_room = |reported: &[_]| spare(&disks(reported).of_majority(NEED))[0] < 0;
+        let lacks_room = |reported: &[_]| spare(&disks(reported).ignoring_minority(NEED))[0] < 0;
         assert!(!lacks_room(&[ample, filled, ample]) && !lacks_room(&[ample, filled]));
         assert!(lacks_room(&[filled, ample, filled]) && lacks_room(&[(500, 0), ample, ample]));
     }

@@ -29,15 +29,22 @@ pub struct EarlyCompaction {
 impl Disks {
     /// The voters on whose disks the history is in the way, if they are a majority.
     pub(crate) fn filled_by_history(&self, keyspace: &Keyspace, need: Need) -> Option<Vec<NodeId>> {
-        let versions = keyspace.version_count() - keyspace.len();
-        let history = CHECKPOINTS * encoded_bytes(keyspace.history_bytes(), versions);
+        let history = bytes_on_disk(keyspace);
         let is_filled = |it: &&Member| it.votes && is_filled_by(it, history, need);
         let filled = Vec::from_iter(self.members.iter().filter(is_filled).map(|it| it.id));
         (filled.len() > planted!(CompactForOneDisk, 0, self.voters / 2)).then_some(filled)
     }
 }
 
-/// Whether history that takes this much of a member's disk is about to stop jobs or keys there.
+/// What the history takes in a member's checkpoints.
+pub(super) fn bytes_on_disk(keyspace: &Keyspace) -> u64 {
+    let versions = keyspace.version_count() - keyspace.len();
+    CHECKPOINTS * encoded_bytes(keyspace.history_bytes(), versions)
+}
+
+/// Whether history that takes this much of a member's disk is about to stop jobs or keys there. Beyond
+/// the mark for keys, it must go even if that lets no key in: locks keep adding to it, and the member
+/// ends once no checkpoint fits.
 fn is_filled_by(member: &Member, history: u64, need: Need) -> bool {
     let reserve = member.volumes.data.reserve_bytes;
     let spare = |mark| i128::from(member.spare(mark, need).checkpoints);

@@ -9,7 +9,7 @@ use conclave_proto::internal::{MajorityMarks, Marks, QueueDisk, queue_disk::Boun
 use super::{
     CHECKPOINTS, DiskRoom, Disks, Footprint, Mark, Need, Report, Spare, is_short, kept_bytes,
 };
-use crate::machine::View;
+use crate::{limits, machine::View};
 
 /// Far more than all commands that can be under way need on disk.
 const AMPLE_BYTES: i64 = 1 << 30;
@@ -28,7 +28,7 @@ pub(crate) struct Settings {
 #[derive(Clone, Copy)]
 pub(crate) struct Limits<'a> {
     pub(super) state: View<'a>,
-    footprint: Footprint,
+    pub(super) footprint: Footprint,
     pub(super) settings: Settings,
     pub(super) disks: &'a Disks,
     pub(super) need: Need,
@@ -82,7 +82,8 @@ impl<'a> Limits<'a> {
     /// Whether some disk stops the largest queues, or is about to.
     pub(super) fn is_free_space_short(&self) -> bool {
         let (ceiling, room) = (self.lowered(Mark::Ceiling, self.spare), self.disk_room());
-        self.spare.least() <= 0
+        // Even an empty queue is too large if a single put takes half of the room.
+        self.spare.least() <= 2 * limits::COMMAND_BYTES_MAX as i64
             || ceiling.is_some_and(|it| is_short(self.projected_bytes(), it))
             || room.is_bound_by_free_space() && self.are_payloads_near(room.limit_bytes())
     }
@@ -146,13 +147,13 @@ impl<'a> Limits<'a> {
         }
     }
 
-    /// The marks for [`Disks::of_majority`], unless they would make no difference.
+    /// The marks for [`Disks::ignoring_minority`], unless they would make no difference.
     pub(crate) fn majority_marks(&self) -> Option<MajorityMarks> {
         // Far from the ceilings, the threshold admits any command.
         if self.spare.least() > AMPLE_BYTES && !self.is_disk_short() {
             return None;
         }
-        let disks = self.disks.of_majority(self.need);
+        let disks = self.disks.ignoring_minority(self.need);
         let limits = Limits::new((self.state, self.footprint), self.settings, &disks);
         let marks = limits.marks();
         Some(MajorityMarks {

@@ -4,8 +4,11 @@
 //! rejected, say, because the disks of `a` and `b` lack 200 MiB. Every member has the disks' reports, so
 //! it can work that out for the status, the log and the text of an error. No decision depends on it.
 
-use super::{EarlyCompaction, Limits, Mark, Member, kept_bytes, locks_share};
+use super::{CHECKPOINTS, EarlyCompaction, Limits, Mark, Member, history, kept_bytes, locks_share};
 use crate::{flow::Rates, ids::NodeId};
+
+/// The threshold always leaves some room. With less than this, it admits no job even to a new queue.
+const ROOM_BYTES_MIN: u64 = 5 << 10;
 
 /// How much a limit stops. Each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,8 +32,22 @@ pub enum Cause {
     Quota,
     /// The operator's limit for payloads.
     QueueDiskBytes,
-    /// These disks; none if their members run a release that does not say enough.
-    Disks(Vec<FullDisk>),
+    /// The members' disks.
+    Disks(FullDisks),
+}
+
+/// The disks that stop something, and what would help besides more space.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FullDisks {
+    /// Empty up to apply version 7.
+    pub disks: Vec<FullDisk>,
+    /// The cluster's jobs and keys take more than they lack.
+    pub deleting_helps: bool,
+    /// So does the history of keys alone.
+    pub compacting_helps: bool,
+    /// Keys are stopped, and some voter has not reported, which might complete a majority with room.
+    pub lacks_voters: bool,
 }
 
 /// A disk that stops something.
@@ -41,6 +58,8 @@ pub struct FullDisk {
     pub member: NodeId,
     /// How much more it needs to be below the ceiling again; 0 if it is.
     pub lacking_bytes: u64,
+    /// It is the volume of the payloads, and not that of the data directory.
+    pub is_of_payloads: bool,
     /// It counts as full because a write has failed, although it has free space.
     pub refuses_writes: bool,
 }
@@ -56,6 +75,8 @@ pub struct Effects {
     pub now: Vec<Restriction>,
     /// The more severe ones that would follow from finishing an upgrade.
     pub after_upgrade: Vec<Restriction>,
+    /// The limit for which results, error texts and scheduled runs may be discarded, if any.
+    pub discards_for: Option<Cause>,
     /// This member's latest, if that is recent.
     pub compaction: Option<EarlyCompaction>,
 }
@@ -72,8 +93,8 @@ impl Limits<'_> {
         in_order([
             self.stopped_by_quota().map(|it| (it, Cause::Quota)),
             self.stopped_by_disks(rates)
-                .map(|it| (it, Cause::Disks(self.full_disks(it)))),
-            (self.is_setting_short()).then_some((Stopped::LargeQueues, Cause::QueueDiskBytes)),
+                .map(|it| (it, Cause::Disks(self.full_disks()))),
+            self.stopped_by_setting().zip(Some(Cause::QueueDiskBytes)),
         ])
     }
 
@@ -85,41 +106,86 @@ impl Limits<'_> {
             Some(Stopped::Locks)
         } else if projected > quota || self.state.system.is_out_of_space() {
             Some(Stopped::Keys)
-        } else if projected >= Mark::Ceiling.of_quota(quota) {
+        } else if projected + ROOM_BYTES_MIN >= Mark::Ceiling.of_quota(quota) {
             Some(Stopped::Jobs)
         } else {
             self.is_quota_short().then_some(Stopped::LargeQueues)
         }
     }
 
+    fn stopped_by_setting(&self) -> Option<Stopped> {
+        let setting = self.settings.payloads.filter(|_| self.is_setting_short())?;
+        let smallest = u64::from(setting.inline_bytes_max);
+        Some(
+            match self.footprint.payload_bytes + 3 * smallest > setting.limit_bytes {
+                true => Stopped::LargeJobs,
+                false => Stopped::LargeQueues,
+            },
+        )
+    }
+
+    /// The first of these causes that a minority's foreign files do not explain.
+    pub(crate) fn discards_for(&self, restrictions: &[Restriction]) -> Option<Cause> {
+        let discards = |cause: &&Cause| match cause {
+            Cause::Quota | Cause::QueueDiskBytes => true,
+            Cause::Disks(_) => {
+                let disks = self.disks.ignoring_minority(self.need);
+                Limits::new((self.state, self.footprint), self.settings, &disks)
+                    .is_free_space_short()
+            }
+        };
+        let severe = restrictions.iter().filter(|(it, _)| *it >= Stopped::Jobs);
+        severe.map(|(_, it)| it).find(discards).cloned()
+    }
+
     fn stopped_by_disks(&self, rates: Rates) -> Option<Stopped> {
         if self.disks_reject_keys() {
             Some(Stopped::Keys)
-        } else if self.spare.checkpoints <= 0 || rates.jobs.is_exhausted {
+        } else if self.spare.checkpoints <= (CHECKPOINTS * ROOM_BYTES_MIN).cast_signed()
+            || rates.jobs.is_exhausted
+        {
             Some(Stopped::Jobs)
-        } else if self.spare.payloads <= 0 {
+        } else if self.spare.payloads <= ROOM_BYTES_MIN.cast_signed() {
             Some(Stopped::LargeJobs)
         } else {
             self.is_free_space_short().then_some(Stopped::LargeQueues)
         }
     }
 
-    /// The disks that are beyond the ceiling, or else the one that comes closest.
-    fn full_disks(&self, stopped: Stopped) -> Vec<FullDisk> {
-        let (all, spare) = (self.disks.members.iter(), |it: &Member| {
-            it.spare(Mark::Ceiling, self.need).least()
-        });
-        let full = match stopped {
-            _ if self.spare.least() <= 0 => Vec::from_iter(all.filter(|it| spare(it) <= 0)),
-            Stopped::LargeQueues => Vec::from_iter(all.min_by_key(|it| spare(it))),
+    fn full_disks(&self) -> FullDisks {
+        let describe = |member: &Member| {
+            let spare = member.spare(Mark::Ceiling, self.need);
+            FullDisk {
+                member: member.id,
+                lacking_bytes: spare.least().min(0).unsigned_abs(),
+                is_of_payloads: spare.payloads < spare.checkpoints,
+                refuses_writes: member.refuses_writes,
+            }
+        };
+        let of_state = self.spare.checkpoints == self.spare.least();
+        let history = u64::from(of_state) * history::bytes_on_disk(self.state.keyspace);
+        // Near the ceiling, this asks for at least as much as is left.
+        let needed = self.spare.least().unsigned_abs();
+        let reporting = self.disks.members.iter().filter(|it| it.votes).count();
+        FullDisks {
+            disks: self.fullest().into_iter().map(describe).collect(),
+            deleting_helps: self.need.checkpoints() + self.need.payloads > needed + history,
+            compacting_helps: history > needed,
+            lacks_voters: reporting < self.disks.voters && self.disks_reject_keys(),
+        }
+    }
+
+    /// The members whose disks are beyond the ceiling, or else the one that comes closest.
+    fn fullest(&self) -> Vec<&Member> {
+        let all = self.disks.members.iter();
+        let spare = |it: &&Member| it.spare(Mark::Ceiling, self.need).least();
+        if self.spare.least() <= 0 {
+            Vec::from_iter(all.filter(|it| spare(it) <= 0))
+        } else if self.is_free_space_short() {
+            Vec::from_iter(all.min_by_key(spare))
+        } else {
             // A log has filled its disk, and is about to be shortened.
-            _ => Vec::from_iter(all.min_by_key(|it| it.volumes.data.slack_bytes)),
-        };
-        let describe = |it: &Member| FullDisk {
-            member: it.id,
-            lacking_bytes: spare(it).min(0).unsigned_abs(),
-            refuses_writes: it.refuses_writes,
-        };
-        full.into_iter().map(describe).collect()
+            Vec::from_iter(all.min_by_key(|it| it.volumes.data.slack_bytes))
+        }
     }
 }

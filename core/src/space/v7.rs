@@ -10,8 +10,8 @@
 use conclave_proto::internal::QueueDisk;
 
 use super::{
-    Cause, Consumer, DiskRoom, Footprint, Report, Restriction, Settings, Stopped, kept_bytes,
-    restrictions::in_order,
+    Cause, Consumer, DiskRoom, Footprint, FullDisks, Report, Restriction, Settings, Stopped,
+    kept_bytes, restrictions::in_order,
 };
 use crate::{limits, machine::View};
 
@@ -147,7 +147,10 @@ pub(crate) fn restrictions(report: &Report, is_alarmed: bool) -> Vec<Restriction
     let by_disk =
         large_if(report.is_disk_short).max(report.payloads.is_full().then_some(Stopped::Jobs));
     let disk = match report.payloads.is_bound_by_free_space() {
-        true => Cause::Disks(Vec::new()),
+        true => Cause::Disks(FullDisks {
+            deleting_helps: report.payloads.used_bytes() > 0,
+            ..FullDisks::default()
+        }),
         false => Cause::QueueDiskBytes,
     };
     in_order([by_quota.zip(Some(Cause::Quota)), by_disk.zip(Some(disk))])

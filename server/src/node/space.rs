@@ -9,7 +9,7 @@
 use conclave_core::{
     ids::NodeId,
     replica::Status,
-    space::{Cause, EarlyCompaction, FullDisk, Restriction, Stopped},
+    space::{Cause, EarlyCompaction, FullDisk, FullDisks, Restriction, Stopped},
 };
 use conclave_primitives::{
     coordinator::Rejection,
@@ -31,7 +31,11 @@ impl ServiceContext {
             .iter()
             .map(|it| after_upgrade(it, &status));
         let past = effects.compaction.iter().map(|it| compacted(it, &status));
-        now.chain(later).chain(past).collect()
+        let lost = effects
+            .discards_for
+            .iter()
+            .map(|it| discarding(it, &status));
+        now.chain(lost).chain(later).chain(past).collect()
     }
 
     /// Whether more than the largest queues are stopped.
@@ -45,7 +49,10 @@ impl ServiceContext {
     /// no such lack, since the leader has other settings or newer reports.
     pub(crate) fn explain_space(&self, error: &ApiError) -> Option<String> {
         match error {
-            ApiError::NoSpace => self.most_severe(|_| true),
+            ApiError::NoSpace => {
+                let why = self.most_severe(|it| *it != Cause::QueueDiskBytes)?;
+                Some(format!("there is no room for this write: {why}"))
+            }
             ApiError::Rejected(Rejection::Queue(Error::Full(Shortage::FreeSpace, queue))) => {
                 let why = self.most_severe(|it| matches!(it, Cause::Disks(_)))?;
                 Some(format!("the queue `{queue}` is full: {why}"))
@@ -69,7 +76,7 @@ fn current((stopped, cause): &Restriction, status: &Status) -> SpaceNotice {
     let (space, limit, disks) = match cause {
         Cause::Quota => ("space", "quota", &[][..]),
         Cause::QueueDiskBytes => ("disk space", "queue_disk_bytes", &[][..]),
-        Cause::Disks(disks) => ("disk space", "free_space", &disks[..]),
+        Cause::Disks(full) => ("disk space", "free_space", &full.disks[..]),
     };
     SpaceNotice {
         kind: kind.to_owned(),
@@ -79,7 +86,7 @@ fn current((stopped, cause): &Restriction, status: &Status) -> SpaceNotice {
             "{space} is short, so {effect}: {}",
             reason(*stopped, cause, status)
         ),
-        remedy: remedy(cause, status).to_owned(),
+        remedy: remedy(cause, status),
     }
 }
 
@@ -95,6 +102,15 @@ fn after_upgrade(restriction @ (stopped, cause): &Restriction, status: &Status) 
             remedy(cause, status)
         ),
         ..current(restriction, status)
+    }
+}
+
+fn discarding(cause: &Cause, status: &Status) -> SpaceNotice {
+    SpaceNotice {
+        kind: "results".to_owned(),
+        summary: "for lack of space, schedules skip their runs, results may be dropped, and the errors of jobs are cut".to_owned(),
+        remedy: "once there is room, make up for a run with `conclave queue run-schedule`".to_owned(),
+        ..current(&(Stopped::Jobs, cause.clone()), status)
     }
 }
 
@@ -136,8 +152,8 @@ fn reason(stopped: Stopped, cause: &Cause, status: &Status) -> String {
         }
         Cause::Quota => "the quota is nearly used up",
         Cause::QueueDiskBytes => "the bodies of jobs have nearly reached their limit",
-        Cause::Disks(disks) if disks.is_empty() => "the disk of a member is nearly full",
-        Cause::Disks(disks) => {
+        Cause::Disks(full) if full.disks.is_empty() => "the disk of a member is nearly full",
+        Cause::Disks(FullDisks { disks, .. }) => {
             let mut all = Vec::from_iter(disks.iter().map(|it| describe(it, status)));
             all.sort();
             return all.join(", and ");
@@ -147,18 +163,21 @@ fn reason(stopped: Stopped, cause: &Cause, status: &Status) -> String {
 }
 
 fn describe(disk: &FullDisk, status: &Status) -> String {
-    let name = name(disk.member, status);
+    let which = if disk.is_of_payloads {
+        " for job bodies"
+    } else {
+        ""
+    };
+    let subject = format!("the disk of {}{which}", name(disk.member, status));
     match disk.lacking_bytes.div_ceil(MIB) {
-        _ if disk.refuses_writes => {
-            format!("the disk of {name} refuses writes although it has free space")
-        }
-        0 => format!("the disk of {name} is nearly full"),
-        mib => format!("the disk of {name} is nearly full (it needs {mib} MiB more)"),
+        _ if disk.refuses_writes => format!("{subject} refuses writes although it has free space"),
+        0 => format!("{subject} is nearly full"),
+        mib => format!("{subject} is nearly full (it needs {mib} MiB more)"),
     }
 }
 
-fn remedy(cause: &Cause, status: &Status) -> &'static str {
-    match cause {
+fn remedy(cause: &Cause, status: &Status) -> String {
+    let text = match cause {
         Cause::Quota if status.is_out_of_space() => {
             "delete keys or jobs and run `conclave compact`, or raise the quota; then run `conclave disarm`"
         }
@@ -166,13 +185,32 @@ fn remedy(cause: &Cause, status: &Status) -> &'static str {
             "drain or purge the largest queues, delete keys, or raise the quota (--quota-backend-bytes)"
         }
         Cause::QueueDiskBytes => "drain or purge the largest queues, or raise --queue-disk-bytes",
-        Cause::Disks(disks) if disks.iter().any(|it| it.refuses_writes) => {
+        Cause::Disks(full) if full.disks.iter().any(|it| it.refuses_writes) => {
             "check the free space, the inodes (`df -i`) and the user's disk quota there"
         }
-        Cause::Disks(_) => {
-            "free or add space there, drain or purge the largest queues, or discard the history of keys with `conclave compact`"
-        }
-    }
+        Cause::Disks(full) => return remedy_for_disks(full),
+    };
+    text.to_owned()
+}
+
+/// Suggests discarding data only if that would free enough.
+fn remedy_for_disks(full: &FullDisks) -> String {
+    let parts = [
+        (true, "free or add space there"),
+        (
+            full.deleting_helps,
+            ", or drain or purge the largest queues, or delete keys",
+        ),
+        (
+            full.compacting_helps,
+            ", or discard the history of keys with `conclave compact`",
+        ),
+        (
+            full.lacks_voters,
+            "; also start the members that are down, since keys need a majority with room",
+        ),
+    ];
+    parts.iter().filter(|it| it.0).map(|it| it.1).collect()
 }
 
 fn names(members: impl Iterator<Item = NodeId>, status: &Status) -> Vec<String> {

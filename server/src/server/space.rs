@@ -13,24 +13,27 @@ use crate::{
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
+/// A shortage that comes and goes is logged no more often.
+const WARN_ANEW_AFTER: Duration = Duration::from_secs(60);
 
 /// Must run as the member, which may read all queues.
 pub(super) async fn warn_while_short(context: Arc<ServiceContext>) {
+    let subject = |it: &SpaceNotice| (it.kind.clone(), it.limit.clone(), it.members.clone());
     let mut logged = BTreeMap::<_, Instant>::new();
     loop {
         time::sleep(CHECK_EVERY).await;
-        logged.retain(|_, at| at.elapsed() < WARN_EVERY);
-        for notice in context.space_notices() {
-            let subject = (
-                notice.kind.clone(),
-                notice.limit.clone(),
-                notice.members.clone(),
-            );
-            // The leader logs a compaction as it proposes it.
-            let is_due = notice.kind != "history" && !logged.contains_key(&subject);
-            if is_due && context.handle.knows_users() {
-                logged.insert(subject, Instant::now());
-                warn(&context, &notice).await;
+        let notices = context.space_notices();
+        logged.retain(
+            |known, at| match notices.iter().any(|it| subject(it) == *known) {
+                true => at.elapsed() < WARN_EVERY,
+                false => at.elapsed() < WARN_ANEW_AFTER,
+            },
+        );
+        // The leader logs a compaction as it proposes it.
+        for notice in notices.iter().filter(|it| it.kind != "history") {
+            if !logged.contains_key(&subject(notice)) && context.handle.knows_users() {
+                logged.insert(subject(notice), Instant::now());
+                warn(&context, notice).await;
             }
         }
     }

@@ -22,7 +22,8 @@ Examples:
 pub(crate) const DISARM_HELP: &str = "\
 The NOSPACE alarm is raised when the state reaches its quota, and blocks new keys
 and jobs. Free space (compact, close sessions) or raise the quota first, or the
-alarm is raised again immediately. `conclave status` shows alarms.
+alarm is raised again immediately. `conclave status` shows alarms. LOWSPACE and CLOCK
+need no command, and end with their cause.
 
 Example:
   conclave compact && conclave disarm";
@@ -67,7 +68,7 @@ pub(crate) async fn disarm(global: Global) -> Result<u8, Failure> {
     connect(&global)?.disarm().await?;
     match global.output {
         Format::Json => output::json(&json!({ "disarmed": true }))?,
-        Format::Table => output::text("all alarms cleared\n")?,
+        Format::Table => output::text("the NOSPACE alarm is cleared\n")?,
     }
     Ok(0)
 }

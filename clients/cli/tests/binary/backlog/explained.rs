@@ -82,6 +82,12 @@ async fn every_put_fails_for_the_full_disk_and_logs_no_body() {
     let status = status(&cluster).await;
     assert!(status["log_bytes"].as_u64().unwrap() < 4 * MIB, "{status}");
     assert_eq!(status["alarms"], json!(["LOWSPACE"]));
+    // Nothing is lost, and deleting the cluster's few bytes would not help.
+    assert_eq!(
+        status["space_notices"][0]["remedy"],
+        "free or add space there"
+    );
+    assert!(status["space_notices"][1].is_null(), "{status}");
     let ended = cluster.run(["queue", "put", "q", "job"]).await;
     assert_eq!(ended.code, 73, "{ended:?}");
     assert!(
@@ -162,6 +168,7 @@ async fn rejected_keys_raise_an_alarm_that_names_the_disks_and_ends_by_itself() 
     (1..3).for_each(|node| leave_free(&cluster, node, 10 * MIB));
     let notice = await_notice(&cluster, "keys").await["space_notices"][0].take();
     assert_eq!(notice["members"], json!(["n1", "n2"]));
+    await_notice(&cluster, "results").await;
     // After the first few, these do not even enter the log.
     for key in 0..10 {
         let put = PutRequest {
@@ -272,4 +279,18 @@ async fn one_full_disk_costs_no_result_error_or_scheduled_run() {
     ok(&cluster, "purge runs").await;
     let runs = cluster.session(&cluster.client(), TTL).await.queue("runs");
     assert!(!runs.take().wait(TIMEOUT).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn the_alarm_is_raised_once_jobs_leave_no_room_in_the_quota_for_any_queue() {
+    let cluster = Cluster::start_with("lowspace", 1, &["--quota-backend-bytes=262144"]);
+    cluster.leader().await;
+    for name in (0..).map(|it: u32| it.to_string()) {
+        if rejection(&cluster, &name, String::new()).await.is_some() {
+            break;
+        }
+    }
+    let status = await_notice(&cluster, "jobs").await;
+    assert_eq!(status["alarms"], json!(["LOWSPACE"]));
+    assert_eq!(status["space_notices"][0]["limit"], "quota");
 }
