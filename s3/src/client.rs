@@ -9,10 +9,25 @@ use std::{
 use object_store::{Error, aws::AmazonS3};
 use tokio::{runtime, sync::oneshot};
 
-use crate::settings;
+use crate::{responses::element, settings};
 
 /// A proxy may answer with a whole web page.
 const ERROR_CHARS_MAX: usize = 200;
+const UNTRUSTED: &str =
+    "its certificate is not trusted; name its CA in AWS_CA_BUNDLE, or itself if it is self-signed";
+/// A part of an error's text, and what it means to the operator.
+const EXPLANATIONS: [(&str, &str); 4] = [
+    ("UnknownIssuer", UNTRUSTED),
+    ("CaUsedAsEndEntity", UNTRUSTED),
+    (
+        "non-partial response",
+        "it ignores the header Range; a proxy must pass that on, and must not cache",
+    ),
+    (
+        "status code: 413",
+        "413 Payload Too Large; raise the proxy's limit, such as nginx's client_max_body_size",
+    ),
+];
 
 /// A request in progress.
 pub(crate) type Pending<T> = mpsc::Receiver<Result<T, Error>>;
@@ -74,6 +89,7 @@ impl Client {
     /// The kind is `Other` unless an S3 server has answered.
     fn explain(&self, error: &Error) -> io::Error {
         let cause = settings::cause(error);
+        // `object_store` exposes the body of an error response only as text.
         let code = element(&cause, "Code");
         let kind = match code {
             Some("NoSuchKey") => ErrorKind::NotFound,
@@ -84,18 +100,12 @@ impl Client {
         let text = match (code, element(&cause, "Message")) {
             (Some("PreconditionFailed"), _) => "the file was replaced while being read".to_owned(),
             (Some(code), Some(message)) => format!("{code}: {message}"),
-            _ if cause.contains("UnknownIssuer") => {
-                format!("{cause}; name its CA in AWS_CA_BUNDLE")
-            }
-            _ => cause,
+            _ => match EXPLANATIONS.iter().find(|(part, _)| cause.contains(part)) {
+                Some((_, explanation)) => (*explanation).to_owned(),
+                None => conclave_tls::explain(error).unwrap_or(cause),
+            },
         };
         let line = text.replace(char::is_control, " ");
         io::Error::new(kind, format!("{}: {line:.ERROR_CHARS_MAX$}", self.server))
     }
-}
-
-/// `object_store` exposes the body of an error response only as text.
-fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
-    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
-    Some(rest.split_once('<')?.0)
 }

@@ -9,7 +9,9 @@
 mod bucket;
 mod client;
 mod object;
+mod responses;
 mod settings;
+mod transport;
 mod upload;
 mod url;
 

@@ -1,16 +1,23 @@
 //! Reads the `AWS_*` variables.
 
-use std::{env, fs, io, time::Duration};
+use std::{env, fs, io, path::PathBuf, time::Duration};
 
 use object_store::{
-    BackoffConfig, Certificate, ClientOptions, RetryConfig,
+    BackoffConfig, Certificate, ClientConfigKey, ClientOptions, RetryConfig,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key},
 };
 
-use crate::url::{invalid, is_name};
+use crate::{
+    transport::Transport,
+    url::{invalid, is_name},
+};
 
-/// Leaves time for a second attempt before a member gives up on a stalled snapshot, after 30 s.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Limits the time until a response begins, and each pause in it. Leaves time for a second attempt
+/// before a member gives up on a stalled snapshot, after 30 s.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// S3 may send spaces for minutes while it completes an upload. A server that never stops must not
+/// block all later backups.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const RETRIES: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
         init_backoff: Duration::from_millis(400),
@@ -37,12 +44,21 @@ pub(crate) fn store(bucket: &str) -> io::Result<(AmazonS3, String)> {
             ));
         }
     }
+    let bundle = variable("AWS_CA_BUNDLE").filter(|_| !is_plain);
     let mut builder = AmazonS3Builder::new()
-        .with_client_options(client_options(is_plain)?)
+        .with_client_options(client_options(is_plain, bundle.as_deref())?)
+        .with_http_connector(Transport {
+            bundle: bundle.map(PathBuf::from),
+        })
         .with_retry(RETRIES)
         // Not every compatible server has that call.
         .with_disable_bulk_delete(true);
     for (key, value) in variables {
+        // Whoever sets `AWS_TIMEOUT` for a slow server means the limit that it runs into.
+        let key = match key {
+            Key::Client(ClientConfigKey::Timeout) => Key::Client(ClientConfigKey::ReadTimeout),
+            other => other,
+        };
         builder = builder.with_config(key, value);
     }
     let store = builder.with_bucket_name(bucket).build();
@@ -101,19 +117,21 @@ fn is_endpoint(text: &str) -> bool {
         && text.parse::<url::Url>().is_ok()
 }
 
-fn client_options(is_plain: bool) -> io::Result<ClientOptions> {
-    let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT);
+fn client_options(is_plain: bool, bundle: Option<&str>) -> io::Result<ClientOptions> {
+    let options = ClientOptions::new()
+        .with_read_timeout(SILENCE_TIMEOUT)
+        .with_timeout(REQUEST_TIMEOUT);
     if is_plain {
         // Otherwise it fails on a system without certificates.
         return Ok(options
             .with_allow_http(true)
             .with_no_system_certificates(true));
     }
-    let Some(path) = variable("AWS_CA_BUNDLE") else {
+    let Some(path) = bundle else {
         return Ok(options);
     };
     let unusable = |problem: String| invalid(format!("AWS_CA_BUNDLE: {path}: {problem}"));
-    let pem = fs::read(&path).map_err(|error| unusable(error.to_string()))?;
+    let pem = fs::read(path).map_err(|error| unusable(error.to_string()))?;
     let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
     let roots = Certificate::from_pem_bundle(pem).unwrap_or_default();
     if roots.is_empty() {

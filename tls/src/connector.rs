@@ -56,7 +56,9 @@ impl Connector {
         })
     }
 
-    fn config(&self) -> ClientConfig {
+    /// The settings with the current file contents, for a library that performs its own handshakes.
+    #[doc(hidden)]
+    pub fn config(&self) -> ClientConfig {
         let builder = self.builder.clone();
         let algorithms = builder.crypto_provider().signature_verification_algorithms;
         let verifier: Arc<dyn ServerCertVerifier> = match &self.servers {

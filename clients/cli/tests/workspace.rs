@@ -16,7 +16,7 @@ const EDGES: [(&str, &[&str]); 10] = [
     ("conclave-proto", &[]),
     ("conclave-core", &["conclave-proto"]),
     ("conclave-primitives", &["conclave-core", "conclave-proto"]),
-    ("conclave-s3", &[]),
+    ("conclave-s3", &["conclave-tls"]),
     ("conclave-tls", &[]),
     (
         "conclave-server",
