@@ -6,7 +6,9 @@ use std::{
     time::SystemTime,
 };
 
-use object_store::{ObjectMeta, ObjectStore as _, ObjectStoreExt as _};
+use object_store::{
+    Attribute, GetResult, ListResult, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, path::Path,
+};
 
 use crate::{Object, Upload, Url, client::Client};
 
@@ -31,39 +33,59 @@ impl Bucket {
         Ok(Self(Arc::new(Client::new(&url.bucket)?)))
     }
 
-    /// The complete objects directly in a folder. Empty only if an S3 server has the bucket.
+    /// The complete objects directly in a folder. Empty only if an S3 server has the bucket, and
+    /// nothing hides the folder.
     pub fn list(&self, folder: &Url) -> io::Result<Vec<Entry>> {
-        let key = folder.key.clone();
-        let listed =
-            (self.0).call(|store| async move { store.list_with_delimiter(Some(&key)).await })?;
-        if listed.objects.is_empty() {
+        let mut listed = self.below(folder)?;
+        // Web consoles create a folder as an empty object.
+        listed.objects.retain(|it| it.location != folder.key);
+        if is_empty(&listed) {
             self.check_is_s3(folder)?;
+            self.check_is_not_hidden(folder)?;
         }
         let entry = |object: ObjectMeta| Entry {
             name: object.location.filename().unwrap_or_default().to_owned(),
             bytes: object.size,
             modified: object.last_modified.into(),
         };
-        // Web consoles create a folder as an empty object.
-        let files = listed
-            .objects
-            .into_iter()
-            .filter(|it| it.location != folder.key);
-        Ok(files.map(entry).collect())
+        Ok(listed.objects.into_iter().map(entry).collect())
+    }
+
+    fn below(&self, url: &Url) -> io::Result<ListResult> {
+        let key = url.key.clone();
+        (self.0).call(|store| async move { store.list_with_delimiter(Some(&key)).await })
+    }
+
+    /// `None` if an S3 server says that the object is missing, or beyond the keys' permissions.
+    fn probe(&self, key: Path) -> io::Result<Option<GetResult>> {
+        match self.0.call(|store| async move { store.get(&key).await }) {
+            Err(error) if error.kind() == ErrorKind::Other => Err(error),
+            answer => Ok(answer.ok()),
+        }
     }
 
     /// `object_store` takes any well-formed web page for an empty listing. Only an S3 server also
     /// has the right error for a missing object, which depends on the caller's permissions.
     fn check_is_s3(&self, folder: &Url) -> io::Result<()> {
-        let key = folder.key.clone().join("conclave-missing-object");
-        match self.0.call(|store| async move { store.get(&key).await }) {
-            Err(error) if error.kind() == ErrorKind::Other => Err(error),
-            Err(_) => Ok(()),
-            Ok(_) => Err(io::Error::other(format!(
+        match self.probe(folder.key.clone().join("conclave-missing-object"))? {
+            None => Ok(()),
+            Some(_) => Err(io::Error::other(format!(
                 "{} is not an S3 server",
                 self.0.server
             ))),
         }
+    }
+
+    /// MinIO lists nothing in a folder once an object has the folder's name, even an empty one.
+    fn check_is_not_hidden(&self, folder: &Url) -> io::Result<()> {
+        let Url { bucket, key, .. } = folder;
+        if key.as_ref().is_empty() || self.probe(key.clone())?.is_none_or(|it| is_folder(&it)) {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "the object s3://{bucket}/{key} has the name of the folder, and may hide the backups in \
+             it: move that object away, or name another folder"
+        )))
     }
 
     /// Opens an object for reading. Fails with `UnexpectedEof` if it is empty.
@@ -72,10 +94,20 @@ impl Bucket {
         Object::open(Arc::clone(&self.0), url.key.clone())
     }
 
-    /// Starts to write an object. An existing one stays until [`Upload::finish`].
+    /// Starts to write an object. An existing one stays until [`Upload::finish`]. Refuses the
+    /// name of a folder, whose files the object could hide.
     pub fn create(&self, url: &Url) -> io::Result<Upload> {
         url.check_object()?;
-        Upload::start(Arc::clone(&self.0), url.key.clone())
+        // This comes first, so that a server that is down is waited for only once.
+        let upload = Upload::start(Arc::clone(&self.0), url.key.clone())?;
+        // A failed listing must not prevent a backup. The keys may allow only writing.
+        if self.below(url).is_ok_and(|it| !is_empty(&it)) {
+            let Url { bucket, key, .. } = url;
+            return Err(io::Error::other(format!(
+                "it is a folder with objects in it; name a file, such as s3://{bucket}/{key}/backup.db"
+            )));
+        }
+        Ok(upload)
     }
 
     /// Deletes an object.
@@ -84,4 +116,14 @@ impl Bucket {
         let key = url.key.clone();
         self.0.call(|store| async move { store.delete(&key).await })
     }
+}
+
+fn is_empty(listed: &ListResult) -> bool {
+    listed.objects.is_empty() && listed.common_prefixes.is_empty()
+}
+
+/// Some servers and tools present a folder as an empty object of a type like `application/x-directory`.
+fn is_folder(object: &GetResult) -> bool {
+    let kind = object.attributes.get(&Attribute::ContentType);
+    object.meta.size == 0 && kind.is_some_and(|it| it.contains("directory"))
 }

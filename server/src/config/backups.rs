@@ -9,6 +9,6 @@ pub struct Backups {
     pub directory: PathBuf,
     /// The interval between snapshots.
     pub interval: Duration,
-    /// How many of this member's snapshots to retain.
+    /// How many of this member's snapshots to retain. With `NonZeroUsize::MAX`, none is deleted.
     pub keep: NonZeroUsize,
 }

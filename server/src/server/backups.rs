@@ -4,7 +4,7 @@
 use std::{
     fs, io,
     os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -19,7 +19,7 @@ use crate::{
     node::{bodies::ExportReader, context::ServiceContext},
     storage::{
         self,
-        snapshot::{Draft, Export, Series, Store},
+        snapshot::{Draft, Export, Published, Series, Store},
     },
     throttle::at_low_priority,
 };
@@ -58,12 +58,12 @@ impl Backups {
         let spared = (free_bytes / 4).max(if is_shared { SPARED_FOR_DATA_BYTES } else { 0 });
         let room = free_bytes.saturating_sub(spared);
         // Some file systems report no size.
-        let fits = |files: usize| stats.f_blocks == 0 || bytes * files as u64 <= room;
+        let fits = |files: usize| stats.f_blocks == 0 || bytes.saturating_mul(files as u64) <= room;
         if !fits(1) {
             return Err(io::Error::other(format!(
                 "with the bodies of its jobs it takes {bytes} bytes, and there is room for {room}"
             )));
-        } else if !fits((keep.get() + 1).saturating_sub(saved)) {
+        } else if keep != Series::KEEP_ALL && !fits((keep.get() + 1).saturating_sub(saved)) {
             tracing::warn!(
                 bytes,
                 free_bytes,
@@ -75,8 +75,9 @@ impl Backups {
         Ok(())
     }
 
-    /// Saves a snapshot, blocking. It leaves `keep` old files until the new one is durable.
-    fn save(&self, context: &ServiceContext, bodies: ExportReader) -> io::Result<PathBuf> {
+    /// Saves a snapshot, blocking. It leaves `keep` old files until the new one is checked. Fails only
+    /// if there is no new file.
+    fn save(&self, context: &ServiceContext, bodies: ExportReader) -> io::Result<()> {
         let (series, now) = (self.series(context), Timestamp::now());
         let path = series.make_room(now, self.keep)?;
         let mut draft = Draft::create(&path)?;
@@ -84,7 +85,7 @@ impl Backups {
         let export = Export::prepare(context.handle.copy_state(), cluster, false)?;
         bodies.pin.narrow(export.newest_payload());
         if export.newest_payload() != 0 && !draft.is_remote() {
-            let saved = series.saved()?.len();
+            let saved = series.saved().map_or(0, |it| it.len());
             self.check_room(&context.settings.data_dir, export.bytes(), saved)?;
         }
         let rate = context.settings.extra.transfer_bytes_per_second;
@@ -95,21 +96,38 @@ impl Backups {
         let hash = export.write(rate, |some| bodies.read(some), put)?;
         drop(bodies);
         draft.writer().write_all(&hash)?;
-        draft.finish()?;
-        note_saved(context, now);
-        // Saving again soon, as after a failed save, would only add to what cannot be deleted.
-        let pruned = series.prune(&path, self.keep).inspect_err(|error| {
-            tracing::error!(%error, "cannot delete old snapshots");
-            context
-                .metrics
-                .backups_failed
-                .fetch_add(1, Ordering::Relaxed);
+        // Saving again soon, as after a failed upload, would only pile up files that are not pruned.
+        if passes_check(context, draft.publish()?, &path) {
+            note_saved(context, now);
+            self.prune(context, &path);
+            tracing::info!(file = %path.display(), "saved a snapshot");
+        }
+        Ok(())
+    }
+
+    fn prune(&self, context: &ServiceContext, saved: &Path) {
+        let pruned = self.series(context).prune(saved, self.keep).inspect_err(|error| {
+            tracing::error!(%error, "cannot delete old snapshots; --snapshot-keep=0 turns that off");
+            note_failure(context);
         });
         for (kept, reason) in pruned.unwrap_or_default() {
             tracing::warn!(file = %kept.display(), reason, "kept an old snapshot");
         }
-        Ok(path)
     }
+}
+
+/// Reports whatever the check finds.
+fn passes_check(context: &ServiceContext, published: Published, path: &Path) -> bool {
+    let (file, checked) = (path.display(), published.check());
+    match &checked {
+        Ok((_, None)) => {}
+        Ok((_, Some(warning))) => tracing::warn!(%file, "{warning}"),
+        Err(error) => {
+            tracing::error!(%file, %error, "cannot save a snapshot");
+            note_failure(context);
+        }
+    }
+    checked.is_ok()
 }
 
 /// Saves snapshots forever, if enabled. The schedule resumes from the newest file, so frequent
@@ -132,27 +150,26 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     loop {
         time::sleep(pause).await;
         pause = backups.interval;
-        match save(Etcd(Arc::clone(&context)), backups.clone()).await {
-            Ok(path) => tracing::info!(file = %path.display(), "saved a snapshot"),
-            Err(error) => {
-                let directory = backups.directory.display();
-                tracing::error!(%directory, %error, "cannot save a snapshot");
-                context
-                    .metrics
-                    .backups_failed
-                    .fetch_add(1, Ordering::Relaxed);
-                pause = pause.min(RETRY_AFTER);
-            }
+        if let Err(error) = save(Etcd(Arc::clone(&context)), backups.clone()).await {
+            let directory = backups.directory.display();
+            tracing::error!(%directory, %error, "cannot save a snapshot");
+            note_failure(&context);
+            pause = pause.min(RETRY_AFTER);
         }
     }
 }
 
-async fn save(etcd: Etcd, backups: Backups) -> io::Result<PathBuf> {
+async fn save(etcd: Etcd, backups: Backups) -> io::Result<()> {
     let _permit = etcd.exports.admit(etcd.handle.status().state_bytes).await;
     let caught_up = etcd::catch_up(&etcd, false).await;
     caught_up.map_err(|error| io::Error::other(error.into_status().message()))?;
     let bodies = etcd.bodies.for_export();
     task::spawn_blocking(move || at_low_priority(|| backups.save(&etcd, bodies))).await?
+}
+
+fn note_failure(context: &ServiceContext) {
+    let failures = &context.metrics.backups_failed;
+    failures.fetch_add(1, Ordering::Relaxed);
 }
 
 fn note_saved(context: &ServiceContext, at: Timestamp) {

@@ -5,8 +5,8 @@
 //! version 0.1.0. `audit` checks files without a valid hash, and `pipe` handles streams.
 //!
 //! A `store` is a disk or a bucket, whose files are read as a `medium` and written as a `draft`.
-//! `series` names periodic backups, `retention` judges old ones by their `marks`, and `source` finds
-//! the one to restore.
+//! `read_back` checks that a restore would get a new file. `series` names periodic backups,
+//! `retention` judges old ones by their `marks`, and `source` finds the one to restore.
 
 mod audit;
 mod bolt;
@@ -17,6 +17,7 @@ mod import;
 mod marks;
 mod medium;
 mod pipe;
+mod read_back;
 mod retention;
 mod schema;
 mod series;
@@ -47,6 +48,7 @@ pub(crate) use self::export::Export;
 pub use self::{
     draft::{Draft, Saved},
     pipe::{Piped, link_target},
+    read_back::Published,
     retention::Excess,
     series::Series,
     store::Store,

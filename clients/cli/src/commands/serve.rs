@@ -41,6 +41,7 @@ use crate::common::{
     discovery::SrvArgs,
     duration,
     failure::{Failure, GENERAL, USAGE, chain},
+    flags::snapshots_to_keep,
     global::Global,
     runtime,
 };
@@ -123,10 +124,11 @@ pub(crate) struct ServeArgs {
     /// Interval between snapshots.
     #[arg(long, default_value = "1h", value_parser = interval, value_name = "TIME", requires = "snapshot_dir")]
     pub(crate) snapshot_interval: Duration,
-    /// Number of snapshots to keep.
+    /// Number of snapshots to keep; 0 keeps all.
     #[arg(
         long,
         default_value = "24",
+        value_parser = snapshots_to_keep,
         value_name = "N",
         requires = "snapshot_dir"
     )]

@@ -30,7 +30,7 @@ use self::{input::Input, numbering::NumberingArgs, target::Target};
 use crate::common::{
     connect::connect,
     failure::{Failure, GENERAL, UNREACHABLE, USAGE, chain},
-    flags::entries,
+    flags::{entries, snapshots_to_keep},
     global::Global,
     output::{self, Format, hex, plain},
     progress::Progress,
@@ -51,6 +51,9 @@ Examples:
   conclave snapshot restore --help";
 
 const SAVE_HELP: &str = "\
+A file in a bucket is then listed and read back, as for a restore. If that fails, the file stays and
+the exit code is 1. Keys that may only write get a warning instead.
+
 If the snapshot goes to stdout, the summary goes to stderr. A pipe gets the data as it arrives, so
 check the exit code of this command too, as with `set -o pipefail`.
 
@@ -61,6 +64,12 @@ Examples:
   conclave snapshot save - | gzip > backup.db.gz
   conclave snapshot save backup.db --allow-stale --endpoints 10.0.0.1:2379
   conclave snapshot save backup.db --data-dir /var/lib/conclave/default";
+
+const LIST_HELP: &str = "\
+The exit code is 1 if there are files, but none can be read with a valid hash.
+
+Example:
+  conclave snapshot list backups";
 
 const RESTORE_HELP: &str = "\
 Stop all old servers first. With --initial-cluster, run this once for each member, with the same
@@ -93,7 +102,7 @@ enum SnapshotCommand {
     #[command(after_help = "Example:\n  conclave snapshot status backup.db")]
     Status(Source),
     /// List the snapshots in a directory, and check their hashes.
-    #[command(after_help = "Example:\n  conclave snapshot list backups")]
+    #[command(after_help = LIST_HELP)]
     List {
         /// A directory or `s3://` URL with files named `*.db`.
         #[arg(value_name = "DIR")]
@@ -117,8 +126,8 @@ struct SaveArgs {
     data_dir: Option<PathBuf>,
     /// Save NAME.db as NAME-TIME.db, such as prod-20261225T031500Z.db. Before and after, delete all but
     /// the newest N files with such names, except those with a higher revision than the newest, and
-    /// the last of each other cluster.
-    #[arg(long, value_name = "N")]
+    /// the last of each other cluster. With 0, delete none.
+    #[arg(long, value_parser = snapshots_to_keep, value_name = "N")]
     keep: Option<NonZeroUsize>,
 }
 
@@ -181,7 +190,7 @@ pub(crate) async fn run(args: SnapshotArgs, global: Global) -> Result<u8, Failur
     Ok(0)
 }
 
-/// Leaves `keep` old snapshots until the new one is durable.
+/// Leaves `keep` old snapshots until the new one is checked.
 async fn save_in_series(
     args: SaveArgs,
     keep: NonZeroUsize,
@@ -199,8 +208,10 @@ async fn save_in_series(
         .map_err(about(&named(&args.file)))?;
     let args = SaveArgs { file, ..args };
     save(&args, global).await?;
-    let spared = series.prune(&args.file, keep);
-    for (path, reason) in spared.map_err(about("cannot delete the old snapshots"))? {
+    let spared = series.prune(&args.file, keep).map_err(about(
+        "the snapshot is saved, but the old ones cannot be deleted (--keep 0 turns that off)",
+    ))?;
+    for (path, reason) in spared {
         output::report_line(&format!("kept {}: {reason}", named(&path)));
     }
     Ok(())
@@ -217,8 +228,11 @@ async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
         None => target = download(args, global, target, &name).await?,
     }
     let progress = Progress::show(|| "syncing and checking the file".to_owned());
-    let saved = target.finish().await.map_err(about(&name))?;
+    let (saved, warning) = target.finish().await.map_err(about(&name))?;
     drop(progress);
+    if let Some(warning) = warning {
+        output::report_line(&format!("warning: {warning}"));
+    }
     // A stream cannot be read back for its mark.
     let may_be_stale = args.allow_stale || args.data_dir.is_some();
     let is_stale = saved.is_possibly_stale.unwrap_or(may_be_stale);
@@ -311,12 +325,14 @@ fn status(source: &Source, format: Format) -> Result<(), Failure> {
 
 fn list(directory: &Path, format: Format) -> Result<(), Failure> {
     let (mut rows, mut entries) = (Vec::new(), Vec::new());
+    let mut has_backup = false;
     let store = Store::of(directory).map_err(about(&named(directory)))?;
     let listed = store.list(directory, &|name| name.ends_with(SUFFIX));
     for entry in listed.map_err(about(&named(directory)))? {
         let (file, bytes) = (entry.name, entry.bytes);
         let opened = store.snapshot(&directory.join(&file), Arc::default());
         let verified = opened.as_ref().ok().filter(|it| it.is_verified());
+        has_backup |= verified.is_some();
         let revision = verified.and_then(|it| it.revision().ok());
         let status = match opened {
             Ok(snapshot) if snapshot.is_intact != Some(true) => "no valid hash".to_owned(),
@@ -330,10 +346,18 @@ fn list(directory: &Path, format: Format) -> Result<(), Failure> {
         let revision = revision.map_or_else(|| "-".to_owned(), |it| it.to_string());
         rows.push(vec![plain(&file), bytes.to_string(), revision, status]);
     }
-    Ok(match format {
-        Format::Json => output::json(&json!({ "snapshots": entries })),
-        Format::Table => output::table(&["FILE", "BYTES", "REVISION", "STATUS"], &rows),
-    }?)
+    match format {
+        Format::Json => output::json(&json!({ "snapshots": entries }))?,
+        Format::Table => output::table(&["FILE", "BYTES", "REVISION", "STATUS"], &rows)?,
+    }
+    if has_backup || rows.is_empty() {
+        return Ok(());
+    }
+    let problem = "none of its snapshots can be restored; the status of each says why";
+    Err(Failure::new(
+        GENERAL,
+        format!("{}: {problem}", named(directory)),
+    ))
 }
 
 fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {

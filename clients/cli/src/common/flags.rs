@@ -3,7 +3,7 @@
 use std::{
     convert::Infallible,
     ffi::OsString,
-    num::ParseIntError,
+    num::{NonZeroUsize, ParseIntError},
     os::unix::ffi::{OsStrExt as _, OsStringExt as _},
 };
 
@@ -11,6 +11,7 @@ use clap::{
     Arg,
     builder::{OsStringValueParser, TypedValueParser},
 };
+use conclave_server::snapshot::Series;
 
 /// Marks an argument that begins with a dash. No process argument can contain this character.
 pub(crate) const MARK: char = '\0';
@@ -35,6 +36,11 @@ pub(crate) fn positive(text: &str) -> Result<u32, String> {
         Ok(0) => Err("must be at least 1".to_owned()),
         count => count.map_err(|error: ParseIntError| error.to_string()),
     }
+}
+
+/// Parses how many snapshots to keep. As with etcd's `--max-snapshots`, 0 is unlimited.
+pub(crate) fn snapshots_to_keep(text: &str) -> Result<NonZeroUsize, ParseIntError> {
+    Ok(NonZeroUsize::new(text.parse()?).unwrap_or(Series::KEEP_ALL))
 }
 
 /// Parses the value of an optional boolean flag.

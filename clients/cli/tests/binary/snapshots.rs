@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use crate::{
     certificates::secure_with,
-    support::{Cluster, TIMEOUT, eventually, ready},
+    support::{Cluster, Process, TIMEOUT, conclave_at, eventually, ready},
 };
 
 const TTL: Duration = Duration::from_secs(600);
@@ -307,10 +307,41 @@ async fn save_keeps_the_newest_of_its_own_files_and_list_checks_them() {
     let mut bytes = fs::read(&new).unwrap();
     bytes[10_000] ^= 1;
     fs::write(new, bytes).unwrap();
-    let listed = directory.run("snapshot list backups -o json").await.json();
-    assert_eq!(listed["snapshots"][0]["status"], "no valid hash");
+    let listed = directory.run("snapshot list backups").await;
+    assert!(listed.stdout.contains("no valid hash"), "{listed:?}");
+    assert_eq!(listed.code, 1, "no file can be restored");
     let ended = directory.run("snapshot save - --keep 1").await;
     assert!(ended.error_message().contains("ends in .db"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn the_manual_rehearses_a_restore_beside_the_running_cluster() {
+    if conclave_testkit::lacks("curl") {
+        return;
+    }
+    let cluster = Cluster::ready("rehearsal", 1).await;
+    assert_eq!(cluster.run(["queue", "put", "mail", "a"]).await.code, 0);
+    save(&cluster, "").await;
+    let manual = include_str!("../../../../docs/operating/backup.md");
+    let (_, section) = manual.split_once("## Rehearse a restore").unwrap();
+    let ports = conclave_testkit::free_ports(2);
+    let script = (section.split("```").nth(1).unwrap())
+        .replacen("sh\n", "trap 'kill $! || true' EXIT\n", 1)
+        .replace("backup.db", "saved")
+        .replace("12379", &ports[0].to_string())
+        .replace("12380", &ports[1].to_string());
+    let mut shell = conclave_at("sh".as_ref());
+    shell
+        .args(["-ec", &script])
+        .env("no_proxy", "127.0.0.1")
+        .current_dir(cluster.directory());
+    let ended = Process::start(cluster.directory(), &mut shell)
+        .ended()
+        .await;
+    assert!(
+        ended.code == 0 && ended.stdout.contains("mail"),
+        "{ended:?}"
+    );
 }
 
 #[tokio::test]

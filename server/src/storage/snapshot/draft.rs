@@ -7,7 +7,7 @@ use std::{
 
 use conclave_s3::Upload;
 
-use super::{PartFile, Piped, Store, marks::Marks, store::url};
+use super::{PartFile, Piped, Published, Snapshot, Store, store::url};
 
 /// A snapshot being written. It appears under its name only once it is complete and verified.
 #[derive(Debug)]
@@ -30,6 +30,27 @@ pub struct Saved {
     pub is_possibly_stale: Option<bool>,
     /// Likewise.
     pub lost_bodies: Option<u64>,
+}
+
+impl Saved {
+    pub(super) fn of(snapshot: Snapshot) -> Self {
+        Self {
+            bytes: snapshot.bytes,
+            hash: snapshot.hash,
+            is_possibly_stale: Some(snapshot.is_possibly_stale),
+            lost_bodies: Some(snapshot.lost_bodies),
+        }
+    }
+
+    /// A snapshot that was not read back.
+    pub fn unread(bytes: u64, hash: String) -> Self {
+        Self {
+            bytes,
+            hash,
+            is_possibly_stale: None,
+            lost_bodies: None,
+        }
+    }
 }
 
 impl Draft {
@@ -59,26 +80,20 @@ impl Draft {
     }
 
     /// Verifies the snapshot, and makes it durable under its name.
-    pub fn finish(self) -> io::Result<Saved> {
-        match self.0 {
-            Kind::File(part) => part.finish().map(|snapshot| Saved {
-                bytes: snapshot.bytes,
-                hash: snapshot.hash,
-                is_possibly_stale: Some(snapshot.is_possibly_stale),
-                lost_bodies: Some(snapshot.lost_bodies),
-            }),
+    pub fn publish(self) -> io::Result<Published> {
+        let (saved, object) = match self.0 {
+            Kind::File(part) => (Saved::of(part.finish()?), None),
             Kind::Object(upload, store, path) => {
                 let (upload, bytes, hash) = upload.end()?;
                 upload.finish()?;
-                // The keys may allow only writing.
-                let marks = store.open(&path).and_then(|it| Marks::of(&*it)).ok();
-                Ok(Saved {
-                    bytes,
-                    hash,
-                    is_possibly_stale: marks.map(|it| it.is_possibly_stale),
-                    lost_bodies: marks.map(|it| it.lost_bodies),
-                })
+                (Saved::unread(bytes, hash), Some((store, path)))
             }
-        }
+        };
+        Ok(Published { saved, object })
+    }
+
+    /// Publishes and checks the snapshot. Only programs written for 0.1.5 use it.
+    pub fn finish(self) -> io::Result<Saved> {
+        Ok(self.publish()?.check()?.0)
     }
 }

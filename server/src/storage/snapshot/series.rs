@@ -27,20 +27,23 @@ pub struct Series {
 }
 
 impl Series {
+    /// As the number to keep, it turns pruning off, so that the keys need not list or delete.
+    pub const KEEP_ALL: NonZeroUsize = NonZeroUsize::MAX;
+
     /// `directory` may be an `s3://` URL. An empty one is the current directory.
     pub fn new(directory: PathBuf, name: &str) -> Self {
         let name = name.to_owned();
         Self { directory, name }
     }
 
-    /// The path for a new snapshot. Frees the disk space that killed runs have left in use.
+    /// The path for a new snapshot. Tries to free the disk space that killed runs have left in use.
     pub fn next(&self, now: Timestamp) -> io::Result<PathBuf> {
         // A run that is still writing holds the lock.
         let is_left = |file: File| !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         if !Store::is_url(&self.directory) {
-            for (_, unfinished) in self.files(&Store::Disk, UNFINISHED)? {
+            for (_, unfinished) in self.files(&Store::Disk, UNFINISHED).unwrap_or_default() {
                 if File::open(&unfinished).is_ok_and(is_left) {
-                    fs::remove_file(unfinished)?;
+                    fs::remove_file(unfinished).ok();
                 }
             }
         }
@@ -52,10 +55,16 @@ impl Series {
     /// leaves the newest intact snapshot, and at least `keep` files.
     pub fn make_room(&self, now: Timestamp, keep: NonZeroUsize) -> io::Result<PathBuf> {
         let (store, next) = (Store::of(&self.directory)?, self.next(now)?);
-        let saved = self.files(&store, "")?.into_iter().map(|(_, file)| file);
-        let earlier = Vec::from_iter(saved.filter(|it| *it <= next));
         // A failure must not prevent the save. The pruning after it reports the cause.
-        prune_behind_intact(&store, &earlier, keep).ok();
+        if keep != Self::KEEP_ALL
+            && let Ok(saved) = self.files(&store, "")
+        {
+            let earlier = saved
+                .into_iter()
+                .map(|(_, file)| file)
+                .filter(|it| *it <= next);
+            prune_behind_intact(&store, &Vec::from_iter(earlier), keep).ok();
+        }
         Ok(next)
     }
 
@@ -66,6 +75,9 @@ impl Series {
         saved: &Path,
         keep: NonZeroUsize,
     ) -> io::Result<Vec<(PathBuf, &'static str)>> {
+        if keep == Self::KEEP_ALL {
+            return Ok(Vec::new());
+        }
         let store = Store::of(&self.directory)?;
         let all = self.files(&store, "")?.into_iter().map(|(_, file)| file);
         let files = iter::once(saved.to_owned()).chain(all.filter(|it| it.as_path() < saved));

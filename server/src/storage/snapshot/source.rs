@@ -61,9 +61,6 @@ pub(crate) fn newest(location: &str) -> io::Result<Newest> {
     let is_match = |file: &str| matches(pattern, file) && !file.ends_with(series::UNFINISHED);
     let is_wanted = |file: &str| is_match(file) || file.ends_with(series::COMPLETE);
     let files = store.list(directory.as_ref(), &is_wanted)?;
-    if files.is_empty() {
-        check_is_folder(&store, directory)?;
-    }
     let (matching, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|it| is_match(&it.name));
     let Some(file) = choose(pattern, matching)? else {
         let names = others.into_iter().map(|it| it.name);
@@ -73,27 +70,6 @@ pub(crate) fn newest(location: &str) -> io::Result<Newest> {
     open(&store, format!("{directory}{file}"))
         .map(Newest::Found)
         .map_err(named)
-}
-
-/// MinIO lists nothing in a folder once an object has the folder's name, as after
-/// `snapshot save s3://backups/prod`. So an empty listing then proves nothing.
-fn check_is_folder(store: &Store, directory: &str) -> io::Result<()> {
-    let (Store::Bucket(bucket), name) = (store, directory.trim_end_matches('/')) else {
-        return Ok(());
-    };
-    let object = url(name.as_ref())?;
-    if object.check_object().is_err() {
-        return Ok(());
-    }
-    match bucket.open(&object) {
-        Ok(object) if object.bytes() > 0 => Err(io::Error::other(format!(
-            "the object {name} has the name of the folder, and may hide the backups in it: move \
-             that object away"
-        ))),
-        Err(error) if error.kind() == io::ErrorKind::Other => Err(error),
-        // It is missing, beyond this key's permissions, or an empty marker for the folder.
-        _ => Ok(()),
-    }
 }
 
 fn open(store: &Store, name: String) -> io::Result<Found> {

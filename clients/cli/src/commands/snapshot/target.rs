@@ -75,18 +75,14 @@ impl Target {
         }
     }
 
-    /// Verifies the snapshot and completes it.
-    pub(super) async fn finish(self) -> io::Result<Saved> {
+    /// Verifies the snapshot and completes it. Also returns a warning if a check was not permitted.
+    pub(super) async fn finish(self) -> io::Result<(Saved, Option<String>)> {
         match self {
-            Self::File(draft) => draft.finish(),
-            Self::Stream(piped) => off_thread(|| piped.finish())
-                .await
-                .map(|(bytes, hash)| Saved {
-                    bytes,
-                    hash,
-                    is_possibly_stale: None,
-                    lost_bodies: None,
-                }),
+            Self::File(draft) => draft.publish()?.check(),
+            Self::Stream(piped) => {
+                let (bytes, hash) = off_thread(|| piped.finish()).await?;
+                Ok((Saved::unread(bytes, hash), None))
+            }
         }
     }
 }
