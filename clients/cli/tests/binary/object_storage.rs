@@ -1,5 +1,9 @@
 //! Tests snapshots in a bucket of a real MinIO server.
 
+mod gateway;
+mod read_back;
+mod servers;
+
 use std::{
     env,
     fs::{self, File},
@@ -39,7 +43,7 @@ fn configure(command: &mut Command, endpoint: &str) {
 
 /// A server with the bucket `backups`.
 struct Storage {
-    minio: Option<Process>,
+    server: Option<Process>,
     endpoint: String,
     directory: Directory,
 }
@@ -47,7 +51,7 @@ struct Storage {
 impl Storage {
     fn at(endpoint: String) -> Self {
         Self {
-            minio: None,
+            server: None,
             endpoint,
             directory: Directory::new("s3"),
         }
@@ -75,16 +79,47 @@ impl Storage {
             .envs([("MINIO_BROWSER", "off"), ("MINIO_UPDATE", "off")])
             .env("HOME", path)
             .current_dir(path);
-        storage.minio = Some(Process::start(path, &mut minio));
-        eventually("MinIO", || async {
-            let listed = storage
-                .begin("snapshot list s3://backups", &[])
-                .ended()
-                .await;
+        storage.server = Some(Process::start(path, &mut minio));
+        storage.ready().await
+    }
+
+    async fn ready(self) -> Self {
+        eventually("the storage", || async {
+            let listed = self.begin("snapshot list s3://backups", &[]).ended().await;
             (listed.code == 0).then_some(())
         })
         .await;
-        storage
+        self
+    }
+
+    /// Writes an object as another program would. The key is percent-encoded.
+    async fn put(&self, key: &str, text: &str) {
+        let mut curl = Command::new("curl");
+        curl.args(["-fsS", "--noproxy", "*", "-XPUT", "--data-binary", text])
+            .args([
+                "--aws-sigv4",
+                "aws:amz:us-east-1:s3",
+                "-u",
+                &format!("{KEY}:{KEY}"),
+            ])
+            .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
+            .args(["-H", "content-type: text/plain"])
+            .arg(format!("{}/backups/{key}", self.endpoint));
+        let ended = Process::start(self.directory.path(), &mut curl)
+            .ended()
+            .await;
+        assert_eq!(ended.code, 0, "{ended:?}");
+    }
+
+    /// Starts an empty server that is to restore the newest backup in a folder.
+    fn founder(&self, folder: &str) -> Process {
+        let ports = free_ports(2);
+        let line = format!(
+            "serve --name {folder} --listen-client-urls http://127.0.0.1:{} \
+             --members {folder}=http://127.0.0.1:{} --restore-from s3://backups/{folder}/*.db",
+            ports[0], ports[1]
+        );
+        self.begin(&line, &[])
     }
 
     fn begin(&self, line: &str, variables: &[(&str, &str)]) -> Process {
@@ -107,7 +142,9 @@ impl Storage {
     async fn fails(&self, line: &str, variables: &[(&str, &str)], text: &str) {
         let ended = self.begin(line, variables).ended().await;
         assert_eq!(ended.code, 1, "{line}: {ended:?}");
-        assert!(ended.error_message().contains(text), "{line}: {ended:?}");
+        // A slow run reports its progress first.
+        let error = ended.stderr.lines().last().unwrap();
+        assert!(error.contains(text), "{line}: {ended:?}");
     }
 
     /// Also asserts that all files are intact.
@@ -139,14 +176,14 @@ impl Storage {
     }
 
     /// Starts a member that saves a snapshot every second.
-    fn member(&self) -> Cluster {
+    fn member(&self, keep: &'static str) -> Cluster {
         let endpoint = self.endpoint.clone();
         let environment = move |_: usize, command: &mut Command| {
             configure(command, &endpoint);
             command
                 .env("CONCLAVE_SNAPSHOT_DIR", "s3://backups/prod/")
                 .env("CONCLAVE_SNAPSHOT_INTERVAL", "1s")
-                .env("CONCLAVE_SNAPSHOT_KEEP", "1");
+                .env("CONCLAVE_SNAPSHOT_KEEP", keep);
         };
         Cluster::start_in(Directory::new("s3-member"), 1, Box::new(environment))
     }
@@ -249,7 +286,7 @@ async fn a_schedule_prunes_its_series_but_not_the_last_backup_of_another_cluster
             .must(&save(&old, &format!("s3://backups/prod/{file}")))
             .await;
     }
-    let mut new = storage.member();
+    let mut new = storage.member("1");
     logged(&new, "saved a snapshot", 3).await;
     assert_eq!(new.stop(0).await, 0);
     let files = storage.files("s3://backups/prod").await;
@@ -264,22 +301,15 @@ async fn a_schedule_prunes_its_series_but_not_the_last_backup_of_another_cluster
 #[tokio::test]
 #[ignore = ".ci/run object_storage"]
 async fn no_empty_cluster_is_founded_while_an_object_hides_the_folder() {
-    let (old, storage) = (
-        Cluster::ready("s3-hidden", 1).await,
-        Storage::start("http").await,
-    );
-    storage.must(&save(&old, "s3://backups/prod")).await;
+    let storage = Storage::start("http").await;
+    storage.put("prod", "a slip").await;
+    storage.put("blank", "").await;
     for (folder, text) in [
         ("prod", "s3://backups/prod has the name of the folder"),
+        ("blank", "s3://backups/blank has the name of the folder"),
         ("new", "founded an empty cluster"),
     ] {
-        let ports = free_ports(2);
-        let line = format!(
-            "serve --name {folder} --listen-client-urls http://127.0.0.1:{} \
-             --members {folder}=http://127.0.0.1:{} --restore-from s3://backups/{folder}/*.db",
-            ports[0], ports[1]
-        );
-        reported(&storage.begin(&line, &[]), text).await;
+        reported(&storage.founder(folder), text).await;
     }
 }
 
@@ -319,7 +349,7 @@ async fn a_silent_server_fails_commands_but_no_member() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let storage = Storage::at(format!("http://{}", silent.local_addr().unwrap()));
     let listing = storage.begin("snapshot list s3://backups", &[]);
-    let mut cluster = storage.member();
+    let mut cluster = storage.member("1");
     cluster.leader().await;
     assert_eq!(cluster.run(["kv", "put", "a", "1"]).await.code, 0);
     assert_eq!(cluster.stop(0).await, 0);
