@@ -1,9 +1,11 @@
 //! `conclave user`, `role` and `auth`: authentication and access control.
 
 mod apply;
+mod caller;
 mod change;
 mod file;
 mod plan;
+mod wildcards;
 
 use std::{
     ffi::OsString,
@@ -263,7 +265,8 @@ fn lock(name: &str) -> Resource {
 }
 
 pub(crate) async fn auth(args: AuthArgs, global: Global) -> Result<u8, Failure> {
-    let users = connect(&global)?.users();
+    let client = connect(&global)?;
+    let users = client.users();
     match args.what {
         AuthCommand::Enable { create_root: true } => {
             enable_with_root(&users, root_password(&global)?).await?;
@@ -271,7 +274,7 @@ pub(crate) async fn auth(args: AuthArgs, global: Global) -> Result<u8, Failure> 
         AuthCommand::Enable { create_root: false } => users.enable().await?,
         AuthCommand::Disable => users.disable().await?,
         AuthCommand::Status => {}
-        AuthCommand::Apply(args) => return apply::run(&args, &users, &global).await,
+        AuthCommand::Apply(args) => return apply::run(&args, &client, &global).await,
     }
     let is_enabled = users.is_enabled().await?;
     match global.output {
@@ -393,7 +396,9 @@ pub(crate) async fn role(args: RoleArgs, global: Global) -> Result<u8, Failure> 
         RoleCommand::Add { role } => users.add_role(&role).await?,
         RoleCommand::Delete { role } => users.delete_role(&role).await?,
         RoleCommand::Grant { role, access, to } => {
-            users.permit(&role, access.into(), &to.resource()).await?;
+            let resource = to.resource();
+            wildcards::warn(&role, &resource);
+            users.permit(&role, access.into(), &resource).await?;
         }
         RoleCommand::Revoke { role, to } => users.forbid(&role, &to.resource()).await?,
         RoleCommand::Show { role } => {

@@ -4,7 +4,10 @@ use std::fs::{self, File};
 
 use serde_json::json;
 
-use crate::support::{Cluster, Ended, Process, reported};
+use crate::{
+    certificates::secure_with,
+    support::{Cluster, Ended, Process, reported},
+};
 
 const MAIL: &str = "\
 roles:
@@ -164,6 +167,59 @@ async fn a_mistake_anywhere_changes_nothing() {
     }
     let roles = ok(&cluster, "role list -o json --user root:pw").await;
     assert_eq!(roles, "{\"roles\":[]}\n");
+}
+
+#[tokio::test]
+async fn a_caller_with_a_certificate_is_not_locked_out_halfway() {
+    let flags = &["--bcrypt-cost=4", "--client-cert-auth"];
+    let (cluster, _) = secure_with("apply-certificate", 1, flags).await;
+    ok(
+        &cluster,
+        "auth enable --create-root --user root --password pw",
+    )
+    .await;
+    let file = |users: &str| format!("roles: {{}}\nusers: {{{users}}}");
+    let both = file("client: {roles: [root]}, other: {roles: [root]}");
+    apply(&cluster, &both, "-o json").await.json();
+    for users in ["", "client: {}"] {
+        let ended = apply(&cluster, &file(users), "--prune --user=").await;
+        assert!(ended.error_message().contains("would lock"), "{ended:?}");
+        assert_eq!((ended.code, &*ended.stdout), (64, ""));
+    }
+    for (users, expected) in [
+        (
+            "client: {roles: [root], password-env: SECRET}",
+            "user other: delete\nuser client: set the password\napplied\n",
+        ),
+        ("", "user client: delete\napplied\n"),
+    ] {
+        let ended = apply(&cluster, &file(users), "--prune --user=").await;
+        assert_eq!(ended.stdout, expected, "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_grant_that_looks_like_a_pattern_is_made_with_a_warning() {
+    let cluster = start("apply-wildcards").await;
+    assert_eq!(apply(&cluster, MAIL, "").await.stderr, "");
+    for (kind, name, remedy) in [
+        ("queue", "mail-*", "`_conclave/queue/mail-`"),
+        ("counter", "a?*", "`_conclave/counter/a`"),
+        ("prefix", "config/*", "`config/`"),
+        ("lock", "*", "`everything`"),
+    ] {
+        let text = format!("roles: {{mail: [{{access: read, {kind}: '{name}'}}]}}");
+        let line = format!("role grant mail read --{kind} {name} --user root:pw");
+        for ended in [
+            apply(&cluster, &text, "").await,
+            cluster.run(line.split(' ')).await,
+        ] {
+            assert!(
+                ended.code == 0 && ended.stderr.contains(remedy),
+                "{ended:?}"
+            );
+        }
+    }
 }
 
 #[tokio::test]

@@ -3,18 +3,15 @@
 use std::{collections::BTreeSet, path::PathBuf};
 
 use clap::Args;
-use conclave_client::{Error, Users};
+use conclave_client::{Client, Error, Users};
 use serde_json::{Value, json};
 
 use super::{
-    ROOT,
-    change::Change,
-    file,
+    ROOT, caller, file,
     plan::{self, Accounts, User},
     when_available,
 };
 use crate::common::{
-    connect,
     failure::{Failure, USAGE},
     global::Global,
     namespace,
@@ -50,11 +47,12 @@ pub(super) struct ApplyArgs {
     dry_run: bool,
 }
 
-pub(super) async fn run(args: &ApplyArgs, users: &Users, global: &Global) -> Result<u8, Failure> {
+pub(super) async fn run(args: &ApplyArgs, client: &Client, global: &Global) -> Result<u8, Failure> {
     namespace::forbid("permissions take full keys and names")?;
     let invalid =
         |problem| Failure::new(USAGE, plain(&format!("{}: {problem}", args.file.display())));
     let declared = file::read(&args.file, args.prune).map_err(invalid)?;
+    let users = &client.users();
     let mut made: Vec<Value> = Vec::new();
     // After an interruption, only a new comparison shows what is left to do.
     let is_enabled = when_available(async || {
@@ -63,9 +61,9 @@ pub(super) async fn run(args: &ApplyArgs, users: &Users, global: &Global) -> Res
         if is_enabled {
             try_passwords(users, &mut current, &declared).await?;
         }
-        let changes = plan::changes(&current, &declared, args.prune);
+        let mut changes = plan::changes(&current, &declared, args.prune);
         if is_enabled {
-            check_caller(&changes, global)?;
+            caller::protect(&mut changes, &current, client, &global.access).await?;
         }
         for change in changes {
             if !args.dry_run {
@@ -119,18 +117,7 @@ async fn try_passwords(
     Ok(())
 }
 
-fn check_caller(changes: &[Change<'_>], global: &Global) -> Result<(), Error> {
-    let (caller, _) = connect::login(&global.access).unwrap_or_default();
-    match changes.iter().find(|it| it.locks_out(caller)) {
-        Some(change) => Err(refusal(format!(
-            "`{}` would lock this command out; run it as root",
-            change.text()
-        ))),
-        None => Ok(()),
-    }
-}
-
-fn refusal(message: String) -> Error {
+pub(super) fn refusal(message: String) -> Error {
     let reason = "INVALID_ARGUMENT".to_owned();
     Error::InvalidArgument { reason, message }
 }

@@ -41,13 +41,13 @@ impl Change<'_> {
     }
 
     /// Whether `caller` could make no further change after this one.
-    pub(super) fn locks_out(self, caller: &str) -> bool {
-        match self {
-            Self::DeleteUser(user) | Self::SetPassword(user, _) | Self::Revoke(user, ROOT) => {
-                user == caller
-            }
-            _ => false,
-        }
+    pub(super) fn demotes(self, caller: &str) -> bool {
+        matches!(self, Self::DeleteUser(user) | Self::Revoke(user, ROOT) if user == caller)
+    }
+
+    /// Likewise, if its login depends on its password.
+    pub(super) fn may_lock_out(self, caller: &str) -> bool {
+        self.demotes(caller) || matches!(self, Self::SetPassword(user, _) if user == caller)
     }
 
     pub(super) fn text(self) -> String {

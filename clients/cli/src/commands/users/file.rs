@@ -13,6 +13,7 @@ use serde::Deserialize;
 use super::{
     Kind, ROOT, check_stored_password, lock,
     plan::{Accounts, Grants, User, union},
+    wildcards,
 };
 use crate::common::failure::in_one_line;
 
@@ -46,7 +47,7 @@ pub(super) fn read(path: &Path, prune: bool) -> Result<Accounts, String> {
     }
     let mut accounts = Accounts::default();
     for (name, entries) in roles.unwrap_or_default() {
-        let grants = check_name(&name).and_then(|()| grants(entries.unwrap_or_default()));
+        let grants = check_name(&name).and_then(|()| grants(&name, entries.unwrap_or_default()));
         let grants = grants.map_err(|problem| format!("role `{name}`: {problem}"))?;
         accounts.roles.insert(name, grants);
     }
@@ -78,10 +79,11 @@ fn check_name(name: &str) -> Result<(), String> {
     }
 }
 
-fn grants(entries: Vec<GrantEntry>) -> Result<Grants, String> {
+fn grants(role: &str, entries: Vec<GrantEntry>) -> Result<Grants, String> {
     let mut grants = Grants::new();
     for entry in entries {
         let (access, resource) = grant(entry)?;
+        wildcards::warn(role, &resource);
         let (key, end) = resource.into_bounds();
         let granted = grants.entry((key.into(), end.into())).or_insert(access);
         *granted = union(*granted, access);
