@@ -90,6 +90,9 @@ auth:
   users: {}
   # Deletes all users and roles that are not listed, except root.
   prune: false
+  # The text of a file with `auth.roles`, `auth.users` and `auth.prune`, in place of the values above:
+  # --set-file auth.file=users.yaml. Helm replaces it as a whole, so what you delete from it stays deleted.
+  file: ""
 
 backup:
   enabled: false
@@ -99,14 +102,14 @@ backup:
   # A Secret with variables for the storage: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION
   # or AWS_ENDPOINT_URL. Without keys, the pods use the cloud role of their service account or node.
   secret: ""
-  # A Secret with the key ca.crt, if the storage has a private CA.
+  # A Secret with the key ca.crt, if the storage has a private CA or a self-signed certificate.
   caSecret: ""
   # Without `url`, backups go to this existing PersistentVolumeClaim, which outlives the release.
   # User 65532 must be able to write to it.
   claim: ""
   # In cron's format, in UTC.
   schedule: "17 * * * *"
-  # How many snapshots to keep. Each contains the bodies of all jobs.
+  # How many snapshots to keep. Each contains the bodies of all jobs. With 0, none is ever deleted.
   keep: 24
   # A backup fails if it takes longer.
   timeoutMinutes: 30

@@ -78,6 +78,7 @@ SCENARIOS: dict[str, list[Callable[[Cluster], None]]] = {
     ],
     "helm": [
         life_cycle.install_with_helm,
+        runbooks.remove_a_user,
         *life_cycle.STEPS,
         runbooks.shrink_to_one_by_a_rollback,
         runbooks.refuse_to_shrink_without_a_majority,

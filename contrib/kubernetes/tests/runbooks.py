@@ -22,6 +22,7 @@ from operating import (
     follow,
     kill,
     lose_volumes,
+    prepare_section,
 )
 
 # Release 0.1.3, the last whose manifest was not rendered from the chart.
@@ -105,6 +106,19 @@ def add_users_and_client_certificates(cluster: Cluster) -> None:
     expect_healthy(cluster, 4)
     expect_secure(cluster)
     expect_rejected(cluster, "kv get data/first --cert= --key=", "certificate")
+
+
+def remove_a_user(cluster: Cluster) -> None:
+    """The manual's command must forget what the file no longer has, and keep all other values."""
+    cluster.execute(f"{UPGRADE} --set backup.keep=0")
+    user = ("  users:\n", "  users:\n    leaver: {roles: [left], secret: mailer}\n")
+    role = ("  roles:\n", "  roles:\n    left: [{access: read, queue: mail-*}]\n")
+    for additions in [[user, role], []]:
+        notes = cluster.execute(prepare_section(cluster, "Users", *additions)[0].splitlines()[-1])
+        assert ("taken literally" in notes) == bool(additions), notes
+        assert ("leaver" in conclave(cluster, "user list")) == bool(additions)
+        assert ("left" in conclave(cluster, "role list")) == bool(additions)
+    assert "--keep=0" in cluster.execute("kubectl get cronjob conclave-backup --output=yaml")
 
 
 def start_no_empty_cluster(cluster: Cluster) -> None:

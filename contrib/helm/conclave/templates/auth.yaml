@@ -30,9 +30,9 @@ volumes:
       name: {{ first . }}
 {{- end }}
 
-{{- $auth := .Values.auth }}
+{{- $auth := include "conclave.accounts" . | fromJson }}
 {{- /* If a hook failed during a restore, Helm would not know that it had added the init container. */}}
-{{- if and $auth.enabled (not .Values.restore.snapshot) }}
+{{- if and .Values.auth.enabled (not .Values.restore.snapshot) }}
 {{- $cluster := include "conclave.clusterAccess" (dict "root" .) }}
 # Enables authentication on a cluster that was founded without it. Otherwise it checks the password.
 {{ include "conclave.authJob" (dict "root" . "suffix" "-auth" "weight" 0 "args" (list "auth" "enable" "--create-root") "needs" (list $cluster)) }}

@@ -17,7 +17,7 @@
 {{- end }}
 {{- end }}
 
-{{- range $path, $value := dict "backup.url" .backup.url "restore.from" .restore.from "auth.users" .auth.users "auth.roles" .auth.roles "auth.prune" .auth.prune }}
+{{- range $path, $value := dict "backup.url" .backup.url "restore.from" .restore.from "auth.file" .auth.file "auth.users" .auth.users "auth.roles" .auth.roles "auth.prune" .auth.prune }}
 {{- if and $value (not (include "conclave.managesMembers" $)) }}
 {{- fail (printf "image.tag is %s, but %s needs 0.1.5 or later. To keep this image, set %s=null." $.Values.image.tag $path $path) }}
 {{- end }}
@@ -40,6 +40,10 @@
 {{- /* Later, storage.size cannot change, and the claims may have been expanded. */}}
 {{- if and $.Release.IsInstall .bootstrap.enabled (include "conclave.storageShortage" $) }}
 {{- fail (print (include "conclave.storageShortage" $) " Raise storage.size, or lower quota. If the cluster runs already, expand its claims and set bootstrap.enabled=false instead.") }}
+{{- end }}
+
+{{- if and .backup.enabled (not (int .backup.keep)) (include "conclave.isImageBefore" (list $ "0.1.6")) }}
+{{- fail (printf "image.tag is %s, but backup.keep=0 needs 0.1.6 or later. To keep this image, set backup.keep=1000000." .image.tag) }}
 {{- end }}
 
 {{- /* Neither job runs during a restore. */}}
@@ -66,12 +70,13 @@
 {{- if and .auth.enabled (not .auth.secret) }}
 {{- fail "auth.enabled needs auth.secret, the name of a Secret with the password of root" }}
 {{- end }}
-{{- range $key := list "secret" "users" "roles" "prune" }}
+{{- range $key := list "secret" "file" "users" "roles" "prune" }}
 {{- if and (get $.Values.auth $key) (not $.Values.auth.enabled) }}
 {{- fail (printf "auth.%s is set, but has no effect without auth.enabled=true" $key) }}
 {{- end }}
 {{- end }}
-{{- if or (hasKey (.auth.users | default dict) "root") (hasKey (.auth.roles | default dict) "root") }}
+{{- $accounts := include "conclave.accounts" $ | fromJson }}
+{{- if or (hasKey ($accounts.users | default dict) "root") (hasKey ($accounts.roles | default dict) "root") }}
 {{- fail "auth.users and auth.roles must not list root, whose password is in auth.secret" }}
 {{- end }}
 
