@@ -6,9 +6,7 @@ use std::{
     time::SystemTime,
 };
 
-use object_store::{
-    Attribute, GetResult, ListResult, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, path::Path,
-};
+use object_store::{ListResult, ObjectMeta, ObjectStore as _, ObjectStoreExt as _, path::Path};
 
 use crate::{Object, Upload, Url, client::Client};
 
@@ -56,30 +54,31 @@ impl Bucket {
         (self.0).call(|store| async move { store.list_with_delimiter(Some(&key)).await })
     }
 
-    /// `None` if an S3 server says that the object is missing, or beyond the keys' permissions.
-    fn probe(&self, key: Path) -> io::Result<Option<GetResult>> {
+    /// False if an S3 server says that the object is missing, or beyond the keys' permissions.
+    fn has(&self, key: Path) -> io::Result<bool> {
         match self.0.call(|store| async move { store.get(&key).await }) {
             Err(error) if error.kind() == ErrorKind::Other => Err(error),
-            answer => Ok(answer.ok()),
+            answer => Ok(answer.is_ok()),
         }
     }
 
     /// `object_store` takes any well-formed web page for an empty listing. Only an S3 server also
     /// has the right error for a missing object, which depends on the caller's permissions.
     fn check_is_s3(&self, folder: &Url) -> io::Result<()> {
-        match self.probe(folder.key.clone().join("conclave-missing-object"))? {
-            None => Ok(()),
-            Some(_) => Err(io::Error::other(format!(
+        match self.has(folder.key.clone().join("conclave-missing-object"))? {
+            false => Ok(()),
+            true => Err(io::Error::other(format!(
                 "{} is not an S3 server",
                 self.0.server
             ))),
         }
     }
 
-    /// MinIO lists nothing in a folder once an object has the folder's name, even an empty one.
+    /// MinIO lists nothing in a folder once an object has the folder's name, even an empty one
+    /// that is meant to mark the folder. A marker whose name ends with `/` does no harm.
     fn check_is_not_hidden(&self, folder: &Url) -> io::Result<()> {
         let Url { bucket, key, .. } = folder;
-        if key.as_ref().is_empty() || self.probe(key.clone())?.is_none_or(|it| is_folder(&it)) {
+        if key.as_ref().is_empty() || !self.has(key.clone())? {
             return Ok(());
         }
         Err(io::Error::other(format!(
@@ -120,10 +119,4 @@ impl Bucket {
 
 fn is_empty(listed: &ListResult) -> bool {
     listed.objects.is_empty() && listed.common_prefixes.is_empty()
-}
-
-/// Some servers and tools present a folder as an empty object of a type like `application/x-directory`.
-fn is_folder(object: &GetResult) -> bool {
-    let kind = object.attributes.get(&Attribute::ContentType);
-    object.meta.size == 0 && kind.is_some_and(|it| it.contains("directory"))
 }

@@ -94,6 +94,10 @@ impl Storage {
 
     /// Writes an object as another program would. The key is percent-encoded.
     async fn put(&self, key: &str, text: &str) {
+        self.put_as("text/plain", key, text).await;
+    }
+
+    async fn put_as(&self, content_type: &str, key: &str, text: &str) {
         let mut curl = Command::new("curl");
         curl.args(["-fsS", "--noproxy", "*", "-XPUT", "--data-binary", text])
             .args([
@@ -103,7 +107,7 @@ impl Storage {
                 &format!("{KEY}:{KEY}"),
             ])
             .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
-            .args(["-H", "content-type: text/plain"])
+            .args(["-H", &format!("content-type: {content_type}")])
             .arg(format!("{}/backups/{key}", self.endpoint));
         let ended = Process::start(self.directory.path(), &mut curl)
             .ended()
@@ -303,10 +307,13 @@ async fn a_schedule_prunes_its_series_but_not_the_last_backup_of_another_cluster
 async fn no_empty_cluster_is_founded_while_an_object_hides_the_folder() {
     let storage = Storage::start("http").await;
     storage.put("prod", "a slip").await;
-    storage.put("blank", "").await;
+    for marker in ["blank", "marked/"] {
+        storage.put_as("application/x-directory", marker, "").await;
+    }
     for (folder, text) in [
         ("prod", "s3://backups/prod has the name of the folder"),
         ("blank", "s3://backups/blank has the name of the folder"),
+        ("marked", "founded an empty cluster"),
         ("new", "founded an empty cluster"),
     ] {
         reported(&storage.founder(folder), text).await;
