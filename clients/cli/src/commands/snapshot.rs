@@ -66,7 +66,7 @@ Examples:
   conclave snapshot save backup.db --data-dir /var/lib/conclave/default";
 
 const LIST_HELP: &str = "\
-The exit code is 1 if there are files, but none can be read with a valid hash.
+The exit code is 1 if there are files, but each is unreadable or has a wrong hash.
 
 Example:
   conclave snapshot list backups";
@@ -332,7 +332,8 @@ fn list(directory: &Path, format: Format) -> Result<(), Failure> {
         let (file, bytes) = (entry.name, entry.bytes);
         let opened = store.snapshot(&directory.join(&file), Arc::default());
         let verified = opened.as_ref().ok().filter(|it| it.is_verified());
-        has_backup |= verified.is_some();
+        // A copy of etcd's `member/snap/db` has no hash, but can be restored.
+        has_backup |= opened.as_ref().is_ok_and(|it| it.is_intact != Some(false));
         let revision = verified.and_then(|it| it.revision().ok());
         let status = match opened {
             Ok(snapshot) if snapshot.is_intact != Some(true) => "no valid hash".to_owned(),

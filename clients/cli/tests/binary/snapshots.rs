@@ -305,6 +305,11 @@ async fn save_keeps_the_newest_of_its_own_files_and_list_checks_them() {
 
     let new = backups.join(new["file"].as_str().unwrap());
     let mut bytes = fs::read(&new).unwrap();
+    for (missing, code, what) in [(32, 0, "only the hash"), (32 + 4096, 1, "a page")] {
+        fs::write(&new, &bytes[..bytes.len() - missing]).unwrap();
+        let listed = directory.run("snapshot list backups").await;
+        assert_eq!(listed.code, code, "it lacks {what}: {listed:?}");
+    }
     bytes[10_000] ^= 1;
     fs::write(new, bytes).unwrap();
     let listed = directory.run("snapshot list backups").await;
