@@ -130,8 +130,8 @@ fn passes_check(context: &ServiceContext, published: Published, path: &Path) -> 
     checked.is_ok()
 }
 
-/// Saves snapshots forever, if enabled. The schedule resumes from the newest file, so frequent
-/// restarts neither prevent snapshots nor evict old ones.
+/// Saves snapshots forever, if enabled. The schedule resumes from the newest file if that is good, so
+/// frequent restarts neither prevent snapshots nor evict old ones.
 pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     let Some(backups) = &context.settings.backups else {
         return;
@@ -140,9 +140,8 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     context.peers.started().await;
     let mut pause = Duration::ZERO;
     let series = backups.series(&context);
-    if let Ok(Ok(saved)) = task::spawn_blocking(move || series.saved()).await
-        && let Some(&(newest, _)) = saved.first()
-    {
+    let checking = task::spawn_blocking(move || at_low_priority(|| series.last_success()));
+    if let Ok(Ok(Some(newest))) = checking.await {
         note_saved(&context, newest);
         let age = Timestamp::now().duration_since(newest).unsigned_abs();
         pause = backups.interval.saturating_sub(age);

@@ -181,13 +181,18 @@ impl Storage {
 
     /// Starts a member that saves a snapshot every second.
     fn member(&self, keep: &'static str) -> Cluster {
+        self.member_with(keep, &[])
+    }
+
+    fn member_with(&self, keep: &'static str, variables: &'static [(&str, &str)]) -> Cluster {
         let endpoint = self.endpoint.clone();
         let environment = move |_: usize, command: &mut Command| {
             configure(command, &endpoint);
             command
                 .env("CONCLAVE_SNAPSHOT_DIR", "s3://backups/prod/")
                 .env("CONCLAVE_SNAPSHOT_INTERVAL", "1s")
-                .env("CONCLAVE_SNAPSHOT_KEEP", keep);
+                .env("CONCLAVE_SNAPSHOT_KEEP", keep)
+                .envs(variables.iter().copied());
         };
         Cluster::start_in(Directory::new("s3-member"), 1, Box::new(environment))
     }

@@ -48,7 +48,7 @@ impl Published {
     }
 }
 
-fn if_permitted<T>(step: &str, result: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn if_permitted<T>(step: &str, result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(None),
@@ -69,13 +69,21 @@ fn find(store: &Store, path: &Path) -> io::Result<()> {
 }
 
 fn read(store: &Store, path: &Path, hash: &str) -> io::Result<Snapshot> {
+    let snapshot = read_intact(store, path)?;
+    match snapshot.hash == hash {
+        true => Ok(snapshot),
+        false => Err(io::Error::other(
+            "another snapshot comes back; a second save has replaced it, or a proxy caches the old one",
+        )),
+    }
+}
+
+pub(super) fn read_intact(store: &Store, path: &Path) -> io::Result<Snapshot> {
     let snapshot = store.snapshot(path, Arc::default())?;
-    let problem = if !snapshot.is_verified() {
-        "it comes back corrupt; check the storage, and any proxy in front of it"
-    } else if snapshot.hash != hash {
-        "another snapshot comes back; a second save has replaced it, or a proxy caches the old one"
-    } else {
-        return Ok(snapshot);
-    };
-    Err(io::Error::other(problem))
+    match snapshot.is_verified() {
+        true => Ok(snapshot),
+        false => Err(io::Error::other(
+            "it comes back corrupt; check the storage, and any proxy in front of it",
+        )),
+    }
 }

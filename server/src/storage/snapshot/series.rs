@@ -11,6 +11,7 @@ use jiff::{Timestamp, civil::DateTime, tz::Offset};
 
 use super::{
     Store,
+    read_back::{if_permitted, read_intact},
     retention::{Verdict, is_damage, judge},
 };
 
@@ -87,6 +88,19 @@ impl Series {
     /// The complete snapshots, newest first.
     pub fn saved(&self) -> io::Result<Vec<(Timestamp, PathBuf)>> {
         self.files(&Store::of(&self.directory)?, "")
+    }
+
+    /// The time of the newest snapshot. Fails if that is an object which a restore could not read,
+    /// since one that failed its check is kept. As for a save, keys that may not read are excused.
+    pub(crate) fn last_success(&self) -> io::Result<Option<Timestamp>> {
+        let store = Store::of(&self.directory)?;
+        let Some((time, path)) = self.files(&store, "")?.into_iter().next() else {
+            return Ok(None);
+        };
+        if let Store::Bucket(_) = store {
+            if_permitted("read", read_intact(&store, &path))?;
+        }
+        Ok(Some(time))
     }
 
     fn files(&self, store: &Store, suffix: &str) -> io::Result<Vec<(Timestamp, PathBuf)>> {

@@ -118,6 +118,18 @@ async fn a_failed_check_is_an_error_that_keeps_the_new_file_and_the_old() {
 
 #[tokio::test]
 #[ignore = ".ci/run object_storage"]
+async fn a_member_does_not_resume_its_schedule_from_a_corrupt_file() {
+    let storage = Storage::start("http").await;
+    let hourly = &[("CONCLAVE_SNAPSHOT_INTERVAL", "1h")];
+    let mut member = storage.behind(garble_the_end).member_with("1", hourly);
+    logged(&member, "comes back corrupt", 1).await;
+    member.kill(0);
+    let successor = storage.behind(garble_the_end).member_with("1", hourly);
+    logged(&successor, "comes back corrupt", 1).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run object_storage"]
 async fn keys_that_may_not_list_or_read_save_with_a_warning() {
     let (cluster, storage) = start("s3-write-only").await;
     let rules: [(Rule, &str); 3] = [
