@@ -11,7 +11,7 @@ use std::{
 
 use jiff::Timestamp;
 use rustix::fs::{Access, access, statvfs};
-use tokio::{task, time};
+use tokio::{sync::OwnedSemaphorePermit, task, time};
 
 use crate::{
     api::etcd::{self, Etcd},
@@ -77,7 +77,12 @@ impl Backups {
 
     /// Saves a snapshot, blocking. It leaves `keep` old files until the new one is checked. Fails only
     /// if there is no new file.
-    fn save(&self, context: &ServiceContext, bodies: ExportReader) -> io::Result<()> {
+    fn save(
+        &self,
+        context: &ServiceContext,
+        bodies: ExportReader,
+        permit: OwnedSemaphorePermit,
+    ) -> io::Result<()> {
         let (series, now) = (self.series(context), Timestamp::now());
         let path = series.make_room(now, self.keep)?;
         let mut draft = Draft::create(&path)?;
@@ -94,7 +99,8 @@ impl Backups {
             false => draft.writer().write_all(&pages),
         };
         let hash = export.write(rate, |some| bodies.read(some), put)?;
-        drop(bodies);
+        // Completing and checking an upload can take minutes, and needs no copy of the state.
+        drop((bodies, permit));
         draft.writer().write_all(&hash)?;
         // Saving again soon, as after a failed upload, would only pile up files that are not pruned.
         if passes_check(context, draft.publish()?, &path) {
@@ -159,11 +165,11 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
 }
 
 async fn save(etcd: Etcd, backups: Backups) -> io::Result<()> {
-    let _permit = etcd.exports.admit(etcd.handle.status().state_bytes).await;
+    let permit = etcd.exports.admit(etcd.handle.status().state_bytes).await;
     let caught_up = etcd::catch_up(&etcd, false).await;
     caught_up.map_err(|error| io::Error::other(error.into_status().message()))?;
     let bodies = etcd.bodies.for_export();
-    task::spawn_blocking(move || at_low_priority(|| backups.save(&etcd, bodies))).await?
+    task::spawn_blocking(move || at_low_priority(|| backups.save(&etcd, bodies, permit))).await?
 }
 
 fn note_failure(context: &ServiceContext) {

@@ -1,13 +1,15 @@
 //! Tests that a save succeeds if a restore would get the file, and only then.
 
-use std::io;
+use std::{io, sync::OnceLock, thread};
+
+use conclave_client::Put;
 
 use super::{
     Storage,
     gateway::{Request, Rule},
     logged, save,
 };
-use crate::support::{Cluster, TIMEOUT, within};
+use crate::support::{Cluster, TIMEOUT, eventually, within};
 
 const OLD: &str = "a-20200101T000000Z.db";
 
@@ -161,6 +163,30 @@ async fn pruning_prevents_no_save_and_can_be_turned_off() {
     let member = storage.member("0");
     logged(&member, "saved a snapshot", 3).await;
     assert!(!member.log(0).contains("cannot delete"));
+}
+
+#[tokio::test]
+#[ignore = ".ci/run object_storage"]
+async fn a_slow_check_holds_up_no_other_snapshot() {
+    static STALLED: OnceLock<()> = OnceLock::new();
+    let storage = Storage::start("http").await;
+    let slow = storage.behind(|request| {
+        if request.head.contains("bytes=4194304-") {
+            STALLED.set(()).ok();
+            thread::sleep(TIMEOUT);
+        }
+        request.pass()
+    });
+    // With this quota, only one snapshot of over 4 MiB is produced at a time.
+    let member = slow.member_with("0", &[("CONCLAVE_QUOTA_BACKEND_BYTES", "16777216")]);
+    member.leader().await;
+    for n in 0..5 {
+        let put = Put::new(format!("k{n}"), vec![n; 900_000]);
+        member.client().kv().put(put).await.unwrap();
+    }
+    eventually("the check", || async { STALLED.get() }).await;
+    storage.must(&save(&member, "other.db")).await;
+    assert!(!member.log(0).contains("waits for an earlier one"));
 }
 
 /// MinIO refuses these keys, which S3 allows.
