@@ -8,7 +8,7 @@ thus comes back, and keeps access. So auth.file takes that whole file as one str
 {{- $accounts := pick .Values.auth "roles" "users" "prune" }}
 {{- with .Values.auth.file }}
 {{- if or $accounts.roles $accounts.users }}
-{{- fail "auth.file cannot be combined with auth.users or auth.roles, which an earlier command may have set. List them all in the file, and add --set auth.users=null,auth.roles=null once." }}
+{{- fail "auth.file cannot be combined with auth.users or auth.roles, which an earlier command may have set. List them all in the file, and add --set auth.users=null,auth.roles=null once, with --reset-then-reuse-values." }}
 {{- end }}
 {{- $file := fromYaml . }}
 {{- with $file.Error }}
