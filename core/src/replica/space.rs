@@ -69,7 +69,7 @@ pub(super) fn report<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Report 
 /// The effects of the use of space in this [`report`].
 pub(super) fn effects<M: Machine>(base: &Base<M>, payloads: &Payloads, report: &Report) -> Effects {
     let limits = limits(base, payloads);
-    let mut current = limits.restrictions(payloads.rates());
+    let mut current = limits.restrictions();
     let (now, after_upgrade) = match base.apply_version() {
         // A new cluster has yet to agree on a version.
         0 => (Vec::new(), Vec::new()),
@@ -106,17 +106,20 @@ impl<M: Machine> Replica<M> {
     /// instead, and must start now, so that applying rejects it unless it is a repetition.
     #[doc(hidden)]
     pub fn reject(&self, flow: Flow, body: &mut Body) -> Option<Result<Answer<M>, Failure>> {
+        // Below the marks, a log without room is about to be shortened, so a retry will succeed.
+        let limits = limits(&self.base, &self.payloads);
         let lacks_space = match flow {
             _ if planted!(CallAFullDiskAnOverload) => false,
             Flow::Queue(_) => {
-                let forecast = self.forecast().and_then(Forecast::for_rejected);
+                let forecast = Forecast::for_rejected(&limits)
+                    .filter(|_| self.base.apply_version() >= SHARED_SPACE_SINCE);
                 if self.trim_for(forecast, body) {
                     return None;
                 }
                 // With a request ID, it may have succeeded before.
                 forecast.is_some() && !has_request_id::<M>(body)
             }
-            Flow::Keys => self.bulk_rates().others.is_exhausted || self.space().disks_reject_keys,
+            Flow::Keys => limits.disks_reject_keys(),
             Flow::Report(_) | Flow::OnJob(_) | Flow::Other => false,
         };
         let response = lacks_space.then(|| self.base.answer_now(AnswerBody::NoSpace));
@@ -134,14 +137,9 @@ impl<M: Machine> Replica<M> {
 
     /// `None` while the disks have room, or if members would store a job without its body.
     pub(super) fn forecast(&self) -> Option<Forecast> {
-        let is_log_exhausted = self.bulk_rates().jobs.is_exhausted;
         match self.base.apply_version() {
-            MARKS_SINCE.. => Forecast::of(&limits(&self.base, &self.payloads), is_log_exhausted),
-            SHARED_SPACE_SINCE => Some(Forecast::without_threshold(
-                self.space().payloads,
-                is_log_exhausted,
-            ))
-            .filter(Forecast::is_full),
+            MARKS_SINCE.. => Forecast::of(&limits(&self.base, &self.payloads)),
+            SHARED_SPACE_SINCE => Forecast::of_v7(self.space().payloads),
             _ => None,
         }
     }
@@ -151,5 +149,5 @@ fn has_request_id<M: Machine>(body: &Body) -> bool {
     let Body::Machine(bytes) = body else {
         return false;
     };
-    M::decode(bytes.clone()).is_some_and(|it| M::request(&it).is_some())
+    M::decode(bytes.clone()).is_some_and(|it| M::request(&it).is_some_and(|(_, id)| id.number != 0))
 }

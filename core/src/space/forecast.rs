@@ -17,7 +17,6 @@ use super::{DiskRoom, Limits, Room};
 /// What one member expects the disks to reject.
 #[derive(Clone, Copy, Debug)]
 pub struct Forecast {
-    is_full: bool,
     rejects_all: bool,
     limit: DiskRoom,
     /// `None` unless a disk determines the ceiling for payloads.
@@ -26,37 +25,40 @@ pub struct Forecast {
 
 impl Forecast {
     /// `None` while the disks have room.
-    pub(crate) fn of(limits: &Limits<'_>, is_log_exhausted: bool) -> Option<Self> {
-        (is_log_exhausted || limits.is_free_space_short()).then(|| {
+    pub(crate) fn of(limits: &Limits<'_>) -> Option<Self> {
+        limits.is_free_space_short().then(|| {
             let limit = limits.disk_room();
+            let payloads = (limit.is_bound_by_free_space()).then(|| Room::of_payloads(limit));
             Self {
-                payloads: (limit.is_bound_by_free_space()).then(|| Room::of_payloads(limit)),
-                ..Self::without_threshold(limit, is_log_exhausted)
+                rejects_all: false,
+                limit,
+                payloads,
             }
         })
     }
 
-    /// Knows only whether a disk is full, which also holds under apply version 7.
-    pub(crate) fn without_threshold(limit: DiskRoom, is_log_exhausted: bool) -> Self {
-        Self {
-            is_full: is_log_exhausted || limit.is_full(),
+    /// Apply version 7 has another threshold, so this knows only whether a disk is full.
+    pub(crate) fn of_v7(limit: DiskRoom) -> Option<Self> {
+        limit.is_full().then_some(Self {
             rejects_all: false,
             limit,
             payloads: None,
-        }
+        })
     }
 
     /// For a command that the window has kept out of the log; `None` unless a disk is full.
-    pub(crate) fn for_rejected(self) -> Option<Self> {
-        self.is_full.then_some(Self {
+    pub(crate) fn for_rejected(limits: &Limits<'_>) -> Option<Self> {
+        let limit = limits.disk_room();
+        limit.is_full().then_some(Self {
             rejects_all: true,
-            ..self
+            limit,
+            payloads: None,
         })
     }
 
     /// Whether no new work fits, however small.
     pub fn is_full(&self) -> bool {
-        self.is_full
+        self.limit.is_full()
     }
 
     /// Whether the log has no room for this command, so that it must fail even if it adds nothing.

@@ -71,7 +71,7 @@ impl<'a> Limits<'a> {
         )
     }
 
-    pub(super) fn disks_reject_keys(&self) -> bool {
+    pub(crate) fn disks_reject_keys(&self) -> bool {
         self.spare.checkpoints < 0 && self.disks.spare(Mark::Keys, self.need).checkpoints < 0
     }
 

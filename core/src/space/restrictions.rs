@@ -5,7 +5,7 @@
 //! it can work that out for the status, the log and the text of an error. No decision depends on it.
 
 use super::{CHECKPOINTS, EarlyCompaction, Limits, Mark, Member, history, kept_bytes, locks_share};
-use crate::{flow::Rates, ids::NodeId};
+use crate::ids::NodeId;
 
 /// The threshold always leaves some room. With less than this, it admits no job even to a new queue.
 const ROOM_BYTES_MIN: u64 = 5 << 10;
@@ -89,10 +89,10 @@ pub(super) fn in_order<const N: usize>(all: [Option<Restriction>; N]) -> Vec<Res
 }
 
 impl Limits<'_> {
-    pub(crate) fn restrictions(&self, rates: Rates) -> Vec<Restriction> {
+    pub(crate) fn restrictions(&self) -> Vec<Restriction> {
         in_order([
             self.stopped_by_quota().map(|it| (it, Cause::Quota)),
-            self.stopped_by_disks(rates)
+            self.stopped_by_disks()
                 .map(|it| (it, Cause::Disks(self.full_disks()))),
             self.stopped_by_setting().zip(Some(Cause::QueueDiskBytes)),
         ])
@@ -134,16 +134,17 @@ impl Limits<'_> {
                     .is_free_space_short()
             }
         };
-        let severe = restrictions.iter().filter(|(it, _)| *it >= Stopped::Jobs);
-        severe.map(|(_, it)| it).find(discards).cloned()
+        restrictions
+            .iter()
+            .map(|(_, it)| it)
+            .find(discards)
+            .cloned()
     }
 
-    fn stopped_by_disks(&self, rates: Rates) -> Option<Stopped> {
+    fn stopped_by_disks(&self) -> Option<Stopped> {
         if self.disks_reject_keys() {
             Some(Stopped::Keys)
-        } else if self.spare.checkpoints <= (CHECKPOINTS * ROOM_BYTES_MIN).cast_signed()
-            || rates.jobs.is_exhausted
-        {
+        } else if self.spare.checkpoints <= (CHECKPOINTS * ROOM_BYTES_MIN).cast_signed() {
             Some(Stopped::Jobs)
         } else if self.spare.payloads <= ROOM_BYTES_MIN.cast_signed() {
             Some(Stopped::LargeJobs)
@@ -179,13 +180,9 @@ impl Limits<'_> {
     fn fullest(&self) -> Vec<&Member> {
         let all = self.disks.members.iter();
         let spare = |it: &&Member| it.spare(Mark::Ceiling, self.need).least();
-        if self.spare.least() <= 0 {
-            Vec::from_iter(all.filter(|it| spare(it) <= 0))
-        } else if self.is_free_space_short() {
-            Vec::from_iter(all.min_by_key(spare))
-        } else {
-            // A log has filled its disk, and is about to be shortened.
-            Vec::from_iter(all.min_by_key(|it| it.volumes.data.slack_bytes))
+        match self.spare.least() <= 0 {
+            true => Vec::from_iter(all.filter(|it| spare(it) <= 0)),
+            false => Vec::from_iter(all.min_by_key(spare)),
         }
     }
 }

@@ -108,7 +108,7 @@ fn after_upgrade(restriction @ (stopped, cause): &Restriction, status: &Status) 
 fn discarding(cause: &Cause, status: &Status) -> SpaceNotice {
     SpaceNotice {
         kind: "results".to_owned(),
-        summary: "for lack of space, schedules skip their runs, results may be dropped, and the errors of jobs are cut".to_owned(),
+        summary: "for lack of space, schedules skip their runs while their queue is full, and results and error texts may be dropped".to_owned(),
         remedy: "once there is room, make up for a run with `conclave queue run-schedule`".to_owned(),
         ..current(&(Stopped::Jobs, cause.clone()), status)
     }
@@ -135,7 +135,7 @@ fn effect(stopped: Stopped) -> (&'static str, &'static str) {
         Stopped::LargeJobs => ("large_jobs", "all queues reject jobs above 256 bytes"),
         Stopped::Jobs => (
             "jobs",
-            "all queues are full, and new counters, schedules and keys of sequences are rejected",
+            "all queues are full, and new counters, schedules and keys of sequences may be rejected",
         ),
         Stopped::Keys => ("keys", "keys cannot grow, and all queues are full"),
         Stopped::Locks => ("locks", "new locks, keys and jobs are rejected"),

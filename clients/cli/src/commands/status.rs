@@ -194,7 +194,7 @@ fn disk_note(status: &StatusResponse) -> Option<String> {
         mib => format!("{:.1} GiB", mib / 1_024.0),
     };
     let limit = match (size(disk.limit_bytes), disk.limited_by_free_space) {
-        _ if disk.limit_bytes <= disk.used_bytes || disk.is_full => String::new(),
+        _ if disk.limit_bytes <= disk.used_bytes.max(1) || disk.is_full => String::new(),
         (limit, true) => format!(" of the {limit} that the fullest disk has room for"),
         (limit, false) => format!(" of {limit}"),
     };

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use conclave_core::{
     apply_version::MARKS_SINCE,
-    flow::Flow,
     machine::Machine as _,
     replica::AnswerBody,
     space::{EarlyCompaction, Measurement},
@@ -30,8 +29,8 @@ const STALL_US: u64 = 300_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Facts {
-    /// The last measurement left no room for another segment of the log.
-    is_full: bool,
+    /// At the last measurement, what the disk had for live data beyond its reserve.
+    capacity_bytes: Option<i64>,
     last_iteration_us: u64,
     /// When the node last stalled, or its window was full of commands that did not commit.
     last_blocked_us: u64,
@@ -48,24 +47,33 @@ impl Running {
         context: &mut SimContext,
     ) {
         let (disk, state) = (measured.volumes.data, self.replica.state());
-        // The disk of a member that is catching up does not count.
-        self.disk_facts.is_full =
-            disk.free_bytes < measured.segment_bytes && !self.replica.status().is_behind;
+        let own = measured.old_log_bytes + measured.checkpoint_bytes + measured.packed_bytes;
+        let reserve = (disk.total_bytes / 4).min(16 * measured.segment_bytes);
+        self.disk_facts.capacity_bytes = (!self.replica.status().is_behind)
+            .then_some((disk.free_bytes + own) as i64 - reserve as i64);
         // Three checkpoints and the bodies, the reserve, and as much again as the history takes.
         let footprint = state.machine().footprint();
         let of_state = state.bytes() + footprint.uncounted_bytes + state.keyspace().history_bytes();
-        let needed = 3 * of_state + footprint.payload_bytes + disk.total_bytes / 4;
+        let needed = 3 * of_state + footprint.payload_bytes + reserve;
         if disk.free_bytes < needed {
             context.checks.full_disks.is_tight(node, context.now_us);
         }
     }
 
+    /// Whether this node's disk is down to its reserve, even by a low estimate of its live data.
+    fn is_disk_full(&self) -> bool {
+        let (state, status) = (self.replica.state(), self.replica.status());
+        let footprint = state.machine().footprint();
+        let live = footprint.payload_bytes + footprint.uncounted_bytes + state.bytes() / 3;
+        // The disk of a member that is catching up does not count.
+        (self.disk_facts.capacity_bytes).is_some_and(|it| it < live as i64)
+            && !status.is_behind
+            && status.apply_version >= MARKS_SINCE
+    }
+
     /// Whether this call has new jobs, which this node's own disk has no room for.
     pub(super) fn has_no_room_for(&self, call: &Call) -> bool {
-        self.disk_facts.is_full
-            && !self.replica.status().is_behind
-            && self.replica.status().apply_version >= MARKS_SINCE
-            && jobs_of(call).iter().any(|it| !it.replace)
+        self.is_disk_full() && jobs_of(call).iter().any(|it| !it.replace)
     }
 
     pub(super) fn check_iteration(&mut self, context: &mut SimContext) {
@@ -102,12 +110,7 @@ impl Running {
 
     /// The window has rejected a call as an overload.
     pub(super) fn check_overload(&self, bulk: &Bulk, context: &mut SimContext) {
-        let lacks_room = match bulk.flow {
-            // The few clients of finite disks cannot fill the backlog, so only a full log rejects at once.
-            Flow::Keys => context.settings.space.is_some() && context.now_us == bulk.arrived_us,
-            _ => bulk.lacks_room && self.disk_facts.last_blocked_us < bulk.arrived_us,
-        };
-        if lacks_room {
+        if self.is_disk_full() && !jobs_of(&bulk.call).is_empty() {
             context.checks.note(put_without_room(End::Overloaded));
         }
     }

@@ -294,3 +294,16 @@ async fn the_alarm_is_raised_once_jobs_leave_no_room_in_the_quota_for_any_queue(
     assert_eq!(status["alarms"], json!(["LOWSPACE"]));
     assert_eq!(status["space_notices"][0]["limit"], "quota");
 }
+
+#[tokio::test]
+#[ignore = ".ci/run space"]
+async fn a_disk_that_is_too_small_for_more_log_still_takes_small_jobs() {
+    let Some(cluster) = start_on_disks(&[Some(48)], &[]) else {
+        return;
+    };
+    cluster.leader().await;
+    let is_measured =
+        async || (disk_status(&cluster, 0).await["limited_by_free_space"] == true).then_some(());
+    eventually("a measurement", is_measured).await;
+    assert_eq!(rejection(&cluster, "q", "job".to_owned()).await, None);
+}
