@@ -18,7 +18,6 @@ const WARN_ANEW_AFTER: Duration = Duration::from_secs(60);
 
 /// Must run as the member, which may read all queues.
 pub(super) async fn warn_while_short(context: Arc<ServiceContext>) {
-    let subject = |it: &SpaceNotice| (it.kind.clone(), it.limit.clone(), it.members.clone());
     let mut logged = BTreeMap::<_, Instant>::new();
     loop {
         time::sleep(CHECK_EVERY).await;
@@ -37,6 +36,16 @@ pub(super) async fn warn_while_short(context: Arc<ServiceContext>) {
             }
         }
     }
+}
+
+/// What makes a notice new: its effect and its cause, but not the figures after the colon.
+fn subject(notice: &SpaceNotice) -> (String, String, Vec<String>) {
+    let effect = notice.summary.split(':').next().unwrap_or_default();
+    (
+        effect.to_owned(),
+        notice.limit.clone(),
+        notice.members.clone(),
+    )
 }
 
 async fn warn(context: &ServiceContext, notice: &SpaceNotice) {

@@ -195,7 +195,7 @@ async fn a_member_warns_before_the_switch_if_its_disk_will_be_too_small_for_the_
     });
     let cluster = Cluster::start_programs(directory, &[&wrapper, &old], environment);
     let queue = queue(&cluster).await;
-    for _ in 0..60 {
+    for _ in 0..70 {
         queue.put_all(vec!["job"; 1_000]).await.unwrap();
     }
     let warning =
