@@ -235,7 +235,7 @@ plants! {
     TrustAnyAddress "trust-any-address" 1,
     CountAProcessTwice "count-a-process-twice" 35,
     ForgetALearner "forget-a-learner" 4,
-    CompactForOneDisk "compact-for-one-disk" 1,
+    CompactForOneDisk "compact-for-one-disk" 10,
     LogRejectedBodies "log-rejected-bodies" 1,
     CallAFullDiskAnOverload "call-a-full-disk-an-overload" 1,
 }
