@@ -2,7 +2,7 @@
 //!
 //! It judges by the simulated disks themselves, and not by what the members conclude from them.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use super::{Verdict, broken};
 
@@ -40,22 +40,20 @@ pub(crate) fn put_without_room(end: End) -> Verdict {
 
 #[derive(Debug, Default)]
 pub(crate) struct FullDisks {
-    /// By node: when its disk last had little room beside the history of keys.
-    tight_us: BTreeMap<usize, u64>,
+    /// Each measurement: its node, its time, and the free space beyond the reserve.
+    measured: Vec<(usize, u64, u64)>,
 }
 
 impl FullDisks {
-    pub(crate) fn is_tight(&mut self, node: usize, now_us: u64) {
-        self.tight_us.insert(node, now_us);
+    pub(crate) fn measured(&mut self, node: usize, now_us: u64, spare_bytes: u64) {
+        self.measured.push((node, now_us, spare_bytes));
     }
 
-    /// A leader compacts the history early for disk space.
-    pub(crate) fn compacts(&self, voters: usize, now_us: u64) -> Verdict {
-        let tight = self
-            .tight_us
-            .values()
-            .filter(|it| now_us <= **it + REPORT_LASTS_US)
-            .count();
+    /// A leader compacts the history early, for a state that needs at most this much disk space.
+    pub(crate) fn compacts(&self, needed: u64, voters: usize, now_us: u64) -> Verdict {
+        let tight = (self.measured.iter())
+            .filter(|(_, at_us, spare)| now_us <= at_us + REPORT_LASTS_US && *spare < needed);
+        let tight = BTreeSet::from_iter(tight.map(|(node, ..)| node)).len();
         match tight > voters / 2 {
             true => Ok(()),
             false => broken(
@@ -73,10 +71,11 @@ mod tests {
     #[test]
     fn only_a_recent_majority_excuses_a_compaction() {
         let mut disks = FullDisks::default();
-        disks.is_tight(0, 0);
-        assert!(disks.compacts(3, 1).is_err());
-        disks.is_tight(1, 1);
-        assert_eq!(disks.compacts(3, 2), Ok(()));
-        assert!(disks.compacts(3, REPORT_LASTS_US + 1).is_err());
+        disks.measured(0, 0, 5);
+        disks.measured(1, 0, 50);
+        assert!(disks.compacts(10, 3, 1).is_err());
+        disks.measured(1, 1, 5);
+        assert_eq!(disks.compacts(10, 3, 2), Ok(()));
+        assert!(disks.compacts(10, 3, REPORT_LASTS_US + 1).is_err());
     }
 }

@@ -46,18 +46,21 @@ impl Running {
         measured: &Measurement,
         context: &mut SimContext,
     ) {
-        let (disk, state) = (measured.volumes.data, self.replica.state());
+        let disk = measured.volumes.data;
         let own = measured.old_log_bytes + measured.checkpoint_bytes + measured.packed_bytes;
         let reserve = (disk.total_bytes / 4).min(16 * measured.segment_bytes);
         self.disk_facts.capacity_bytes = (!self.replica.status().is_behind)
             .then_some((disk.free_bytes + own) as i64 - reserve as i64);
-        // Three checkpoints and the bodies, the reserve, and as much again as the history takes.
+        let spare_bytes = disk.free_bytes.saturating_sub(reserve);
+        (context.checks.full_disks).measured(node, context.now_us, spare_bytes);
+    }
+
+    /// A high estimate: three checkpoints, the bodies, and as much again as the history takes.
+    fn needed_bytes(&self) -> u64 {
+        let state = self.replica.state();
         let footprint = state.machine().footprint();
         let of_state = state.bytes() + footprint.uncounted_bytes + state.keyspace().history_bytes();
-        let needed = 3 * of_state + footprint.payload_bytes + reserve;
-        if disk.free_bytes < needed {
-            context.checks.full_disks.is_tight(node, context.now_us);
-        }
+        3 * of_state + footprint.payload_bytes
     }
 
     /// Whether this node's disk is down to its reserve, even by a low estimate of its live data.
@@ -85,9 +88,11 @@ impl Running {
         if facts.compaction.as_ref() != self.replica.early_compaction() {
             facts.compaction = self.replica.early_compaction().cloned();
             let voters = self.replica.roster().voters().count();
-            context
-                .checks
-                .note(context.checks.full_disks.compacts(voters, now_us));
+            context.checks.note(context.checks.full_disks.compacts(
+                self.needed_bytes(),
+                voters,
+                now_us,
+            ));
         }
     }
 
