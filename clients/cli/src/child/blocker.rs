@@ -6,8 +6,8 @@ use crate::common::{duration, output};
 
 /// Says who or what is first in line for one of these names, other than the `own` session.
 pub(super) async fn describe(client: &Client, names: &[&str], own: i64) -> Option<String> {
-    if let Some(message) = obstacle(client, names).await {
-        return Some(message);
+    if let Some(obstacle) = obstacle(client, names).await {
+        return Some(obstacle.message());
     }
     for name in names {
         let holder = client.lock_info(name).await.ok()?.and_then(|it| it.holder);
@@ -18,17 +18,30 @@ pub(super) async fn describe(client: &Client, names: &[&str], own: i64) -> Optio
     None
 }
 
-/// Names what keeps one of these names from being granted even without a holder: a key without a
-/// session, which may never go away, or a minimum hold.
-pub(super) async fn obstacle(client: &Client, names: &[&str]) -> Option<String> {
+/// What keeps a lock from being granted even without a holder, with a message that names it.
+pub(super) enum Obstacle {
+    /// A key without a session, which may never go away.
+    Key(String),
+    MinimumHold(String),
+}
+
+impl Obstacle {
+    pub(super) fn message(self) -> String {
+        let (Self::Key(message) | Self::MinimumHold(message)) = self;
+        message
+    }
+}
+
+/// The first obstacle of any of these names.
+pub(super) async fn obstacle(client: &Client, names: &[&str]) -> Option<Obstacle> {
     for name in names {
         let lock = client.lock_info(name).await.ok()?.unwrap_or_default();
         let mut line = lock.holder.iter().chain(&lock.waiters);
         if let Some(plain) = line.find(|it| it.session_id == 0 && it.delay_left_ms.is_none()) {
-            return Some(blocking_key_message(name, &plain.key));
+            return Some(Obstacle::Key(blocking_key_message(name, &plain.key)));
         }
         if let Some(message) = minimum_hold_message(&lock) {
-            return Some(message);
+            return Some(Obstacle::MinimumHold(message));
         }
     }
     None

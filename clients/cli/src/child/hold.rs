@@ -8,14 +8,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     child::{
-        blocker,
+        blocker::{self, Obstacle},
         held::Held,
         supervise::{Outcome, Running, may_resume, warn_of_short},
         suspension::suspend,
     },
     common::{
         connect::{connect, open_when_available, open_within},
-        failure::{Failure, LOST, UNREACHABLE},
+        failure::{Failure, HELD, LOST, UNREACHABLE},
         global::Global,
         output,
         process::{Signals, is_termination, signal_code},
@@ -34,6 +34,8 @@ pub(crate) struct Hold<'a> {
     pub(crate) names: &'a [&'a str],
     pub(crate) ttl: Duration,
     pub(crate) wait: Option<Duration>,
+    /// If set, losing to another client is no error: it prints nothing, and exits with this code.
+    pub(crate) conflict_exit_code: Option<u8>,
     /// Whether to wait out outages, and to start over after a loss.
     pub(crate) rejoins: bool,
     /// Whether to start over after stepping down on request.
@@ -70,7 +72,7 @@ where
             signal = signals.end() => return Ok(signal_code(signal.as_raw())),
         };
         let acquired = tokio::select! {
-            acquired = acquire(&client, what.names, session.id(), request(&session)) => acquired,
+            acquired = acquire(&client, what, session.id(), request(&session)) => acquired,
             signal = signals.end() => Err(Ended::Finally(Ok(signal_code(signal.as_raw())))),
         };
         let ended = match acquired {
@@ -111,28 +113,48 @@ const DIAGNOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Awaits the request of this session, and explains a long wait or a failure.
 async fn acquire(
     client: &Client,
-    names: &[&str],
+    what: &Hold<'_>,
     session: i64,
     request: impl Future<Output = Result<Held, Error>>,
 ) -> Result<Held, Ended> {
-    let explain = async || blocker::describe(client, names, session).await;
+    let names = what.names;
+    let explain = async || match what.conflict_exit_code {
+        Some(_) => None,
+        None => blocker::describe(client, names, session).await,
+    };
     let error = match waiting::explained(request, explain).await {
         Ok(held) => return Ok(held),
         Err(error) => error,
     };
     let failure = not_acquired(&names.join("` with `"), &error, client.last_failure());
-    if matches!(error, Error::LockHeld | Error::WaitTimedOut)
-        && let Ok(Some(message)) = timeout(DIAGNOSE_TIMEOUT, blocker::obstacle(client, names)).await
-    {
-        output::report_line(&message);
-    }
     Err(match error {
+        Error::LockHeld | Error::WaitTimedOut => {
+            Ended::Finally(conflict(client, what, failure).await)
+        }
         Error::SessionLost(_) | Error::PlaceLost { .. } => Ended::Lost(Err(failure)),
         Error::Server { reason, .. } if matches!(&*reason, "UPGRADE_UNFINISHED" | "NO_SPACE") => {
             Ended::Rejected(failure)
         }
         _ => Ended::Finally(Err(failure)),
     })
+}
+
+/// The outcome of a request that has given up. Only a lock that is in ordinary use may go unreported:
+/// with an unrelated key under its name, or without a cluster, no host would ever run the command.
+async fn conflict(client: &Client, what: &Hold<'_>, failure: Failure) -> Result<u8, Failure> {
+    let is_answered = failure.code == HELD || client.last_failure().is_none();
+    let found = timeout(DIAGNOSE_TIMEOUT, blocker::obstacle(client, what.names)).await;
+    let quiet_code = what.conflict_exit_code.filter(|_| is_answered);
+    match (found.ok().flatten(), quiet_code) {
+        (None | Some(Obstacle::MinimumHold(_)), Some(code)) => Ok(code),
+        (None, None) => Err(failure),
+        // "Already held" would be wrong.
+        (Some(obstacle), _) if failure.code == HELD => Err(Failure::new(HELD, obstacle.message())),
+        (Some(obstacle), _) => {
+            output::report_line(&obstacle.message());
+            Err(failure)
+        }
+    }
 }
 
 async fn open_for(client: &Client, what: &Hold<'_>) -> Result<Session, Failure> {

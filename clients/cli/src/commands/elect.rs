@@ -29,9 +29,9 @@ use crate::{
 pub(crate) const ELECT_HELP: &str = "\
 One candidate per NAME leads at a time; the others wait by priority, and then in
 arrival order. VALUE is what the leader publishes, typically its address. Give each
-candidate its own: a value that campaigns again after a crash, or after its command
-failed by itself, is benched, and waits without its priority for two TTLs. Each relapse
-doubles that, up to ten minutes.
+candidate its own. A value fails if its session expires, or if its command fails by
+itself. A second failure within ten minutes benches it: it waits without its priority
+for two TTLs. Each relapse doubles that, up to ten minutes.
 
 Environment variables set for the command:
   CONCLAVE_ELECTION_NAME  the election name
@@ -138,6 +138,7 @@ pub(crate) async fn run(args: ElectArgs, global: Global) -> Result<u8, Failure> 
         names: &[&args.name],
         ttl: args.ttl,
         wait: args.wait,
+        conflict_exit_code: None,
         rejoins: args.rejoin,
         stands_by: !args.try_now && args.wait.is_none(),
         command: &args.command,

@@ -7,7 +7,7 @@ use crate::{
     },
     common::{duration, failure::Failure, flags, global::Global},
 };
-use clap::Args;
+use clap::{ArgGroup, Args};
 use conclave_client::{LockRequest, LockSpec, Session};
 use std::{ffi::OsString, iter, time::Duration};
 
@@ -20,6 +20,7 @@ After five seconds, a wait prints who holds the lock, or which key under NAME/ b
 --at-least makes a cron job on several hosts run once, although their clocks differ.
 Nobody gets the lock again until that long after the grant, even if the command has
 exited or failed. Choose well below the job's interval, since an outage lengthens it.
+Add --conflict-exit-code 0, or cron sends mail from each host that does not run the job.
 
 Environment variables set for the command:
   CONCLAVE_LOCK_NAME   the lock name
@@ -47,7 +48,7 @@ SIGINT or SIGTERM.
 Examples:
   conclave lock deploy -- ./deploy.sh
   conclave lock nightly --try -- ./report.sh      exit immediately if held
-  conclave lock nightly --at-least 5m -- ./report.sh
+  conclave lock nightly --at-least 5m --conflict-exit-code 0 -- ./report.sh
   conclave lock db --ttl 3s --wait 1m -- make migrate
   conclave lock db --shared -- ./backup.sh        together with other readers
   conclave lock gpus --limit 4 --permits 2 -- ./train.sh
@@ -60,6 +61,7 @@ Exit codes:
   75 lock lost   124 timed out (--wait)   126, 127 command not executable, not found";
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("gives_up").args(["try_now", "wait", "at_least"]).multiple(true)))]
 pub(crate) struct LockArgs {
     /// Lock name: 1 to 1,024 bytes.
     #[arg(value_parser = flags::text)]
@@ -92,6 +94,9 @@ pub(crate) struct LockArgs {
     /// Minimum hold: block acquisition until this long after the grant; at most 24h. Implies --try.
     #[arg(long, value_parser = duration::parse, value_name = "TIME", conflicts_with_all = ["wait", "shared", "limit", "permits", "with", "with_shared"])]
     at_least: Option<Duration>,
+    /// Print nothing and exit with this code if --try, --wait or --at-least finds the lock taken.
+    #[arg(long, value_name = "CODE", requires = "gives_up")]
+    conflict_exit_code: Option<u8>,
     /// Block acquisition for this long if the lock is lost rather than released; at most 1m.
     #[arg(long, value_parser = duration::parse, value_name = "TIME")]
     pub(crate) lock_delay: Option<Duration>,
@@ -138,6 +143,7 @@ pub(crate) async fn run(mut args: LockArgs, global: Global) -> Result<u8, Failur
         names: &names,
         ttl: args.ttl,
         wait: args.wait,
+        conflict_exit_code: args.conflict_exit_code,
         rejoins: false,
         stands_by: false,
         command: &args.command,

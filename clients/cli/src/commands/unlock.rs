@@ -80,6 +80,12 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
         Format::Json => {
             output::json(&json!({ "lock": args.name, "released": contender(&released) }))?;
         }
+        Format::Table if released.key.ends_with(b"/~at-least") => {
+            let (name, token) = (output::plain(&args.name), released.token);
+            output::text(&format!(
+                "ended the minimum hold of `{name}`, token {token}\n"
+            ))?;
+        }
         Format::Table => output::text(&format!(
             "released `{}` from session {}, token {}\n",
             args.name,

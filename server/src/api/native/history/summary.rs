@@ -76,6 +76,9 @@ fn grant(event: &Event, since_ms: u64) -> String {
     let who = grantee(event);
     let end = match &*event.action {
         "held" => return format!("held now by {who}"),
+        "cleared" if event.holder.is_none() => {
+            return format!("ended the minimum hold of token {}", event.token);
+        }
         "cleared" => return format!("cleared the lock-delay or request of {who}"),
         "transfer" => return format!("asked {who} to step down"),
         "released" if event.user.is_empty() && event.address.is_empty() => "released",
