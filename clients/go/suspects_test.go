@@ -8,17 +8,23 @@ import (
 	pb "conclave.example/conclave/conclavepb"
 )
 
-// doom enqueues and claims jobs. lose ends their session, which costs each one of its attempts.
+// doom enqueues jobs, and claims them for their second attempt. lose ends that session, which makes
+// them suspects.
 func doom(t *testing.T, ctx context.Context, name string, attempts uint32, bodies ...string) (lose func()) {
 	client := shared.Client(t)
-	q, session := client.Queue(name), must(client.NewSession(ctx, conclave.SessionOptions{TTL: testTimeout}))(t)
+	q := client.Queue(name)
 	ok(t, q.Configure(ctx, &pb.QueueSettings{BackoffMs: new(uint64(1)), AttemptsMax: &attempts}, nil))
 	for _, body := range bodies {
 		put(t, ctx, q, body)
 	}
-	take := &pb.TakeJobsRequest{Queue: name, SessionId: session.ID(), Max: uint32(len(bodies)), TimeoutMs: uint64(testTimeout.Milliseconds())}
-	equal(t, len(must(pb.NewQueueClient(client.Conn()).Take(ctx, take))(t).Jobs), len(bodies))
-	return func() { ok(t, session.Close(ctx)) }
+	claim := func() func() {
+		session := must(client.NewSession(ctx, conclave.SessionOptions{TTL: testTimeout}))(t)
+		take := &pb.TakeJobsRequest{Queue: name, SessionId: session.ID(), Max: uint32(len(bodies)), TimeoutMs: uint64(testTimeout.Milliseconds())}
+		equal(t, len(must(pb.NewQueueClient(client.Conn()).Take(ctx, take))(t).Jobs), len(bodies))
+		return func() { ok(t, session.Close(ctx)) }
+	}
+	claim()()
+	return claim()
 }
 
 // census counts a queue's jobs, and the takes that wait for one.

@@ -164,6 +164,8 @@ func TestOnlyALeaderThatFailsByItselfIsBenched(t *testing.T) {
 			ctx, name := begin(t)
 			client, _ := lasting(t, shared.Config)
 			election := client.Election(name)
+			// A first failure is only remembered.
+			is(t, election.WithPriority(1).Lead(ctx, []byte("a"), func(context.Context, *conclave.Leadership) error { return broken }), broken)
 			leading, stop := context.WithCancel(ctx)
 			defer stop()
 			var backup func() *conclave.Leadership

@@ -14,7 +14,7 @@
 //! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
 //! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, slots, a history with gaps and busy sources, and job bodies on disk |
 //! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, turns for timers, the bench, moving slots, minimum holds, one suspect per worker, events for ended claims, safe points, a floor for timestamps, and restores that keep revisions |
-//! | 9 | 0.1.6 | 5 | results, errors and scheduled runs follow a majority of the disks |
+//! | 9 | 0.1.6 | 5 | results, errors and scheduled runs follow a majority of the disks, and the harm of the bench and of suspects is limited |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
@@ -179,3 +179,17 @@ pub(crate) const MAJORITY_MARKS_SINCE: u32 = 9;
 /// The key of a sequence can be proposed without its value, if a disk has no room for it.
 #[doc(hidden)]
 pub const TRIMMED_SEQUENCES_SINCE: u32 = 9;
+/// Only a second failure benches an instance, and no instance gets more than twice its share.
+#[doc(hidden)]
+pub const BENCH_LIMITS_SINCE: u32 = 9;
+/// The drain of an instance ends once that has been absent for a week.
+#[doc(hidden)]
+pub const DRAIN_EXPIRY_SINCE: u32 = 9;
+/// Each lost worker halves a suspect's limit, and a last attempt that was not lost alone is returned.
+#[doc(hidden)]
+pub const SUSPECT_LIMITS_SINCE: u32 = 9;
+/// A restore shortens minimum holds by the age of its snapshot.
+pub(crate) const RESTORED_HOLDS_SINCE: u32 = 9;
+/// Moving an existing pin forward needs no permission for its safe point.
+#[doc(hidden)]
+pub const FREE_PIN_MOVES_SINCE: u32 = 9;

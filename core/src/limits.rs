@@ -70,9 +70,22 @@ pub const SHORT_VALUE_BYTES_MAX: usize = 1_024;
 /// How long joins are gathered before slots move, so that instances which start together do not
 /// hand slots to each other.
 pub const SLOT_JOINS_GATHERED_MS: u64 = 2_000;
-/// Relapses lengthen a bench up to this. Failures are forgotten this long after a bench.
+/// Relapses lengthen a bench up to this. Failures are forgotten this long after the last one, or
+/// after the bench that it caused.
 #[doc(hidden)]
 pub const BENCH_MS_MAX: u64 = 600_000;
+/// A drain outlasts its instance's last member by this long. That covers the repair of a host, while
+/// the names of deleted pods do not pile up.
+#[doc(hidden)]
+pub const DRAIN_KEPT_MS: u64 = 7 * 24 * 3_600_000;
+/// A suspect that has run for this long no longer keeps others from its worker. It may hang, or be
+/// waiting for the result of one of them.
+#[doc(hidden)]
+pub const SUSPECT_COUNTS_MS: u64 = 600_000;
+/// A job gets its last attempt back until it has run this often. By its tenth run, eight halvings
+/// have set it apart from 500 other jobs.
+#[doc(hidden)]
+pub const SUSPECT_RUNS_MAX: u32 = 10;
 /// The longest minimum hold of a lock.
 #[doc(hidden)]
 pub const AT_LEAST_MS_MAX: u64 = 24 * 3_600_000;

@@ -11,7 +11,7 @@
 //!
 //! Implementations must be deterministic: no clock, randomness or iteration in hash order.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use bytes::Bytes;
 use conclave_proto::internal::{Guard, Request};
@@ -207,6 +207,19 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     fn record_outlives(&self, _record: &Record, _system: &System) -> Option<Bytes> {
         None
     }
+
+    /// The same for all records of a session, by key. Core calls only this, so that a new value can
+    /// depend on what else the session held.
+    #[doc(hidden)]
+    fn outliving_records(&self, state: View<'_>, session: SessionId) -> BTreeMap<Bytes, Bytes> {
+        let records = state.records.of_session(session);
+        let value = |it: &Record| Some((it.key.clone(), self.record_outlives(it, state.system)?));
+        records.filter_map(value).collect()
+    }
+
+    /// Runs at the end of a restore. Log time has stood still for the age of the snapshot.
+    #[doc(hidden)]
+    fn after_restore(&self, _context: &mut Context<'_>, _age_ms: u64) {}
 
     /// Handles a takeover of the session by another client process: ends the waits whose request
     /// IDs `ends` selects, and drops state that only the previous process could use.

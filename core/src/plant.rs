@@ -238,6 +238,15 @@ plants! {
     CompactForOneDisk "compact-for-one-disk" 10,
     LogRejectedBodies "log-rejected-bodies" 1,
     CallAFullDiskAnOverload "call-a-full-disk-an-overload" 1,
+    BenchAtTheFirstFailure "bench-at-the-first-failure" 1,
+    PileUpSlots "pile-up-slots" 1,
+    KeepSlotsOnTheBench "keep-slots-on-the-bench" 1,
+    ShareBySession "share-by-session" 1,
+    ChargeASharedLoss "charge-a-shared-loss" 1,
+    ReturnAnOnlyAttempt "return-an-only-attempt" 1,
+    ReturnAttemptsForEver "return-attempts-for-ever" 1,
+    NeverHalveALimit "never-halve-a-limit" 1,
+    WaitForAFreeWorker "wait-for-a-free-worker" 1,
 }
 
 /// The planted bugs of payloads.

@@ -138,6 +138,11 @@ groups:
         for: 5m
         annotations:
           summary: "a pin or hold keeps a safe point {{ $value | humanizeDuration }} behind; conclave tso safe-point shows which"
+      - alert: ConclaveSafePointStalled
+        expr: min by (job, name) (conclave_safe_point_age_seconds) - min by (job, name) (conclave_safe_point_age_seconds offset 2d) > 47 * 3600
+        for: 5m
+        annotations:
+          summary: "The safe point {{ $labels.name }} has not advanced for two days; check its collector"
       - alert: ConclaveTimestampsAhead
         expr: quantile by (job) (0.5, conclave_timestamps_ahead_seconds) > 10
         for: 5m

@@ -438,7 +438,7 @@ impl Primitive for Contenders {
             slots::fire(self, context, name, step);
             Note::Kept
         } else if let Some((_, instance)) = self.instances.timers.first_at(due) {
-            bench::fire(context, instance);
+            bench::fire(self, context, instance);
             Note::Kept
         } else {
             rules::fire(self, context)

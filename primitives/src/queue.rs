@@ -74,12 +74,14 @@ mod totals;
 mod turns;
 mod waiters;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use conclave_core::{
     apply_version::{
         BATCH_OUTCOMES_SINCE, CHECKED_DELETES_SINCE, CLAIM_EVENTS_SINCE, ON_DEMAND_RUNS_SINCE,
         PARKED_WAITS_SINCE, QUEUE_ORDERING_SINCE, QUEUE_POLICIES_SINCE, QUEUES_SINCE,
-        SUSPECTS_SINCE, UNORDERED_GROUPS_SINCE,
+        SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE, UNORDERED_GROUPS_SINCE,
     },
     auth::{Denied, Permit},
     flow::Flow,
@@ -126,6 +128,7 @@ use self::{
     commands::Commands,
     index::{Effect, Index},
     retries::Retries,
+    suspects::Loss,
 };
 use crate::{
     Invalid,
@@ -237,6 +240,27 @@ impl Queues {
         }
     }
 
+    /// The new states of a session's jobs if its worker is lost now, by key.
+    pub(crate) fn lost_claims(&self, view: View<'_>, session: SessionId) -> BTreeMap<Bytes, Bytes> {
+        let claims = Vec::from_iter(view.records.of_session_under(session, stored::STATES));
+        let entries = claims
+            .iter()
+            .filter_map(|it| self.0.entry(stored::number(&it.key)));
+        let loss = Loss {
+            jobs: claims.len() as u32,
+            suspects: entries.filter(|it| it.suspect_limit() != 0).count() as u32,
+        };
+        let lost = |it: &Record| (it.key.clone(), self.lost(it, view.system, loss));
+        claims.into_iter().map(lost).collect()
+    }
+
+    fn lost(&self, claim: &Record, system: &System, loss: Loss) -> Bytes {
+        let state = stored::state(claim);
+        debug_assert!(matches!(state.state, Some(State::Claimed(_))));
+        let retries = Retries::of(&self.0, stored::number(&claim.key), system);
+        prost::Message::encode_to_vec(&retries.lost(state, retries::WORKER_LOST, loss)).into()
+    }
+
     pub(crate) fn payloads(&self, records: &Records) -> Live {
         Live {
             ids: self.0.payloads.clone(),
@@ -295,6 +319,7 @@ impl Primitive for Queues {
                 let job = it.schedule.as_ref().and_then(|it| it.job.as_ref());
                 job.map_or(0, job_known_since)
             }
+            Some(Command::Take(take)) if take.held.is_some() => SUSPECT_LIMITS_SINCE,
             Some(Command::Take(take)) if take.has_suspect => SUSPECTS_SINCE,
             Some(Command::Park(_)) => PARKED_WAITS_SINCE,
             Some(Command::Run(_)) => ON_DEMAND_RUNS_SINCE,
@@ -538,13 +563,13 @@ impl Primitive for Queues {
     }
 
     fn withdraw(&self, context: &mut Context<'_>, session: SessionId, ends: &dyn Fn(u64) -> bool) {
-        let system = context.view().system;
+        let mut lost = self.lost_claims(context.view(), session);
         for record in context.view().records.of_session(session) {
             if record.key.starts_with(stored::WAITS) {
                 if ends(stored::wait(record).request) {
                     context.records.delete(&record.key);
                 }
-            } else if let Some(state) = self.record_outlives(record, system) {
+            } else if let Some(state) = lost.remove(&record.key) {
                 // Only the previous process knew the tokens of these claims.
                 context.records.put(record.key.clone(), state, None);
             }
@@ -558,14 +583,8 @@ impl Primitive for Queues {
     }
 
     fn record_outlives(&self, record: &Record, system: &System) -> Option<Bytes> {
-        if !record.key.starts_with(stored::STATES) {
-            return None;
-        }
-        let state = stored::state(record);
-        debug_assert!(matches!(state.state, Some(State::Claimed(_))));
-        let number = stored::number(&record.key);
-        let state = Retries::of(&self.0, number, system).lost(state, retries::WORKER_LOST);
-        Some(prost::Message::encode_to_vec(&state).into())
+        let is_claim = record.key.starts_with(stored::STATES);
+        is_claim.then(|| self.lost(record, system, Loss::ALONE))
     }
 
     fn may_be_awaited(place: &WaiterId) -> bool {

@@ -17,7 +17,7 @@ mod responses;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::SAFE_POINTS_SINCE,
+    apply_version::{FREE_PIN_MOVES_SINCE, SAFE_POINTS_SINCE},
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, SessionId},
@@ -86,10 +86,19 @@ impl Primitive for SafePoints {
     fn permits(
         &self,
         permit: &Permit<'_>,
-        _: View<'_>,
+        view: View<'_>,
         command: &SafePointCommand,
     ) -> Result<(), Denied> {
-        Resource::SafePoint.write(permit, &command.name)
+        Resource::SafePoint
+            .write(permit, &command.name)
+            .or_else(|denied| {
+                // A pin outlasts its user's permission, and would freeze the safe point if it could not move.
+                let key = pin_key(&command.name, SessionId(command.session_id));
+                let moves_its_pin = matches!(command.command, Some(Command::MovePin(_)))
+                    && self.pins.get(&key).is_some()
+                    && view.system.apply_version() >= FREE_PIN_MOVES_SINCE;
+                moves_its_pin.then_some(()).ok_or(denied)
+            })
     }
 
     fn sessions(command: &SafePointCommand) -> NamedSessions {

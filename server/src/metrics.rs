@@ -308,6 +308,8 @@ pub(crate) struct Gaps {
     pub(crate) timestamps_ahead_ms: u64,
     pub(crate) revisions_ahead_ms: u64,
     pub(crate) safe_point_blocked_ms: u64,
+    /// The oldest safe points, with their ages.
+    pub(crate) safe_point_ages_ms: Vec<(String, u64)>,
 }
 
 impl Metrics {
@@ -456,6 +458,10 @@ fn render_status(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.one(TIMESTAMPS_AHEAD, gaps.timestamps_ahead_ms / 1_000);
     page.one(REVISIONS_AHEAD, gaps.revisions_ahead_ms / 1_000);
     page.one(SAFE_POINT_BLOCKED, gaps.safe_point_blocked_ms / 1_000);
+    page.begin(SAFE_POINT_AGE);
+    for (name, age_ms) in &gaps.safe_point_ages_ms {
+        page.series(SAFE_POINT_AGE, &[("name", name)], age_ms / 1_000);
+    }
     let voters = status.roster.voters().count();
     page.begin(MEMBERS);
     page.series(MEMBERS, &[("role", "voter")], voters);
@@ -566,6 +572,11 @@ fn render_queues(page: &mut Page, queues: &[QueueInfo]) {
     page.begin(QUEUE_HELD);
     for queue in queues {
         page.series(QUEUE_HELD, &[("queue", &queue.name)], obstacles(queue).held);
+    }
+    page.begin(QUEUE_SUSPECTS);
+    for queue in queues {
+        let suspects = obstacles(queue).suspects;
+        page.series(QUEUE_SUSPECTS, &[("queue", &queue.name)], suspects);
     }
     page.begin(QUEUE_HALTED);
     for queue in queues {

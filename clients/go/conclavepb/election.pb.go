@@ -335,8 +335,8 @@ type ResignRequest struct {
 	Term      uint64                 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
 	// Makes the call idempotent.
 	Number *RequestNumber `protobuf:"bytes,5,opt,name=number,proto3" json:"number,omitempty"`
-	// The leader's work has failed, which benches a candidate that has a priority. Ignored before
-	// apply version 8. A member before 0.1.5 rejects it in JSON; repeat the request without it.
+	// The leader's work has failed. A second failure benches a candidate that has a priority. Ignored
+	// before apply version 8. A member before 0.1.5 rejects it in JSON; repeat the request without it.
 	Failed        bool `protobuf:"varint,6,opt,name=failed,proto3" json:"failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

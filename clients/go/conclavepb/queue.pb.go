@@ -937,14 +937,16 @@ type TakenJob struct {
 	Number uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	// Identifies the claim in Finish.
 	Token uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
-	// Times the job was claimed, including this one.
+	// The number of this attempt, from 1. An attempt that was given back keeps its number.
 	Attempt uint32 `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Job     *Job   `protobuf:"bytes,4,opt,name=job,proto3" json:"job,omitempty"`
-	// The job may be what crashes its workers: its previous attempt lost its worker, and this one is
-	// at least its third, or its last. From apply version 8 on, no worker gets two such jobs at once.
+	// The job may be what crashes its workers: it has lost one in an attempt other than its first.
 	Suspect bool `protobuf:"varint,5,opt,name=suspect,proto3" json:"suspect,omitempty"`
-	// The job is dead if this attempt fails.
-	LastAttempt   bool `protobuf:"varint,6,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
+	// The job is dead if this attempt fails. If it is lost together with other jobs, it gets the
+	// attempt back, unless it has run ten times or has only one attempt.
+	LastAttempt bool `protobuf:"varint,6,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
+	// For a suspect: how many suspects its worker may hold, including this one.
+	SuspectLimit  uint32 `protobuf:"varint,7,opt,name=suspect_limit,json=suspectLimit,proto3" json:"suspect_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1019,6 +1021,13 @@ func (x *TakenJob) GetLastAttempt() bool {
 		return x.LastAttempt
 	}
 	return false
+}
+
+func (x *TakenJob) GetSuspectLimit() uint32 {
+	if x != nil {
+		return x.SuspectLimit
+	}
+	return 0
 }
 
 type JobClaim struct {
@@ -1929,7 +1938,7 @@ func (x *ConfigureQueueRequest) GetSettings() *QueueSettings {
 
 type QueueSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Maximum attempts before a job is dead; 0: 25.
+	// Maximum attempts before a job is dead; 0: 25. See also TakenJob.last_attempt.
 	AttemptsMax *uint32 `protobuf:"varint,1,opt,name=attempts_max,json=attemptsMax,proto3,oneof" json:"attempts_max,omitempty"`
 	// Backoff after the first failure, doubled after each further one, up to
 	// QueuePolicy.backoff_ms_max; 0: 1 s.
@@ -3924,7 +3933,9 @@ type QueueInfo struct {
 	// Groups that a dead job blocks.
 	HaltedGroups uint64 `protobuf:"varint,19,opt,name=halted_groups,json=haltedGroups,proto3" json:"halted_groups,omitempty"`
 	// As in SetQueuePolicyRequest.
-	Unordered     bool `protobuf:"varint,20,opt,name=unordered,proto3" json:"unordered,omitempty"`
+	Unordered bool `protobuf:"varint,20,opt,name=unordered,proto3" json:"unordered,omitempty"`
+	// Ready jobs that are suspects. They may wait although workers have room; see TakenJob.
+	Suspects      uint64 `protobuf:"varint,21,opt,name=suspects,proto3" json:"suspects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4097,6 +4108,13 @@ func (x *QueueInfo) GetUnordered() bool {
 		return x.Unordered
 	}
 	return false
+}
+
+func (x *QueueInfo) GetSuspects() uint64 {
+	if x != nil {
+		return x.Suspects
+	}
+	return 0
 }
 
 type ShowBatchRequest struct {
@@ -5083,8 +5101,9 @@ type JobInfo struct {
 	HaltedBy uint64 `protobuf:"varint,15,opt,name=halted_by,json=haltedBy,proto3" json:"halted_by,omitempty"`
 	// It was replaced during this claim, so `job` is what runs next.
 	Replaced bool `protobuf:"varint,16,opt,name=replaced,proto3" json:"replaced,omitempty"`
-	// As in TakenJob. While it is ready, it waits for a worker that has no suspect.
-	Suspect       bool `protobuf:"varint,17,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// As in TakenJob. While it is ready, it waits for a worker with few enough suspects.
+	Suspect       bool   `protobuf:"varint,17,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	SuspectLimit  uint32 `protobuf:"varint,18,opt,name=suspect_limit,json=suspectLimit,proto3" json:"suspect_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5238,6 +5257,13 @@ func (x *JobInfo) GetSuspect() bool {
 	return false
 }
 
+func (x *JobInfo) GetSuspectLimit() uint32 {
+	if x != nil {
+		return x.SuspectLimit
+	}
+	return 0
+}
+
 var File_conclave_v1_queue_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_queue_proto_rawDesc = "" +
@@ -5309,14 +5335,15 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\b_wait_ms\"r\n" +
 	"\x10TakeJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12)\n" +
-	"\x04jobs\x18\x02 \x03(\v2\x15.conclave.v1.TakenJobR\x04jobs\"\xb3\x01\n" +
+	"\x04jobs\x18\x02 \x03(\v2\x15.conclave.v1.TakenJobR\x04jobs\"\xd8\x01\n" +
 	"\bTakenJob\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x18\n" +
 	"\aattempt\x18\x03 \x01(\rR\aattempt\x12\"\n" +
 	"\x03job\x18\x04 \x01(\v2\x10.conclave.v1.JobR\x03job\x12\x18\n" +
 	"\asuspect\x18\x05 \x01(\bR\asuspect\x12!\n" +
-	"\flast_attempt\x18\x06 \x01(\bR\vlastAttempt\"8\n" +
+	"\flast_attempt\x18\x06 \x01(\bR\vlastAttempt\x12#\n" +
+	"\rsuspect_limit\x18\a \x01(\rR\fsuspectLimit\"8\n" +
 	"\bJobClaim\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\"\xe2\x03\n" +
@@ -5549,7 +5576,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x12ListQueuesResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12.\n" +
 	"\x06queues\x18\x02 \x03(\v2\x16.conclave.v1.QueueInfoR\x06queues\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\xb9\x05\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xd5\x05\n" +
 	"\tQueueInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\x04R\x05ready\x12\x18\n" +
@@ -5571,7 +5598,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\bordering\x18\x11 \x01(\v2\x1a.conclave.v1.QueueOrderingR\bordering\x12\x12\n" +
 	"\x04held\x18\x12 \x01(\x04R\x04held\x12#\n" +
 	"\rhalted_groups\x18\x13 \x01(\x04R\fhaltedGroups\x12\x1c\n" +
-	"\tunordered\x18\x14 \x01(\bR\tunorderedB\x12\n" +
+	"\tunordered\x18\x14 \x01(\bR\tunordered\x12\x1a\n" +
+	"\bsuspects\x18\x15 \x01(\x04R\bsuspectsB\x12\n" +
 	"\x10_oldest_ready_ms\"&\n" +
 	"\x10ShowBatchRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xeb\x02\n" +
@@ -5660,7 +5688,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x13RunScheduleResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1c\n" +
-	"\tduplicate\x18\x03 \x01(\bR\tduplicate\"\xf9\x04\n" +
+	"\tduplicate\x18\x03 \x01(\bR\tduplicate\"\x9e\x05\n" +
 	"\aJobInfo\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x123\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x1b.conclave.v1.JobInfo.StatusR\x06status\x12\x1a\n" +
@@ -5681,7 +5709,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x06behind\x18\x0e \x01(\x04R\x06behind\x12\x1b\n" +
 	"\thalted_by\x18\x0f \x01(\x04R\bhaltedBy\x12\x1a\n" +
 	"\breplaced\x18\x10 \x01(\bR\breplaced\x12\x18\n" +
-	"\asuspect\x18\x11 \x01(\bR\asuspect\"i\n" +
+	"\asuspect\x18\x11 \x01(\bR\asuspect\x12#\n" +
+	"\rsuspect_limit\x18\x12 \x01(\rR\fsuspectLimit\"i\n" +
 	"\x06Status\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\t\n" +
 	"\x05READY\x10\x01\x12\v\n" +

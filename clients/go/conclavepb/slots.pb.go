@@ -520,7 +520,8 @@ type SlotsInfo struct {
 	MembersBenched uint32 `protobuf:"varint,7,opt,name=members_benched,json=membersBenched,proto3" json:"members_benched,omitempty"`
 	// Only for one name: the first 256 slots that no member can get.
 	Blocked []*BlockedSlot `protobuf:"bytes,8,rep,name=blocked,proto3" json:"blocked,omitempty"`
-	// Only for one name: the first 256 drained values that have no member at present.
+	// Only for one name: the first 256 drained values that have no member at present. Such a drain
+	// ends after a week.
 	DrainedAbsent [][]byte `protobuf:"bytes,9,rep,name=drained_absent,json=drainedAbsent,proto3" json:"drained_absent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

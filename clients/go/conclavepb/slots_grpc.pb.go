@@ -40,9 +40,9 @@ const (
 // highest so far. After `step_down`, the member stops the slot's work and resigns. Only then does
 // the slot move.
 //
-// Since apply version 8, an instance that fails is benched for a while, and gets no new slots unless
-// all members are benched. It is known by its value. It has failed if it resigns unasked, loses a slot
-// by force, or joins again without having left.
+// Members with the same value are one instance, and split its share. An instance fails if it resigns
+// unasked, or if its session expires. A second failure within ten minutes, or losing a slot by force,
+// benches it for a while. It then gets new slots only if all healthy instances have twice their share.
 type SlotsClient interface {
 	// Adds a member, until it leaves, its session ends, or another process attaches to that session.
 	// Joins are gathered for two seconds before slots move.
@@ -123,9 +123,9 @@ func (c *slotsClient) Drain(ctx context.Context, in *DrainSlotsRequest, opts ...
 // highest so far. After `step_down`, the member stops the slot's work and resigns. Only then does
 // the slot move.
 //
-// Since apply version 8, an instance that fails is benched for a while, and gets no new slots unless
-// all members are benched. It is known by its value. It has failed if it resigns unasked, loses a slot
-// by force, or joins again without having left.
+// Members with the same value are one instance, and split its share. An instance fails if it resigns
+// unasked, or if its session expires. A second failure within ten minutes, or losing a slot by force,
+// benches it for a while. It then gets new slots only if all healthy instances have twice their share.
 type SlotsServer interface {
 	// Adds a member, until it leaves, its session ends, or another process attaches to that session.
 	// Joins are gathered for two seconds before slots move.

@@ -196,8 +196,10 @@ def test_a_worker_prefetches_no_second_suspect(cluster: Cluster, tmp_path: Path)
         project.queue.configure(attempts=2)
         for label in "ab":
             project.task("block", label).delay()
-        with cluster.connect() as lost:
-            assert len(lost.queue(project.name).take(2)) == 2
+        for _ in range(2):
+            with cluster.connect() as lost:
+                assert len(lost.queue(project.name).take(2)) == 2
+        until(lambda: project.queue.stats().ready == 2)
         project.worker("prefork")
         until(project.runs)
         project.task("note", "healthy").delay().get(WAIT)

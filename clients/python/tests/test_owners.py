@@ -125,11 +125,12 @@ def test_a_preferred_leader_that_fails_is_benched(
         election.lead(lambda _: led.append(value), value, priority=priority)
 
     election, led = client.election(name), list[str]()
-    with pytest.raises(ValueError, match="broken"):
-        if api == "blocking":
-            election.lead(fail, "preferred", priority=9)
-        else:
-            asyncio.run(election._inner.lead(fail_async, "preferred", priority=9))
+    for _ in range(2):
+        with pytest.raises(ValueError, match="broken"):
+            if api == "blocking":
+                election.lead(fail, "preferred", priority=9)
+            else:
+                asyncio.run(election._inner.lead(fail_async, "preferred", priority=9))
     with ThreadPoolExecutor() as threads, election.campaign("first"):
         threads.submit(wait_for_a_term, "backup", 0)
         until(lambda: contenders(cluster, name) == 2)

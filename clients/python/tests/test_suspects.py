@@ -46,7 +46,7 @@ def test_only_the_crashing_tasks_die(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("QUEUE", name)
     queue, tasks = client.queue(name), ["crash", "healthy", "crash", "healthy"]
-    queue.configure(attempts=2)
+    queue.configure(attempts=2, backoff=0.001)
     numbers = [queue.put(f'{{"task": "{it}"}}') for it in tasks]
     flags = "--processes", "1", "--concurrency", "4"
     with python(cluster, "-m", "conclave", "worker", "shop", *flags) as worker:
@@ -57,10 +57,13 @@ def test_only_the_crashing_tasks_die(
 
 
 def put_suspects(cluster: Cluster, name: str, count: int) -> None:
-    with cluster.connect() as lost:
+    with cluster.connect() as client:
+        client.queue(name).configure(backoff=0.001)
         for _ in range(count):
-            lost.queue(name).put("suspect", attempts=2)
-        assert len(lost.queue(name).take(count)) == count
+            client.queue(name).put("suspect")
+    for _ in range(2):
+        with cluster.connect() as lost:
+            assert len(lost.queue(name).take(count)) == count
 
 
 def test_other_jobs_flow_beside_a_suspect(cluster: Cluster, client: Client, name: str) -> None:

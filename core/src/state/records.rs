@@ -48,6 +48,20 @@ impl Records {
         bound.filter_map(|key| self.0.get(key))
     }
 
+    /// Those of them with this prefix. The others are not looked up.
+    #[doc(hidden)]
+    pub fn of_session_under(
+        &self,
+        session: SessionId,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = &Record> {
+        let bound = self
+            .0
+            .keys_of(session)
+            .filter(move |key| key.starts_with(prefix));
+        bound.filter_map(|key| self.0.get(key))
+    }
+
     /// The number of records bound to a session, without scanning them.
     pub fn bound_to(&self, session: SessionId) -> usize {
         self.0.keys_bound(session)

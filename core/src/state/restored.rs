@@ -9,10 +9,13 @@ use conclave_proto::internal::FinishRestore;
 
 use super::{Applied, State, legacy};
 use crate::{
-    apply_version::{FLOORS_SINCE, HISTORY_GAPS_SINCE, HISTORY_SINCE, RESTORE_NUMBERING_SINCE},
+    apply_version::{
+        FLOORS_SINCE, HISTORY_GAPS_SINCE, HISTORY_SINCE, RESTORE_NUMBERING_SINCE,
+        RESTORED_HOLDS_SINCE,
+    },
     history::{Category, Event, RESTORED, Restore, Subject, event},
     ids::Revision,
-    machine::Machine,
+    machine::{Cause, Machine},
     oracle,
     requests::Requests,
     session::{EndReason, Session},
@@ -63,10 +66,18 @@ impl<M: Machine> State<M> {
             self.system.is_restoring = false;
             return self.system.history.begin(wall_ms);
         }
+        let saved_ms = self.system.backup_ms;
         let since_ms = self.note_lost_time(wall_ms);
         let native = self.sessions.iter().filter(|(_, it)| !survives_restore(it));
         for id in native.map(|(id, _)| id).collect::<Vec<_>>() {
             self.end_session(id, EndReason::Revoked, applied);
+        }
+        if version >= RESTORED_HOLDS_SINCE && (1..wall_ms).contains(&saved_ms) {
+            self.let_machine_write(
+                |machine, context| machine.after_restore(context, wall_ms - saved_ms),
+                Cause::Unwanted,
+                applied,
+            );
         }
         self.system.is_restoring = false;
         if (HISTORY_SINCE..HISTORY_GAPS_SINCE).contains(&version) {

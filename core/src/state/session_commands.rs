@@ -298,13 +298,19 @@ impl<M: Machine> State<M> {
         AnswerBody::Done
     }
 
-    fn before_end(&mut self, id: SessionId, reason: EndReason, applied: &mut Applied<M>) {
+    /// Lets the state machine write outside any command.
+    pub(super) fn let_machine_write(
+        &mut self,
+        write: impl FnOnce(&M, &mut Context<'_>),
+        cause: Cause<'_, M::Note>,
+        applied: &mut Applied<M>,
+    ) {
         let mut context = self.context();
-        self.machine.before_end(&mut context, id, reason);
+        write(&self.machine, &mut context);
         let (written, _) = context.into_parts();
         if !(written.keys.is_empty() && written.records.is_empty()) {
             let changes = self.keep(written);
-            self.settle(&changes, Cause::SessionEnded(reason), applied);
+            self.settle(&changes, cause, applied);
             self.follow_up(applied);
         }
     }
@@ -315,7 +321,11 @@ impl<M: Machine> State<M> {
         reason: EndReason,
         applied: &mut Applied<M>,
     ) {
-        self.before_end(id, reason, applied);
+        self.let_machine_write(
+            |machine, context| machine.before_end(context, id, reason),
+            Cause::SessionEnded(reason),
+            applied,
+        );
         let mut overlay = self.keyspace.overlay();
         let mut records = self.records.overlay(overlay.revision());
         let now = self.system.log_time();
@@ -332,8 +342,9 @@ impl<M: Machine> State<M> {
                 }
             }
         }
+        let mut outliving = self.machine.outliving_records(self.view(), id);
         for record in self.records.of_session(id) {
-            match self.machine.record_outlives(record, &self.system) {
+            match outliving.remove(&record.key) {
                 Some(value) => records.put(record.key.clone(), value, None),
                 None => drop(records.delete(&record.key)),
             }

@@ -1,5 +1,5 @@
 //! A job goes to the worker that has waited longest. A wait without an open call is parked: it
-//! keeps its position, but gets no jobs. A worker that holds a suspect gets all jobs but suspects.
+//! keeps its position, but gets no jobs. Suspects may skip a worker; see [`super::suspects`].
 
 use std::collections::{BTreeMap, BTreeSet};
 

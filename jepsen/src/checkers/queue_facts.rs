@@ -68,7 +68,7 @@ pub(crate) struct Listed {
 pub(crate) enum Stage {
     /// It can be claimed now.
     Ready,
-    /// It can be claimed by a worker that has no suspect.
+    /// It can be claimed by a worker with few enough suspects.
     Suspect,
     /// It waits for its group or a backoff.
     Blocked,

@@ -1,17 +1,16 @@
-//! A session holds at most one suspect, and hears of each of its claims that it does not end itself.
+//! A session hears of each of its claims that it does not end itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Verdict, broken, jobs::Claim};
 
-const ONE_SUSPECT: &str = "one_suspect";
 const CLAIM_EVENTS: &str = "claim_events";
 
 /// What one entry did to the claims of sessions.
 #[derive(Debug, Default)]
 pub(crate) struct ClaimFacts {
-    /// With the session, and whether the job is a suspect.
-    pub(crate) begun: Vec<(Claim, i64, bool)>,
+    /// With the session.
+    pub(crate) begun: Vec<(Claim, i64)>,
     /// The claims that a session has reported on, and those of which it got an event.
     pub(crate) reported: BTreeSet<(Claim, i64)>,
     pub(crate) announced: BTreeSet<(Claim, i64)>,
@@ -22,21 +21,18 @@ pub(crate) struct ClaimFacts {
 
 #[derive(Debug, Default)]
 pub(crate) struct SessionClaims {
-    /// With the session, and whether the job is a suspect.
-    live: BTreeMap<Claim, (i64, bool)>,
+    /// With the session.
+    live: BTreeMap<Claim, i64>,
 }
 
 impl SessionClaims {
-    /// Both rules apply from apply version 8 on, which is in force if `are_in_force`.
+    /// The rule applies from apply version 8 on, which is in force if `are_in_force`.
     pub(crate) fn entry(&mut self, mut facts: ClaimFacts, are_in_force: bool) -> Verdict {
-        for (claim, session, is_suspect) in facts.begun {
-            self.live
-                .insert(claim, (session, is_suspect && are_in_force));
-        }
+        self.live.extend(facts.begun);
         let has_ended = |claim: &Claim, _: &mut _| {
             (facts.changed.get(&claim.number)).is_some_and(|token| *token != claim.token)
         };
-        for (claim, (session, _)) in self.live.extract_if(.., has_ended) {
+        for (claim, session) in self.live.extract_if(.., has_ended) {
             let is_known = facts.announced.remove(&(claim, session))
                 || facts.reported.contains(&(claim, session))
                 || facts.ended_sessions.contains(&session);
@@ -49,14 +45,7 @@ impl SessionClaims {
             let what = format!("session {session:x} hears of {claim:?}, which it has not lost");
             return broken(CLAIM_EVENTS, what);
         }
-        let mut holders = BTreeSet::new();
-        let mut suspects = self.live.values().filter(|(_, is_suspect)| *is_suspect);
-        match suspects.find(|(session, _)| !holders.insert(*session)) {
-            Some((session, _)) => {
-                broken(ONE_SUSPECT, format!("session {session:x} has two suspects"))
-            }
-            None => Ok(()),
-        }
+        Ok(())
     }
 }
 
@@ -69,21 +58,12 @@ mod tests {
         token: 7,
     };
 
-    /// Checks an entry while session 5 holds a suspect.
+    /// Checks an entry while session 5 holds a claim.
     fn check(change: impl FnOnce(&mut ClaimFacts)) -> Result<(), &'static str> {
         let (mut checker, mut facts) = (SessionClaims::default(), ClaimFacts::default());
-        facts.begun.push((CLAIM, 5, true));
+        facts.begun.push((CLAIM, 5));
         change(&mut facts);
         checker.entry(facts, true).map_err(|it| it.checker)
-    }
-
-    #[test]
-    fn finds_a_second_suspect() {
-        let other = Claim { number: 2, ..CLAIM };
-        assert_eq!(check(|it| it.begun.push((other, 6, true))), Ok(()));
-        assert_eq!(check(|it| it.begun.push((other, 5, false))), Ok(()));
-        let second = check(|it| it.begun.push((other, 5, true)));
-        assert_eq!(second, Err(ONE_SUSPECT));
     }
 
     #[test]

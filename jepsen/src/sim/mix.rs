@@ -61,6 +61,9 @@ pub(crate) enum Workload {
     Owners,
     /// Readers pin and hold a safe point, pause and crash, while others advance it or raise timestamps.
     SafePoints,
+    /// Whole fleets of instances and workers fail or die together, and some jobs crash their workers.
+    /// It runs alone.
+    Penalties,
 }
 
 /// These are drawn from a stream of their own, and not for the seeds that tests and planted bugs
@@ -74,7 +77,8 @@ const ADDED: [Workload; 4] = [
 const NAMED_SEEDS: u64 = 100;
 
 /// These change the settings, so the full mix lacks them.
-pub(crate) const SPECIAL: [Workload; 5] = [
+pub(crate) const SPECIAL: [Workload; 6] = [
+    Workload::Penalties,
     Workload::Owners,
     Workload::Alarms,
     Workload::Isolation,
@@ -128,7 +132,8 @@ impl Mix {
         {
             mix.0 = mix.0 & beside.0 | Self::from_iter([Workload::Locks, Workload::Isolation]).0;
         }
-        let apart: [(u32, &[Workload]); 3] = [
+        let apart: [(u32, &[Workload]); 4] = [
+            (40, &[Workload::Penalties]),
             (48, &[Workload::Owners]),
             (32, &[Workload::Disks, Workload::Locks, Workload::Backlog]),
             (16, &[Workload::Space]),

@@ -6,6 +6,8 @@
 //! [`PLAIN`].
 
 mod claims;
+mod crashes;
+mod fleet;
 mod guards;
 mod leading;
 mod queues;
@@ -82,6 +84,8 @@ pub(crate) struct Replay {
     pub(crate) payloads: Payloads,
     queues: queues::Queues,
     claims: claims::Claims,
+    crashes: crashes::Crashes,
+    fleet: fleet::Fleet,
     pub(crate) safe_point: SafePoint,
     /// The last entry after which the no-space alarm was due, or 0.
     pub(crate) last_shortage: Index,
@@ -109,6 +113,8 @@ impl Default for Replay {
             payloads: Payloads::default(),
             queues: queues::Queues::default(),
             claims: claims::Claims::default(),
+            crashes: crashes::Crashes::default(),
+            fleet: fleet::Fleet::default(),
             safe_point: SafePoint::default(),
             last_shortage: 0,
             log_time: 0,
@@ -306,6 +312,10 @@ impl Replay {
                     if let Some(Other::Queue(command)) = &whole.other {
                         self.queues.command(command, outcome);
                         self.claims.command(command, outcome);
+                        self.crashes.command(command, outcome);
+                    }
+                    if let Some(command) = &whole.contention {
+                        self.fleet.command(command);
                     }
                     if let (Some(Other::SafePoint(command)), Outcome::Done(response)) =
                         (&whole.other, outcome)
@@ -325,6 +335,8 @@ impl Replay {
                 guards::check(self.state.keyspace(), &guard, response)?;
             }
         }
+        self.fleet.check(&self.state, applied)?;
+        self.crashes.check(&self.state, applied)?;
         self.claims.check(&self.state, applied)?;
         self.queues.check(&self.state, applied)
     }

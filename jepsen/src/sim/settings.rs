@@ -212,7 +212,7 @@ impl Settings {
                 ..settings
             };
         }
-        if mix.has(Workload::Owners) {
+        if mix.has(Workload::Owners) || mix.has(Workload::Penalties) {
             return Self {
                 // The sick instances go on in a healthy cluster.
                 heal_us: settings.heal_us / 2,

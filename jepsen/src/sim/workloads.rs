@@ -4,6 +4,7 @@ pub(super) mod backlog;
 pub(super) mod barrier;
 pub(super) mod client;
 pub(super) mod counter;
+pub(super) mod crashes;
 pub(super) mod disk_probe;
 pub(super) mod dispatch;
 pub(super) mod flood;

@@ -23,6 +23,7 @@ use super::{
         barrier::BarrierClient,
         client::LockClient,
         counter::CounterClient,
+        crashes::CrashingWorker,
         disk_probe::DiskProbe,
         dispatch::DispatchClient,
         flood::{FloodClient, SmallQueueClient},
@@ -206,6 +207,10 @@ fn groups_of(workload: Workload) -> &'static [Group] {
             0..=1 Filler(Style::KeptKeys), 0..=1 Filler(Style::Batches), 0..=1 Filler(Style::Pipeline)
         ],
         Workload::Slots => groups![3..=5 Member, 1..=1 Dispatcher(true)],
+        Workload::Penalties => groups![
+            3..=6 Instance(Role::Pod), 0..=2 Instance(Role::SickPod), 2..=2 Instance(Role::Site),
+            1..=3 CrashingWorker
+        ],
         Workload::Owners => groups![
             2..=2 Instance(Role::Backup), 1..=1 Instance(Role::Preferred),
             2..=3 Instance(Role::Host), 1..=1 Instance(Role::SickHost), 1..=1 Mover

@@ -1,26 +1,33 @@
-//! The bench, on which an instance that has failed waits without priority and gets no new slots.
+//! The bench, which keeps work away from an instance that fails again and again.
+//!
+//! A host with a broken disk gets a slot, fails, and then has the fewest slots, so it would get the
+//! same one again. But a failure proves little: after an outage of the cluster, the sessions of all
+//! instances expire, and none of them is at fault.
 //!
 //! **Rules.** They apply to members of slots and to candidates with a priority.
-//! - An instance fails if it starts without having stopped: another session of it is still there,
-//!   or has expired soon after its start or a failure. It also fails if it drops a slot, or
-//!   resigns as a leader that has failed.
-//! - A bench lasts two TTLs, so a process that dies early on it has expired before it ends. A
-//!   failure on the bench restarts it, and a relapse after it doubles it.
-//! - An orderly stop forgives all failures. So a deployment may start a process before it stops the
-//!   earlier one with that value. Stopping the newest of several forgives nothing: the others may
-//!   all be dead.
+//! - An instance fails if its session expires, if it drops a slot, or if it resigns as a leader whose
+//!   work has failed. An orderly stop forgives all failures.
+//! - A first failure is only remembered. A second one benches the instance. So does losing a slot by
+//!   force, or the slot would return to its hung owner.
+//! - A bench lasts two TTLs, so a process that dies early on it has expired before it ends. A failure
+//!   on the bench restarts it, and one after it doubles it. Eight slots that fail together thus cost
+//!   no more than two.
 //!
+//! A benched candidate waits without its priority. `slots::balance` says what a bench means for slots.
 //! Planning has no clock, so a timer ends a bench by rewriting the [record](super::instances).
 
-use std::mem;
+pub(super) mod v8;
+
+use std::{collections::BTreeSet, mem};
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::BENCH_SINCE,
+    apply_version::{BENCH_LIMITS_SINCE, BENCH_SINCE},
     ids::{LogTime, SessionId},
     keyspace::Record,
     limits,
     machine::Context,
+    planted,
     session::EndReason,
 };
 use conclave_proto::internal::{Instance, instance::Failure};
@@ -30,7 +37,7 @@ use super::{
     contenders::candidates,
     instances::{self, InstanceId, Known, is_benched},
     rules::{live, remove},
-    slots, succession,
+    slots,
     ticket::Ticket,
     value,
 };
@@ -58,6 +65,7 @@ impl Bench {
             left_ms: it.bench_until_ms.saturating_sub(now + 1).max(1),
             reason: match it.failure() {
                 Failure::Restarted => "restarted without an orderly stop".to_owned(),
+                Failure::Expired => "its session expired".to_owned(),
                 Failure::FailedAsLeader => "failed as the leader".to_owned(),
                 Failure::GaveUpSlot => format!("gave up slot {}", it.slot),
                 Failure::LostSlot => format!("lost slot {} by force", it.slot),
@@ -67,35 +75,11 @@ impl Bench {
 }
 
 pub(super) fn is_in_force(context: &Context<'_>) -> bool {
-    context.view().system.apply_version() >= BENCH_SINCE
+    version(context) >= BENCH_SINCE
 }
 
-/// The other sessions with which an instance is a candidate, or a member that is not stopping.
-fn other_sessions<'a>(
-    contenders: &'a Contenders,
-    (name, id): Named<'a>,
-    session: SessionId,
-) -> impl Iterator<Item = SessionId> {
-    let candidates = contenders.candidates.sessions_of(name, id);
-    (candidates.chain(contenders.slots.sessions_of(name, id))).filter(move |it| *it != session)
-}
-
-/// Notes that an instance joins or campaigns.
-pub(super) fn start(
-    contenders: &Contenders,
-    context: &mut Context<'_>,
-    instance: Named<'_>,
-    session: SessionId,
-) {
-    let others = other_sessions(contenders, instance, session);
-    let others_ttl_ms = others.map(|it| ttl_ms(context, it)).max();
-    let ttl_ms = ttl_ms(context, session).max(others_ttl_ms.unwrap_or(0));
-    let now = context.now();
-    amend(context, instance, |it| {
-        if mem::take(&mut it.has_expired) || others_ttl_ms.is_some() {
-            bench(it, (Failure::Restarted, 0), ttl_ms, now);
-        }
-    });
+fn version(context: &Context<'_>) -> u32 {
+    context.view().system.apply_version()
 }
 
 /// Notes an orderly stop.
@@ -105,24 +89,27 @@ pub(super) fn stop(
     instance: Named<'_>,
     session: SessionId,
 ) {
-    let opened = |id| context.session(id).ok().map(|it| it.opened_revision);
-    let newest = other_sessions(contenders, instance, session)
-        .map(opened)
-        .max();
-    if newest.is_none_or(|newest| newest >= opened(session)) {
-        amend(context, instance, forgive);
+    match version(context) {
+        BENCH_LIMITS_SINCE.. => amend(context, instance, forgive),
+        _ => v8::stop(contenders, context, instance, session),
     }
 }
 
-/// An outage expires healthy instances too, so the first expiry after a long run does not count.
-fn expire(context: &mut Context<'_>, instance: Named<'_>, session: SessionId) {
-    let now = context.now();
-    let is_young =
-        (context.session(session)).is_ok_and(|it| now < it.opened_at + limits::BENCH_MS_MAX);
+/// Notes a failure of an instance's session, with the slot that it is about.
+fn count(
+    context: &mut Context<'_>,
+    instance: Named<'_>,
+    session: SessionId,
+    failure: (Failure, u32),
+) {
+    let (ttl_ms, now) = (ttl_ms(context, session), context.now());
+    let benches_at_once = failure.0 == Failure::LostSlot
+        || version(context) < BENCH_LIMITS_SINCE
+        || planted!(BenchAtTheFirstFailure);
     amend(context, instance, |it| {
-        if is_young || it.forget_ms != 0 {
-            it.has_expired = true;
-            it.forget_ms = it.forget_ms.max(now + limits::BENCH_MS_MAX);
+        match benches_at_once || it.forget_ms != 0 {
+            true => bench(it, failure, ttl_ms, now),
+            false => it.forget_ms = now + limits::BENCH_MS_MAX,
         }
     });
 }
@@ -163,22 +150,16 @@ fn withdraw(
     let session = record.lease.unwrap_or(SessionId::NONE);
     context.gives_back();
     if has_failed {
-        let (ttl_ms, now) = (ttl_ms(context, session), context.now());
-        amend(context, (&name, id), |it| {
-            bench(it, (Failure::FailedAsLeader, 0), ttl_ms, now);
-        });
+        count(context, (&name, id), session, (Failure::FailedAsLeader, 0));
         return remove(contenders, context, record);
     }
     stop(contenders, context, (&name, id), session);
-    if is_benched(contenders.instances.of(&name), id) && contenders.front(&name) == Some(&ticket) {
-        // Deleting the key would elect the next one before the replacement has its place back.
-        succession::amend(contenders, context, &ticket, |it| it.resigned = true);
-    } else {
+    if !v8::defer_resignation(contenders, context, (&name, id), &ticket) {
         remove(contenders, context, record);
     }
 }
 
-/// If this key is a slot, benches its owner. It works at the quota.
+/// If this key is a slot, counts a failure of its owner. It works at the quota.
 pub(super) fn drop_slot(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -187,11 +168,14 @@ pub(super) fn drop_slot(
 ) {
     let slot = lock_of(&record.key).and_then(|election| contenders.slots.owned(&election));
     if let Some(slot) = slot.filter(|it| !it.member().is_draining && is_in_force(context)) {
-        let (ttl_ms, now) = (ttl_ms(context, slot.member().session), context.now());
+        let owner = slot.member();
         context.gives_back();
-        amend(context, (slot.name, slot.member().instance), |it| {
-            bench(it, (failure, slot.index), ttl_ms, now);
-        });
+        count(
+            context,
+            (slot.name, owner.instance),
+            owner.session,
+            (failure, slot.index),
+        );
     }
 }
 
@@ -208,21 +192,39 @@ pub(super) fn before_end(
     let candidates = (keys.into_iter().flatten())
         .filter_map(|key| candidates::of_companion(live(view.keyspace.get(key))))
         .map(|(ticket, campaign)| (ticket.lock(), campaign.instance));
-    for (name, id) in candidates.chain(slots::instances_of(contenders, view, session)) {
-        match reason {
-            EndReason::Expired => expire(context, (&name, id), session),
-            EndReason::Closed | EndReason::Revoked | EndReason::Unknown => {
-                stop(contenders, context, (&name, id), session)
+    // A session can contend several times with one value, but expires only once.
+    let mut seen = BTreeSet::new();
+    let all = candidates.chain(slots::instances_of(contenders, view, session));
+    for (name, id) in all.filter(|it| seen.insert(it.clone())) {
+        let instance = (&name, id);
+        match (reason, version(context)) {
+            (EndReason::Expired, BENCH_LIMITS_SINCE..) => {
+                count(context, instance, session, (Failure::Expired, 0))
+            }
+            (EndReason::Expired, _) => v8::expire(context, instance, session),
+            (EndReason::Closed | EndReason::Revoked | EndReason::Unknown, _) => {
+                stop(contenders, context, instance, session);
             }
         }
+        slots::moves::limit_drain(context, &name, id);
     }
 }
 
-/// Ends a bench, or else forgets the failures.
-pub(super) fn fire(context: &mut Context<'_>, (name, id): &(Bytes, InstanceId)) {
-    instances::amend(context, (name, *id), |it| match it.bench_until_ms {
-        0 => forgive(it),
-        _ => it.bench_until_ms = 0,
+/// Ends a bench, or else forgets the failures, or else ends the drain of an absent instance.
+pub(super) fn fire(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    (name, id): &(Bytes, InstanceId),
+) {
+    instances::amend(context, (name, *id), |it| {
+        match (it.bench_until_ms, it.forget_ms) {
+            (0, 0) if contenders.slots.sessions_of(name, *id).next().is_some() => {
+                it.drained_until_ms = 0
+            }
+            (0, 0) => *it = Instance::default(),
+            (0, _) => forgive(it),
+            _ => it.bench_until_ms = 0,
+        }
     });
 }
 
@@ -240,6 +242,7 @@ fn bench(it: &mut Instance, (failure, slot): (Failure, u32), ttl_ms: u64, now: L
 fn forgive(it: &mut Instance) {
     *it = Instance {
         drained: mem::take(&mut it.drained),
+        drained_until_ms: it.drained_until_ms,
         ..Instance::default()
     };
 }

@@ -346,6 +346,11 @@ impl Contenders {
         self.timers.first()
     }
 
+    /// The lock-delays, and the waiters that have a deadline.
+    pub(super) fn with_timers(&self) -> impl Iterator<Item = &Ticket> {
+        self.timers.iter().map(|(_, ticket)| ticket)
+    }
+
     /// Applies a change to a candidate's companion key. `front` led before the command.
     fn update_companion(
         &mut self,

@@ -152,7 +152,7 @@ pub(crate) fn campaign(
     }
     if priority != 0 && !value.is_empty() && bench::is_in_force(context) {
         campaign.instance = Role::Candidate.instance(&value);
-        bench::start(contenders, context, (&lock, campaign.instance), id);
+        bench::v8::start(contenders, context, (&lock, campaign.instance), id);
     }
     context.overlay.put(key.clone(), value, Some(id));
     put_companion(context, campaign_key(&key), &campaign, Some(id));

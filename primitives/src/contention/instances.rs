@@ -43,7 +43,7 @@ impl Role {
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Instances {
     names: BTreeMap<Bytes, Known>,
-    /// By the record's key: when its bench ends, or else when its failures are forgotten.
+    /// By the record's key: when its bench ends, or else when its failures or its drain are forgotten.
     pub(super) timers: Timetable<(Bytes, InstanceId)>,
     pub(super) benched: usize,
 }
@@ -78,7 +78,9 @@ impl Instances {
             None => known.remove(&id),
         };
         self.benched += usize::from(is_benched(known, id));
-        let times = known.get(&id).map(|it| [it.bench_until_ms, it.forget_ms]);
+        let times = known
+            .get(&id)
+            .map(|it| [it.bench_until_ms, it.forget_ms, it.drained_until_ms]);
         let due = times.into_iter().flatten().find(|due| *due != 0);
         self.timers
             .set(key, due.map(|due| (due, (name.clone(), id))));

@@ -333,6 +333,25 @@ pub(crate) fn outlives(
     value::lock_delay_value(holder, now)
 }
 
+impl Contenders {
+    /// Counts time that log time has missed towards all minimum holds. Otherwise a snapshot from last
+    /// night would block today's run of a daily job.
+    pub(crate) fn shorten_minimum_holds(&self, context: &mut Context<'_>, by_ms: u64) {
+        let keys = self.with_timers().map(|it| &it.waiter.key);
+        for key in keys.filter(|key| key.ends_with(AT_LEAST)) {
+            let Some(mut hold) = context.view().keyspace.get(key).and_then(value::delay) else {
+                continue;
+            };
+            hold.delay_until_ms = hold.delay_until_ms.saturating_sub(by_ms);
+            if hold.delay_until_ms > context.now() {
+                context.overlay.put_message(key, &hold, None);
+            } else {
+                context.overlay.delete(key);
+            }
+        }
+    }
+}
+
 /// Whether a release undoes one of the acquires that share this key. `hold` identifies the acquire;
 /// 0 means the newest. After a reentrant holder was lost, a release must identify one: without the
 /// session, a retried release would look like a second one.

@@ -5,13 +5,10 @@
 //! had to wait, because the key is created only while that election has no contender.
 //!
 //! **Rules.** No target assignment is stored. Each step follows from the current owners:
-//! - A free slot goes to the member that keeps the fewest, unless a transfer has promised it.
-//! - A member's share is the count divided by the number of members, and the largest owners keep
-//!   the remainder. A member above its share is asked to step down from a slot, without a deadline.
-//!   That slot no longer counts as kept, and the request is never retracted.
+//! - `balance` decides who gets a free slot, unless a transfer has promised it, and who has too many.
+//! - Such a member is asked to step down from a slot, without a deadline. That slot no longer counts
+//!   as kept, and the request is never retracted.
 //! - A member that is about to leave, or whose value is drained, gives up all its slots.
-//! - A benched member keeps its slots, but has no share, unless all that stay are benched. Then
-//!   values with several members come last, since a crash loop leaves dead ones behind.
 //! - After a join, nobody is asked to step down for a short time, so that more joins are gathered.
 //!   The first members also wait that long for their slots.
 //!
@@ -19,17 +16,19 @@
 //!
 //! **Invariants.** A slot is granted only after its last owner resigned, left, lost its session, or
 //! lost the key to a forced release or a delete. Once no step is due and all have resigned as asked,
-//! the members that have a share differ by at most one slot.
+//! the healthy instances differ by at most one slot.
 
 mod balance;
 pub(super) mod index;
 mod listing;
 pub(super) mod moves;
+mod steps;
 mod v7;
+mod v8;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::SLOT_MOVES_SINCE,
+    apply_version::{BENCH_LIMITS_SINCE, SLOT_MOVES_SINCE},
     ids::SessionId,
     keyspace::Record,
     limits,
@@ -42,7 +41,7 @@ use prost::Message as _;
 #[doc(hidden)]
 pub use self::listing::Blocked;
 pub use self::listing::{Member, Page, Query, Summary};
-use self::{balance::Step, index::Group};
+use self::{index::Group, steps::Step};
 use super::{
     Contenders, Error, Rejection, Response, bench,
     instances::{InstanceId, Role},
@@ -156,7 +155,7 @@ pub(super) fn join(
         return Err(InvalidJoin::NoSpace.into());
     }
     let instance = Role::Member.instance(&command.value);
-    bench::start(
+    bench::v8::start(
         contenders,
         context,
         (&command.name.into(), instance),
@@ -169,6 +168,7 @@ pub(super) fn join(
         count: command.count,
         value: command.value,
         gather_until_ms: gathering.unwrap_or(now + limits::SLOT_JOINS_GATHERED_MS),
+        shares_by_instance: context.view().system.apply_version() >= BENCH_LIMITS_SINCE,
         ..SlotMember::default()
     };
     context.records.put_message(&key, &member, Some(session));
@@ -201,6 +201,7 @@ pub(super) fn leave(
             (&name, instance),
             SessionId(command.session_id),
         );
+        moves::limit_drain(context, &name, instance);
     }
     if command.drain {
         let draining = SlotMember {
@@ -255,15 +256,19 @@ fn remove(contenders: &Contenders, context: &mut Context<'_>, record: &Record) {
 
 pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &Bytes, step: &Step) {
     let group = contenders.slots.group(name).expect("it has a step");
-    let is_v7 = context.view().system.apply_version() < SLOT_MOVES_SINCE;
+    let version = context.view().system.apply_version();
+    if version >= BENCH_LIMITS_SINCE && !group.shares_by_instance() {
+        // The index does not know the version, and has planned this step by the earlier rule.
+        for id in group.members.keys() {
+            amend(context, name, id, |it| it.shares_by_instance = true);
+        }
+        return;
+    }
     match step {
         Step::Grant(index) => {
             let known = contenders.instances.of(name);
             let promised = group.promised_to(*index, known);
-            let id = promised.or_else(|| match is_v7 {
-                true => v7::next_owner(group),
-                false => group.next_owner(name, *index, known, context.now()),
-            });
+            let id = promised.or_else(|| group.next_owner(name, *index, known, context));
             moves::end_promise(contenders, context, name, *index);
             grant(
                 context,
@@ -273,7 +278,7 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &By
             );
         }
         Step::StepDown(id) => {
-            let index = match is_v7 {
+            let index = match version < SLOT_MOVES_SINCE {
                 true => v7::next_to_give_up(&group.members[id]),
                 false => group.members[id].next_to_give_up(),
             };

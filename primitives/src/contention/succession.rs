@@ -53,7 +53,7 @@ pub(crate) enum Step {
     /// Start a transfer from this leader.
     Preempt(Ticket),
     ForceOut(Ticket),
-    /// Delete the key of this leader, which has resigned.
+    /// Delete the key of this leader, which has resigned. Only in apply version 8.
     Remove(Ticket),
 }
 

@@ -80,7 +80,7 @@ impl Obstacle {
             ),
             Self::NoOtherMember => (
                 "NO_SUCCESSOR",
-                "no instance can take over: none has joined, or it is stopping, drained or benched",
+                "no instance can take over: none has joined, or it is stopping or drained",
             ),
             Self::UnknownInstance => {
                 let text = "no instance has joined these slots with this value";

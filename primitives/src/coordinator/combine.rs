@@ -380,6 +380,14 @@ macro_rules! combine {
                 None $(.or_else(|| self.$field.record_outlives(record, system)))*
             }
 
+            fn outliving_records(&self, state: View<'_>, session: SessionId) -> std::collections::BTreeMap<Bytes, Bytes> {
+                self.queues.lost_claims(state, session)
+            }
+
+            fn after_restore(&self, context: &mut Context<'_>, age_ms: u64) {
+                self.contenders.shorten_minimum_holds(context, age_ms);
+            }
+
             fn withdraw(
                 &self,
                 context: &mut Context<'_>,

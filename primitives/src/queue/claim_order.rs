@@ -13,6 +13,7 @@ use super::{
     group::Started,
     index::{Index, JobNumber},
     queue_index::QueueIndex,
+    suspects::Held,
 };
 
 /// A job to claim.
@@ -23,15 +24,23 @@ pub(super) struct Pick {
 }
 
 /// The jobs that a request with this token can claim, in order. `newest` is the newest job number.
+/// `held` are its worker's suspects; `None` lists all suspects.
 pub(super) fn picks<'a>(
     index: &'a Index,
     queue: &'a QueueIndex,
     (newest, token): (JobNumber, u64),
-    mut suspects_max: usize,
+    mut held: Option<Held>,
 ) -> impl Iterator<Item = Pick> {
     let is_fair = queue.ordering().fair();
-    let mut listed = queue.ready(suspects_max).peekable();
+    let mut listed = queue.ready().unsuspected().peekable();
+    // Each suspect exposes the next one, until the first does not fit.
+    let mut suspects = queue
+        .ready()
+        .suspects()
+        .keys()
+        .map(|it| (*it, Started::default()));
     let mut exposed = BTreeMap::<Rank, Started>::new();
+    exposed.extend(suspects.next());
     let mut position = 0;
     iter::from_fn(move || {
         let (number, entry, started) = loop {
@@ -41,10 +50,16 @@ pub(super) fn picks<'a>(
                 .map(|it| (it, Started::default()))
                 .or_else(|| exposed.pop_first())?;
             let entry = index.entry(number)?;
-            if let Some(left) = suspects_max.checked_sub(entry.is_suspect().into()) {
-                suspects_max = left;
-                break (number, entry, started);
+            if entry.suspect_limit() != 0 {
+                if held
+                    .as_mut()
+                    .is_some_and(|it| !it.add(entry.suspect_limit()))
+                {
+                    continue;
+                }
+                exposed.extend(suspects.next());
             }
+            break (number, entry, started);
         };
         position += 1;
         let group = queue.group(entry.group());

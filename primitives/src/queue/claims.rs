@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use conclave_core::{
+    apply_version::SUSPECT_LIMITS_SINCE,
     ids::{LogTime, Revision, SessionId},
     limits,
     machine::{Outcome, WaiterId},
 };
 use conclave_proto::internal::{
-    Job, JobState, JobWaiter, QueueTake,
+    HeldJobs, Job, JobState, JobWaiter, QueueTake,
     job_state::{Claimed, State},
 };
 
@@ -24,7 +25,7 @@ use super::{
     settings::with_defaults,
     status::Status,
     stored,
-    suspects::describe_attempt,
+    suspects::{self, Held, Loss, describe_attempt},
 };
 use crate::{invariant::check, name::validate_name};
 
@@ -38,6 +39,7 @@ struct Taker {
     max: u32,
     timeout_ms: u64,
     has_suspect: bool,
+    held: Option<HeldJobs>,
 }
 
 impl Commands<'_, '_> {
@@ -63,6 +65,7 @@ impl Commands<'_, '_> {
                 max: take.max,
                 timeout_ms: take.timeout_ms,
                 has_suspect: take.has_suspect,
+                held: take.held,
             };
             let taken = self.claim_ready(&take.queue, taker).unwrap_or_default();
             if !taken.is_empty() || is_try {
@@ -83,6 +86,7 @@ impl Commands<'_, '_> {
             calls: parking::first_calls(self.context, request, take.tag),
             is_parked: false,
             has_suspect: take.has_suspect,
+            held: take.held,
         };
         let records = &mut self.context.records;
         records.put_message(&key, &wait, bound(session));
@@ -112,6 +116,7 @@ impl Commands<'_, '_> {
             max: waiter.max,
             timeout_ms: waiter.timeout_ms,
             has_suspect: waiter.has_suspect,
+            held: waiter.held,
         };
         let Some(taken) = self.claim_ready(queue, taker) else {
             self.throttle(queue, after(self.context.now(), WITHHELD_PAUSE_MS));
@@ -142,14 +147,11 @@ impl Commands<'_, '_> {
         // Only turns need the newest number.
         let newest = index.ordering().fair().then(|| self.newest());
         let token = self.context.records.revision();
-        let has_suspect = taker.has_suspect || self.index.holds_suspect(taker.session);
-        let suspects_max = usize::from(!has_suspect);
-        let ready = picks(
-            self.index,
-            index,
-            (newest.unwrap_or(0), token),
-            suspects_max,
-        );
+        let held = Held::reported(taker.has_suspect, taker.held);
+        let held = held
+            .or_else(|| self.index.held_by(taker.session))
+            .or(Some(Held::NONE));
+        let ready = picks(self.index, index, (newest.unwrap_or(0), token), held);
         #[cfg(feature = "plants")]
         let ready = {
             let mut ready: Vec<_> = ready.collect();
@@ -199,7 +201,33 @@ impl Commands<'_, '_> {
         if let Some(bucket) = bucket.filter(|_| !taken.is_empty()) {
             self.spend(bucket, queue, taken.len());
         }
+        if taker.session.0 == 0 && !taken.is_empty() && self.has_version(SUSPECT_LIMITS_SINCE) {
+            self.store_worker(queue, &taken, taker.held.unwrap_or_default());
+        }
         Some(taken)
+    }
+
+    /// Stores in the claims of a worker without a session what would be lost with them. That does not
+    /// matter in a first attempt.
+    fn store_worker(&mut self, queue: &str, taken: &[Taken], held: HeldJobs) {
+        let only = held.only.filter(|claim| {
+            let is_of_queue = self
+                .index
+                .find(claim.number)
+                .is_some_and(|it| it.0 == queue);
+            is_of_queue && self.claimed(Some(*claim)).is_ok()
+        });
+        let suspects = taken.iter().flat_map(|it| &it.job).filter(|it| it.suspect);
+        let loss = Loss {
+            jobs: held.jobs + taken.len() as u32,
+            suspects: held.suspects + suspects.count() as u32,
+        };
+        let retried = taken.iter().filter(|it| it.attempt > 1).map(|it| it.number);
+        for number in retried.chain(only.map(|it| it.number)) {
+            let mut state = self.state(number);
+            loss.store_in(&mut state);
+            self.rewrite_claimed(number, &state);
+        }
     }
 
     /// The records and size of a job that the index offers, unless they contradict it. `started`
@@ -242,6 +270,9 @@ impl Commands<'_, '_> {
             })),
             ..before
         };
+        if self.has_version(SUSPECT_LIMITS_SINCE) {
+            suspects::start_counting(&mut state, self.context.now());
+        }
         self.write_claim(pick, &mut state, bound(taker.session));
         state
     }

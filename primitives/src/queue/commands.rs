@@ -26,6 +26,7 @@ use super::{
     space::{Gain, Growth},
     status::Status,
     stored,
+    suspects::{self, Loss},
     totals::TotalsDeltas,
 };
 
@@ -203,6 +204,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             payload: None,
             awaited: Vec::new(),
             suspect: false,
+            suspect_limit: 0,
             last_attempt: false,
         }
     }
@@ -261,7 +263,7 @@ impl<'a, 'b> Commands<'a, 'b> {
 
     /// Handles a job's log-time or wall-clock timer.
     pub(super) fn fire_job_timer(&mut self, number: JobNumber) {
-        let before = self.state(number);
+        let mut before = self.state(number);
         let now = self.context.now();
         let (_, status) = self
             .index
@@ -272,11 +274,20 @@ impl<'a, 'b> Commands<'a, 'b> {
             Status::Dead(_) | Status::Done(_) => {
                 return self.delete_one(number, &mut Growth::default());
             }
+            Status::Claimed(_) if (1..=now).contains(&suspects::counts_until(&before)) => {
+                before.losses.get_or_insert_default().counts_until_ms = 0;
+                return self.rewrite_claimed(number, &before);
+            }
             Status::Claimed(end) => match before.state {
                 Some(State::Claimed(claim)) if claim.deadline_ms == end => {
                     retries.failed(before, TIMED_OUT, None)
                 }
-                _ => retries.lost(before, "its worker took longer than it had"),
+                _ => {
+                    let claim = self.context.records.get(&stored::state_key(number));
+                    let session = claim.and_then(|it| it.lease);
+                    let loss = session.map_or_else(|| Loss::stored_in(&before), |_| Loss::ALONE);
+                    retries.lost(before, "its worker took longer than it had", loss)
+                }
             },
             _ if self.index.is_expired(number, now) => {
                 retries.dead(before, "it waited for too long")

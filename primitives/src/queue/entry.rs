@@ -5,7 +5,7 @@ use std::{cmp::Reverse, sync::Arc};
 use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::{Job, JobState, job_state::Turn};
 
-use super::{cost, index::JobNumber, payload, status::Status};
+use super::{cost, index::JobNumber, payload, status::Status, suspects};
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Entry {
@@ -34,8 +34,9 @@ struct Extras {
     released: u32,
     /// The job dies if it is still waiting at this log time.
     expires: LogTime,
-    /// As in the job's state.
+    /// When a claimed suspect stops counting, or the mark of apply version 8 lapses while it waits.
     suspect_until: LogTime,
+    suspect_limit: u32,
     failures: u32,
     deaths: u32,
     attempts_max: u32,
@@ -165,7 +166,11 @@ impl Entry {
             }
             (extras.failures, extras.deaths) = (state.failures, state.deaths);
             // A suspect has failed.
-            extras.suspect_until = state.suspect_until_ms;
+            extras.suspect_limit = suspects::limit(state);
+            extras.suspect_until = match self.status.is_claimed() {
+                true => suspects::counts_until(state),
+                false => state.suspect_until_ms,
+            };
             extras.released = state.released;
             extras.turn = state.turn.map(Box::new);
             extras.group_turn = state.group_turn.map(Box::new);
@@ -278,9 +283,9 @@ impl Entry {
         extras.map_or(0, |extras| extras.expires)
     }
 
-    /// See [`super::suspects`].
-    pub(super) fn is_suspect(&self) -> bool {
-        self.extras.as_ref().is_some_and(|it| it.suspect_until != 0)
+    /// 0 unless the job is a [suspect](suspects).
+    pub(super) fn suspect_limit(&self) -> u32 {
+        self.extras.as_ref().map_or(0, |it| it.suspect_limit)
     }
 
     pub(super) fn failures_and_deaths(&self) -> (u64, u64) {
@@ -290,10 +295,15 @@ impl Entry {
 
     /// When the job's state next changes by timer.
     pub(super) fn due(&self) -> Option<LogTime> {
-        let Some(extras) = self.extras.as_ref().filter(|_| self.status.is_waiting()) else {
+        let Some(extras) = self.extras.as_ref() else {
             return self.status.end();
         };
-        let limits = [self.expires(), extras.suspect_until].into_iter();
+        let expires = if self.status.is_waiting() {
+            self.expires()
+        } else {
+            0
+        };
+        let limits = [expires, extras.suspect_until].into_iter();
         limits.filter(|it| *it != 0).chain(self.status.end()).min()
     }
 }

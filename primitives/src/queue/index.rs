@@ -36,7 +36,7 @@ use super::{
         self, BATCH_ENDS, BATCHES, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS,
         WAITS,
     },
-    suspects::Holders,
+    suspects::{Held, Holders},
     timers::{Timer, Timers},
     waiters::Accepts,
 };
@@ -126,8 +126,7 @@ impl Index {
     #[inline]
     pub(super) fn follow_holders(&mut self, records: &Records) {
         while let Some(session) = self.holders.changed.pop() {
-            let waits = records.of_session(session);
-            for record in waits.filter(|it| it.key.starts_with(WAITS)) {
+            for record in records.of_session_under(session, WAITS) {
                 self.set_wait(record, &stored::wait(record));
             }
         }
@@ -136,18 +135,20 @@ impl Index {
     fn set_wait(&mut self, record: &Record, wait: &JobWaiter) {
         let accepts = if wait.is_parked && !planted!(ServeAParkedWait) {
             Accepts::Nothing
-        } else if wait.has_suspect || record.lease.is_some_and(|it| self.holds_suspect(it)) {
-            Accepts::NoSuspect
         } else {
-            Accepts::All
+            let held =
+                Held::reported(wait.has_suspect, wait.held).or_else(|| self.held_by(record.lease?));
+            held.map_or(Accepts::All, Accepts::Beside)
         };
         self.queues.change(&wait.queue, |queue| {
             queue.waits.set(record.create_revision, accepts)
         });
     }
 
-    pub(super) fn holds_suspect(&self, session: SessionId) -> bool {
-        self.holders.contains(session) && !planted!(HandOverASecondSuspect)
+    pub(super) fn held_by(&self, session: SessionId) -> Option<Held> {
+        self.holders
+            .of(session)
+            .filter(|_| !planted!(HandOverASecondSuspect))
     }
 
     fn create(&mut self, record: &Record) {

@@ -5,7 +5,7 @@
 //! recorded logs in `tests/fixtures`. Each name ends with the last version that used it. The earlier
 //! rules for space are in `space`.
 
-use conclave_core::ids::SessionId;
+use conclave_core::ids::{LogTime, SessionId};
 use conclave_proto::internal::{Job, JobSchedule, JobState, NewJob};
 
 use super::{
@@ -57,4 +57,13 @@ pub(super) fn declared_v4(schedule: JobSchedule, wall_ms: u64) -> JobSchedule {
 pub(super) fn is_suspect_v7(job: &Job, state: &JobState) -> bool {
     let is_at_risk = job.last_attempt || state.attempts >= 3;
     is_at_risk && state.attempts > 1 && state.error == WORKER_LOST
+}
+
+/// A job that has lost its worker is a suspect if its next attempt is at least its third, or its last.
+/// Returns when that mark lapses, which is ten minutes after the job is due; 0 for no mark.
+pub(super) fn suspect_until_v8((attempts, attempts_max): (u32, u32), due: LogTime) -> LogTime {
+    match attempts.saturating_add(1) >= attempts_max.min(3) {
+        true => due.saturating_add(10 * 60_000),
+        false => 0,
+    }
 }

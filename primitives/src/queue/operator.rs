@@ -18,7 +18,7 @@ use super::{
     replace::restarted,
     space::Growth,
     status::{Stage, Status},
-    stored,
+    stored, suspects,
 };
 use crate::name::validate_name;
 
@@ -81,6 +81,7 @@ impl Commands<'_, '_> {
                     attempts: 0,
                     error: String::new(),
                     restart: None,
+                    losses: None,
                     ..self.state(number)
                 }
             }
@@ -94,6 +95,7 @@ impl Commands<'_, '_> {
             }),
             expires_ms: or(self.expires(queue, delay_ms, due_ms), LogTime::MAX),
             suspect_until_ms: 0,
+            losses: suspects::cleared(before.losses),
             ..before
         };
         if self.has_version(SHARED_SPACE_SINCE) {

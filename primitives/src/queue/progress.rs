@@ -120,6 +120,7 @@ pub(super) fn batch_as_queue(index: &Index, view: View<'_>, name: &str) -> Optio
             obstacles: Some(QueueObstacles {
                 held: batch.held as u64,
                 halted_groups: 0,
+                suspects: 0,
                 first_dead: batch.first_dead.unwrap_or(0),
             }),
             ..Queue::default()

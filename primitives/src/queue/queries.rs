@@ -23,7 +23,7 @@ use super::{
     settings::{effective_settings, with_defaults},
     status::{Counts, Stage, Status},
     stored,
-    suspects::describe_attempt,
+    suspects::{self, describe_attempt},
     totals::Totals,
 };
 use crate::permissions::Kind;
@@ -268,7 +268,7 @@ fn jobs(
     let limit = at_most(limit, limits::JOBS_TAKEN_MAX);
     let (mut jobs, mut more) = (Vec::new(), false);
     let newest = stored::newest(view.records.get(stored::NEWEST));
-    let next = |queue| picks(index, queue, (newest, Revision::MAX), usize::MAX).map(|it| it.number);
+    let next = |queue| picks(index, queue, (newest, Revision::MAX), None).map(|it| it.number);
     let numbers: Box<dyn Iterator<Item = JobNumber>> = match (index.queue(queue), which) {
         (None, _) => Box::new(std::iter::empty()),
         (Some(queue), Which::Next) => Box::new(next(queue)),
@@ -318,7 +318,8 @@ pub(super) fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Opti
     let mut job = stored::job(view.records.get(&stored::job_key(number))?);
     let record = view.records.get(&stored::state_key(number));
     let state = record.map(stored::state).unwrap_or_default();
-    job.suspect = state.suspect_until_ms != 0;
+    job.suspect_limit = suspects::limit(&state);
+    job.suspect = job.suspect_limit != 0;
     if status.is_claimed() {
         let version = view.system.apply_version();
         describe_attempt(&mut job, &state, Some(&index.settings(queue)), version);

@@ -7,7 +7,7 @@ use conclave_proto::internal::{Queue, QueueObstacles, QueueOrdering, QueuePolicy
 
 use super::{
     cost,
-    entry::{Entry, Rank},
+    entry::Entry,
     group::{Group, Started},
     index::{Entries, JobNumber},
     ready::Ready,
@@ -94,7 +94,7 @@ impl QueueIndex {
         if Group::includes(entry) {
             self.change_group(entry.group(), entries, |group| group.insert(number, entry));
         } else if entry.status == Status::Ready && !entry.is_held() {
-            self.ready.insert(entry.rank(number), entry.is_suspect());
+            self.ready.insert(entry.rank(number), entry.suspect_limit());
         }
     }
 
@@ -134,8 +134,8 @@ impl QueueIndex {
         let head = group.startable(Started::default(), entries);
         group.listed = head.map(|rank| rank.after(group.turn()));
         if let Some(rank) = group.listed {
-            let is_suspect = entries.get(rank.number).is_some_and(Entry::is_suspect);
-            self.ready.insert(rank, is_suspect);
+            let limit = entries.get(rank.number).map_or(0, Entry::suspect_limit);
+            self.ready.insert(rank, limit);
         }
         if group.is_empty() {
             self.groups.remove(name);
@@ -192,6 +192,7 @@ impl QueueIndex {
             held: self.held.iter().map(|it| it.len() as u64).sum(),
             halted_groups: self.halted_groups,
             first_dead: 0,
+            suspects: self.ready.suspects().len() as u64,
         }
     }
 
@@ -241,9 +242,9 @@ impl QueueIndex {
         self.settings.is_some_and(|settings| settings.paused())
     }
 
-    /// The jobs that can be claimed now, in order. Of each group it has only the next.
-    pub(super) fn ready(&self, suspects_max: usize) -> impl Iterator<Item = Rank> {
-        self.ready.iter(suspects_max)
+    /// The jobs that can be claimed now. Of each group it has only the next.
+    pub(super) fn ready(&self) -> &Ready {
+        &self.ready
     }
 
     pub(super) fn with_key(&self, key: &str) -> Option<JobNumber> {

@@ -1,6 +1,10 @@
 //! The jobs of a queue that can be claimed, by rank and by age.
 
-use std::{cmp::Reverse, collections::BTreeSet, iter};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    iter,
+};
 
 use conclave_core::numbered::NumberSet;
 
@@ -15,23 +19,24 @@ pub(super) struct Ready {
     unmoved: NumberSet<(Reverse<i32>, JobNumber)>,
     /// The other jobs, apart from [suspects](super::suspects).
     moved: BTreeSet<Rank>,
-    suspects: BTreeSet<Rank>,
+    /// With their limits.
+    suspects: BTreeMap<Rank, u32>,
     /// The jobs of those two sets, by age.
     other_numbers: NumberSet,
 }
 
 impl Ready {
-    pub(super) fn insert(&mut self, rank: Rank, is_suspect: bool) {
-        match (is_suspect, rank.is_moved()) {
-            (true, _) => self.suspects.insert(rank),
-            (false, true) => self.moved.insert(rank),
-            (false, false) => return self.unmoved.insert((rank.priority, rank.number)),
-        };
+    pub(super) fn insert(&mut self, rank: Rank, suspect_limit: u32) {
+        match (suspect_limit, rank.is_moved()) {
+            (0, false) => return self.unmoved.insert((rank.priority, rank.number)),
+            (0, true) => drop(self.moved.insert(rank)),
+            (limit, _) => drop(self.suspects.insert(rank, limit)),
+        }
         self.other_numbers.insert(rank.number);
     }
 
     pub(super) fn remove(&mut self, rank: Rank) {
-        let was_suspect = !self.suspects.is_empty() && self.suspects.remove(&rank);
+        let was_suspect = !self.suspects.is_empty() && self.suspects.remove(&rank).is_some();
         if was_suspect || rank.is_moved() {
             self.moved.remove(&rank);
             self.other_numbers.remove(rank.number);
@@ -44,20 +49,19 @@ impl Ready {
         self.unmoved.len() + self.other_numbers.len()
     }
 
-    pub(super) fn suspects(&self) -> usize {
-        self.suspects.len()
+    pub(super) fn suspects(&self) -> &BTreeMap<Rank, u32> {
+        &self.suspects
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// In claim order, with only the first suspects.
-    pub(super) fn iter(&self, suspects_max: usize) -> impl Iterator<Item = Rank> {
+    /// The jobs that are not suspects, in claim order.
+    pub(super) fn unsuspected(&self) -> impl Iterator<Item = Rank> {
         let unmoved = self.unmoved.iter();
         let unmoved = unmoved.map(|(priority, number)| Rank::unmoved(priority, number));
-        let suspects = self.suspects.iter().take(suspects_max);
-        merged(unmoved, merged(self.moved.iter(), suspects).copied())
+        merged(unmoved, self.moved.iter().copied())
     }
 
     /// The oldest job, unless that has a very low priority among many.
@@ -103,8 +107,8 @@ mod tests {
             };
             let (moved, mut ready) = (rank(1).after(Some(turn)), Ready::default());
             let order = [rank(2), moved, rank(10)];
-            order.into_iter().for_each(|rank| ready.insert(rank, false));
-            assert!(ready.iter(0).eq(order));
+            order.into_iter().for_each(|rank| ready.insert(rank, 0));
+            assert!(ready.unsuspected().eq(order));
             assert_eq!(ready.oldest(), Some(1));
         }
     }

@@ -97,6 +97,7 @@ pub(super) fn restarted(state: JobState) -> JobState {
         }),
         restart: None,
         suspect_until_ms: 0,
+        losses: None,
         ..state
     }
 }

@@ -14,7 +14,7 @@ use super::{
     index::JobNumber,
     replace::restarted,
     space::{Gain, Growth},
-    stored,
+    stored, suspects,
 };
 
 /// `Err` if the claim is stale.
@@ -136,6 +136,7 @@ impl Commands<'_, '_> {
             error: String::new(),
             group_turn: None,
             suspect_until_ms: 0,
+            losses: None,
             ..state
         };
         let rest = Job {
@@ -179,13 +180,15 @@ impl Commands<'_, '_> {
     fn give_back(&mut self, claim: Option<JobClaim>, snooze_ms: u64) -> Reported {
         let (number, state, _) = self.claimed(claim)?;
         let delay_ms = planted!(WakeASnoozedJob, 0, snooze_ms);
+        let (suspect_until_ms, losses) = match snooze_ms {
+            0 => (state.suspect_until_ms, state.losses),
+            _ => (0, suspects::cleared(state.losses)),
+        };
         let state = JobState {
             attempts: state.attempts.saturating_sub(1),
             state: Some(State::WaitsUntilMs(self.after_or_zero(delay_ms))),
-            suspect_until_ms: match snooze_ms {
-                0 => state.suspect_until_ms,
-                _ => 0,
-            },
+            suspect_until_ms,
+            losses,
             ..state
         };
         self.write(number, &restarted(state), None);
@@ -193,7 +196,7 @@ impl Commands<'_, '_> {
     }
 
     /// The job's state and the claim's session, if the claim is still valid.
-    fn claimed(
+    pub(super) fn claimed(
         &self,
         claim: Option<JobClaim>,
     ) -> Result<(JobNumber, JobState, Option<SessionId>), JobClaim> {

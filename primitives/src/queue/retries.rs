@@ -1,7 +1,7 @@
 //! Decides whether a job is retried after a backoff or dead-lettered after an unsuccessful attempt.
 
 use conclave_core::{
-    apply_version::{QUEUE_POLICIES_SINCE, SUSPECTS_SINCE},
+    apply_version::{QUEUE_POLICIES_SINCE, SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE},
     planted,
     system::System,
 };
@@ -13,9 +13,10 @@ use conclave_proto::internal::{
 use super::{
     commands::after,
     index::{Index, JobNumber},
+    legacy,
     replace::restarted,
     settings::effective_settings,
-    suspects,
+    suspects::{self, Loss},
 };
 
 /// The error of a job whose attempt has timed out.
@@ -70,35 +71,49 @@ impl<'a> Retries<'a> {
             error: error.to_owned(),
             state: Some(State::WaitsUntilMs(until_ms)),
             suspect_until_ms: 0,
+            losses: suspects::cleared(state.losses),
             ..state
         }
     }
 
-    /// The state after a claim ended without a report. After its first attempt the job is retried
-    /// at once, after later ones with one to two times the backoff. The job itself may be killing
-    /// its workers, and the pseudo-random delay keeps it from running with the same jobs each time.
-    pub(super) fn lost(&self, state: JobState, error: &str) -> JobState {
-        let backoff_ms = match state.attempts {
+    /// The state after a claim ended without a report. The job may become a [suspect](suspects).
+    pub(super) fn lost(&self, mut state: JobState, error: &str, loss: Loss) -> JobState {
+        let (version, max) = (self.system.apply_version(), self.settings.attempts_max());
+        let (delay_ms, limit) = (self.after_loss_ms(state.attempts), loss.next_limit(&state));
+        let is_replaced = state.restart.is_some();
+        if version >= SUSPECT_LIMITS_SINCE && loss.returns_attempt(&state, max) {
+            // The queue's attempts may have been lowered during the claim.
+            let returned = state.attempts - (max - 1);
+            state.attempts -= returned;
+            state.losses.get_or_insert_default().attempts_returned += returned;
+        }
+        let mut state = self.failed(state, error, Some(delay_ms));
+        if let Some(State::WaitsUntilMs(due)) = state.state.filter(|_| !is_replaced) {
+            if (SUSPECTS_SINCE..SUSPECT_LIMITS_SINCE).contains(&version) {
+                let due = due.max(self.system.log_time());
+                state.suspect_until_ms = legacy::suspect_until_v8((state.attempts, max), due);
+            } else if version >= SUSPECT_LIMITS_SINCE && limit != 0 {
+                state.losses.get_or_insert_default().suspect_limit = limit;
+            }
+        }
+        state
+    }
+
+    /// After its first attempt a lost job is retried at once, after later ones with one to two times
+    /// the backoff. The job itself may be killing its workers, and the pseudo-random delay keeps it
+    /// from running with the same jobs each time.
+    fn after_loss_ms(&self, attempts: u32) -> u64 {
+        let backoff_ms = match attempts {
             0 | 1 => 0,
             attempts => self.backoff_ms(attempts),
         };
         let more_ms = part(backoff_ms, self.number);
-        let delay_ms = match backoff_ms.saturating_add(more_ms) {
+        match backoff_ms.saturating_add(more_ms) {
             delay_ms if delay_ms > self.longest_ms() && self.has_policies() => {
                 self.longest_ms() - more_ms / 2
             }
             delay_ms => delay_ms,
-        };
-        let is_replaced = state.restart.is_some();
-        let mut state = self.failed(state, error, Some(delay_ms));
-        if let Some(State::WaitsUntilMs(due)) = state.state
-            && !is_replaced
-            && self.system.apply_version() >= SUSPECTS_SINCE
-        {
-            let attempts = (state.attempts, self.settings.attempts_max());
-            state.suspect_until_ms = suspects::mark(attempts, due.max(self.system.log_time()));
         }
-        state
     }
 
     /// The state after the final failed attempt of a body: dead, unless it was replaced.
@@ -123,6 +138,7 @@ impl<'a> Retries<'a> {
             error: error.to_owned(),
             state: Some(State::Dead(Dead { since_ms, until_ms })),
             suspect_until_ms: 0,
+            losses: suspects::cleared(state.losses),
             ..state
         }
     }

@@ -1,60 +1,84 @@
 //! The waits of one queue, by the jobs that they accept.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use conclave_core::{ids::Revision, planted};
 
-use super::ready::Ready;
+use super::{ready::Ready, suspects::Held};
 
 /// The jobs that a wait can get.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Accepts {
     All,
-    /// Its worker holds a [suspect](super::suspects).
-    NoSuspect,
+    /// Its worker holds these [suspects](super::suspects), so it may not get every other one.
+    Beside(Held),
     /// It is [parked](super::parking).
     Nothing,
 }
 
-/// Each wait by the revision at which it began, in the set of what it [`Accepts`].
+/// Each wait by the revision at which it began, and by what it [`Accepts`].
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Waiters([BTreeSet<Revision>; 3]);
+pub(super) struct Waiters {
+    all: BTreeSet<Revision>,
+    /// With the number of suspects that their workers hold.
+    holders: BTreeMap<Revision, u32>,
+    /// Those of them whose suspects allow another, by that number.
+    with_room: BTreeSet<(u32, Revision)>,
+    parked: BTreeSet<Revision>,
+}
 
 impl Waiters {
     pub(super) fn set(&mut self, wait: Revision, accepts: Accepts) {
         self.remove(wait);
-        self.0[accepts as usize].insert(wait);
+        match accepts {
+            Accepts::All => drop(self.all.insert(wait)),
+            Accepts::Beside(held) => {
+                self.holders.insert(wait, held.count);
+                if !held.is_full() && !planted!(WaitForAFreeWorker) {
+                    self.with_room.insert((held.count, wait));
+                }
+            }
+            Accepts::Nothing => drop(self.parked.insert(wait)),
+        }
     }
 
     pub(super) fn remove(&mut self, wait: Revision) {
-        let mut sets = self.0.iter_mut();
-        sets.any(|waits| !waits.is_empty() && waits.remove(&wait));
+        if !self.all.remove(&wait)
+            && !self.parked.remove(&wait)
+            && let Some(count) = self.holders.remove(&wait)
+        {
+            self.with_room.remove(&(count, wait));
+        }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.iter().map(BTreeSet::len).sum()
+        self.open() + self.parked.len()
     }
 
     /// How many are not parked.
     pub(super) fn open(&self) -> usize {
-        self.len() - self.0[Accepts::Nothing as usize].len()
+        self.all.len() + self.holders.len()
     }
 
     /// Whether any wait accepts one of these jobs.
     #[inline]
     pub(super) fn want(&self, ready: &Ready) -> bool {
-        let [all, no_suspect, _] = &self.0;
-        !all.is_empty() && !ready.is_empty() || !no_suspect.is_empty() && serves_holders(ready)
+        !self.all.is_empty() && !ready.is_empty()
+            || !self.holders.is_empty() && self.first_for(ready).is_some()
     }
 
-    /// The oldest of those, given that there is one.
+    /// The oldest of those. If only suspects are ready, those with the fewest suspects come first.
     pub(super) fn first_for(&self, ready: &Ready) -> Option<Revision> {
-        let [all, no_suspect, _] = &self.0;
-        let holder = no_suspect.first().filter(|_| serves_holders(ready));
-        all.first().into_iter().chain(holder).min().copied()
+        if ready.len() > ready.suspects().len() {
+            let holder = self
+                .holders
+                .keys()
+                .next()
+                .filter(|_| !planted!(WaitBehindASuspect));
+            return self.all.first().into_iter().chain(holder).min().copied();
+        }
+        let (_, limit) = ready.suspects().first_key_value()?;
+        let holder = self.with_room.first().filter(|(count, _)| count < limit);
+        self.all.first().copied().or_else(|| Some(holder?.1))
     }
-}
-
-fn serves_holders(ready: &Ready) -> bool {
-    ready.len() > ready.suspects() && !planted!(WaitBehindASuspect)
 }

@@ -1,4 +1,6 @@
-//! Tests of suspects and of the events of claims. The model in `queues` covers who gets which job.
+//! Tests of the suspects of apply version 8, and of the events of claims. The model in `queues` covers who gets which job.
+
+mod suspects;
 
 use conclave_core::{
     ids::SessionId,

@@ -550,6 +550,7 @@ impl World {
             timeout_ms,
             tag: 0,
             has_suspect: false,
+            held: None,
         });
         let id = self.sessions[session];
         let (free, tokens) = self.allowed(queue);

@@ -251,3 +251,22 @@ test("counters are set and deleted, and services are listed", async ({ ui, clust
   await expect(ui.main.getByRole("heading", { level: 2 })).toHaveText("services/web");
   await expect(ui.row("10.0.0.7:80")).toContainText('{"zone":"a"}');
 });
+
+test("suspects that wait beside an idle worker are explained", async ({ ui, cluster }) => {
+  const queue = "mail";
+  const { numbers } = await cluster.call("v1/queue/put", { jobs: [{ queue }, { queue }] });
+  const take = (session_id) => cluster.call("v1/queue/take", { queue, session_id, max: 2, wait_ms: 60_000 });
+  for (const label of ["release", "rollback"]) {
+    const ID = await cluster.session(label);
+    await take(ID);
+    await cluster.call("v3/lease/revoke", { ID });
+  }
+  await expect.poll(async () => (await cluster.queue(queue)).suspects, { timeout: 30_000 }).toBe("2");
+  const worker = await cluster.session("worker");
+  await take(worker);
+  take(worker).catch(() => {});
+  await ui.open("queue", { name: queue });
+  await expect(ui.main).toContainText("has 1 suspect waiting");
+  await ui.open("job", { number: numbers[1] });
+  await expect(ui.main).toContainText("Suspect: at most 1 per worker");
+});

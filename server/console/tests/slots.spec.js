@@ -111,7 +111,7 @@ test("an instance stays drained while it is absent, until it is resumed", async 
 
 test("a bench shows its time and reason, and those who may write can end it", async ({ ui, cluster }) => {
   await joinOneSlot(cluster, "bob");
-  await cluster.resign("shards/0");
+  await cluster.call("v1/lock/force_release", { name: "shards/0", reason: "stuck" });
   await cluster.enableAuth();
   await cluster.addUser("ann", { READ: ["shards/"] });
   await ui.openAs("ann");
@@ -121,7 +121,7 @@ test("a bench shows its time and reason, and those who may write can end it", as
   await expect(ui.card("Leader")).toContainText("bob");
   await expect(ui.card("Leader").getByRole("button")).toHaveCount(0);
   await ui.follow("shards");
-  await expect(ui.row("host-1")).toContainText(/benched for \d.*gave up slot 0/);
+  await expect(ui.row("host-1")).toContainText(/benched for \d.*lost slot 0 by force/);
   await expect(ui.main.getByRole("button")).toHaveCount(0);
 
   await cluster.grant("ann", "READWRITE", "shards/");

@@ -111,9 +111,14 @@ test("a transfer is offered to those who may write, for waiters that it can name
   }
 });
 
-test("a candidate that has restarted is shown as benched", async ({ ui, cluster }) => {
+test("a candidate that has failed twice is shown as benched", async ({ ui, cluster }) => {
+  for (const label of ["failed", "failed again"]) {
+    await cluster.campaign("primary", label, "host-2", { priority: 5 });
+    const { session_id, term } = (await cluster.election("primary")).leader;
+    await cluster.call("v1/election/resign", { name: "primary", session_id, term, failed: true });
+  }
   await cluster.campaign("primary", "ann", "host-1");
-  for (const label of ["crashed", "second"]) await cluster.campaign("primary", label, "host-2", { priority: 5 });
+  await cluster.campaign("primary", "second", "host-2", { priority: 5 });
   const { bench_reason } = (await cluster.election("primary")).candidates.find((it) => it.session_name === "second");
   await ui.open("election", { name: "primary" });
   await expect(ui.row("second", "Successors")).toContainText(/benched for \d/);

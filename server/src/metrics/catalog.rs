@@ -105,6 +105,8 @@ catalog! {
         "How long it takes until a restore would continue above all revisions and job IDs so far.";
     SAFE_POINT_BLOCKED = gauge "conclave_safe_point_blocked_seconds"
         "The most that a pin or hold keeps a safe point behind where it was asked to advance.";
+    SAFE_POINT_AGE = gauge "conclave_safe_point_age_seconds"
+        "How far a safe point is behind the clock, for the 100 oldest that have ever advanced.";
     CLOCKS = gauge "conclave_clock_ahead_seconds"
         "How far a member's clock is ahead of cluster time; reported only by the leader.";
     PEER_CONNECTED = gauge "conclave_peer_connected"
@@ -123,6 +125,7 @@ catalog! {
         "Time since the oldest ready job was enqueued, by queue; 0 if there is none.";
     QUEUE_WORKERS = gauge "conclave_queue_waiting" "Take requests waiting for jobs, by queue.";
     QUEUE_HELD = gauge "conclave_queue_held_jobs" "Jobs that wait for a batch, by queue.";
+    QUEUE_SUSPECTS = gauge "conclave_queue_suspect_jobs" "Ready jobs that have lost workers, and so may wait beside idle ones, by queue.";
     QUEUE_HALTED = gauge "conclave_queue_halted_groups" "Groups that a dead job blocks, by queue.";
     QUEUE_EVENTS = counter "conclave_queue_events_total"
         "Jobs enqueued, done, dead or cancelled, and failed attempts, by queue and event.";

@@ -736,22 +736,30 @@ async fn a_job_that_lost_its_worker_is_a_suspect_from_its_third_attempt() {
 }
 
 #[tokio::test]
-async fn a_worker_stream_gets_one_suspect_at_a_time_even_after_it_resumes() {
+async fn a_worker_stream_stays_within_the_limit_of_its_suspects_even_after_it_resumes() {
     let (_node, client) = Node::with_client().await;
     let mut producer = Worker::new(&client).await;
-    let risky = v1::NewJob {
-        attempts_max: 2,
-        ..job("crash", b"x")
+    producer.put(vec![job("crash", b"x"); 4]).await.unwrap();
+    for _ in 0..2 {
+        let mut crashing = Worker::new(&client).await;
+        let take = crashing.take("crash", 0);
+        crashing.taken(v1::TakeJobsRequest { max: 4, ..take }).await;
+        let close = v1::CloseSessionRequest {
+            session_id: crashing.session_id,
+            attachment: 0,
+        };
+        client.sessions().close(close).await.unwrap();
+    }
+    let is_due = async || {
+        let listed = client.queues().list(v1::ListQueuesRequest::default()).await;
+        listed.unwrap().into_inner().queues[0].suspects == 4
     };
-    let suspects = producer.put(vec![risky; 2]).await.unwrap();
-    let mut crashing = Worker::new(&client).await;
-    let take = crashing.take("crash", 0);
-    crashing.taken(v1::TakeJobsRequest { max: 2, ..take }).await;
-    let close = v1::CloseSessionRequest {
-        session_id: crashing.session_id,
-        attachment: 0,
+    let due = async {
+        while !is_due().await {
+            sleep(Duration::from_millis(50)).await;
+        }
     };
-    client.sessions().close(close).await.unwrap();
+    timeout(Duration::from_secs(60), due).await.unwrap();
 
     let mut start = v1::WorkStart {
         queue: "crash".to_owned(),
@@ -761,30 +769,31 @@ async fn a_worker_stream_gets_one_suspect_at_a_time_even_after_it_resumes() {
     };
     let mut worker = Streaming::start(&client, start.clone()).await.unwrap();
     let first = worker.jobs().await;
-    assert!(first.len() == 1 && first[0].suspect);
+    assert!(first.len() == 2 && first[0].suspect_limit == 2);
     waiting(&client, 1).await;
     drop(worker);
     waiting(&client, 0).await;
-    start.claims.push(claim(&first[0]));
+    start.claims.extend(first.iter().map(claim));
     let mut worker = Streaming::start(&client, start).await.unwrap();
     let other = producer.put(vec![job("crash", b"y")]).await.unwrap();
     assert_eq!(worker.jobs().await[0].number, other[0]);
     worker.ack(&first[0], Vec::new()).await;
-    assert_eq!(worker.jobs().await[0].number, suspects[1]);
+    let next = worker.jobs().await;
+    assert!(next.len() == 1 && next[0].suspect);
 }
 
 #[tokio::test]
-async fn a_last_attempt_is_a_suspect_only_after_a_lost_worker() {
+async fn a_first_attempt_makes_no_suspect() {
     let (_node, client) = Node::with_client().await;
     let mut producer = Worker::new(&client).await;
     let limited = |attempts_max| v1::NewJob {
         attempts_max,
         ..job("crash", b"x")
     };
-    for (end, is_suspect) in [(End::WorkerLost, true), (End::Failed, false)] {
+    for end in [End::WorkerLost, End::Failed] {
         producer.put(vec![limited(2)]).await.unwrap();
         assert_eq!(attempt(&client, end).await, (1, false, false));
-        assert_eq!(attempt(&client, End::Failed).await, (2, is_suspect, true));
+        assert_eq!(attempt(&client, End::Failed).await, (2, false, true));
     }
 
     let numbers = producer.put(vec![limited(1)]).await.unwrap();

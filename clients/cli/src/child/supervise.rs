@@ -201,6 +201,18 @@ pub(crate) async fn kill_when_due(held: Held, group: Group) {
     group.end();
 }
 
+/// After [`Outcome::Unrenewed`], waits until the command may start again. Returns false if the grant
+/// is lost or asked to step down first.
+pub(crate) async fn is_renewed(held: &Held) -> bool {
+    let ttl = held.session().ttl();
+    while timeout(margin(ttl), held.stepping_down()).await.is_err() {
+        if held.remaining() > grace(ttl) + 2 * margin(ttl) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Whether a suspended command may continue.
 pub(crate) fn may_resume(held: &Held) -> bool {
     held.remaining() > margin(held.session().ttl()) && !is_past_deadline(held)

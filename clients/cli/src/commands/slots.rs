@@ -32,10 +32,12 @@ by itself, its slot is given up after a second, and granted again with a new tok
 This outlasts outages and a lack of space, and joins again when the cluster is back.
 SIGINT or SIGTERM stops all commands with SIGTERM, and a second one with SIGKILL.
 
-An instance that gives up a slot, loses one by force or restarts after a crash is
-benched: it gets no new slots for two TTLs, unless all instances are benched. Each
-relapse doubles that, up to ten minutes. The column STATE appears for benches, drains,
-and keys that block a slot. Interrupting --drain does not undo it.
+An instance fails if it gives up a slot unasked, or if its session expires. A second
+failure within ten minutes, or losing a slot by force, benches it for two TTLs: it gets
+new slots only if all healthy instances have twice their share. Each relapse doubles
+that, up to ten minutes. The column STATE appears for benches, drains, and keys that
+block a slot. Interrupting --drain does not undo it. A drain ends by itself once its
+instance has been absent for a week.
 
 Examples:
   conclave slots shards $HOSTNAME --count 16 -- ./serve-shard

@@ -20,12 +20,69 @@ async fn a_minimum_hold_outlasts_its_holder_until_an_operator_ends_it() {
     fails(&cluster, UNLOCK, 1, "its minimum hold ends in").await;
     let ended = run(&cluster, &format!("{UNLOCK} --skip-delay")).await;
     assert_eq!((ended.code, &*ended.stderr), (0, ""));
+    for text in [ended.stdout, run(&cluster, "history lock job").await.stdout] {
+        assert!(text.contains("ended the minimum hold"), "{text}");
+    }
 
     let holder = cluster.begin("lock job --at-least 1h --ttl 60s".split(' '));
     holder.printed("token").await;
     fails(&cluster, UNLOCK, 0, "again with --skip-delay").await;
     assert_eq!(holder.ended().await.code, 75);
     fails(&cluster, "lock job --try", 73, "minimum hold").await;
+}
+
+#[tokio::test]
+async fn a_host_that_loses_is_quiet_on_request_unless_no_host_can_win() {
+    let cluster = Cluster::ready("at-least-quiet", 1).await;
+    let failed = run(
+        &cluster,
+        "lock job --at-least 1h --conflict-exit-code 0 -- false",
+    )
+    .await;
+    assert_eq!(failed.code, 1);
+    let loud = run(&cluster, "lock job --at-least 1h -- false").await;
+    assert_eq!((loud.code, loud.stderr.lines().count()), (73, 1));
+    let holder = cluster.begin("lock held --ttl 60s".split(' '));
+    holder.printed("token").await;
+    for (flags, code) in [
+        ("job --at-least 1h", 0),
+        ("held --try", 9),
+        ("held --wait 100ms", 0),
+    ] {
+        let lost = run(
+            &cluster,
+            &format!("lock {flags} --conflict-exit-code {code} -- echo ran"),
+        )
+        .await;
+        assert_eq!((lost.code, &*lost.stdout, &*lost.stderr), (code, "", ""));
+    }
+    run(&cluster, "kv put settings/color red").await;
+    fails(
+        &cluster,
+        "lock settings --try --conflict-exit-code 0",
+        73,
+        "settings/color",
+    )
+    .await;
+    fails(&cluster, "lock a --conflict-exit-code 0", 64, "--try").await;
+}
+
+#[tokio::test]
+async fn a_restore_counts_the_age_of_its_snapshot_towards_minimum_holds() {
+    let mut cluster = Cluster::ready("at-least-restore", 1).await;
+    run(&cluster, "lock long --at-least 1h -- true").await;
+    run(&cluster, "lock short --at-least 5s -- true").await;
+    let file = cluster.directory().join("backup");
+    let file = file.to_str().unwrap();
+    assert_eq!(cluster.run(["snapshot", "save", file]).await.code, 0);
+    cluster.kill(0);
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
+    cluster.spawn_with(0, &["--restore-from", file]);
+    cluster.leader().await;
+    assert_eq!(run(&cluster, "lock short --try -- true").await.code, 0);
+    let left_ms = cluster.lock("long").await["at_least_left_ms"].as_u64();
+    assert!(left_ms.unwrap() <= 3_595_000);
 }
 
 #[tokio::test]

@@ -136,6 +136,13 @@ async fn safe_points_need_permissions_and_a_raise_needs_root() {
     gc.pin().await.unwrap().finish().unwrap();
     let listed = app.safe_points().await.unwrap();
     assert_eq!((listed.len(), listed[0].pins), (1, 1));
+
+    // Without the permission, the idle pin still moves on.
+    grant("read").await;
+    let revoked_at = number(&cluster, "--user root:pw").await;
+    let advance = "safe-point a/b --advance --keep 0 --user root:pw";
+    let passed = || async { (number(&cluster, advance).await > revoked_at).then_some(()) };
+    eventually("an advance", passed).await;
 }
 
 #[tokio::test]

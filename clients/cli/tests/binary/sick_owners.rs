@@ -39,9 +39,12 @@ async fn a_preferred_site_that_crashes_as_leader_lets_the_backup_lead() {
 }
 
 #[tokio::test]
-async fn a_candidate_that_has_crashed_is_listed_as_benched() {
+async fn a_candidate_that_has_failed_twice_is_listed_as_benched() {
     let cluster = Cluster::ready("benched-site", 1).await;
     let start = || cluster.begin("elect db main --ttl 60s --priority 10".split(' '));
+    for _ in 0..2 {
+        run(&cluster, "elect db main --ttl 60s --priority 10 -- false").await;
+    }
     start().printed("term").await;
     let _restarted = start();
     line_is(&cluster.client(), &["main", "main"]).await;
@@ -80,9 +83,12 @@ async fn a_leader_is_benched_only_if_its_command_fails_by_itself() {
         ("absent", 127, FAILED),
         ("true", 0, ""),
     ] {
-        assert_eq!(start(command, &[command]).ended().await.code, code);
+        for _ in 0..2 {
+            assert_eq!(start(command, &[command]).ended().await.code, code);
+        }
         assert_eq!(bench_reason(&client, command).await, reason, "{command}");
     }
+    start("stopped", &["false"]).ended().await;
     let stopped = start("stopped", &["sh", "-c", "echo leading; exec sleep 60"]);
     stopped.printed("leading").await;
     stopped.signal(Signal::TERM);
@@ -93,6 +99,7 @@ async fn a_leader_is_benched_only_if_its_command_fails_by_itself() {
 #[tokio::test]
 async fn a_leader_whose_function_panics_is_benched() {
     let cluster = Cluster::ready("panicking-leader", 1).await;
+    run(&cluster, "elect db db --priority 10 -- false").await;
     let client = cluster.client();
     let led = tokio::spawn(async move {
         let campaign = |it: &Session| it.campaign("db").value("db").priority(10);
@@ -134,6 +141,26 @@ async fn a_host_in_a_crash_loop_leaves_all_slots_to_a_healthy_one() {
         () = crashing => {}
         () = recovered => {}
     }
+}
+
+#[tokio::test]
+async fn commands_that_an_outage_has_stopped_start_again_without_a_bench() {
+    let cluster = Cluster::ready("short-outage", 1).await;
+    let line = "slots shards a --count 2 --ttl 12s -- sh -c".split(' ');
+    let host = cluster.begin(line.chain(["echo started; exec sleep 600"]));
+    let starts = async |count| {
+        let has_started = || async { (host.stdout().lines().count() >= count).then_some(()) };
+        eventually("the commands", has_started).await;
+    };
+    starts(2).await;
+    cluster.signal(0, Signal::STOP);
+    reported(&host, "cannot renew").await;
+    cluster.signal(0, Signal::CONT);
+    starts(4).await;
+    assert_eq!(
+        member(&cluster.client(), "a", |_| true).await.bench_reason,
+        ""
+    );
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, mem};
 
 use conclave_core::{
-    apply_version::SUSPECTS_SINCE,
+    apply_version::CLAIM_EVENTS_SINCE,
     ids::Revision,
     machine::{Machine as _, Outcome},
     replica::{Answer, AnswerBody, SessionEventBody},
@@ -28,7 +28,7 @@ pub(super) struct Claims {
     /// The session of each wait.
     waits: BTreeMap<Revision, i64>,
     facts: ClaimFacts,
-    /// Whether the rules were in force before the current entry.
+    /// Whether the rule was in force before the current entry.
     are_in_force: bool,
 }
 
@@ -83,10 +83,10 @@ impl Claims {
                 _ => false,
             };
         }
-        // In the entry of the upgrade, the rules apply to only some of the changes.
+        // In the entry of the upgrade, the rule applies to only some of the changes.
         if !mem::replace(
             &mut self.are_in_force,
-            state.system().apply_version() >= SUSPECTS_SINCE,
+            state.system().apply_version() >= CLAIM_EVENTS_SINCE,
         ) {
             facts.announced.clear();
             return self.checker.entry(facts, false);
@@ -98,8 +98,7 @@ impl Claims {
     fn took(&mut self, taken: &[Taken], session: i64) {
         for it in taken {
             let (number, token) = (it.number, it.token);
-            let begun =
-                (it.job.as_ref()).map(|job| (Claim { number, token }, session, job.suspect));
+            let begun = (it.job.as_ref()).map(|_| (Claim { number, token }, session));
             self.facts.begun.extend(begun);
         }
     }

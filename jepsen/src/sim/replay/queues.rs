@@ -189,9 +189,14 @@ fn report(finish: &QueueFinish) -> Option<(u64, Report)> {
 }
 
 fn listing(state: &State<Coordinator>, queue: &str) -> Listing {
+    let all = jobs(state, queue, Which::All(0)).into_iter();
+    all.map(|it| (it.number, listed(it))).collect()
+}
+
+pub(super) fn jobs(state: &State<Coordinator>, queue: &str, which: Which) -> Vec<JobInfo> {
     let query = coordinator::Query::Queue(Query::Jobs {
         queue: queue.to_owned(),
-        which: Which::All(0),
+        which,
         limit: 0,
         body_bytes_max: 0,
     });
@@ -199,7 +204,7 @@ fn listing(state: &State<Coordinator>, queue: &str) -> Listing {
     let coordinator::QueryResult::Queue(QueryResult::Jobs { jobs, .. }) = found else {
         unreachable!("a query for jobs returns jobs");
     };
-    jobs.into_iter().map(|it| (it.number, listed(it))).collect()
+    jobs
 }
 
 fn listed(info: JobInfo) -> Listed {

@@ -79,7 +79,7 @@ impl DispatchClient {
             let job = NewJob {
                 queue: QUEUE.to_owned(),
                 group: group.to_string(),
-                // These are suspects as soon as they have lost a worker.
+                // These die as soon as they have lost two workers.
                 attempts_max: if group < 3 { 2 } else { 0 },
                 ..NewJob::default()
             };
@@ -160,6 +160,7 @@ pub(crate) fn take(queue: &str, wait_ms: u64, max: u32) -> QueueTake {
         timeout_ms: CLAIM_MS,
         tag: 0,
         has_suspect: false,
+        held: None,
     }
 }
 

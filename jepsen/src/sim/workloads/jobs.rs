@@ -321,6 +321,7 @@ fn command(what: &RequestKind, set_up: usize) -> Command {
             timeout_ms: *timeout_ms,
             tag: 0,
             has_suspect: false,
+            held: None,
         }),
         RequestKind::Finish { claimed, end } => {
             let claim = JobClaim {

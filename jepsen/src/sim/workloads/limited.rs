@@ -171,6 +171,7 @@ fn body(what: RequestKind) -> CallBody {
                 timeout_ms: CLAIM_MS,
                 tag: 0,
                 has_suspect: false,
+                held: None,
             }));
         }
         RequestKind::Cancel(claim) => {

@@ -109,6 +109,7 @@ impl OrderedClient {
                 timeout_ms: CLAIM_MS,
                 tag: 0,
                 has_suspect: false,
+                held: None,
             }),
         };
         (RequestKind::Other, other)

@@ -1,112 +1,149 @@
-//! Which slot moves next, and who gets it.
+//! Who gets a free slot, and who gives one up.
+//!
+//! Slots should avoid [benched](crate::contention::bench) instances, but not at any price. If a shared
+//! database fails for a second, five of six instances may be benched, and the sixth cannot carry all
+//! 48 slots. So it gets 16, twice its share, and the other 32 go back to the five.
+//!
+//! **Rules.** An instance is a value, or a member without one. Its share is the count divided by the
+//! number of instances, rounded up. Members that are drained or about to leave do not count.
+//! - A free slot goes to the healthy instance with the fewest, unless that has twice its share. Then
+//!   it goes to the instance with the fewest of all.
+//! - An instance gives up a slot if that slot would go to one with at least two fewer. Slots that are
+//!   already moving count as granted, or they would circulate for ever. The largest gives first.
+//! - The members of an instance split its slots in the same way. So a host in a crash loop, which
+//!   leaves many dead members behind, still has only one share.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, ops::Range};
 
 use bytes::Bytes;
-use conclave_core::{ids::LogTime, planted};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use conclave_core::planted;
 
 use super::index::{Group, Member};
-use crate::contention::instances::{Known, is_benched, is_drained};
+use crate::contention::instances::{Known, is_benched};
 
-/// A time that has passed. A timer at 0 would run all steps at once, however many there are.
-const OVERDUE: LogTime = 1;
-
-/// The rest is chosen when the step runs, since it depends on the apply version.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Step {
-    /// Grant this slot.
-    Grant(u32),
-    /// Ask the member with this ID to give up a slot.
-    StepDown(Bytes),
+/// How the slots of one name are spread at present.
+pub(super) struct Shares<'a> {
+    /// The members that stay, sorted by instance.
+    members: Vec<(&'a Bytes, &'a Member)>,
+    instances: Vec<Instance>,
+    /// How many slots have been asked to step down.
+    moving: usize,
+    /// Twice the share.
+    limit: usize,
 }
 
-impl Member {
-    fn stays(&self, known: &Known) -> bool {
-        !self.is_draining && !is_drained(known, self.instance)
-    }
-
-    /// Its oldest grant, so that a slot which has just been moved to it does not move on.
-    pub(super) fn next_to_give_up(&self) -> Option<u32> {
-        self.kept.values().next().copied()
-    }
+struct Instance {
+    /// Its part of [`Shares::members`]; never empty.
+    members: Range<usize>,
+    kept: usize,
+    /// The slots that its members have been asked to give up, including members that are leaving.
+    moving: usize,
+    is_benched: bool,
 }
 
-impl Group {
-    /// The members that are neither about to leave nor drained, with their IDs.
-    pub(super) fn staying<'a>(
-        &'a self,
-        known: &'a Known,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a Member)> + Clone {
-        self.members.iter().filter(|(_, it)| it.stays(known))
+impl<'a> Shares<'a> {
+    pub(super) fn of(group: &'a Group, known: &Known) -> Self {
+        let mut all = Vec::from_iter(&group.members);
+        all.sort_by_key(|(_, it)| it.instance);
+        let (mut members, mut instances) = (Vec::new(), Vec::new());
+        for same in all.chunk_by(|(_, one), (_, next)| {
+            one.instance == next.instance && one.instance != 0 && !planted!(ShareBySession)
+        }) {
+            let start = members.len();
+            members.extend(same.iter().copied().filter(|(_, it)| it.stays(known)));
+            instances.extend(members.get(start).map(|(_, first)| Instance {
+                members: start..members.len(),
+                kept: members[start..].iter().map(|(_, it)| it.kept.len()).sum(),
+                moving: same.iter().map(|(_, it)| it.stepping_down.len()).sum(),
+                is_benched: is_benched(known, first.instance) && !planted!(GrantToTheBench),
+            }));
+        }
+        let count = group.count as usize;
+        Self {
+            limit: planted!(
+                PileUpSlots,
+                count,
+                2 * count.div_ceil(instances.len().max(1))
+            ),
+            moving: group.stepping_down as usize,
+            members,
+            instances,
+        }
     }
 
-    /// Those of them that have a share: the least doubtful ones.
-    fn sharing<'a>(
-        &'a self,
-        known: &'a Known,
-    ) -> impl Iterator<Item = (&'a Bytes, &'a Member)> + Clone {
-        let doubt = |it: &Member| {
-            let is_benched = is_benched(known, it.instance) && !planted!(GrantToTheBench);
-            (
-                is_benched,
-                is_benched && self.of_instances[&it.instance] > 1,
-            )
-        };
-        let least = self.staying(known).map(|(_, it)| doubt(it)).min();
-        (self.staying(known)).filter(move |(_, it)| Some(doubt(it)) == least)
-    }
-
-    /// The successor that a transfer of this slot has chosen, if it can still take it.
-    pub(super) fn promised_to<'a>(&'a self, index: u32, known: &'a Known) -> Option<&'a Bytes> {
-        let found = self
-            .staying(known)
-            .find(|(_, it)| it.promised.contains(&index));
-        found.map(|(id, _)| id)
-    }
-
-    /// The member with the fewest slots, other than the owner of this one.
-    ///
-    /// A tie goes to one that has just joined, since a deployment is about to replace the others.
-    /// Then a hash decides, so that the odd slots of many names do not pile up on one instance.
-    pub(super) fn next_owner<'a>(
-        &'a self,
-        name: &[u8],
-        index: u32,
-        known: &'a Known,
-        now: LogTime,
+    /// The member that gets the next free slot, other than `owner`. The lowest `tie` wins a tie.
+    pub(super) fn receiver<T: Ord>(
+        &self,
+        owner: Option<&Bytes>,
+        tie: impl Fn(&Member) -> T,
     ) -> Option<&'a Bytes> {
-        let seed = xxh3_64_with_seed(name, index.into());
-        let owner = self.owners.get(&index).map(|(id, _)| id);
-        let others = self.sharing(known).filter(|(id, _)| Some(*id) != owner);
-        let found = others.min_by_key(|(_, it)| {
-            let hash = xxh3_64_with_seed(&it.instance.to_be_bytes(), seed);
-            (it.kept.len(), it.gather_until_ms < now, hash, it.joined)
+        let offers = self.instances.iter().filter_map(|instance| {
+            let others = self
+                .members_of(instance)
+                .filter(|(id, _)| Some(*id) != owner);
+            let (id, member) = others.min_by_key(|(_, it)| (it.kept.len(), tie(it)))?;
+            let is_last_resort = instance.is_benched || instance.kept >= self.limit;
+            Some((is_last_resort, instance.kept, tie(member), id))
         });
-        found.map(|(id, _)| id)
+        offers.min().map(|(.., id)| id)
     }
 
-    pub(super) fn next_step(&self, known: &Known) -> Option<(LogTime, Step)> {
-        let mut going = self.members.iter().filter(|(_, it)| !it.stays(known));
-        if let Some((id, _)) = going.find(|(_, it)| !it.kept.is_empty()) {
-            return Some((OVERDUE, Step::StepDown(id.clone())));
-        }
-        let (first_gathered, last_gathered) = self.gathering();
-        let sharing = self.sharing(known);
-        let (id, largest) = sharing
-            .clone()
-            .max_by_key(|(_, it)| (it.kept.len(), Reverse(it.joined)))?;
-        if let Some(index) = self.free.first() {
-            return Some((first_gathered, Step::Grant(*index)));
-        }
-        // Slots that are blocked, or that benched members keep, are not there to be shared.
-        let kept = sharing.map(|(_, it)| it.kept.len());
-        let count = kept.clone().sum::<usize>() + self.stepping_down as usize;
-        let members = kept.clone().count();
-        let (share, remainder) = (count / members, count % members);
-        let above = kept.filter(|kept| *kept > share).count();
-        let has_excess =
-            largest.kept.len() > share + 1 || !planted!(IgnoreTheRemainder) && above > remainder;
-        has_excess.then(|| (last_gathered, Step::StepDown(id.clone())))
+    /// The member that must give up a slot, if any.
+    pub(super) fn giver(&self) -> Option<&'a Bytes> {
+        let size = |it: &&Instance| (it.kept, Reverse(self.largest_member(it).1.joined));
+        // If the largest healthy or benched instance may keep its slots, so may all others of its kind.
+        let largest = [false, true].map(|benched| self.of_kind(benched).max_by_key(size));
+        let givers = largest
+            .into_iter()
+            .flatten()
+            .filter(|it| self.has_too_many(it));
+        let uneven = || self.instances.iter().find(|it| self.is_split_unevenly(it));
+        let giver = givers.max_by_key(size).or_else(uneven)?;
+        Some(self.largest_member(giver).0)
     }
+
+    /// Whether one more slot, after those that are moving, would go to an instance with two fewer.
+    fn has_too_many(&self, giver: &Instance) -> bool {
+        if giver.is_benched && planted!(KeepSlotsOnTheBench) {
+            return false;
+        }
+        let left = giver
+            .kept
+            .saturating_sub(planted!(IgnoreTheRemainder, 2, 1));
+        let room = |benched, level| room(self.of_kind(benched).map(|it| it.kept), level);
+        // Slots fill the healthy instances up to the limit, and only then the benched ones.
+        match self.moving.checked_sub(room(false, self.limit)) {
+            None => self.moving < room(false, left),
+            // It would get the slot back.
+            Some(_) if !giver.is_benched && giver.kept <= self.limit => false,
+            Some(overflow) => overflow < room(true, left),
+        }
+    }
+
+    fn is_split_unevenly(&self, instance: &Instance) -> bool {
+        let left = self.largest_member(instance).1.kept.len().saturating_sub(1);
+        instance.moving < room(self.members_of(instance).map(|(_, it)| it.kept.len()), left)
+    }
+
+    fn of_kind(&self, benched: bool) -> impl Iterator<Item = &Instance> {
+        self.instances
+            .iter()
+            .filter(move |it| it.is_benched == benched)
+    }
+
+    fn members_of(&self, instance: &Instance) -> impl Iterator<Item = (&'a Bytes, &'a Member)> {
+        self.members[instance.members.clone()].iter().copied()
+    }
+
+    fn largest_member(&self, instance: &Instance) -> (&'a Bytes, &'a Member) {
+        let found = self
+            .members_of(instance)
+            .max_by_key(|(_, it)| (it.kept.len(), Reverse(it.joined)));
+        found.expect("an instance has a member")
+    }
+}
+
+/// How many slots it takes until each of these owners has at least `level`.
+fn room(kept: impl Iterator<Item = usize>, level: usize) -> usize {
+    kept.map(|kept| level.saturating_sub(kept)).sum()
 }

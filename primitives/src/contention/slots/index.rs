@@ -14,7 +14,7 @@ use conclave_core::{
 };
 use memchr::memrchr;
 
-use super::{MEMBERS, balance::Step, member, member_of, slot_bytes, slot_name};
+use super::{MEMBERS, member, member_of, slot_bytes, slot_name, steps::Step};
 use crate::{
     contention::{
         Contenders,
@@ -64,6 +64,7 @@ pub(crate) struct Member {
     pub(super) kept: BTreeMap<Revision, u32>,
     pub(super) promised: Vec<u32>,
     pub(super) gather_until_ms: LogTime,
+    pub(super) shares_by_instance: bool,
     slot_bytes: u64,
 }
 
@@ -219,9 +220,11 @@ impl Slots {
             kept: BTreeMap::new(),
             promised: Vec::new(),
             gather_until_ms: stored.gather_until_ms,
+            shares_by_instance: false,
             slot_bytes: slot_bytes(&record.key, &stored.value),
         });
         (member.is_draining, member.promised) = (stored.draining, stored.promised);
+        member.shares_by_instance = stored.shares_by_instance;
         if let Some(session) = record.lease.filter(|_| is_new) {
             *group.of_instances.entry(member.instance).or_default() += 1;
             *self.of_sessions.entry(session).or_default() += stored.count as usize;

@@ -112,7 +112,7 @@ pub struct Member {
     pub stepping_down: Vec<u32>,
     /// Whether it is about to leave.
     pub is_draining: bool,
-    /// While it lasts, the member gets no new slots.
+    /// While it lasts, new slots go to others first.
     #[doc(hidden)]
     pub bench: Bench,
     /// Whether an operator has drained its value.

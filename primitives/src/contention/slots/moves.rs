@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::DRAIN_EXPIRY_SINCE,
     history::{Category, Event, Subject, event},
+    limits,
     machine::Context,
 };
 use conclave_proto::internal::{Instance, SlotsDrain};
@@ -11,7 +13,7 @@ use super::{amend, index::Slot, slot_key};
 use crate::{
     contention::{
         Contenders, Error, Obstacle, Response,
-        instances::{self, Role},
+        instances::{self, InstanceId, Role},
     },
     name::validate_name,
 };
@@ -46,7 +48,7 @@ pub(crate) fn choose(
                 .next()
                 .map_or(Ok(first), |_| Err(Obstacle::AmbiguousValue))?
         }
-        None => promised.or_else(|| group.next_owner(name, index, known, context.now())),
+        None => promised.or_else(|| group.next_owner(name, index, known, context)),
     };
     let successor = successor.ok_or(Obstacle::NoOtherMember)?;
     if promised.is_some_and(|it| it != successor) {
@@ -106,7 +108,20 @@ pub(crate) fn drain(
     if !context.records.changes().is_empty() {
         context.record(Category::Administration, done);
     }
+    if group.is_none() {
+        limit_drain(context, name, id);
+    }
     Ok(Response::Left)
+}
+
+/// If this instance is drained, lets that end unless the instance has a member a week from now.
+pub(crate) fn limit_drain(context: &mut Context<'_>, name: &[u8], id: InstanceId) {
+    if id != 0 && context.view().system.apply_version() >= DRAIN_EXPIRY_SINCE {
+        let until_ms = context.now() + limits::DRAIN_KEPT_MS;
+        instances::amend(context, (name, id), |it| {
+            it.drained_until_ms = if it.drained.is_empty() { 0 } else { until_ms };
+        });
+    }
 }
 
 fn drain_event(name: &[u8], value: &[u8], resume: bool) -> Event {

@@ -1,9 +1,11 @@
 //! Tests of what apply version 8 adds to slots: the bench, transfers and drains.
 
+mod limits;
+
 use conclave_core::{
     ids::SessionId,
     keyspace::KeyRange,
-    limits::{BENCH_MS_MAX, SLOT_JOINS_GATHERED_MS},
+    limits::{BENCH_MS_MAX, DRAIN_KEPT_MS, SLOT_JOINS_GATHERED_MS},
     machine::Machine as _,
 };
 use conclave_primitives::{
@@ -182,6 +184,9 @@ impl Fleet {
     /// Those who stay own all slots that are not blocked, and the fit ones have even shares.
     fn check_at_rest(&mut self) {
         self.settle();
+        if self.driver.state.system().apply_version() > 8 {
+            return self.check_instances();
+        }
         let page = self.page();
         let (going, mut sharing): (Vec<_>, Vec<_>) = page
             .members
@@ -210,11 +215,11 @@ impl Fleet {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(192))]
 
     #[test]
-    fn slots_come_to_rest_and_failures_are_forgotten(count in 1..14_u32, actions in vec((0..15_u8, 0..130_usize), 1..50)) {
-        let mut fleet = Fleet::new(8, count, 2);
+    fn slots_come_to_rest_and_failures_are_forgotten(version in 8..=9_u32, count in 1..14_u32, actions in vec((0..15_u8, 0..130_usize), 1..50)) {
+        let mut fleet = Fleet::new(version, count, 2);
         for action in actions {
             fleet.act(action);
         }
@@ -222,6 +227,7 @@ proptest! {
         fleet.pass(2 * BENCH_MS_MAX + 1);
         fleet.check_at_rest();
         assert!(fleet.page().members.iter().all(|it| it.bench.left_ms == 0));
+        fleet.pass(DRAIN_KEPT_MS);
         assert_eq!(fleet.driver.state.next_due(), None);
     }
 }
@@ -318,7 +324,7 @@ fn a_rolling_deployment_with_reused_values_benches_nobody_and_moves_no_more_than
         (20, 3),
         (16, 3),
     ] {
-        let [before, now] = [7, 8].map(|version| {
+        let [before, then, now] = [7, 8, 9].map(|version| {
             let mut fleet = Fleet::new(version, count, 5);
             for at in 0..5 {
                 let value = VALUES[if way == 1 { 4 - at } else { at }];
@@ -341,8 +347,8 @@ fn a_rolling_deployment_with_reused_values_benches_nobody_and_moves_no_more_than
             fleet.grants
         });
         assert!(
-            now <= before,
-            "{count} slots, way {way}: {now} grants instead of {before}"
+            then.max(now) <= before,
+            "{count} slots, way {way}: {then} and {now} grants instead of {before}"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of what apply version 8 changes in elections.
+//! Tests of what apply versions 8 and 9 change in elections.
 
 use conclave_core::{ids::SessionId, limits::BENCH_MS_MAX, machine::Outcome, replica::AnswerBody};
 use conclave_primitives::contention::Command;
@@ -129,5 +129,17 @@ fn a_successor_waits_for_the_whole_ttl_of_a_leader_that_was_forced_out() {
         assert_eq!(driver.order(), ["-", "new"]);
         driver.pass(1);
         assert_eq!(driver.order(), ["new"]);
+    }
+}
+
+#[test]
+fn the_main_site_keeps_its_priority_after_one_expiry_but_not_after_two() {
+    let mut driver = Driver::at_version(9);
+    let mut main = driver.add_candidate("main", 9);
+    driver.add_candidate("backup", 0);
+    for order in [["main", "backup"], ["backup", "main"]] {
+        let next = driver.add_candidate("main", 9);
+        driver.expire(std::mem::replace(&mut main, next));
+        assert_eq!(driver.order(), order);
     }
 }

@@ -1,4 +1,4 @@
-// Why a job does not run: a dead job in its group, an unfinished batch, or another job of its group.
+// Why a job does not run: a dead job in its group, an unfinished batch, another job of its group, or lost workers.
 
 import { ApiError, call } from "../api.js";
 import { html } from "../html.js";
@@ -26,7 +26,9 @@ const loadBatch = (batch) =>
 
 /** For a job's page. @type {(info: Api<"JobInfo">, batches: Batches) => Finding[]} */
 export const obstacles = (info, batches) =>
-  [inGroup(info), ...info.held_for.map((batch) => held(batch, batches.get(batch)))].filter((it) => it !== undefined);
+  [inGroup(info), ...info.held_for.map((batch) => held(batch, batches.get(batch))), suspicion(info)].filter(
+    (it) => it !== undefined,
+  );
 
 /** The first obstacle, for a job's row. @type {(info: Api<"JobInfo">, batches: Batches) => View} */
 export const obstacleSummary = (info, batches) => {
@@ -51,6 +53,13 @@ const inGroup = ({ number, halted_by, behind, job }) => {
   // This holds for unordered groups too. The queue's setting may have changed since the job was put.
   const detail = html`It can start once it is next in the group ${name(job.group)}, and the group's concurrency allows.`;
   return { tone: "info", title: html`Behind ${jobLink(behind)}`, detail };
+};
+
+/** Members of 0.1.5 send no limit. @type {(info: Api<"JobInfo">) => Finding | undefined} */
+const suspicion = ({ suspect, suspect_limit }) => {
+  if (!suspect) return undefined;
+  const detail = "It has lost a worker, and may be what crashed it. Each further loss halves that number.";
+  return { tone: "info", title: `Suspect: at most ${count(suspect_limit || 1)} per worker`, detail };
 };
 
 /** @type {(batch: string, progress?: Api<"ShowBatchResponse">) => Finding} */

@@ -95,6 +95,11 @@ const delivery = (queue) => {
     const start = html`${backlog} Start one: <code>conclave queue work ${quoted(queue.name.length > 60 ? "NAME" : visible(queue.name))} -- COMMAND</code>`;
     return finding(queue, "no worker", "warning", "has no worker", start);
   }
+  if (Number(queue.suspects) > 0 && queue.waiting !== "0") {
+    const detail = "These jobs have lost workers, and may be what crashed them. So each worker runs only some at once.";
+    const title = `has ${counted(queue.suspects, "suspect")} waiting`;
+    return finding(queue, "suspects", "info", title, detail, showJobs(queue, "all"));
+  }
   if (waited > BACKLOG_MS) {
     return finding(
       queue,

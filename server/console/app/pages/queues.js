@@ -84,7 +84,8 @@ const state = (queue) => {
 };
 
 /** @type {(queue: Api<"QueueInfo">) => View} */
-const stopped = ({ halted_groups, held }) => [
+const stopped = ({ halted_groups, held, suspects }) => [
+  remark(Number(suspects) > 0 && counted(suspects, "suspect")),
   remark(halted_groups !== "0" && counted(halted_groups, "halted group")),
   remark(held !== "0" && counted(held, "held job")),
 ];

@@ -106,7 +106,7 @@ const ownership = (info, members, selectedId) => {
       legend(info, selected ? [selected] : members, selected !== undefined),
       selected && html`<p class="caption">All its slots: ${ranges(selected.slots).join(", ") || "none"}</p>`,
       members.some(isBenched) &&
-        html`<p class="caption">Benched: it has failed recently, and gets no new slots unless all members are benched.</p>`,
+        html`<p class="caption">Benched: it has failed recently, and gets new slots only if all healthy instances have twice their share.</p>`,
     ]),
     absentCard(info),
     blockedCard(info),
@@ -121,7 +121,7 @@ const absentCard = ({ name: id, drained_absent: values = [] }) =>
       ["Value", preview],
       ["Actions", (it) => resumeButton(id, it), "action"],
     ]),
-    html`<p class="caption">A member that joins with such a value gets no slots.</p>`,
+    html`<p class="caption">A member that joins with such a value gets no slots. The drain ends after a week without one.</p>`,
   ]);
 
 /** Members before 0.1.5 send no such list. @type {(info: Api<"SlotsInfo">) => View} */

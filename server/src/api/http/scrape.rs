@@ -3,7 +3,7 @@
 use std::{sync::PoisonError, time::Duration};
 
 use bytes::Bytes;
-use conclave_core::state::revisions_ahead_ms;
+use conclave_core::{oracle::COUNTER_BITS, state::revisions_ahead_ms};
 use conclave_primitives::{
     contention::{Census, slots},
     coordinator::{Query, QueryResult},
@@ -25,6 +25,8 @@ use crate::{
 
 /// The time for each list other than the queues. Later names are left out.
 const LIST_WITHIN: Duration = Duration::from_secs(1);
+/// Limits the number of series.
+const SAFE_POINTS_MAX: usize = 100;
 
 /// The queues as the metrics show them, and the troubles of those that they only sum up.
 pub(super) async fn queues(context: &ServiceContext) -> (Vec<QueueInfo>, Trouble) {
@@ -91,21 +93,23 @@ pub(super) async fn gaps(context: &ServiceContext) -> Gaps {
     let highest = inspect_local(context, |_, view| {
         Ok(view.keyspace.revision().max(newest_job(view.records)))
     });
-    let (highest, safe_point_blocked_ms) = tokio::join!(
-        timeout(LOCAL_READ_WITHIN, highest),
-        longest_blocked_ms(context)
-    );
+    let (highest, (safe_point_blocked_ms, oldest)) =
+        tokio::join!(timeout(LOCAL_READ_WITHIN, highest), safe_points(context));
     let highest = highest.ok().and_then(Result::ok).unwrap_or(0);
     let now_ms = wall_clock::now_ms();
+    let age = |(at, name): (u64, String)| (name, now_ms.saturating_sub(at >> COUNTER_BITS));
     Gaps {
         timestamps_ahead_ms: oracle::ahead_ms(context, now_ms),
         revisions_ahead_ms: revisions_ahead_ms(highest, now_ms),
         safe_point_blocked_ms,
+        safe_point_ages_ms: oldest.into_iter().map(age).collect(),
     }
 }
 
-async fn longest_blocked_ms(context: &ServiceContext) -> u64 {
-    let mut longest_ms = 0;
+/// The most that any safe point is blocked, and the oldest ones. Their names are as public as those
+/// of queues; if they are not, only the oldest is shown.
+async fn safe_points(context: &ServiceContext) -> (u64, Vec<(u64, String)>) {
+    let (mut longest_ms, mut oldest) = (0, Vec::new());
     let ask = |after| Query::SafePoint(safe_point::Query::List { after, limit: 0 });
     let add = |found| {
         let QueryResult::SafePoint(page) = found else {
@@ -113,8 +117,15 @@ async fn longest_blocked_ms(context: &ServiceContext) -> u64 {
         };
         let blocked = page.safe_points.iter().map(|it| it.blocked_ms);
         longest_ms = blocked.fold(longest_ms, u64::max);
+        let advanced = page.safe_points.into_iter().filter(|it| it.safe_point != 0);
+        oldest.extend(advanced.map(|it| (it.safe_point, it.name)));
+        oldest.sort_unstable();
+        oldest.truncate(SAFE_POINTS_MAX);
         page.next
     };
     local_pages(context, LIST_WITHIN, ask, add).await;
-    longest_ms
+    if !shows_queue_names(context) {
+        oldest = Vec::from_iter(oldest.first().map(|(at, _)| (*at, String::new())));
+    }
+    (longest_ms, oldest)
 }

@@ -14,13 +14,16 @@ mod work;
 
 use std::sync::Arc;
 
-use conclave_core::{apply_version::SUSPECTS_SINCE, replica::Failure};
+use conclave_core::{
+    apply_version::{SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE},
+    replica::Failure,
+};
 use conclave_primitives::{
     coordinator::{self, Guarded, Reply},
     queue::{JobInfo, Numbers, Query, QueryResult, Reply as QueueReply, Taken},
 };
 use conclave_proto::{
-    internal::{QueueCommand, QueuePut, QueueTake, Request, queue_command::Command},
+    internal::{HeldJobs, QueueCommand, QueuePut, QueueTake, Request, queue_command::Command},
     v1::{self, queue_server::Queue},
 };
 
@@ -172,13 +175,15 @@ pub(crate) fn take(
     context: &Arc<ServiceContext>,
     request: v1::TakeJobsRequest,
 ) -> impl Future<Output = Result<v1::TakeJobsResponse, ApiError>> {
-    take_for(context, request, None)
+    take_for(context, request, None, None)
 }
 
-/// A worker without a session passes `suspect_ended` while it holds a suspect. That ends the wait.
+/// A worker without a session says what it holds. While that includes suspects, it also passes
+/// `suspect_ended`, which ends the wait.
 async fn take_for(
     context: &Arc<ServiceContext>,
     request: v1::TakeJobsRequest,
+    held: Option<HeldJobs>,
     suspect_ended: Option<CancellationToken>,
 ) -> Result<v1::TakeJobsResponse, ApiError> {
     validate::lock_name(&request.queue)?;
@@ -196,14 +201,15 @@ async fn take_for(
         number: request.number,
         guard: None,
     };
+    let version = held.map_or(0, |_| context.handle.status().apply_version);
     let take = QueueTake {
         queue: request.queue.clone(),
         max: request.max,
         wait_ms,
         timeout_ms,
         tag: 0,
-        has_suspect: suspect_ended.is_some()
-            && context.handle.status().apply_version >= SUSPECTS_SINCE,
+        has_suspect: suspect_ended.is_some() && version == SUSPECTS_SINCE,
+        held: held.filter(|_| version >= SUSPECT_LIMITS_SINCE),
     };
     context.budget.admit_command().await?;
     let (header, reply) = match number {
@@ -250,6 +256,7 @@ fn taken_job(taken: Taken) -> Option<v1::TakenJob> {
         token: taken.token,
         attempt: taken.attempt,
         suspect: job.suspect,
+        suspect_limit: job.suspect_limit,
         last_attempt: job.last_attempt,
         job: Some(as_job(job)),
     })

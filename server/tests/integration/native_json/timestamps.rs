@@ -56,6 +56,7 @@ fn a_hold_counts_as_blocking_only_while_it_stops_an_advance() {
     api.ok("/v1/safe_point/hold", &hold(at));
     assert_eq!(blocked(), 0);
     assert_eq!((advance(2 * 3_600_000), blocked()), (at, 3));
+    assert_eq!(api.hours("conclave_safe_point_age_seconds{name=\"db\"}"), 5);
     assert!(failure(at - 1).contains("TIMESTAMP_TOO_OLD"));
     api.ok("/v1/safe_point/release", &json!({"name": "db", "id": "h"}));
     assert_eq!(blocked(), 0);

@@ -10,6 +10,7 @@ The last column shows a queue's problems:
   groups wait    workers are idle because all jobs are blocked by others in their groups
   groups halted  dead jobs block their groups until they are redriven or cancelled
   jobs held      some jobs wait for a batch; see `conclave queue batch`
+  suspects wait  some ready jobs have lost workers, so each worker runs only a few of them at once
   jobs fail      some jobs are waiting for a retry; `conclave queue peek` shows them
   dead jobs      some jobs have failed too often; see `conclave queue dead`
 

@@ -138,7 +138,11 @@ pub(super) fn of_job(job: &JobInfo) -> Option<String> {
     } else if job.behind != 0 {
         Some(format!("behind job {}", job.behind))
     } else if job.suspect {
-        Some("suspect: one per worker".to_owned())
+        // Members of 0.1.5 send no limit.
+        Some(format!(
+            "suspect: at most {} per worker",
+            job.suspect_limit.max(1)
+        ))
     } else {
         job.replaced.then(|| "replaced: runs again".to_owned())
     }

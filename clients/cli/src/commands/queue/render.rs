@@ -87,6 +87,7 @@ pub(super) fn problems(queue: &QueueInfo) -> Vec<&'static str> {
         ),
         (queue.halted_groups > 0, "groups halted"),
         (queue.held > 0, "jobs held"),
+        (queue.suspects > 0, "suspects wait"),
         (queue.retrying > 0, "jobs fail"),
         (queue.dead > 0, "dead jobs"),
     ]
@@ -167,6 +168,7 @@ fn ordering_lines(info: &QueueInfo) -> impl Iterator<Item = (&'static str, Strin
         ("unordered", yes(info.unordered)),
         ("groups halted", above(info.halted_groups, 0)),
         ("held", above(info.held, 0)),
+        ("suspects ready", above(info.suspects, 0)),
     ];
     lines
         .into_iter()
@@ -213,6 +215,7 @@ fn queue(info: &QueueInfo, obstacles: &Obstacles) -> Value {
         "held": info.held,
         "held_for": obstacles.held_for,
         "stuck_behind": obstacles.stuck.as_ref().map(|it| it.behind),
+        "suspects": info.suspects,
         "halted_groups": info.halted_groups,
         "halted_by": obstacles.halted_by,
         "trouble": problems(info),
@@ -402,6 +405,7 @@ fn job_value(info: &JobInfo) -> Value {
         "session_id": session_value(info.session_id),
         "attempts": info.attempts,
         "suspect": info.suspect,
+        "suspect_limit": info.suspect_limit,
         "error": info.error,
         "age_ms": info.age_ms,
         "priority": job.priority,

@@ -23,7 +23,7 @@ use crate::{
     child::{
         group::Group,
         held::Held,
-        supervise::{Outcome, Running, kill_when_due, may_resume, warn_of_short},
+        supervise::{Outcome, Running, is_renewed, kill_when_due, may_resume, warn_of_short},
         suspension::suspend_all,
     },
     common::{
@@ -115,7 +115,14 @@ async fn report_outages(client: &Client, name: &str) -> Infallible {
 impl Commands {
     /// A command that cannot be started stops this instance, so that others get its slots.
     async fn serve(self: Arc<Self>, slot: Slot) -> Result<(), Infallible> {
-        match self.supervise(&slot).await {
+        let mut outcome = self.supervise(&slot).await;
+        // Giving up its slots after an outage that the session has survived would bench the instance.
+        while matches!(outcome, Ok(Outcome::Unrenewed))
+            && is_renewed(&Held::Slot(slot.clone())).await
+        {
+            outcome = self.supervise(&slot).await;
+        }
+        match outcome {
             Ok(Outcome::Exited(code)) if !slot.is_stepping_down() => {
                 let name = slot.name();
                 output::report_line(&format!(

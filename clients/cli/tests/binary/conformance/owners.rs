@@ -77,12 +77,15 @@ pub async fn succession(subject: &Subject) {
     counter_above(client, "throw-started", 2).await;
 }
 
-/// The preferred site fails as the leader, and then waits behind a backup that came later.
+/// The preferred site fails as the leader for the second time, and then waits behind a backup that came later.
 pub async fn leader_fails(subject: &Subject) {
     const PRESIDE: &str = "preside db fail 5";
     let scene = Scene::new(subject).await;
     let (client, mut driver) = (&scene.client, scene.driver(LONG).await);
     let campaign = |value: &'static str| scene.session.campaign("db").owner(value).value(value);
+    let earlier = campaign("fail").priority(5).await.unwrap();
+    earlier.mark_failed();
+    earlier.resign().await.unwrap();
     let first = campaign("first").await.unwrap();
     let _backups = ["a", "b"].map(|it| tokio::spawn(campaign(it).into_future()));
     driver.send(PRESIDE);

@@ -87,12 +87,13 @@ pub async fn many_results(subject: &Subject) {
     }
 }
 
-/// A job that kills its process costs its neighbours one attempt, but not their last.
+/// A job that kills its process kills its neighbours twice, and then runs without them.
 pub async fn crashing_job(subject: &Subject) {
     const ATTEMPTS: u32 = 2;
     let scene = Scene::new(subject).await;
     let settings = QueueSettings {
         attempts_max: Some(ATTEMPTS),
+        backoff_ms: Some(1),
         ..QueueSettings::default()
     };
     let queues = scene.client.queues();
@@ -101,7 +102,7 @@ pub async fn crashing_job(subject: &Subject) {
     let crashing = scene.put("q", "exit").await;
     let after = scene.put("q", "sleep 1000").await;
 
-    for _ in 0..ATTEMPTS {
+    for _ in 0..=ATTEMPTS {
         let mut driver = scene.driver(LONG).await;
         let _serving = driver.send("serve q 4");
         driver.exited().await;
@@ -128,13 +129,18 @@ pub async fn crashing_job(subject: &Subject) {
     }
 }
 
-/// A busy worker runs one of two jobs that have lost their worker, and new jobs beside it.
+/// A busy worker runs one of two jobs that have lost two workers, and new jobs beside it.
 pub async fn suspects_waiting(subject: &Subject) {
     let scene = Scene::new(subject).await;
     let (client, mut driver) = (&scene.client, scene.driver(LONG).await);
-    ok(&scene.cluster, "create q --attempts 2").await;
-    let (lost, long) = (scene.cluster.session(client, LONG).await, "sleep 600000");
-    lost.queue("q").put_all([long; 3]).await.unwrap();
+    ok(&scene.cluster, "create q --backoff 1ms").await;
+    let (first, lost) = (
+        scene.cluster.session(client, LONG).await,
+        scene.cluster.session(client, LONG).await,
+    );
+    first.queue("q").put_all(["sleep 600000"; 3]).await.unwrap();
+    let _earlier = first.queue("q").take().max(2).await.unwrap();
+    client.leases().revoke(first.id()).await.unwrap();
     let _claims = lost.queue("q").take().max(2).await.unwrap();
     let _serving = driver.send("serve q 4");
     jobs(client, "q", (0, 3)).await;
@@ -150,4 +156,6 @@ pub async fn suspects_waiting(subject: &Subject) {
         listed.contains("ready, suspect").then_some(())
     };
     eventually("a job that is shown as a suspect", shown).await;
+    let listed = scene.cluster.run(["queue", "list"]).await.stdout;
+    assert!(listed.contains("suspects wait"), "{listed}");
 }

@@ -300,6 +300,16 @@ tests:
         exp_alerts:
           - exp_labels: {job: c}
             exp_annotations: {summary: "a pin or hold keeps a safe point 2h 0m 0s behind; conclave tso safe-point shows which"}
+  - interval: 4m
+    input_series:
+      - {series: 'conclave_safe_point_age_seconds{job="c",instance="a",name="db"}', values: 600+240x730}
+      - {series: 'conclave_safe_point_age_seconds{job="c",instance="a",name="archive"}', values: 2592000x730}
+    alert_rule_test:
+      - eval_time: 48h20m
+        alertname: ConclaveSafePointStalled
+        exp_alerts:
+          - exp_labels: {job: c, name: db}
+            exp_annotations: {summary: "The safe point db has not advanced for two days; check its collector"}
   - interval: 1m
     input_series:
       - {series: 'conclave_timestamps_ahead_seconds{job="c",instance="a"}', values: 20x70}

@@ -28,9 +28,19 @@ use crate::{
         context::{CallBody, CallInfo, Reply, SimContext},
         link::Pending,
         tally::{Fault, Operation},
-        workloads::pace::{Pace, Paced},
+        workloads::{
+            crashes::is_fleet_killed,
+            pace::{Pace, Paced},
+        },
     },
 };
+
+/// The slots and the election of the workload `penalties`.
+pub(crate) const FLEET_SLOTS: &str = "pods";
+pub(crate) const FLEET_ELECTION: &str = "primary";
+const FLEET_COUNT: u32 = 17;
+/// A database that most pods share fails at this interval, for the second time span.
+const SHARED_FAILURE_US: (u64, u64) = (13_000_000, 700_000);
 
 const TRUSTED_US: u64 = TTL_MS * 850;
 
@@ -41,6 +51,11 @@ pub(crate) enum Role {
     Preferred,
     Host,
     SickHost,
+    /// These three belong to a fleet that is killed as a whole now and then.
+    Pod,
+    SickPod,
+    /// It has a priority.
+    Site,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,16 +112,28 @@ impl Instance {
             pace: Pace::new(actor, context),
             role,
             health: match role {
-                Role::Backup | Role::Host => Health::Healthy,
+                Role::Backup | Role::Host | Role::Pod | Role::Site => Health::Healthy,
                 Role::Preferred => sick[context.rng.index(2)],
-                Role::SickHost => sick[context.rng.index(3)],
+                Role::SickHost | Role::SickPod => sick[context.rng.index(3)],
             },
             process: Process::default(),
         }
     }
 
     fn is_candidate(&self) -> bool {
-        matches!(self.role, Role::Backup | Role::Preferred)
+        matches!(self.role, Role::Backup | Role::Preferred | Role::Site)
+    }
+
+    fn is_of_fleet(&self) -> bool {
+        matches!(self.role, Role::Pod | Role::SickPod | Role::Site)
+    }
+
+    /// Whether the work of its slots fails now.
+    fn fails(&self, now_us: u64) -> bool {
+        let (every_us, lasts_us) = SHARED_FAILURE_US;
+        let is_spared = (now_us / every_us + self.pace.link.actor as u64).is_multiple_of(4);
+        self.health == Health::FailsEachSlot
+            || self.role == Role::Pod && now_us % every_us < lasts_us && !is_spared
     }
 
     fn enter(&mut self) -> Contention {
@@ -120,22 +147,26 @@ impl Instance {
             self.process.session,
             format!("host-{}", self.pace.link.actor).into(),
         );
+        let (election, slots, count) = match self.is_of_fleet() {
+            true => (FLEET_ELECTION, FLEET_SLOTS, FLEET_COUNT),
+            false => (ELECTION, SLOTS, COUNT),
+        };
         match self.is_candidate() {
             true => Contention::ElectCampaign(ElectCampaign {
-                name: ELECTION.to_owned(),
+                name: election.to_owned(),
                 session_id,
                 request,
                 value,
-                priority: (self.role == Role::Preferred).into(),
+                priority: (self.role != Role::Backup).into(),
                 preempt_after_ms: Some(200),
                 ..ElectCampaign::default()
             }),
             false => Contention::SlotsJoin(SlotsJoin {
-                name: SLOTS.to_owned(),
+                name: slots.to_owned(),
                 session_id,
                 request,
                 value,
-                count: COUNT,
+                count,
                 ..SlotsJoin::default()
             }),
         }
@@ -148,7 +179,9 @@ impl Instance {
         context: &mut SimContext,
     ) -> Step {
         // A waiter reads in place of the response to its campaign.
-        if response.has_news() || self.is_candidate() && self.process.grants.is_empty() {
+        let is_waiter = self.is_candidate() && self.process.grants.is_empty();
+        let must_resign = self.fails(context.now_us) && !self.process.grants.is_empty();
+        if response.has_news() || is_waiter || must_resign {
             return Step::Read(sent_us);
         }
         context.did(Operation::RenewedWithoutNews);
@@ -163,7 +196,7 @@ impl Instance {
             unreachable!("it asked for grants");
         };
         let is_absent = self.is_candidate() && grants.is_empty() && waiting.is_empty();
-        let process = &mut self.process;
+        let (fails, process) = (self.fails(context.now_us), &mut self.process);
         if !is_absent {
             process.applied = process.sent;
         }
@@ -180,8 +213,7 @@ impl Instance {
                 .extend(context.rng.chance(500_000).then_some(lost));
         }
         process.to_resign.extend(held.extract_if(.., |token, _| {
-            self.health == Health::FailsEachSlot
-                || details.step_downs.iter().any(|it| it.token == *token)
+            fails || details.step_downs.iter().any(|it| it.token == *token)
         }));
         process.grants = held;
         match self.count_renewal(sent_us, context) {
@@ -191,6 +223,8 @@ impl Instance {
     }
 
     fn count_renewal(&mut self, sent_us: u64, context: &mut SimContext) -> Step {
+        let is_killed =
+            self.is_of_fleet() && is_fleet_killed(self.process.started_us..context.now_us);
         let (process, heal_us) = (&mut self.process, context.settings.heal_us);
         process.trusted_until_us = sent_us + TRUSTED_US;
         let trust = Trust {
@@ -208,7 +242,8 @@ impl Instance {
         context.checks.note(verdict);
         let idle_us = context.rng.below(TTL_MS * 250);
         self.pace.idle(idle_us, context);
-        let crashes = self.health == Health::CrashesAtOnce
+        let crashes = is_killed
+            || self.health == Health::CrashesAtOnce
             || self.health == Health::CrashesAtAGrant && !process.grants.is_empty();
         let is_redeployed = (process.started_us..context.now_us).contains(&(heal_us + REDEPLOY_US));
         if crashes {

@@ -290,6 +290,7 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
         unordered: settings.ordering.is_some_and(|it| it.unordered()),
         held: obstacles.held,
         halted_groups: obstacles.halted_groups,
+        suspects: obstacles.suspects,
     }
 }
 
@@ -329,6 +330,7 @@ pub(super) fn job_info(mut info: JobInfo) -> v1::JobInfo {
         status: status.into(),
         attempts: info.attempts,
         suspect: info.job.suspect,
+        suspect_limit: info.job.suspect_limit,
         error: info.error,
         job: Some(as_job(info.job)),
         age_ms: info.age_ms,

@@ -97,6 +97,7 @@ fn sum(name: &str, mut queues: impl Iterator<Item = QueueInfo>) -> Option<QueueI
         total.waits += queue.waits;
         let sum = total.settings.obstacles.get_or_insert_default();
         let obstacles = queue.settings.obstacles.unwrap_or_default();
+        sum.suspects += obstacles.suspects;
         sum.held += obstacles.held;
         sum.halted_groups += obstacles.halted_groups;
         total.oldest_ready_ms = total.oldest_ready_ms.max(queue.oldest_ready_ms);

@@ -59,9 +59,9 @@ struct Worker {
     responses: mpsc::Sender<Result<v1::WorkResponse, Status>>,
     /// By number and token: a job can come back before its earlier claim is known to have ended.
     claims: BTreeMap<(u64, u64), Claimed>,
-    /// The last claim of a suspect. While it is among `claims`, the worker must not get another.
-    suspect: Option<(u64, u64)>,
-    /// Withdraws the take that accepts no suspect.
+    /// The suspects among them that still count, each with its limit and the end of that time.
+    suspects: BTreeMap<(u64, u64), (u32, Instant)>,
+    /// Withdraws a take that has reported more of those than are left.
     suspect_ended: CancellationToken,
     /// Claims of jobs that the worker cannot have received yet.
     unsent: Vec<internal::JobClaim>,
@@ -73,6 +73,8 @@ struct Worker {
 struct Claimed {
     /// Whether an in-flight request ends this claim.
     ends: bool,
+    /// Whether it is known to be the job's first attempt.
+    is_first: bool,
 }
 
 /// A request of the stream itself. It counts as terminated while none is in flight.
@@ -101,7 +103,7 @@ pub(super) async fn open(
     };
     let known = start.claims.iter().map(|it| (key(it), Claimed::default()));
     let claims: BTreeMap<_, _> = known.collect();
-    let suspect = suspect_among(&context, &claims).await;
+    let suspects = suspects_among(&context, &claims).await;
     let (responses, stream) = mpsc::channel(1);
     let worker = Worker {
         context,
@@ -109,7 +111,7 @@ pub(super) async fn open(
         responses,
         is_due: !claims.is_empty(),
         claims,
-        suspect,
+        suspects,
         suspect_ended: CancellationToken::new(),
         unsent: Vec::new(),
     };
@@ -117,19 +119,31 @@ pub(super) async fn open(
     Ok(ReceiverStream::new(stream))
 }
 
-/// Finds a suspect among the claims from a broken stream. Overload must not keep it from resuming.
-async fn suspect_among(
+/// Finds the suspects among the claims from a broken stream, whose time to count starts anew.
+/// Overload must not keep it from resuming.
+async fn suspects_among(
     context: &ServiceContext,
     claims: &BTreeMap<(u64, u64), Claimed>,
-) -> Option<(u64, u64)> {
+) -> BTreeMap<(u64, u64), (u32, Instant)> {
     if claims.is_empty() {
-        return None;
+        return BTreeMap::new();
     }
     let numbers = claims.keys().map(|(number, _)| *number).collect();
-    let (_, found, _) = jobs(context, Query::Numbers(numbers)).await.ok()?;
-    let suspects = found.iter().filter(|it| it.job.suspect);
-    let mut suspects = suspects.map(|it| (it.number, it.token));
-    suspects.find(|claim| claims.contains_key(claim))
+    let (_, found, _) = jobs(context, Query::Numbers(numbers))
+        .await
+        .unwrap_or_default();
+    let suspects = found.iter().filter(|it| it.job.suspect_limit != 0);
+    let suspects = suspects.map(|it| ((it.number, it.token), counted(it.job.suspect_limit)));
+    suspects
+        .filter(|(claim, _)| claims.contains_key(claim))
+        .collect()
+}
+
+fn counted(limit: u32) -> (u32, Instant) {
+    (
+        limit,
+        Instant::now() + Duration::from_millis(limits::SUSPECT_COUNTS_MS),
+    )
 }
 
 impl Worker {
@@ -159,9 +173,7 @@ impl Worker {
             if self.is_due && extending.is_terminated() && !self.claims.is_empty() {
                 (self.is_due, extended_at, extending) = (false, received_at, self.extend());
             }
-            if (self.suspect.take_if(|it| !self.claims.contains_key(it))).is_some() {
-                std::mem::take(&mut self.suspect_ended).cancel();
-            }
+            self.forget_suspects(received_at);
             let free = (self.start.credit as usize).saturating_sub(self.claims.len());
             if taking.is_terminated() && free > 0 {
                 taking = self.take(free);
@@ -199,6 +211,28 @@ impl Worker {
         Ok(())
     }
 
+    /// Drops the suspects that have ended or no longer count, which may make room for others.
+    fn forget_suspects(&mut self, now: Instant) {
+        let before = self.suspects.len();
+        (self.suspects).retain(|claim, (_, until)| *until > now && self.claims.contains_key(claim));
+        if self.suspects.len() < before {
+            std::mem::take(&mut self.suspect_ended).cancel();
+        }
+    }
+
+    /// What the worker holds, if anything.
+    fn held(&self) -> Option<internal::HeldJobs> {
+        let (&(number, token), first) = self.claims.first_key_value()?;
+        let limits = self.suspects.values().map(|(limit, _)| *limit);
+        Some(internal::HeldJobs {
+            jobs: self.claims.len() as u32,
+            suspects: self.suspects.len() as u32,
+            suspect_limit: limits.min().unwrap_or(0),
+            only: (self.claims.len() == 1 && !first.is_first)
+                .then_some(internal::JobClaim { number, token }),
+        })
+    }
+
     fn take(&self, max: usize) -> Own<v1::TakeJobsResponse> {
         let request = v1::TakeJobsRequest {
             queue: self.start.queue.clone(),
@@ -208,9 +242,10 @@ impl Worker {
             ..v1::TakeJobsRequest::default()
         };
         let context = Arc::clone(&self.context);
-        let ended = self.suspect.map(|_| self.suspect_ended.clone());
+        let held = self.held();
+        let ended = (!self.suspects.is_empty()).then(|| self.suspect_ended.clone());
         let take = async move {
-            match take_for(&context, request, ended.clone()).await {
+            match take_for(&context, request, held, ended.clone()).await {
                 Err(ApiError::WaitEnded(_) | ApiError::Rejected(_))
                     if ended.as_ref().is_some_and(CancellationToken::is_cancelled) =>
                 {
@@ -244,10 +279,19 @@ impl Worker {
         if taken.jobs.is_empty() {
             return;
         }
-        let suspect = taken.jobs.iter().find(|it| it.suspect);
-        self.suspect = suspect.map(|it| (it.number, it.token)).or(self.suspect);
-        for &v1::TakenJob { number, token, .. } in &taken.jobs {
-            self.claims.insert((number, token), Claimed::default());
+        for job in &taken.jobs {
+            let (number, token, is_first) = (job.number, job.token, job.attempt == 1);
+            if job.suspect_limit != 0 {
+                self.suspects
+                    .insert((number, token), counted(job.suspect_limit));
+            }
+            self.claims.insert(
+                (number, token),
+                Claimed {
+                    ends: false,
+                    is_first,
+                },
+            );
             self.unsent.push(internal::JobClaim { number, token });
         }
         if self.respond(Response::Jobs(taken)).await {

@@ -126,11 +126,12 @@ class SuccessionTest {
           List.of(
               client.election("plain"),
               client.election("older").withPriority(1),
+              client.election("benched").withPriority(9),
               client.election("benched").withPriority(9))) {
         assertThrows(ExecutionException.class, () -> it.lead("a", broken));
         assertTrue(it.leader().isEmpty());
       }
-      assertEquals(List.of(false, true, false, true), flags);
+      assertEquals(List.of(false, true, false, true, true), flags);
     }
     Election election = other.election("benched");
     Leadership first = election.campaign("");
