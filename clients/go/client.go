@@ -27,6 +27,9 @@ type Client struct {
 	// Only tests change them.
 	attemptTimeout, pinInterval time.Duration
 
+	// pinned has the *pin of each open transaction, by its transactionKey. Its session may be lost.
+	pinned sync.Map
+
 	close func() error // runs once
 	// trouble is the last temporary failure of an attempt; nil after a success.
 	trouble atomic.Pointer[Error]

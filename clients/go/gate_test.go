@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/emptypb"
 
@@ -28,7 +29,10 @@ type gate struct {
 
 // gated returns a client behind a gate, which repeats no slow attempt.
 func gated(t *testing.T) (*conclave.Client, *gate) {
-	g := &gate{real: shared.Client(t).Conn(), held: make(chan chan struct{}, 100)}
+	// Unlike a client's connection, a plain one passes rejections on unchanged.
+	conn := must(grpc.NewClient(shared.Config.Endpoints[0], grpc.WithTransportCredentials(insecure.NewCredentials())))(t)
+	t.Cleanup(func() { _ = conn.Close() })
+	g := &gate{real: conn, held: make(chan chan struct{}, 100)}
 	server, listener := grpc.NewServer(grpc.UnknownServiceHandler(g.forward)), must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)

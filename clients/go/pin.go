@@ -24,6 +24,12 @@ type pin struct {
 	starts map[*Timestamp]struct{}
 }
 
+// transactionKey identifies an open transaction within its client.
+type transactionKey struct {
+	name  string
+	start Timestamp
+}
+
 // pinOf returns the session's pin. A new one is created in the background, since a caller that leaves
 // would leave a pin that nobody moves.
 func (s *Session) pinOf(name string) *pin {
@@ -96,7 +102,22 @@ func (p *pin) cover(ctx context.Context, work func(context.Context, Timestamp) e
 		return err
 	}
 	p.locked(func() { *entry = start })
+	key := transactionKey{p.name, start}
+	client.pinned.Store(key, p)
+	defer client.pinned.Delete(key)
 	return work(ctx, start)
+}
+
+// confirm asks the cluster whether the session is alive. A renewal does that without a write.
+func (p *pin) confirm(ctx context.Context) error {
+	s := p.session
+	request := &pb.RenewSessionRequest{SessionId: s.id, Attachment: attachment}
+	_, err := pb.NewSessionClient(caller{client: s.client, life: s.life, isRead: true}).Renew(ctx, request)
+	s.noteError(err)
+	if s.life.Err() != nil {
+		return context.Cause(s.life)
+	}
+	return err
 }
 
 func (p *pin) locked(access func()) {

@@ -20,7 +20,8 @@ type SafePoint struct {
 func (sc scope) SafePoint(name string) SafePoint { return SafePoint{scope: sc, name: name} }
 
 // Pin calls work with a fresh timestamp, which the safe point does not pass while work runs and the
-// session lasts. Only a session's first call for a name writes to the cluster.
+// session lasts. Only a session's first call for a name writes to the cluster. Read the versions below
+// start, and call [SafePoint.Check] before you commit.
 //
 // If the session is lost, the context of work ends, and Pin fails with [ErrSessionLost] unless work has
 // an error of its own. What work has read may then be incomplete.
@@ -39,6 +40,19 @@ func (sp SafePoint) Pin(ctx context.Context, work func(ctx context.Context, star
 		return context.Cause(s.life)
 	}
 	return err
+}
+
+// Check asks the cluster whether the pin of the open transaction with this start has held so far. Call it
+// after the last read and before the commit. It costs a round trip, but no write.
+//
+// It fails with [ErrSessionLost] if the transaction's session has ended, as it does in a restore, and with
+// [ErrInvalid] if this client has no such transaction.
+func (sp SafePoint) Check(ctx context.Context, start Timestamp) error {
+	found, isOpen := sp.scope.client.pinned.Load(transactionKey{sp.name, start})
+	if !isOpen {
+		return newError(ErrInvalid, "no open transaction of %q has the start %d", sp.name, start)
+	}
+	return found.(*pin).confirm(ctx)
 }
 
 // Hold keeps the safe point from passing a timestamp for ttl, from 1 s to 365 days, even after the session

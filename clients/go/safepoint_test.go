@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"conclave.example/conclave"
+	pb "conclave.example/conclave/conclavepb"
 )
 
 // collectDuring runs a transaction, and fails if the safe point can pass it.
@@ -85,6 +86,25 @@ func TestLostSessionFailsItsTransactions(t *testing.T) {
 		must(client.Session(ctx))(t).MissRenewals() // as after a pause
 		return nil
 	}), conclave.ErrSessionExpired)
+}
+
+func TestCheckAsksAboutTheSessionOfItsTransaction(t *testing.T) {
+	ctx, name := begin(t)
+	client, g := gated(t) // It gets no events.
+	gc := client.SafePoint(name)
+	var start conclave.Timestamp
+	is(t, gc.Pin(ctx, func(pinned context.Context, at conclave.Timestamp) error {
+		start = at
+		ok(t, gc.Check(pinned, start))
+		is(t, client.SafePoint("another").Check(pinned, start), conclave.ErrInvalid)
+		request := &pb.CloseSessionRequest{SessionId: must(client.Session(ctx))(t).ID()}
+		must(pb.NewSessionClient(g.real).Close(ctx, request))(t)
+		is(t, gc.Check(pinned, start), conclave.ErrSessionClosed)
+		ok(t, gc.Pin(ctx, gc.Check))
+		is(t, gc.Check(ctx, start), conclave.ErrSessionLost)
+		return nil
+	}), conclave.ErrSessionLost)
+	is(t, gc.Check(ctx, start), conclave.ErrInvalid)
 }
 
 func TestHoldOutlivesItsClient(t *testing.T) {

@@ -113,6 +113,8 @@ class Driver:
                 pin = self.client.safe_point(name).pin()
                 self.pins[timestamp := await pin.__aenter__()] = pin
                 return timestamp
+            case ["check-pin", name, start]:
+                await self.client.safe_point(name).check(int(start))
             case ["unpin", start]:
                 await self.pins.pop(int(start)).__aexit__(None, None, None)
             case ["hold-at", name, hold, at, millis]:

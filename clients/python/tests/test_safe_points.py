@@ -130,6 +130,37 @@ def test_a_lost_session_fails_the_block_and_the_next_pins_anew(
         raise KeyError
 
 
+def test_a_check_concerns_the_session_of_its_own_block(
+    cluster: Cluster, client: Client, name: str
+) -> None:
+    async def main() -> None:
+        gc = client._inner.safe_point(name)
+        async with gc.pin() as lost:
+            await asyncio.gather(*(gc.check(lost) for _ in range(100)))
+            post(cluster.endpoints[0], "/v3/lease/revoke", ID=client.session().id)
+            with pytest.raises(SessionLost):
+                await gc.check(lost)
+            async with gc.pin() as start:
+                await gc.check(start)
+                with pytest.raises(SessionLost):
+                    await gc.check(lost)
+                checked.append(start)
+
+    checked: list[int] = []
+    with pytest.raises(SessionLost):
+        asyncio.run(main())
+    assert checked
+
+
+def test_a_check_needs_an_open_block(client: Client, name: str) -> None:
+    with client.safe_point(name).pin() as start:
+        client.safe_point(name).check(start)
+        with pytest.raises(InvalidArgument):
+            client.safe_point("another").check(start)
+    with pytest.raises(InvalidArgument):
+        client.safe_point(name).check(start)
+
+
 FORK = """
 import conclave, os, sys
 gc = conclave.connect(ttl=600).safe_point(sys.argv[1])

@@ -3,6 +3,7 @@ import { now } from "./clock.js";
 import { detached } from "./context.js";
 import { ConclaveError, describe, hasReason, SessionLost, Unavailable } from "./errors.js";
 import { Oracle } from "./oracle.js";
+import type { Pin } from "./pin.js";
 import { Renewer } from "./renewer.js";
 import { Session } from "./session.js";
 import { type ConnectOptions, type Logger, resolve } from "./settings.js";
@@ -41,6 +42,8 @@ export class Engine {
   readonly logger: Logger;
   /** The loops in which workers take jobs. Once stopped, each has begun to give back what it has not started. */
   readonly takers = new Set<Promise<void>>();
+  /** The pin of each open transaction, by its start. Its session may be lost. */
+  readonly pinned = new Map<bigint, Pin>();
   spans?: Spans;
   readonly #closed = new AbortController();
   // An interval would not do under fake timers.

@@ -3,7 +3,7 @@ import type { Engine } from "./engine.js";
 import { describe } from "./errors.js";
 import type { Session } from "./session.js";
 import { abortable, pause } from "./signals.js";
-import { rejectTooOld } from "./wire.js";
+import { RENEW, rejectTooOld } from "./wire.js";
 
 const MOVE_INTERVAL = 10_000;
 
@@ -17,7 +17,7 @@ export class Pin {
   private constructor(
     private readonly engine: Engine,
     private readonly session: Session,
-    private readonly name: string,
+    readonly name: string,
   ) {
     this.#created = this.#send(0n);
     this.#created.then(
@@ -40,9 +40,23 @@ export class Pin {
     this.#open.add(transaction);
     try {
       transaction.start = await engine.oracle.get(1, signal);
-      return await work(transaction.start);
+      return await this.#run(transaction.start, work);
     } finally {
       this.#open.delete(transaction);
+    }
+  }
+
+  /** Asks the cluster whether the session is alive. A renewal does that without a write. */
+  async confirm(signal: AbortSignal): Promise<void> {
+    await this.session.repeat(RENEW, { session_id: this.session.id }, signal);
+  }
+
+  async #run<T>(start: bigint, work: (start: bigint) => T | Promise<T>): Promise<T> {
+    this.engine.pinned.set(start, this);
+    try {
+      return await work(start);
+    } finally {
+      this.engine.pinned.delete(start);
     }
   }
 

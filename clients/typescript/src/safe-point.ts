@@ -30,7 +30,8 @@ export class SafePoint {
 
   /**
    * Calls `work` with a fresh timestamp, which the safe point does not pass while `work` runs and the session
-   * lasts. Only a session's first call for a name writes to the cluster.
+   * lasts. Only a session's first call for a name writes to the cluster. Read the versions below `start`, and call
+   * `check` before you commit.
    *
    * The signal of `work` follows the option, and is aborted if the session is lost. This then rejects with
    * `SessionLost`, unless `work` has an error of its own, since what it has read may be incomplete.
@@ -44,6 +45,20 @@ export class SafePoint {
     const result = await engine.busy(() => scoped([signal, session.signal], Infinity, transact));
     if (session.check()) throw session.signal.reason;
     return result;
+  }
+
+  /**
+   * Asks the cluster whether the pin of the open transaction with this start has held so far. Call it after the last
+   * read and before the commit. Rejects with `SessionLost` if the transaction's session has ended, as it does in a
+   * restore. It costs a round trip, but no write.
+   */
+  async check(start: bigint, options: CallOptions = {}): Promise<void> {
+    if (typeof start !== "bigint") throw invalid("`start` must be a timestamp, which is a bigint");
+    const pin = this.#engine.pinned.get(start);
+    if (pin?.name !== this.name) {
+      throw invalid(`no open transaction of ${JSON.stringify(this.name)} has the start ${start}`);
+    }
+    await this.#engine.run(onlySignal(options), Infinity, (it) => pin.confirm(it));
   }
 
   /**

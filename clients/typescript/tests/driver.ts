@@ -190,6 +190,7 @@ function actions(id: string, signal: AbortSignal): Record<string, (...words: str
     hold: (name, ms) => client.lock(name, { atLeastMs: Number(ms), signal }, (lock) => lock.token),
     timestamps: (callers, calls) => timestamps(Number(callers), Number(calls), signal),
     pin: (name) => pin(name, signal),
+    "check-pin": (name, start) => client.safePoint(name).check(BigInt(start), { signal }),
     unpin: (start) => find(pins, start)(),
     "hold-at": (name, hold, at, ms) => client.safePoint(name).hold(hold, { at: BigInt(at), ttlMs: Number(ms), signal }),
     unhold: (name, hold) => client.safePoint(name).release(hold, { signal }),

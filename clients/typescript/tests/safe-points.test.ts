@@ -64,6 +64,27 @@ test("a lost session fails its transactions, and the next one pins anew", async 
   await gc.pin(async (start) => assert.ok((await gc.advance(all)) <= start));
 });
 
+test("a check asks about the session of its transaction", async (t) => {
+  const endpoints = await proxy(t, cluster.endpoint, (path) => (path.endsWith("/watch") ? "hung" : undefined));
+  const gc = cluster.connect(t, { endpoints, name: "checker", ttlMs: LONG }).safePoint("checked");
+  const transaction = gc.pin(async (start) => {
+    await gc.check(start);
+    await cluster.revoke("checker");
+    await assert.rejects(gc.check(start), { name: "SessionLost" });
+    await gc.pin((next) => gc.check(next));
+    await assert.rejects(gc.check(start), { name: "SessionLost" });
+    throw new Error("all checked");
+  });
+  await assert.rejects(transaction, /all checked/);
+});
+
+test("a check needs an open transaction", async (t) => {
+  const client = cluster.connect(t);
+  const [gc, invalid] = [client.safePoint("open"), { reason: "INVALID_ARGUMENT" }];
+  await gc.pin((start) => assert.rejects(client.safePoint("another").check(start), invalid));
+  await assert.rejects(gc.check(await gc.pin((start) => start)), invalid);
+});
+
 test("a hold outlives its process, which a pin does not keep alive", async (t) => {
   const gc = cluster.connect(t).safePoint("held");
   assert.equal(await gc.get(), 0n);

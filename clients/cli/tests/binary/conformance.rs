@@ -22,7 +22,7 @@ macro_rules! client {
                 $program, direct, Direct, [], [$($attribute)?],
                 succession leader_fails slots_moved slot_fails slot_hangs rolling_deployment
                 minimum_hold;
-                went_back pin_shared pin_moves pin_revoked pin_expired holds
+                went_back pin_shared pin_moves pin_revoked pin_expired pin_restored holds
             );
             way!($program, haproxy, Haproxy, [ignore = ".ci/run haproxy"], [ignore = ".ci/run haproxy"]);
             way!($program, nginx, Nginx, [ignore = ".ci/run nginx"], [ignore = ".ci/run nginx"]);

@@ -166,6 +166,8 @@ func (d *driver) run(ctx context.Context, id, verb string, arguments []string) (
 		return d.timestamps(ctx, number(name), number(arguments[1]))
 	case "pin":
 		return d.pin(ctx, name)
+	case "check-pin":
+		return "", d.client.SafePoint(name).Check(ctx, conclave.Timestamp(number(arguments[1])))
 	case "unpin":
 		return "", d.unpin(number(name))
 	case "hold-at":

@@ -438,6 +438,7 @@ class SafePoint(Blocking[aio.SafePoint]):
 
         The end of the block raises `SessionLost` if the session was lost meanwhile, since reads may
         then have missed versions. Only a session's first block for a name costs a write.
+        Read the versions below the timestamp, and call `check` before you commit.
         """
         transaction = Transaction()
         try:
@@ -445,8 +446,9 @@ class SafePoint(Blocking[aio.SafePoint]):
             yield transaction.start
             pin.check()
         finally:
-            transaction.is_open = False
+            transaction.end()
 
+    check = blocking(aio.SafePoint.check)
     hold = blocking(aio.SafePoint.hold)
     release = blocking(aio.SafePoint.release)
     advance = blocking(aio.SafePoint.advance)

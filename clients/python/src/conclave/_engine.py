@@ -17,7 +17,7 @@ import warnings
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from weakref import WeakSet
 
 from ._clock import sleep
@@ -33,6 +33,9 @@ from ._transport import Transport
 from ._waits import Waits
 from ._wire import Json, Unrouted, is_transient
 from .errors import Error, Unauthenticated
+
+if TYPE_CHECKING:
+    from ._pins import Pin
 
 T = TypeVar("T")
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -73,6 +76,8 @@ class Engine:
         self._submitting = _thread.RLock()
         self.background = Tasks()
         self.handles: WeakSet[Remote] = WeakSet()
+        # The pin of each open transaction, by safe point and start. Its session may be lost.
+        self.pinned: dict[tuple[str, int], Pin] = {}
         self._session: asyncio.Task[Session] | None = None
         self._has_opened = False
         self._closing = asyncio.Event()

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from ._engine import Engine
 from ._session import Session
 from ._tasks import log, wait_for
+from ._transport import RENEW
 from ._wire import needing_upgrade
 from .errors import Error
 
@@ -18,16 +19,25 @@ class Transaction:
     """A lower bound, until the timestamp has arrived."""
     is_open: bool = True
     """Any thread may clear it, so that leaving a block waits for nothing."""
+    pin: "Pin | None" = None
+    """Set once it has begun."""
+
+    def end(self) -> None:
+        self.is_open = False
+        if self.pin:
+            self.pin.forget(self.start)
 
 
 class Pin:
-    """Lives on the engine's loop, until its session ends. Other threads use only `check`."""
+    """Lives on the engine's loop. Other threads may `check` and `forget`."""
 
     def __init__(self, engine: Engine, session: Session, name: str) -> None:
         self._engine, self._session, self._name = engine, session, name
         self._transactions: list[Transaction] = []
         self._creating: asyncio.Task[None] | None = None
         self._moving: asyncio.Task[None] | None = None
+        # Checks share their connections with releases, so they take only half of those.
+        self._checks = asyncio.Semaphore(max(engine.settings.max_calls // 4, 1))
 
     async def begin(self, transaction: Transaction) -> None:
         """Gives the transaction a timestamp that the pin does not pass while it is open."""
@@ -37,6 +47,18 @@ class Pin:
         self._transactions.append(transaction)
         transaction.start = await self._engine.timestamps.next()
         self.check()
+        transaction.pin = self._engine.pinned[self._name, transaction.start] = self
+        if not transaction.is_open:
+            # Its caller has left meanwhile.
+            self.forget(transaction.start)
+
+    def forget(self, start: int) -> None:
+        self._engine.pinned.pop((self._name, start), None)
+
+    async def confirm(self) -> None:
+        """Like `check`, but asks the cluster. A renewal does that without a write."""
+        async with self._checks:
+            await self._session.retry(RENEW, lambda: {"session_id": self._session.id})
 
     def check(self) -> None:
         """Raises unless the pin has held so far. A forked child cannot know that."""

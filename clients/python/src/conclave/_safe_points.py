@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 from ._engine import Link, Remote, remote
 from ._pins import Pin, Transaction
-from ._wire import Json, Seconds, millis, needing_upgrade
+from ._wire import Json, Seconds, invalid, millis, needing_upgrade
 
 
 class SafePoint(Remote):
@@ -23,6 +23,7 @@ class SafePoint(Remote):
 
         The end of the block raises `SessionLost` if the session was lost meanwhile, since reads may
         then have missed versions. Only a session's first block for a name costs a write.
+        Read the versions below the timestamp, and call `check` before you commit.
         """
         transaction = Transaction()
         try:
@@ -30,7 +31,18 @@ class SafePoint(Remote):
             yield transaction.start
             pin.check()
         finally:
-            transaction.is_open = False
+            transaction.end()
+
+    @remote
+    async def check(self, start: int) -> None:
+        """Asks the cluster whether the pin of the open block with this timestamp has held so far.
+
+        Call it after the last read and before the commit. Raises `SessionLost` if the block's
+        session has ended, as it does in a restore. It costs a round trip, but no write.
+        """
+        if (pin := self._engine.pinned.get((self.name, start))) is None:
+            raise invalid(f"no open transaction of {self.name!r} has the start {start!r}")
+        await pin.confirm()
 
     @remote
     async def hold(self, id: str, *, at: int, ttl: Seconds) -> None:
@@ -51,7 +63,7 @@ class SafePoint(Remote):
     async def advance(self, *, keep: Seconds) -> int:
         """Raises the safe point to `keep` seconds ago, as far as pins and holds allow; returns it.
 
-        Reads from there on must stay valid, so keep each key's newest version up to it.
+        Reads from there on must stay valid, so also keep each key's newest version below it.
         """
         if keep is None:
             # The cluster would take it for zero, and nothing can undo that.

@@ -14,7 +14,7 @@ use crate::{
     session::{
         Session,
         idempotent::{execute, execute_now},
-        pins::Reader,
+        pins::{Reader, confirm},
         renewals::Renewable as _,
     },
     session_state::LossReason,
@@ -48,6 +48,7 @@ impl_with_header! {
 /// // Each transaction.
 /// let pin = gc.pin().await?;
 /// println!("reading at {}", pin.timestamp());
+/// pin.check().await?; // after the last read, and before the commit
 /// pin.finish()?;
 /// // The collector.
 /// let safe = gc.advance(std::time::Duration::from_secs(600)).await?;
@@ -154,7 +155,7 @@ impl SafePoint {
 }
 
 impl Pin {
-    /// The timestamp at which the transaction reads.
+    /// The transaction's start. It reads the versions below that.
     pub fn timestamp(&self) -> u64 {
         self.reader.at
     }
@@ -164,7 +165,17 @@ impl Pin {
         self.session.lost().await
     }
 
-    /// Ends the transaction. Sends no request.
+    /// Asks the cluster whether the pin has held so far. Call it after the last read and before the
+    /// commit. It costs a round trip, but no write.
+    ///
+    /// # Errors
+    /// [`Error::SessionLost`] if the session has ended, as it does in a restore.
+    pub async fn check(&self) -> Result<(), Error> {
+        check(&self.session)?;
+        confirm(self.session.core()).await
+    }
+
+    /// Ends the transaction. Sends no request, so unlike [`Pin::check`] it can miss a restore.
     ///
     /// # Errors
     /// [`Error::SessionLost`] if the pin may have ended earlier. Discard what was read.

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use conclave_proto::v1::{self, PinSafePointRequest};
+use conclave_proto::v1::{self, PinSafePointRequest, RenewSessionRequest};
 use tokio::{sync::watch, time::sleep};
 
 use super::{Core, idempotent::retry};
@@ -124,6 +124,19 @@ impl SharedPin {
         let oldest = locked(&self.readers).keys().next().copied();
         send(core, name, oldest.map_or(fresh, |it| it.min(fresh))).await
     }
+}
+
+/// Asks the cluster whether the session is alive. A renewal does that without a write. It does not
+/// extend the local deadline, so the events in its response can be ignored.
+pub(crate) async fn confirm(core: &Core) -> Result<(), Error> {
+    let attempt = || {
+        let call = RenewSessionRequest {
+            session_id: core.id,
+            attachment: core.attachment,
+        };
+        core.transport.call(ATTEMPT_TIMEOUT, call)
+    };
+    retry(core, attempt).await.map(drop)
 }
 
 async fn send(core: &Core, name: &str, at: u64) -> Result<(), Error> {

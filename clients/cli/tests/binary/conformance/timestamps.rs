@@ -11,7 +11,7 @@ use super::{
     driver::Call,
     scene::{LONG, SHORT, Scene, Subject},
 };
-use crate::{support::eventually, tso_command::HOUR};
+use crate::{snapshots, support::eventually, tso_command::HOUR};
 
 /// The timestamp at the end of a reply.
 async fn timestamp(call: Call) -> u64 {
@@ -128,6 +128,24 @@ pub async fn pin_expired(subject: &Subject) {
     let unpinned = driver.send(format!("unpin {start}"));
     driver.signal(Signal::CONT);
     assert_eq!(unpinned.reply().await.unwrap_err(), "SESSION_EXPIRED");
+}
+
+/// No clock tells a client of a restore, so each check must ask the cluster.
+pub async fn pin_restored(subject: &Subject) {
+    let mut scene = Scene::new(subject).await;
+    let mut driver = scene.driver(LONG).await;
+    let check = format!("check-pin db {}", driver.ok("pin db").await);
+    for _ in 0..20 {
+        driver.ok(&check).await;
+    }
+    assert!(scene.cluster.requests(0, "Session/Renew") >= 20);
+    snapshots::save(&scene.cluster, "").await;
+    snapshots::restore(&mut scene.cluster).await;
+    assert_eq!(driver.fails(&check).await, "SESSION_REVOKED");
+
+    let next = driver.ok("pin db").await;
+    driver.ok(format!("check-pin db {next}")).await;
+    assert_eq!(driver.fails(check).await, "SESSION_REVOKED");
 }
 
 pub async fn holds(subject: &Subject) {

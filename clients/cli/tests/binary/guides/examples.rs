@@ -322,6 +322,7 @@ let gc = session.safe_point("db");
 let pin = gc.pin().await?;
 let start = pin.timestamp();    // fresh, and readable until the pin ends
 gc.hold("backup", start, Duration::from_secs(3600)).await?;    // repeat to renew
+pin.check().await?;    // after the last read, and before the commit
 pin.finish()?;    // fails if the session was lost
 gc.release("backup").await?;
 let safe = gc.advance(Duration::from_secs(600)).await?;    // nobody reads below this

@@ -29,6 +29,12 @@ impl Driver {
                 self.pins.lock().unwrap().insert(start.clone(), pin);
                 start
             }
+            ["check-pin", _, start] => {
+                let pin = self.pins.lock().unwrap().remove(start).unwrap();
+                let checked = pin.check().await;
+                self.pins.lock().unwrap().insert(start.to_owned(), pin);
+                checked.map(|()| String::new())?
+            }
             ["unpin", start] => {
                 self.pins.lock().unwrap().remove(start).unwrap().finish()?;
                 String::new()

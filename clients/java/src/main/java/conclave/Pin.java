@@ -33,9 +33,26 @@ public final class Pin implements AutoCloseable {
     }
   }
 
-  /** The transaction's start, with the guarantee of {@link Client#timestamp}. */
+  /**
+   * The transaction's start, with the guarantee of {@link Client#timestamp}. Read the versions
+   * below it.
+   */
   public long timestamp() {
     return timestamp;
+  }
+
+  /**
+   * Asks the cluster whether the pin has held so far. Call it after the last read and before the
+   * commit. It costs a round trip, but no write.
+   *
+   * @throws SessionLostException if the session has ended, as it does in a restore
+   * @throws IllegalStateException if the transaction is closed
+   */
+  public void check() throws InterruptedException {
+    if (!open.contains(this)) {
+      throw new IllegalStateException("the transaction is closed");
+    }
+    session.repeat("session/renew", session::identity, Transport.Kind.ORDINARY);
   }
 
   /**

@@ -149,6 +149,7 @@ final class Driver {
       throws InterruptedException, ExecutionException {
     switch (words[0]) {
       case "release" -> grants.remove(name).close();
+      case "check-pin" -> pins.get(Long.parseLong(words[2])).check();
       case "unpin" -> pins.remove(Long.parseLong(name)).close();
       case "hold-at" ->
           client.safePoint(name).hold(words[2], Long.parseLong(words[3]), millis(words[4]));

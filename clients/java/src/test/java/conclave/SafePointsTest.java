@@ -93,6 +93,24 @@ class SafePointsTest {
   }
 
   @Test
+  void aCheckAsksAboutTheSessionOfItsTransaction(Client other, TestCluster cluster)
+      throws Exception {
+    try (var relay = new Relay(cluster);
+        Client client = relay.settings().connect()) {
+      relay.inject(HANG, "session/watch");
+      Pin lost = client.safePoint("checked").pin();
+      lost.check();
+      revoke(other, client.lock("checked"));
+      assertThrows(SessionLostException.class, lost::check);
+      Pin next = client.safePoint("checked").pin();
+      next.check();
+      assertThrows(SessionLostException.class, lost::check);
+      next.close();
+      assertThrows(IllegalStateException.class, next::check);
+    }
+  }
+
+  @Test
   void aHoldOutlivesItsClientAndIsReleasedOnce(Client holder, TestCluster cluster)
       throws Exception {
     long at = holder.timestamp();
