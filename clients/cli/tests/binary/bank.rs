@@ -7,14 +7,17 @@ use std::{
     time::Duration,
 };
 
-use conclave_client::{Client, Get, KeyRange};
+use conclave_client::{Client, Delete, Error::SessionLost, Get, KeyRange};
 use tokio::{
     runtime,
     task::JoinSet,
     time::{sleep, timeout},
 };
 
-use crate::support::{Cluster, eventually};
+use crate::{
+    snapshots,
+    support::{Cluster, eventually},
+};
 
 #[expect(dead_code, reason = "its `main` is for people")]
 #[path = "../../../rust/examples/bank/main.rs"]
@@ -97,6 +100,52 @@ async fn collection_spares_a_hold_and_stops_a_transaction_that_lost_its_pin() {
     assert!(matches!(paused.get("k").await, Err(Error::TooOld)));
     paused.put("k", "would miss its conflict with the deletion");
     assert!(matches!(paused.commit().await, Err(Error::TooOld)));
+}
+
+async fn set(store: &Store, key: &str, value: &str) -> Result<(), Error> {
+    let mut transaction = store.begin().await?;
+    transaction.put(key, value);
+    transaction.commit().await
+}
+
+/// The keys are in the second cluster, where no fence helps.
+#[tokio::test]
+async fn no_transaction_commits_what_it_has_read_before_a_restore() {
+    let mut clusters = ["bank-restore", "bank-restore-other"].map(|it| Cluster::start(it, 1));
+    let store = Store::new(clusters.iter().map(Cluster::client).collect());
+    eventually("a write", || async { set(&store, "a", "saved").await.ok() }).await;
+    for cluster in &clusters {
+        snapshots::save(cluster, "").await;
+    }
+    set(&store, "a", "lost").await.unwrap();
+    let (reader, mut writer) = (store.begin().await.unwrap(), store.begin().await.unwrap());
+    assert_eq!(reader.get("a").await.unwrap().unwrap(), "lost");
+    let copy = writer.get("a").await.unwrap().unwrap();
+    writer.put("c", copy);
+    for cluster in &mut clusters {
+        snapshots::restore(cluster).await;
+    }
+
+    eventually("a write", || async { set(&store, "e", "new").await.ok() }).await;
+    for transaction in [reader, writer] {
+        let error = transaction.commit().await.unwrap_err();
+        assert!(matches!(error, Error::Cluster(SessionLost(_))), "{error}");
+    }
+    assert_eq!(store.begin().await.unwrap().get("c").await.unwrap(), None);
+}
+
+/// A restore just after the check would remove the fence in the same way.
+#[tokio::test]
+async fn nothing_is_committed_or_collected_without_the_fence() {
+    let cluster = Cluster::start("bank-fence", 1);
+    let client = cluster.client();
+    let store = Store::new(vec![client.clone()]);
+    eventually("a write", || async { set(&store, "k", "a").await.ok() }).await;
+    let fences = Delete::new(KeyRange::prefix("bank/alive/"));
+    client.kv().delete(fences).await.unwrap();
+    let collected = store.collect(Duration::ZERO).await;
+    assert!(matches!(collected, Err(Error::Fenced)), "{collected:?}");
+    assert!(matches!(set(&store, "k", "b").await, Err(Error::Conflict)));
 }
 
 /// Runs clients that make transfers and then vanish without notifying the servers.

@@ -95,7 +95,7 @@ pub async fn open(store: &Store) -> Result<(), Error> {
     );
     match found {
         0 => transaction.commit().await,
-        _ => Ok(()),
+        _ => Ok(transaction.pin.check().await?),
     }
 }
 
@@ -117,7 +117,10 @@ pub async fn transfer(store: &Store) -> Result<(), Error> {
 
 /// The sum of all balances in one snapshot.
 pub async fn total(store: &Store) -> Result<i64, Error> {
-    total_in(&store.begin().await?).await
+    let transaction = store.begin().await?;
+    let total = total_in(&transaction).await?;
+    transaction.commit().await?;
+    Ok(total)
 }
 
 /// The sum of all balances at the start of a transaction.
@@ -130,7 +133,8 @@ pub async fn total_in(transaction: &Transaction<'_>) -> Result<i64, Error> {
 }
 
 /// Reads all balances as they were when it began. It pauses after each, as a large backup would, and
-/// so reads ever further in the past. Its hold, unlike a pin, outlasts the session.
+/// so reads ever further in the past. Its hold, unlike a pin, outlasts the session, so it does
+/// not notice a restore. Discard a backup that ran during one.
 pub async fn back_up(store: &Store, pause: Duration) -> Result<Vec<i64>, Error> {
     let pin = store.begin().await?.pin;
     let at = pin.timestamp();

@@ -13,10 +13,14 @@
 //! lock is bound to a lease: if its owner dies before committing, the lock expires and the
 //! transaction can no longer commit. A transaction that finds another's lock checks the primary and
 //! rolls that lock forward or back.
+//!
+//! A restore takes back writes that a running process has seen, and ends its session. So a
+//! transaction checks its pin before it commits. The first cluster also has a key `alive/SESSION`
+//! for each process, which fences the writes that would arrive after a restore.
 
 mod collection;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ptr, sync::Arc, time::Duration};
 
 use conclave_client::{
     Client, Compare, Delete, Get, KeyRange, KeyValue, Lease, Op, OpResult, Pin, Put, SafePoint,
@@ -33,7 +37,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// Why a transaction failed. Only after `Unknown` may it have written anything.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Another transaction wrote one of the keys after this one began. Retry.
+    /// Another transaction wrote one of the keys after this one began, or this one lost its lease
+    /// or its fence. Retry.
     #[error("another transaction was faster")]
     Conflict,
     /// The transaction lost its pin, as in a long pause, and its versions may be deleted. Retry.
@@ -42,6 +47,9 @@ pub enum Error {
     /// That happened while it was committing, and the record of the outcome may be deleted too.
     #[error("the transaction may or may not have committed")]
     Unknown,
+    /// A collection lost its session, as in a restore, and has stopped. Retry.
+    #[error("the session has ended")]
+    Fenced,
     /// A cluster failed to respond, or rejected a request, before the commit.
     #[error("nothing was written: {0}")]
     Cluster(#[from] conclave_client::Error),
@@ -52,7 +60,14 @@ pub enum Error {
 pub struct Store {
     timestamps: Client,
     clusters: Vec<Client>,
-    session: Arc<Mutex<Option<Session>>>,
+    session: Arc<Mutex<Option<(Session, Fence)>>>,
+}
+
+/// A key that ends with its session. Get it before the reads on which a write relies.
+#[derive(Clone, Debug)]
+struct Fence {
+    key: String,
+    revision: i64,
 }
 
 /// A transaction that reads a snapshot from its start. Dropping it uncommitted changes nothing.
@@ -60,8 +75,9 @@ pub struct Store {
 pub struct Transaction<'a> {
     store: &'a Store,
     start: u64,
-    /// Keeps the versions at `start` from being deleted.
+    /// Keeps the versions that it reads from being deleted.
     pub pin: Pin,
+    fence: Fence,
     writes: BTreeMap<String, Option<String>>,
 }
 
@@ -91,32 +107,58 @@ impl Store {
 
     /// Begins a transaction.
     pub async fn begin(&self) -> Result<Transaction<'_>, Error> {
-        let pin = self.safe_point().await?.pin().await?;
+        let (safe_point, fence) = self.enter().await?;
+        let pin = safe_point.pin().await?;
         Ok(Transaction {
             store: self,
             start: pin.timestamp(),
             pin,
+            fence,
             writes: BTreeMap::new(),
         })
     }
 
     /// The store's safe point, in a session that is still alive.
     pub async fn safe_point(&self) -> Result<SafePoint, Error> {
-        let mut current = self.session.lock().await;
-        let session = match current.take().filter(|it| !it.remaining().is_zero()) {
-            Some(alive) => alive,
-            None => {
-                let options = SessionOptions {
-                    ttl: TTL,
-                    ..SessionOptions::default()
-                };
-                self.timestamps.session(options).await?
-            }
-        };
-        Ok(current.insert(session).safe_point("bank"))
+        Ok(self.enter().await?.0)
     }
 
-    /// Reads a key as it was at a past timestamp, which needs a pin or a hold.
+    /// The safe point and the fence of a session that is still alive.
+    async fn enter(&self) -> Result<(SafePoint, Fence), Error> {
+        let mut current = self.session.lock().await;
+        let alive = match current.take().filter(|(it, _)| !it.remaining().is_zero()) {
+            Some(alive) => alive,
+            None => self.open_session().await?,
+        };
+        let (session, fence) = current.insert(alive);
+        Ok((session.safe_point("bank"), fence.clone()))
+    }
+
+    async fn open_session(&self) -> Result<(Session, Fence), Error> {
+        let options = SessionOptions {
+            ttl: TTL,
+            ..SessionOptions::default()
+        };
+        let session = self.timestamps.session(options).await?;
+        let key = format!("bank/alive/{:x}", session.id());
+        let put = Txn::when([]).then([Put::new(key.clone(), "").lease(session.id())]);
+        let revision = self.timestamps.kv().txn(put).await?.revision;
+        Ok((session, Fence { key, revision }))
+    }
+
+    /// The condition for a write to one of `self.clusters`. Only the first has the session.
+    fn is_alive(&self, cluster: &Client, fence: &Fence) -> Option<Compare> {
+        let is_first = ptr::eq(cluster, self.clusters.first()?);
+        is_first.then(|| Compare::mod_revision(fence.key.clone()).equals(fence.revision))
+    }
+
+    async fn delete(&self, cluster: &Client, keys: KeyRange, fence: &Fence) -> Result<(), Error> {
+        let change = Txn::when(self.is_alive(cluster, fence)).then([Delete::new(keys)]);
+        let changed = cluster.kv().txn(change).await?;
+        changed.succeeded.then_some(()).ok_or(Error::Fenced)
+    }
+
+    /// Reads the newest version of a key below a past timestamp, which needs a pin or a hold.
     pub async fn get_at(&self, key: &str, at: u64) -> Result<Option<String>, Error> {
         loop {
             let look = Txn::when([is_readable(at)]).then([Get::new(lock_of(key)), newest(key, at)]);
@@ -140,6 +182,7 @@ impl Store {
     /// Resolves another transaction's lock: waits for it to commit or abort, and then finishes any
     /// work that it left undone for this key.
     async fn settle(&self, key: &str, lock: &Lock) -> Result<(), Error> {
+        let (_, fence) = self.enter().await?;
         let (home, primary) = (self.cluster(&lock.primary), lock_of(&lock.primary));
         let look = Txn::when([]).then([Get::new(primary.clone()), Get::new(done(lock.start))]);
         let looked = home.kv().txn(look).await?;
@@ -150,13 +193,19 @@ impl Store {
             return Ok(());
         }
         let commit = found(&looked.results[1]).map(|kv| text(kv).parse().expect("a timestamp"));
-        self.unlock(key, lock, commit).await?;
+        self.unlock(key, lock, commit, &fence).await?;
         Ok(())
     }
 
-    /// Removes a lock, and installs its value if `commit` is set. If the lock is gone already, the
-    /// results are the commit record, and a safe point that has passed the transaction.
-    async fn unlock(&self, key: &str, lock: &Lock, commit: Option<u64>) -> Result<TxnDone, Error> {
+    /// Removes a lock, and installs its value if `commit` is set. If the lock or the fence is gone,
+    /// the results are the commit record, and a safe point that has passed the transaction.
+    async fn unlock(
+        &self,
+        key: &str,
+        lock: &Lock,
+        commit: Option<u64>,
+        fence: &Fence,
+    ) -> Result<TxnDone, Error> {
         let is_there = Compare::mod_revision(lock_of(key)).equals(lock.revision);
         let mut changes: Vec<Op> = vec![Delete::new(lock_of(key)).into()];
         if let Some(commit) = commit {
@@ -165,7 +214,8 @@ impl Store {
                 changes.push(Put::new(done(lock.start), commit.to_string()).into());
             }
         }
-        let change = Txn::when([is_there])
+        let is_alive = self.is_alive(self.cluster(key), fence);
+        let change = Txn::when(is_alive.into_iter().chain([is_there]))
             .then(changes)
             .otherwise([Get::new(done(lock.start)), Get::new(safe_above(lock.start))]);
         Ok(self.cluster(key).kv().txn(change).await?)
@@ -191,10 +241,11 @@ impl Transaction<'_> {
         self.writes.insert(key.to_owned(), None);
     }
 
-    /// Commits all writes atomically, or none on failure.
+    /// Commits all writes atomically, or none on failure. A transaction that only reads must commit
+    /// too, before it trusts what it has read.
     pub async fn commit(self) -> Result<(), Error> {
         let Some(primary) = self.writes.keys().next() else {
-            return Ok(());
+            return Ok(self.pin.check().await?);
         };
         // Dropping the lease deletes the primary's lock.
         let lease = self.store.cluster(primary).lease(TTL).await?;
@@ -206,18 +257,23 @@ impl Transaction<'_> {
         }
         // Any later transaction that must see the new values will find the locks.
         let commit = self.store.timestamps.timestamp().await?;
+        // Otherwise the reads and the locks could be from different sides of a restore.
+        self.pin.check().await?;
         let mut locks = locks.into_iter();
         if let Some((key, lock)) = locks.next() {
             self.decide(key, &lock, commit, lease).await?;
         }
         // Committed. If this cleanup fails, other transactions finish it when they find the locks.
+        let (store, fence) = (self.store, &self.fence);
         for (key, lock) in locks {
-            if self.store.unlock(key, &lock, Some(commit)).await.is_err() {
+            let unlocked = store.unlock(key, &lock, Some(commit), fence).await;
+            if !unlocked.is_ok_and(|it| it.succeeded) {
+                // The lock may remain, so the commit record is left to the collector.
                 return Ok(());
             }
         }
-        let record = Delete::new(done(self.start));
-        self.store.cluster(primary).kv().delete(record).await.ok();
+        let (home, record) = (store.cluster(primary), KeyRange::from(done(self.start)));
+        store.delete(home, record, fence).await.ok();
         Ok(())
     }
 
@@ -256,7 +312,8 @@ impl Transaction<'_> {
         let mut lease = Some(lease);
         let mut rejection = Error::Conflict;
         loop {
-            match self.store.unlock(key, lock, Some(commit)).await {
+            let attempt = self.store.unlock(key, lock, Some(commit), &self.fence);
+            match attempt.await {
                 Ok(it) if it.succeeded || found(&it.results[0]).is_some() => return Ok(()),
                 Ok(it) if found(&it.results[1]).is_some() => return Err(Error::Unknown),
                 Ok(_) => return Err(rejection),

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use conclave_client::{Client, Delete, Get, KeyRange, KeyValue, Put};
+use conclave_client::{Client, Get, KeyRange, KeyValue, Put};
 
-use super::{Error, Lock, Store, done, newest, parsed, safe, version};
+use super::{Error, Fence, Lock, Store, done, newest, parsed, safe, version};
 
 impl Store {
     /// Collects once, and returns the safe point. The last `keep` stays readable. Any number of
     /// processes may collect at once, and may stop at any step.
     pub async fn collect(&self, keep: Duration) -> Result<u64, Error> {
-        let safe_point = self.safe_point().await?.advance(keep).await?;
+        let (handle, fence) = self.enter().await?;
+        let safe_point = handle.advance(keep).await?;
         for cluster in &self.clusters {
             // From now on, a client that has lost its pin can neither read nor add a lock here.
             cluster.kv().put(Put::new(safe(safe_point), "")).await?;
@@ -20,9 +21,10 @@ impl Store {
         for cluster in &self.clusters {
             for key in [done, safe] {
                 let older = KeyRange::between(key(0), key(safe_point));
-                cluster.kv().delete(Delete::new(older)).await?;
+                self.delete(cluster, older, &fence).await?;
             }
-            delete_old_versions(cluster, safe_point).await?;
+            self.delete_old_versions(cluster, safe_point, &fence)
+                .await?;
         }
         Ok(safe_point)
     }
@@ -43,25 +45,30 @@ impl Store {
             }
         }
     }
-}
 
-async fn delete_old_versions(cluster: &Client, safe_point: u64) -> Result<(), Error> {
-    let (kv, mut from) = (cluster.kv(), "bank/data/".to_owned());
-    loop {
-        let next = Get::new(KeyRange::between(from, "bank/data0"));
-        let next = kv.get(next.limit(1).keys_only()).await?;
-        let Some(key) = next.kvs.first().map(key_of) else {
-            return Ok(());
-        };
-        // A read at the safe point needs the newest version below it, unless that is a deletion.
-        if let Some(needed) = kv.get(newest(key, safe_point)).await?.kvs.first() {
-            let older = match parsed(needed).is_null() {
-                true => KeyRange::between(version(key, 0), version(key, safe_point)),
-                false => KeyRange::between(version(key, 0), needed.key.clone()),
+    async fn delete_old_versions(
+        &self,
+        cluster: &Client,
+        safe_point: u64,
+        fence: &Fence,
+    ) -> Result<(), Error> {
+        let (kv, mut from) = (cluster.kv(), "bank/data/".to_owned());
+        loop {
+            let next = Get::new(KeyRange::between(from, "bank/data0"));
+            let next = kv.get(next.limit(1).keys_only()).await?;
+            let Some(key) = next.kvs.first().map(key_of) else {
+                return Ok(());
             };
-            kv.delete(Delete::new(older)).await?;
+            // A read at the safe point needs the newest version below it, unless that is a deletion.
+            if let Some(needed) = kv.get(newest(key, safe_point)).await?.kvs.first() {
+                let older = match parsed(needed).is_null() {
+                    true => KeyRange::between(version(key, 0), version(key, safe_point)),
+                    false => KeyRange::between(version(key, 0), needed.key.clone()),
+                };
+                self.delete(cluster, older, fence).await?;
+            }
+            from = version(key, u64::MAX);
         }
-        from = version(key, u64::MAX);
     }
 }
 
