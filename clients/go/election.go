@@ -39,9 +39,9 @@ func (sc scope) Election(name string) Election { return Election{scope: sc, name
 // is 0, and ties are FIFO. Until all members run 0.1.4, a campaign with another priority fails with
 // [ErrUpgradeUnfinished], which Lead logs and outlasts.
 //
-// Give each process its own value. A value is benched, and waits without its priority for a while, if its
-// process restarts without closing its session, or if the function of Lead fails or panics while it is
-// not stepping down.
+// Give each process its own value. A value fails if its session expires, or if the function of Lead
+// fails or panics while it is not stepping down. A second failure benches it: for a while, it waits
+// without its priority.
 func (e Election) WithPriority(priority uint32) Election {
 	e.priority = priority
 	return e

@@ -38,7 +38,7 @@ type SlotMember struct {
 	Draining bool
 	// Drained means that its value gets no slots until it is resumed; see [Slots.Drain].
 	Drained bool
-	// Benched is how much longer it gets no new slots because it has failed, or 0. BenchReason is text
+	// Benched is how much longer new slots avoid it because it has failed, or 0. BenchReason is text
 	// for people, such as "gave up slot 7".
 	Benched     time.Duration
 	BenchReason string
@@ -53,7 +53,7 @@ func (sc scope) Slots(name string, count int) Slots { return Slots{sc, name, cou
 //
 // work must return once its slot is stepping down (see [Leadership.SteppingDown]), since the slot
 // moves only then. Its context ends with ctx, or when the slot is lost. If it returns or panics
-// earlier, that is logged, and the slot is given up after a second, which benches the value. Calls for
+// earlier, that is logged, and the slot is given up after a second, which may bench the value. Calls for
 // one index never overlap: a new grant is given up if the earlier call still runs a second later.
 //
 // Serve outlasts outages. A [Client]'s also joins again after a lost session, without waiting for work.

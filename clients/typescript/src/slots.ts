@@ -18,7 +18,7 @@ export interface SlotMember {
   steppingDown: number[];
   /** It is about to leave. */
   draining: boolean;
-  /** For this much longer it gets no new slots, because it has failed. */
+  /** For this much longer new slots avoid it, because it has failed. */
   benchedMs: number;
   /** Why it is benched, as text for people. */
   benchReason: string;
@@ -62,7 +62,7 @@ export class Slots {
    * in each. Outlasts outages and lost sessions, but rejects if the cluster rejects the member, as for another count.
    *
    * `work` must return once `slot.steppingDown` is true, since the slot moves only then. If it returns or throws
-   * earlier, that is logged, and the slot is given up after a second, which benches this `value`. Calls for one index
+   * earlier, that is logged, and the slot is given up after a second, which may bench this `value`. Calls for one index
    * never overlap. When `signal` is aborted, so is that of each slot; this then awaits the calls, leaves and resolves.
    */
   async serve(work: (slot: Slot) => unknown, options: CallOptions & { value?: Data } = {}): Promise<void> {

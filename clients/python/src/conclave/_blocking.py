@@ -263,7 +263,7 @@ class Election(Blocking[aio.Election]):
         `serve` must return once its leadership is `stepping_down`, or at the latest `lost`; this
         then resigns and campaigns again, and logs any error. If it returns or raises unasked, this
         resigns and does the same, except that it campaigns again after an error of an outage, such
-        as `Unavailable`. With a `priority`, raising unasked also benches `value`, so that others
+        as `Unavailable`. With a `priority`, raising unasked twice benches `value`, so that others
         lead for a while. Once `stop` is set, the leadership is `stepping_down`, and no further term
         begins. See `campaign` for the rest.
         """
@@ -301,8 +301,8 @@ class Slots(Blocking[aio.Slots]):
         """Joins as a member, and calls `work` in a thread for each slot it owns. Outlasts outages.
 
         `work` must return once its slot is `stepping_down`, since only then does the slot move. If
-        it ends earlier, that is logged, and the slot is given up after a second, which benches this
-        instance. Each slot proclaims `value`, which should differ between instances.
+        it ends earlier, that is logged, and the slot is given up after a second, which may bench
+        this instance. Each slot proclaims `value`, which should differ between instances.
 
         On Ctrl-C, or once `stop` is set, this asks all slots to step down, waits for their work and
         leaves. A second Ctrl-C ends the wait.

@@ -190,7 +190,7 @@ class Election(Remote):
         `serve` should return once its leadership is `stepping_down`; this then resigns and
         campaigns again, and logs any error. It is cancelled when its term ends. If it returns or
         raises unasked, this resigns and does the same, except that it campaigns again after an
-        error of an outage, such as `Unavailable`. With a `priority`, raising unasked also benches
+        error of an outage, such as `Unavailable`. With a `priority`, raising unasked twice benches
         `value`, so that others lead for a while. Once `stop` is set, the leadership is
         `stepping_down`, and no further term begins. See `campaign` for the rest.
         """

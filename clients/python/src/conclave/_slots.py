@@ -31,7 +31,7 @@ class SlotMember:
     draining: bool
     """Whether it is about to leave."""
     benched: float = 0.0
-    """For how many more seconds it gets no new slots, because it has failed."""
+    """For how many more seconds new slots avoid it, because it has failed."""
     bench_reason: str = ""
     """Why it is benched, as text for people."""
     drained: bool = False
@@ -60,7 +60,7 @@ class Slots(Remote):
 
         `work` must return once its slot is `stepping_down`, since only then does the slot move. It
         is cancelled if the slot is lost. If it ends earlier, that is logged, and the slot is given
-        up after a second, which benches this instance. Each slot proclaims `value`, which should
+        up after a second, which may bench this instance. Each slot proclaims `value`, which should
         differ between instances.
 
         Setting `stop` asks all slots to step down, and cancelling this call cancels their work.

@@ -47,7 +47,7 @@ public final class Election {
   /**
    * A copy whose campaigns and leader loops have this priority. Waiters with a higher one lead
    * first, and ties are FIFO. The default is 0; any other needs servers of version 0.1.4. If a
-   * service throws while it is not stepping down, its value is benched: for a while, it waits
+   * service throws twice while it is not stepping down, its value is benched: for a while, it waits
    * without its priority.
    */
   public Election withPriority(int priority) {

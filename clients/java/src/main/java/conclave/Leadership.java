@@ -14,7 +14,7 @@ public sealed class Leadership extends Grant permits Slot {
 
   private final CompletableFuture<?> askedOrEnded = CompletableFuture.anyOf(asked, ended);
 
-  /** Whether its resignation benches the candidate. */
+  /** Whether its resignation counts as a failure. */
   volatile boolean hasFailed;
 
   Leadership(Contest.Won won) {

@@ -38,7 +38,7 @@ public final class SlotLoop {
   /**
    * Joins, and calls the work on a thread of its own for each owned slot. A slot is resigned only
    * after its call has ended, and the calls for one index never overlap. If a call returns or
-   * throws by itself, its slot is resigned after a second, and the cluster benches the value. A
+   * throws by itself, its slot is resigned after a second, and the cluster may bench the value. A
    * failure is logged. A slot is also resigned if the earlier call for its index still runs a
    * second after the grant.
    *

@@ -47,7 +47,7 @@ public final class SlotMember {
     return fields.path("drained").asBoolean();
   }
 
-  /** For how much longer it gets no new slots because it has failed; zero if it is not benched. */
+  /** For how much longer new slots avoid it because it has failed; zero if it is not benched. */
   public Duration benched() {
     return Duration.ofMillis(fields.path("benched_ms").asLong());
   }
