@@ -5,6 +5,7 @@ use std::{process::Command, time::Duration};
 use crate::{
     lock_modes::{fails, run},
     lock_sets::reason,
+    snapshots,
     support::{Cluster, Directory, TIMEOUT, released},
 };
 
@@ -72,14 +73,9 @@ async fn a_restore_counts_the_age_of_its_snapshot_towards_minimum_holds() {
     let mut cluster = Cluster::ready("at-least-restore", 1).await;
     run(&cluster, "lock long --at-least 1h -- true").await;
     run(&cluster, "lock short --at-least 5s -- true").await;
-    let file = cluster.directory().join("backup");
-    let file = file.to_str().unwrap();
-    assert_eq!(cluster.run(["snapshot", "save", file]).await.code, 0);
-    cluster.kill(0);
+    snapshots::save(&cluster, "").await;
     tokio::time::sleep(Duration::from_secs(6)).await;
-    std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
-    cluster.spawn_with(0, &["--restore-from", file]);
-    cluster.leader().await;
+    snapshots::restore(&mut cluster).await;
     assert_eq!(run(&cluster, "lock short --try -- true").await.code, 0);
     let left_ms = cluster.lock("long").await["at_least_left_ms"].as_u64();
     assert!(left_ms.unwrap() <= 3_595_000);

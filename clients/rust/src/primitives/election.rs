@@ -89,8 +89,8 @@ impl Campaign {
     /// ties are FIFO. No candidate overtakes one that uses etcd's API. An election with priorities
     /// allows 256 other candidates. All members must run 0.1.4 or later.
     ///
-    /// Give each instance its own [value](Campaign::value). If a value campaigns again after a
-    /// crash or a [failure](Leadership::mark_failed), it is benched: it waits without its priority
+    /// Give each instance its own [value](Campaign::value). After its second expiry or
+    /// [failure](Leadership::mark_failed) in ten minutes, it is benched: it waits without its priority
     /// for two TTLs, and longer after a relapse.
     pub fn priority(mut self, priority: u32) -> Campaign {
         self.options.priority = priority;
@@ -253,8 +253,9 @@ impl Leadership {
     }
 
     /// Notes that the leader's work has failed. When it then resigns, or is dropped, the cluster
-    /// benches its value if it has a [priority](Campaign::priority), so that a healthy candidate can
-    /// stay the leader. Has no effect after a request to step down, or until all members run 0.1.5.
+    /// counts a failure. A second one benches a value with a [priority](Campaign::priority), so that a
+    /// healthy candidate leads. Has no effect after a request to step down, or until all members run
+    /// 0.1.5.
     pub fn mark_failed(&self) {
         if !self.is_asked() {
             self.held.mark_failed();

@@ -115,7 +115,7 @@ impl Slots {
     ///   slot moves only then, or at the deadline of a [transfer](Slots::transfer).
     /// - If the slot is lost, `work` is dropped; tasks it spawned must stop on their own.
     /// - If `work` returns or panics by itself, the slot is resigned after a second, and a failure
-    ///   is logged. The cluster benches the instance: for a while, new slots go to the others.
+    ///   is logged. A second failure benches the instance: new slots then go to the others first.
     /// - Two calls for the same index never overlap. If the earlier one still runs a second after
     ///   a new grant, that is logged, and the slot is resigned.
     ///

@@ -142,8 +142,12 @@ fn a_minimum_hold_is_validated_and_listed() {
 fn the_metrics_count_benched_instances() {
     let api = Api::start();
     for expected in [0, 1, 1] {
-        let join = json!({"name": "s", "session_id": api.session(), "count": 4, "value": "YQ=="});
-        api.ok("/v1/slots/join", &join);
+        let session = api.session();
+        let campaign = json!({"name": "e", "session_id": session, "priority": 1, "value": "YQ=="});
+        api.ok("/v1/election/campaign", &campaign);
+        let term = api.ok("/v1/election/leader", &json!({"name": "e"}))["leader"]["term"].take();
+        let resign = json!({"name": "e", "session_id": session, "term": term, "failed": true});
+        api.ok("/v1/election/resign", &resign);
         let line = format!("conclave_benched_instances {expected}\n");
         assert!(get(api.address, "/metrics").1.contains(&line));
     }

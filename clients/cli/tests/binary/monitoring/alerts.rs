@@ -62,6 +62,7 @@ async fn the_series_of_those_tests_are_in_a_real_scrape() {
     let cluster = Cluster::start_in(Directory::new("alert-series"), 2, Box::new(flags));
     cluster.leader().await;
     ok(&cluster, "queue put mail x").await;
+    ok(&cluster, "tso safe-point db --advance --keep 1m").await;
     let cases = fs::read_to_string(CASES).unwrap();
     for rest in cases.split("series: '").skip(1) {
         let (series, _) = rest.split_once('\'').unwrap();
