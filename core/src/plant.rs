@@ -132,7 +132,7 @@ plants! {
     TakeTheNewestJob "take-the-newest-job" 1,
     PassOverAClaimedJob "pass-over-a-claimed-job" 2,
     HalveTheDelay "halve-the-delay" 1,
-    RunAJobOnceMore "run-a-job-once-more" 3,
+    RunAJobOnceMore "run-a-job-once-more" 1,
     ForgetTheKeysOfJobs "forget-the-keys-of-jobs" 1,
     PutTheNextJobAnyway "put-the-next-job-anyway" 1,
     DoubleTheConcurrency "double-the-concurrency" 1,
@@ -205,7 +205,7 @@ plants! {
     StopLocksWithKeys "stop-locks-with-keys" 1,
     ForbidALongerName "forbid-a-longer-name" 24,
     RenewWithoutNews "renew-without-news" 1,
-    ShortenALeadersDelay "shorten-a-leaders-delay" 1,
+    ShortenALeadersDelay "shorten-a-leaders-delay" 2,
     KeepPriorityOnTheBench "keep-priority-on-the-bench" 1,
     GrantToTheBench "grant-to-the-bench" 1,
     HandOverASecondSuspect "hand-over-a-second-suspect" 5,
@@ -246,7 +246,7 @@ plants! {
     ReturnAnOnlyAttempt "return-an-only-attempt" 1,
     ReturnAttemptsForEver "return-attempts-for-ever" 1,
     NeverHalveALimit "never-halve-a-limit" 1,
-    WaitForAFreeWorker "wait-for-a-free-worker" 1,
+    WaitForAFreeWorker "wait-for-a-free-worker" 3,
 }
 
 /// The planted bugs of payloads.

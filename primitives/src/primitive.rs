@@ -14,7 +14,6 @@ use conclave_core::{
     machine::{Cause, Changes, Context, Executed, NamedSessions, Settled, View, WaiterId},
     records::Records,
     session::EndReason,
-    system::System,
 };
 use conclave_proto::internal::Request;
 
@@ -134,11 +133,6 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
 
     /// The new value of a key that outlives its session; `None` deletes the key.
     fn outlives(&self, _record: &Record, _reason: EndReason, _now: LogTime) -> Option<Bytes> {
-        None
-    }
-
-    /// Like `outlives`, for a record without history.
-    fn record_outlives(&self, _record: &Record, _system: &System) -> Option<Bytes> {
         None
     }
 

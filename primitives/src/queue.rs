@@ -45,6 +45,7 @@ mod group;
 mod history;
 mod index;
 mod legacy;
+mod losses;
 mod operator;
 mod parking;
 #[doc(hidden)]
@@ -74,9 +75,6 @@ mod totals;
 mod turns;
 mod waiters;
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use conclave_core::{
     apply_version::{
         BATCH_OUTCOMES_SINCE, CHECKED_DELETES_SINCE, CLAIM_EVENTS_SINCE, ON_DEMAND_RUNS_SINCE,
@@ -94,11 +92,10 @@ use conclave_core::{
     records::Records,
     session::EndReason,
     space::Footprint,
-    system::System,
 };
 use conclave_proto::internal::{
-    Horizon, Job, JobClaim, NewJob, QueueAnswer, QueueCommand, Request, job_state::State,
-    queue_answer::Kind as Kept, queue_command::Command,
+    Horizon, Job, JobClaim, NewJob, QueueAnswer, QueueCommand, Request, queue_answer::Kind as Kept,
+    queue_command::Command,
 };
 
 pub(crate) use self::{
@@ -127,8 +124,6 @@ pub use self::{
 use self::{
     commands::Commands,
     index::{Effect, Index},
-    retries::Retries,
-    suspects::Loss,
 };
 use crate::{
     Invalid,
@@ -238,27 +233,6 @@ impl Queues {
             Flow::OnJob(number) => Flow::report(self.0.entry(number).map_or("", |it| &it.queue)),
             flow => flow,
         }
-    }
-
-    /// The new states of a session's jobs if its worker is lost now, by key.
-    pub(crate) fn lost_claims(&self, view: View<'_>, session: SessionId) -> BTreeMap<Bytes, Bytes> {
-        let claims = Vec::from_iter(view.records.of_session_under(session, stored::STATES));
-        let entries = claims
-            .iter()
-            .filter_map(|it| self.0.entry(stored::number(&it.key)));
-        let loss = Loss {
-            jobs: claims.len() as u32,
-            suspects: entries.filter(|it| it.suspect_limit() != 0).count() as u32,
-        };
-        let lost = |it: &Record| (it.key.clone(), self.lost(it, view.system, loss));
-        claims.into_iter().map(lost).collect()
-    }
-
-    fn lost(&self, claim: &Record, system: &System, loss: Loss) -> Bytes {
-        let state = stored::state(claim);
-        debug_assert!(matches!(state.state, Some(State::Claimed(_))));
-        let retries = Retries::of(&self.0, stored::number(&claim.key), system);
-        prost::Message::encode_to_vec(&retries.lost(state, retries::WORKER_LOST, loss)).into()
     }
 
     pub(crate) fn payloads(&self, records: &Records) -> Live {
@@ -580,11 +554,6 @@ impl Primitive for Queues {
         if place.key.starts_with(stored::WAITS) {
             context.records.delete(&place.key);
         }
-    }
-
-    fn record_outlives(&self, record: &Record, system: &System) -> Option<Bytes> {
-        let is_claim = record.key.starts_with(stored::STATES);
-        is_claim.then(|| self.lost(record, system, Loss::ALONE))
     }
 
     fn may_be_awaited(place: &WaiterId) -> bool {

@@ -377,7 +377,7 @@ macro_rules! combine {
             }
 
             fn record_outlives(&self, record: &Record, system: &conclave_core::system::System) -> Option<Bytes> {
-                None $(.or_else(|| self.$field.record_outlives(record, system)))*
+                self.queues.lost_claim(record, system)
             }
 
             fn outliving_records(&self, state: View<'_>, session: SessionId) -> std::collections::BTreeMap<Bytes, Bytes> {

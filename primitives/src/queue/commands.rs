@@ -25,8 +25,7 @@ use super::{
     settings::with_defaults,
     space::{Gain, Growth},
     status::Status,
-    stored,
-    suspects::{self, Loss},
+    stored, suspects,
     totals::TotalsDeltas,
 };
 
@@ -282,12 +281,7 @@ impl<'a, 'b> Commands<'a, 'b> {
                 Some(State::Claimed(claim)) if claim.deadline_ms == end => {
                     retries.failed(before, TIMED_OUT, None)
                 }
-                _ => {
-                    let claim = self.context.records.get(&stored::state_key(number));
-                    let session = claim.and_then(|it| it.lease);
-                    let loss = session.map_or_else(|| Loss::stored_in(&before), |_| Loss::ALONE);
-                    retries.lost(before, "its worker took longer than it had", loss)
-                }
+                _ => return self.expire_claim(number, before, end),
             },
             _ if self.index.is_expired(number, now) => {
                 retries.dead(before, "it waited for too long")

@@ -15,8 +15,8 @@
 //! - A release or a snooze of 0 keeps the mark, since workers give back jobs that they have not
 //!   started. Any other report clears it, and so does an operator or a replacement.
 //!
-//! A worker is a session, across all queues. Without one, each take says what its caller holds, and
-//! each claim stores that, since such claims expire one by one.
+//! A worker is a session, across all queues. Without one, each take says what its caller holds.
+//! [`super::losses`] decides which jobs were lost together.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -71,11 +71,6 @@ pub(super) struct Loss {
 }
 
 impl Loss {
-    pub(super) const ALONE: Self = Self {
-        jobs: 1,
-        suspects: 0,
-    };
-
     /// What a claim without a session has stored.
     pub(super) fn stored_in(state: &JobState) -> Self {
         let losses = state.losses.unwrap_or_default();

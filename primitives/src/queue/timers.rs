@@ -80,6 +80,21 @@ impl Timers {
         }
     }
 
+    /// The later jobs of a queue whose timers are due at the same log time as this one.
+    pub(super) fn due_with(
+        &self,
+        queue: &str,
+        timer: (LogTime, JobNumber),
+    ) -> impl Iterator<Item = JobNumber> {
+        let queue = QueueHash::of(queue);
+        let due = self
+            .delayed
+            .all
+            .range((queue, timer)..=(queue, (timer.0, JobNumber::MAX)));
+        due.map(|(_, (_, number))| *number)
+            .filter(move |it| *it != timer.1)
+    }
+
     pub(super) fn set_result(&mut self, number: JobNumber, until: LogTime, is_set: bool) {
         set(&mut self.results, (until, number), is_set);
     }

@@ -199,18 +199,17 @@ fn only_a_report_that_shows_that_the_job_has_run_clears_its_mark() {
 }
 
 #[test]
-fn a_claim_that_expires_in_a_live_session_is_lost_alone_and_one_of_a_call_is_not() {
-    for (has_session, dead) in [(true, vec![1, 2]), (false, vec![])] {
-        let mut driver = Driver::after_two_crashes(4);
-        let worker = if has_session {
-            driver.session()
-        } else {
-            NOBODY
-        };
-        driver.claim_for_a_second(worker, 9, None);
-        driver.pass(1_001);
-        assert_eq!(driver.dead_among(4), dead);
-    }
+fn claims_in_a_live_session_are_lost_together_only_if_they_expire_together() {
+    let mut driver = Driver::after_two_crashes(20);
+    let (crashed, hung) = (driver.session(), driver.session());
+    driver.claim_for_a_second(crashed, 4, None);
+    let done = driver.claim_for_a_second(hung, 2, None)[1];
+    driver.send(hung, ack(done));
+    driver.claim_for_a_second(NOBODY, 6, None);
+    driver.claim_for(hung, up_to(1));
+    driver.pass(1_001);
+    assert_eq!(driver.dead_among(20), [5]);
+    assert_eq!([1, 4, 7, 12].map(|it| driver.limit_of(it)), [2, 2, 3, 3]);
 }
 
 #[test]
