@@ -328,6 +328,10 @@ impl CallStream {
             Err(status) if proxy::is_too_large(&status) && self.state().last_tag > 1 => {
                 Status::unavailable(status.message())
             }
+            // The only call exceeds the server's limit, and would do so on any stream.
+            Err(status) if status.code() == Code::OutOfRange && self.state().last_tag == 1 => {
+                status
+            }
             // A route may be missing briefly, and a release that failed would leak its grant.
             Err(status) if proxy::is_rejection(&status) && status.code() != Code::Unimplemented => {
                 status
