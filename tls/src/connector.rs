@@ -56,6 +56,16 @@ impl Connector {
         })
     }
 
+    /// Accepts a trusted certificate whatever host it names, as PostgreSQL's `verify-ca` does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_any_host(mut self) -> Self {
+        if let Some(trust) = &mut self.servers {
+            trust.checks_host = false;
+        }
+        self
+    }
+
     /// The settings with the current file contents, for a library that performs its own handshakes.
     #[doc(hidden)]
     pub fn config(&self) -> ClientConfig {

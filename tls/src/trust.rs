@@ -55,6 +55,8 @@ pub(crate) struct LoadedTrust {
     trust: Arc<Trust>,
     roots: Reloading<Roots>,
     revoked: Option<Reloading<Revoked>>,
+    /// Whether a server's certificate must name the dialed host.
+    pub(crate) checks_host: bool,
 }
 
 impl LoadedTrust {
@@ -71,6 +73,7 @@ impl LoadedTrust {
             roots: Reloading::new(files, move || Roots::load(ca_file.as_deref()))?,
             revoked: trust.revoked.clone().map(watch_crl).transpose()?,
             trust: Arc::new(trust),
+            checks_host: true,
         })
     }
 
@@ -84,6 +87,7 @@ impl LoadedTrust {
                 .as_ref()
                 .map(Reloading::get)
                 .unwrap_or_default(),
+            checks_host: self.checks_host,
             algorithms,
         })
     }
@@ -95,6 +99,7 @@ pub(crate) struct Verifier {
     trust: Arc<Trust>,
     roots: Arc<Roots>,
     revoked: Arc<Revoked>,
+    checks_host: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -199,7 +204,7 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, RustlsError> {
         let names = self.verify(leaf, intermediates, Usage::Server, now)?;
-        if names.covers(&host.to_str()) {
+        if !self.checks_host || names.covers(&host.to_str()) {
             return Ok(ServerCertVerified::assertion());
         }
         let (expected, presented) = (host.to_owned(), names.hosts());

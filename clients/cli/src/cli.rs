@@ -31,6 +31,7 @@ use crate::{
         lock::{LOCK_HELP, LockArgs},
         locks::{LOCKS_HELP, LocksArgs},
         member::{self, MemberArgs},
+        postgres::PostgresArgs,
         queue::args::{QUEUE_HELP, QueueArgs},
         serve::ServeArgs,
         service::ServiceArgs,
@@ -98,6 +99,8 @@ pub(crate) enum Command {
     /// Enqueue and process jobs.
     #[command(after_help = QUEUE_HELP)]
     Queue(QueueArgs),
+    /// Enqueue jobs and check fencing tokens inside PostgreSQL transactions.
+    Postgres(PostgresArgs),
     /// Register and find instances of services.
     Service(ServiceArgs),
     /// List the live sessions.

@@ -18,6 +18,7 @@ pub(crate) mod list;
 pub(crate) mod lock;
 pub(crate) mod locks;
 pub(crate) mod member;
+pub(crate) mod postgres;
 pub(crate) mod queue;
 pub(crate) mod readiness;
 pub(crate) mod serve;

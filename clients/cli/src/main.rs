@@ -21,7 +21,7 @@ use crate::{
     cli::{Cli, Command, dashes, etcd_forms, man},
     commands::{
         barrier, bench, callers, certs, check_data, compact, counter, dev, elect, gateway, history,
-        kv, lease, list, lock, locks, member, queue, readiness,
+        kv, lease, list, lock, locks, member, postgres, queue, readiness,
         serve::{self, settings},
         service, slots, snapshot, status, tso, unlock, users, watch,
     },
@@ -77,6 +77,7 @@ fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Barriers => call.run(barrier::list(global)),
         Command::Tso(args) => call.run(tso::run(args, global)),
         Command::Queue(args) => call.run(queue::run(args, global)),
+        Command::Postgres(args) => call.run(postgres::run(args, global)),
         Command::Service(args) => call.run(service::run(args, global)),
         Command::Sessions => call.run(list::sessions(global)),
         Command::Callers => call.run(callers::run(global)),

@@ -11,7 +11,7 @@ use std::{
 use serde_json::Value;
 
 /// All allowed dependencies between workspace crates.
-const EDGES: [(&str, &[&str]); 10] = [
+const EDGES: [(&str, &[&str]); 11] = [
     ("conclave-testkit", &[]),
     ("conclave-proto", &[]),
     ("conclave-core", &["conclave-proto"]),
@@ -29,10 +29,12 @@ const EDGES: [(&str, &[&str]); 10] = [
         ],
     ),
     ("conclave-client", &["conclave-proto", "conclave-tls"]),
+    ("conclave-postgres", &["conclave-client", "conclave-tls"]),
     (
         "conclave",
         &[
             "conclave-client",
+            "conclave-postgres",
             "conclave-proto",
             "conclave-server",
             "conclave-tls",
@@ -54,7 +56,7 @@ const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "hyper", "async-trait", "fu
 
 /// The top-level modules of a crate, from the highest layer to the lowest. Each may import only
 /// from its own layer and lower ones. The client's handles create one another, so they share one.
-const LAYERS: [(&str, &str); 6] = [
+const LAYERS: [(&str, &str); 7] = [
     (
         "core/src",
         "deprecated > node > replica > checkpoint > state > answer > machine space > browse system watch > history \
@@ -74,6 +76,10 @@ const LAYERS: [(&str, &str); 6] = [
         "server/src",
         "server > api > node > peers > net > storage > auth > metrics > config \
          > budget duration etcd_format methods pacer random throttle wall_clock worker",
+    ),
+    (
+        "postgres/src",
+        "relay > holder > metrics position retries > outbox > connection row > url > error",
     ),
     ("clients/cli/src", "cli > commands > child > common"),
     (

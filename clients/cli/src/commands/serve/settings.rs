@@ -27,8 +27,9 @@ const CONFIG_FILE: &str = "config-file";
 /// Informational flags. They work regardless of other settings and do not start a server.
 const INFO_FLAGS: [&str; 4] = ["--help", "-h", "--version", "-V"];
 /// Client variables such as `CONCLAVE_ENDPOINTS`, which are not server settings.
-const FOR_CLIENTS: [&str; 7] = [
+const FOR_CLIENTS: [&str; 8] = [
     "endpoints",
+    "postgres-url",
     "namespace",
     "cacert",
     "cert",

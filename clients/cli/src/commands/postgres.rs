@@ -1,0 +1,148 @@
+//! `conclave postgres`: prints the schema, and runs the relay.
+
+use std::{
+    env,
+    io::{self, IsTerminal as _},
+    net::SocketAddr,
+    path::PathBuf,
+    time::Duration,
+};
+
+use clap::{Args, Subcommand};
+use conclave_postgres::{Error, MIGRATIONS, Relay, UrlSource};
+use tokio::net::TcpListener;
+
+use crate::common::{
+    connect::connect,
+    duration,
+    failure::{Failure, GENERAL, USAGE},
+    global::Global,
+    namespace, output,
+    process::Signals,
+};
+
+const URL_VARIABLE: &str = "CONCLAVE_POSTGRES_URL";
+
+const SCHEMA_HELP: &str = "\
+The SQL has no transaction control and needs no extension, so any migration tool can run it.
+
+Example:
+  conclave postgres schema | psql --single-transaction -v ON_ERROR_STOP=1 shop";
+
+const RELAY_HELP: &str = "\
+The database's URL comes from --url-file, or else from CONCLAVE_POSTGRES_URL. Of several relays for
+one database, one is active and the others stand by. A wrong setting ends the relay at its start.
+After that, it outlasts all failures until SIGTERM or SIGINT.
+
+Example:
+  CONCLAVE_POSTGRES_URL=postgres://relay@localhost/shop conclave postgres relay";
+
+#[derive(Debug, Args)]
+pub(crate) struct PostgresArgs {
+    #[command(subcommand)]
+    what: PostgresCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum PostgresCommand {
+    /// Print the SQL that installs conclave.enqueue and conclave.fence.
+    #[command(after_help = SCHEMA_HELP)]
+    Schema {
+        /// Print only the changes since this version of the schema.
+        #[arg(long, value_name = "VERSION")]
+        from: Option<usize>,
+    },
+    /// Move the jobs that transactions have committed to their queues.
+    #[command(after_help = RELAY_HELP)]
+    Relay(RelayArgs),
+}
+
+#[derive(Debug, Args)]
+struct RelayArgs {
+    /// A file with the database's URL. It is read again for each connection.
+    #[arg(long, value_name = "FILE")]
+    url_file: Option<PathBuf>,
+    /// How often to look for jobs while there are none: 1ms to 1m.
+    #[arg(long, default_value = "50ms", value_parser = parse_poll, value_name = "TIME")]
+    poll: Duration,
+    /// How long a standby waits if this relay dies: 500ms to 24h.
+    #[arg(long, default_value = "10s", value_parser = duration::parse, value_name = "TIME")]
+    ttl: Duration,
+    /// Serve /metrics at this IP address and port, such as 127.0.0.1:2382.
+    #[arg(long, value_name = "ADDRESS")]
+    listen_metrics: Option<SocketAddr>,
+    /// Do not exit for a wrong setting, such as a schema or a user that does not exist yet.
+    #[arg(long)]
+    keep_trying: bool,
+    /// Catches a URL, which clap's error would quote with its password.
+    #[arg(hide = true)]
+    misplaced: Vec<String>,
+}
+
+pub(crate) async fn run(args: PostgresArgs, global: Global) -> Result<u8, Failure> {
+    match args.what {
+        PostgresCommand::Schema { from } => print_schema(from.unwrap_or(0))?,
+        PostgresCommand::Relay(args) => relay(args, &global).await?,
+    }
+    Ok(0)
+}
+
+fn print_schema(from: usize) -> Result<(), Failure> {
+    let newest = MIGRATIONS.len();
+    let unknown = format!("--from {from}: the newest version of the schema is {newest}");
+    let steps = MIGRATIONS
+        .get(from..)
+        .ok_or_else(|| Failure::new(USAGE, unknown))?;
+    Ok(output::text(&steps.concat())?)
+}
+
+async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
+    namespace::forbid("job queues are cluster-wide")?;
+    let relay = Relay {
+        url: url_source(&args)?,
+        client: connect(global)?,
+        poll: args.poll,
+        ttl: args.ttl,
+        keep_trying: args.keep_trying,
+        metrics_listener: match args.listen_metrics {
+            Some(address) => Some(TcpListener::bind(address).await.map_err(|error| {
+                Failure::new(GENERAL, format!("cannot listen on {address}: {error}"))
+            })?),
+            None => None,
+        },
+    };
+    tracing_subscriber::fmt()
+        .with_writer(io::stderr)
+        .with_ansi(io::stderr().is_terminal())
+        .with_target(false)
+        .init();
+    let mut signals = Signals::new()?;
+    relay.run(signals.end()).await.map_err(|error| match error {
+        Error::Conclave(error) => error.into(),
+        Error::Url(_) => Failure::new(USAGE, error.to_string()),
+        _ => Failure::new(GENERAL, error.to_string()),
+    })
+}
+
+fn url_source(args: &RelayArgs) -> Result<UrlSource, Failure> {
+    let problem = match (&args.url_file, env::var(URL_VARIABLE)) {
+        _ if !args.misplaced.is_empty() => "the relay takes no arguments",
+        (Some(path), _) if path.to_string_lossy().contains("://") => "--url-file takes no URL",
+        (Some(path), _) if path.exists() && !path.is_file() => {
+            "--url-file needs a regular file, since it is read repeatedly"
+        }
+        (Some(path), _) => return Ok(UrlSource::File(path.clone())),
+        (None, Ok(url)) if !url.is_empty() => return Ok(UrlSource::Text(url)),
+        (None, _) => "no database is given",
+    };
+    let advice = format!("put the URL into {URL_VARIABLE}, or into a file for --url-file");
+    Err(Failure::new(USAGE, format!("{problem}; {advice}")))
+}
+
+fn parse_poll(text: &str) -> Result<Duration, String> {
+    let poll = duration::parse(text)?;
+    match poll.as_millis() {
+        1..=60_000 => Ok(poll),
+        _ => Err("must be 1ms to 1m".to_owned()),
+    }
+}

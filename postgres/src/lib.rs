@@ -1,0 +1,32 @@
+//! Jobs and fences inside a PostgreSQL transaction. This crate is the implementation of
+//! `conclave postgres`, and has no stable interface of its own.
+//!
+//! A put cannot be part of a database's transaction. So an application calls the SQL function
+//! `conclave.enqueue`, which inserts a row into a table, the outbox, and a relay turns each
+//! committed row into exactly one job.
+//!
+//! Each module imports only from those listed after it:
+//!
+//! - `relay`: [`Relay`] waits for the lock, and begins anew after any failure.
+//! - `holder`: what the lock's holder does: read, put, delete.
+//! - `position`: the record that makes those steps safe to repeat. `retries`: the queues whose jobs
+//!   were rejected. `metrics`: the page for Prometheus.
+//! - `outbox`: the calls to the functions of `schema.sql`.
+//! - `connection`, `url`: reaching PostgreSQL. `row`: a row as a job.
+//! - `error`: [`Error`].
+
+mod connection;
+mod error;
+mod holder;
+mod metrics;
+mod outbox;
+mod position;
+mod relay;
+mod retries;
+mod row;
+mod url;
+
+pub use connection::UrlSource;
+pub use error::Error;
+pub use outbox::MIGRATIONS;
+pub use relay::Relay;

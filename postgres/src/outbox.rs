@@ -1,0 +1,160 @@
+//! The relay's calls to the functions of `schema.sql`. It needs no privilege for any table.
+
+use std::time::Duration;
+
+use tokio_postgres::{error::SqlState, types::Type};
+
+use crate::{
+    connection::{Connection, UrlSource},
+    error::{Error, describe},
+    row::Row,
+};
+
+/// The SQL that leads from each version of the schema to the next. Version 0 is no schema.
+pub const MIGRATIONS: &[&str] = &[include_str!("schema.sql")];
+
+/// A put has at most 1,000 jobs, and one is the position.
+pub(crate) const ROWS_MAX: usize = 999;
+/// Leaves room for framing in a put of 1.25 MiB.
+const BYTES_MAX: i32 = 1 << 20;
+const VACUUM_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// Which queues to read.
+pub(crate) enum Queues<'a> {
+    /// Those whose names sort after `previous`, except the `skipped` ones.
+    After {
+        previous: &'a str,
+        skipped: Vec<&'a str>,
+    },
+    Only(&'a str),
+}
+
+/// The rows for one put, by queue and then by ID.
+pub(crate) struct Batch {
+    pub(crate) rows: Vec<Row>,
+    /// Whether it has reached a limit, so that more rows may be waiting.
+    pub(crate) is_full: bool,
+}
+
+pub(crate) struct Outbox {
+    connection: Connection,
+    installation: String,
+}
+
+impl Outbox {
+    /// Connects, and checks the schema's version.
+    pub(crate) async fn open(url: &UrlSource) -> Result<Outbox, Error> {
+        let connection = Connection::open(url).await?;
+        let rows = connection.query("SELECT * FROM conclave.relay_start()", &[]);
+        let row = rows.await.map_err(with_advice)?.pop();
+        let row = row.ok_or_else(|| Error::Schema("the schema has no ID".to_owned()))?;
+        let (found, needed) = (row.try_get::<_, i32>("version")?, MIGRATIONS.len());
+        if usize::try_from(found) != Ok(needed) {
+            return Err(Error::Schema(format!(
+                "the schema has version {found}, but this relay needs version {needed}"
+            )));
+        }
+        let installation = row.try_get("installation")?;
+        Ok(Outbox {
+            connection,
+            installation,
+        })
+    }
+
+    /// The name of the lock and of the position's queue, which no other database shares.
+    pub(crate) fn name(&self) -> String {
+        format!("conclave-relay/{}", self.installation)
+    }
+
+    /// Reads the oldest rows that do not wait for a rejected one. Fails if the schema was installed
+    /// anew, since its rows then belong to the holder of another lock.
+    pub(crate) async fn read(&self, queues: Queues<'_>, rows_max: usize) -> Result<Batch, Error> {
+        let (first, last, skipped) = match queues {
+            Queues::After { previous, skipped } => (format!("{previous}\u{1}"), None, skipped),
+            Queues::Only(queue) => (queue.to_owned(), Some(queue), Vec::new()),
+        };
+        let statement = "SELECT * FROM conclave.relay_read($1, $2, $3, $4, $5, $6)";
+        let values = [
+            (&self.installation as _, Type::TEXT),
+            (&first as _, Type::TEXT),
+            (&last as _, Type::TEXT),
+            (&skipped as _, Type::TEXT_ARRAY),
+            (&(rows_max as i32) as _, Type::INT4),
+            (&BYTES_MAX as _, Type::INT4),
+        ];
+        let found = self.connection.query(statement, &values).await?;
+        let bytes = found.last().map_or(Ok(0), |it| it.try_get("bytes"))?;
+        let is_full = found.len() == rows_max || bytes > BYTES_MAX;
+        let mut rows = found.iter().map(decode).collect::<Result<Vec<_>, _>>()?;
+        if bytes > BYTES_MAX && rows.len() > 1 {
+            rows.pop();
+        }
+        Ok(Batch { rows, is_full })
+    }
+
+    /// Durably deletes the rows that a position names.
+    pub(crate) async fn delete(&self, position: &str) -> Result<(), Error> {
+        let statement = "SELECT conclave.relay_delete($1::json)";
+        let values = [(&position as _, Type::TEXT)];
+        self.connection.query(statement, &values).await.map(drop)
+    }
+
+    /// Stores the error in a row. For a minute, reads skip it and the later rows of its group.
+    pub(crate) async fn reject(&self, row: &Row, error: &str) -> Result<(), Error> {
+        let statement = "SELECT conclave.relay_reject($1, $2, $3)";
+        let values = [
+            (&row.queue as _, Type::TEXT),
+            (&row.id as _, Type::INT8),
+            (&error as _, Type::TEXT),
+        ];
+        self.connection.query(statement, &values).await.map(drop)
+    }
+
+    /// The queues that have waited longest, each with the age of its first row in seconds.
+    pub(crate) async fn backlog(&self) -> Result<Vec<(String, f64)>, Error> {
+        let statement = "SELECT * FROM conclave.relay_backlog()";
+        let rows = self.connection.query(statement, &[]).await?;
+        rows.iter()
+            .map(|it| Ok((it.try_get(0)?, it.try_get(1)?)))
+            .collect()
+    }
+
+    /// Removes deleted rows, which every read has to step over, if this user may.
+    pub(crate) async fn vacuum(&self) -> Result<(), Error> {
+        // Without the privilege, VACUUM would only put a warning into the server's log.
+        let if_allowed = "SELECT FROM pg_class WHERE oid = 'conclave.outbox'::regclass AND CASE
+            WHEN current_setting('server_version_num')::int < 170000 THEN pg_has_role(relowner, 'USAGE')
+            ELSE has_table_privilege(oid, 'MAINTAIN') END";
+        if self.connection.query(if_allowed, &[]).await?.is_empty() {
+            return Ok(());
+        }
+        let command = "VACUUM (SKIP_LOCKED, INDEX_CLEANUP ON) conclave.outbox";
+        self.connection.execute(command, VACUUM_TIMEOUT).await
+    }
+}
+
+fn decode(row: &tokio_postgres::Row) -> Result<Row, tokio_postgres::Error> {
+    Ok(Row {
+        queue: row.try_get(0)?,
+        id: row.try_get(1)?,
+        uuid: row.try_get(2)?,
+        body: row.try_get::<_, String>(3)?.into(),
+        options: row.try_get(4)?,
+    })
+}
+
+fn with_advice(error: Error) -> Error {
+    let Error::Postgres(cause) = &error else {
+        return error;
+    };
+    let advice = match cause.code() {
+        Some(&SqlState::INVALID_SCHEMA_NAME | &SqlState::UNDEFINED_FUNCTION) => {
+            "run the output of `conclave postgres schema` in this database"
+        }
+        Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+            "grant the relay's user USAGE on the schema, and EXECUTE on its functions"
+        }
+        _ => return error,
+    };
+    Error::Schema(format!("PostgreSQL: {}; {advice}", describe(cause)))
+}

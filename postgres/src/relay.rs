@@ -1,0 +1,152 @@
+//! A relay's life: it waits for the lock, relays, and begins anew after any failure.
+//!
+//! A put that has timed out can still be applied later, and a delete that has failed leaves rows
+//! whose jobs exist. Neither needs a rule of its own. The relay closes its session, which frees the
+//! lock and voids its puts, and the next holder starts from the position.
+
+use std::{convert::Infallible, time::Duration};
+
+use conclave_client::{Client, Session, SessionOptions};
+use tokio::{
+    net::TcpListener,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    connection::UrlSource,
+    error::{Error, is_forbidden},
+    holder::Holder,
+    metrics::Metrics,
+    outbox::Outbox,
+    position,
+};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A session that cannot be closed expires.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const VACUUM_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the same failure is logged.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Moves the committed rows of one database to a cluster's queues.
+#[derive(Debug)]
+pub struct Relay {
+    /// The cluster.
+    pub client: Client,
+    /// The database.
+    pub url: UrlSource,
+    /// How long to rest when the outbox is empty.
+    pub poll: Duration,
+    /// How long the lock outlives a relay that has died.
+    pub ttl: Duration,
+    /// Whether to retry even a setting that is wrong at the start.
+    pub keep_trying: bool,
+    /// Where to serve `/metrics`.
+    pub metrics_listener: Option<TcpListener>,
+}
+
+/// What outlasts one attempt.
+#[derive(Default)]
+struct State {
+    session: Option<Session>,
+    /// Whether the settings have been seen to work.
+    has_started: bool,
+    logged: Option<(String, Instant)>,
+}
+
+impl Relay {
+    /// Relays or stands by until `stop` resolves, and then frees the lock.
+    ///
+    /// # Errors
+    /// If a setting is wrong at the start. Outages, and all later failures, are logged and retried.
+    pub async fn run(self, stop: impl Future) -> Result<(), Error> {
+        let (mut state, metrics) = (State::default(), Metrics::default());
+        let serve = async {
+            let listener = self.metrics_listener.as_ref()?;
+            Some(metrics.serve(listener, &self.url).await)
+        };
+        let result = tokio::select! {
+            error = Box::pin(self.repeat_attempts(&mut state, &metrics)) => Err(error),
+            Some(never) = Box::pin(serve) => match never {},
+            _ = stop => Ok(()),
+        };
+        state.close_session().await;
+        result
+    }
+
+    async fn repeat_attempts(&self, state: &mut State, metrics: &Metrics) -> Error {
+        loop {
+            let Err(error) = Box::pin(self.attempt(state, metrics)).await;
+            metrics.update(|it| it.is_active = false);
+            if !(self.keep_trying || state.has_started || error.is_outage()) {
+                return error;
+            }
+            state.log(error.to_string());
+            state.close_session().await;
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn attempt(&self, state: &mut State, metrics: &Metrics) -> Result<Infallible, Error> {
+        // A standby keeps no connection, which might be dead by the time it is needed.
+        let name = Outbox::open(&self.url).await?.name();
+        let options = SessionOptions {
+            ttl: self.ttl,
+            ..SessionOptions::default()
+        };
+        let session = state.session.insert(self.client.session(options).await?);
+        let explain = |error| match is_forbidden(&error) {
+            true => Error::Forbidden(name.clone()),
+            false => error.into(),
+        };
+        // A standby must not learn of a missing permission only when it is needed.
+        let own = session.queue(&name);
+        position::read(&self.client, &own).await.map_err(explain)?;
+        let lock = match session.lock(&name).try_now().await {
+            Err(conclave_client::Error::LockHeld) => {
+                state.has_started = true;
+                tracing::info!(lock = name, "standing by");
+                session.lock(&name).await
+            }
+            lock => lock,
+        };
+        let lock = lock.map_err(explain)?;
+        let outbox = Outbox::open(&self.url).await?;
+        let holder = Holder::take_over(&self.client, &lock, outbox, metrics).await?;
+        (state.has_started, state.logged) = (true, None);
+        metrics.update(|it| it.is_active = true);
+        tracing::info!(lock = name, token = lock.token(), "relaying");
+        tokio::select! {
+            failed = Box::pin(holder.run(self.poll)) => failed,
+            reason = lock.lost() => Err(Error::LockLost(reason)),
+            never = self.keep_vacuuming() => match never {},
+        }
+    }
+
+    /// Uses a connection of its own, so that no job waits for it.
+    async fn keep_vacuuming(&self) -> Infallible {
+        loop {
+            let vacuum = async { Outbox::open(&self.url).await?.vacuum().await };
+            if let Err(error) = vacuum.await {
+                tracing::warn!(%error, "failed to vacuum the outbox");
+            }
+            sleep(VACUUM_INTERVAL).await;
+        }
+    }
+}
+
+impl State {
+    async fn close_session(&mut self) {
+        if let Some(session) = self.session.take() {
+            timeout(CLOSE_TIMEOUT, session.close()).await.ok();
+        }
+    }
+
+    fn log(&mut self, error: String) {
+        if !matches!(&self.logged, Some((last, at)) if *last == error && at.elapsed() < LOG_INTERVAL)
+        {
+            tracing::warn!(%error, "not relaying; retrying");
+            self.logged = Some((error, Instant::now()));
+        }
+    }
+}

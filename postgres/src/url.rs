@@ -1,0 +1,222 @@
+//! Parses the URLs that hosted databases hand out.
+//!
+//! The driver rejects much of `postgres://ann:p@ss@db/shop?sslmode=verify-full&pgbouncer=true`. So
+//! this module takes out the parameters for TLS and those meant for other drivers, and leaves the
+//! rest to the driver. In a malformed URL any part may belong to the password, so an error quotes
+//! nothing that could.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use conclave_tls::{Pair, Servers, Trust};
+use percent_encoding::percent_decode_str;
+use tokio_postgres::{Config, config::SslMode};
+
+use crate::error::describe;
+
+/// Parameters of other drivers that mean nothing to the relay. Any other unknown one is an error,
+/// since it may be a misspelled `sslmode`.
+const IGNORED: [&str; 10] = [
+    "client_encoding",
+    "connection_limit",
+    "currentSchema",
+    "pgbouncer",
+    "pool_timeout",
+    "prepareThreshold",
+    "schema",
+    "search_path",
+    "supa",
+    "uselibpqcompat",
+];
+const MALFORMED: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?NAME=VALUE&..., \
+    with known parameters, and with special characters percent-encoded, such as %2F for /";
+
+/// The values are still percent-encoded.
+type Parameters<'a> = BTreeMap<&'a str, &'a str>;
+
+pub(crate) struct Url {
+    pub(crate) config: Config,
+    pub(crate) tls: Tls,
+}
+
+pub(crate) struct Tls {
+    mode: SslMode,
+    pub(crate) servers: Servers,
+    pub(crate) checks_host: bool,
+    pub(crate) pair: Option<Pair>,
+}
+
+impl Url {
+    pub(crate) fn parse(text: &str) -> Result<Url, String> {
+        let (login, rest) = split_login(without_scheme(text)?);
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let pairs = query.split('&').filter(|it| !it.is_empty());
+        let parameters: Option<Parameters<'_>> = pairs.map(|it| it.split_once('=')).collect();
+        let mut parameters = parameters.ok_or(MALFORMED)?;
+        // The server would quote such a user or database in its error.
+        let user = login.split(':').next().unwrap_or_default();
+        let hides_password = parameters.values().any(|it| it.contains("password="));
+        if place.contains(['@', '=']) || user.contains('=') || hides_password {
+            return Err(MALFORMED.to_owned());
+        }
+        let tls = Tls::take(&mut parameters)?;
+        parameters.retain(|name, _| !IGNORED.contains(name));
+
+        let left = parameters.iter().map(|(name, it)| format!("{name}={it}&"));
+        let (login, left) = (login.replace('@', "%40"), String::from_iter(left));
+        let mut config = match format!("postgres://{login}@{place}?{left}").parse::<Config>() {
+            Ok(config) => config,
+            Err(_) if query.contains('@') || query.contains("password") => Err(MALFORMED)?,
+            Err(error) => Err(describe(&error))?,
+        };
+        // The driver would ask the system for a name, which a static binary cannot do safely.
+        if config.get_user().is_none_or(str::is_empty) {
+            return Err(format!("it names no user; {MALFORMED}"));
+        }
+        config.ssl_mode(tls.mode);
+        Ok(Url { config, tls })
+    }
+}
+
+/// Also accepts `jdbc:postgresql://` and `postgresql+psycopg://`, and quotes around the URL.
+fn without_scheme(text: &str) -> Result<&str, &'static str> {
+    let text = text.trim_start_matches('\u{feff}').trim();
+    let unquoted = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
+    let text = unquoted('"').or_else(|| unquoted('\'')).unwrap_or(text);
+    if text.is_empty() {
+        return Err("it is empty");
+    } else if text.contains(char::is_control) {
+        return Err("it has several lines, or a control character");
+    }
+    let (scheme, rest) = text.split_once("://").ok_or(MALFORMED)?;
+    match scheme.trim_start_matches("jdbc:").split('+').next() {
+        Some("postgres" | "postgresql") => Ok(rest),
+        _ => Err(MALFORMED),
+    }
+}
+
+/// Splits at the last `@` before the path, since both the user and the password may contain one.
+fn split_login(text: &str) -> (&str, &str) {
+    let authority = text.split('/').next().unwrap_or_default();
+    match authority.rfind('@') {
+        Some(at) => (&text[..at], &text[at + 1..]),
+        None => ("", text),
+    }
+}
+
+impl Tls {
+    /// Follows libpq, except that the default CAs are the system's, and that `ssl=true` verifies
+    /// the server, as it does in JDBC and node-postgres.
+    fn take(parameters: &mut Parameters<'_>) -> Result<Tls, &'static str> {
+        let mut take = |name| {
+            let value = parameters.remove(name).filter(|it| !it.is_empty())?;
+            Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
+        };
+        let mut authorities = take("sslrootcert");
+        let is_system = authorities.take_if(|it| it == "system").is_some();
+        let default = match take("ssl").as_deref() {
+            None | Some("false") if !is_system => "prefer",
+            _ => "verify-full",
+        };
+        let (mode, checks_host) = match take("sslmode").as_deref().unwrap_or(default) {
+            "verify-full" => (SslMode::Require, true),
+            _ if is_system => Err("sslrootcert=system needs sslmode=verify-full")?,
+            "verify-ca" if authorities.is_none() => Err("sslmode=verify-ca needs sslrootcert")?,
+            "verify-ca" | "require" | "no-verify" => (SslMode::Require, false),
+            "prefer" | "allow" => (SslMode::Prefer, false),
+            "disable" => (SslMode::Disable, false),
+            _ => Err("sslmode must be disable, prefer, require, verify-ca or verify-full")?,
+        };
+        let trust = Trust {
+            authorities: authorities.map(PathBuf::from),
+            revoked: take("sslcrl").map(PathBuf::from),
+            ..Trust::default()
+        };
+        let servers = match checks_host || trust.authorities.is_some() {
+            true => Servers::Trusted(trust),
+            false => Servers::Any,
+        };
+        let pair = match ["sslcert", "sslkey"].map(|name| take(name).map(PathBuf::from)) {
+            [Some(cert), Some(key)] => Some(Pair { cert, key }),
+            [None, None] => None,
+            _ => Err("sslcert and sslkey need each other")?,
+        };
+        Ok(Tls {
+            mode,
+            servers,
+            checks_host,
+            pair,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_postgres::config::Host;
+
+    use super::*;
+
+    #[test]
+    fn the_login_is_found_in_every_form() {
+        for text in [
+            "postgres://a%40b:p%40%3F%23@db/shop",
+            "\u{feff} 'postgresql://a@b:p@?#@db:6543/shop?pgbouncer=true&'\r\n",
+            "postgresql+psycopg://a@b:p@?#@db/shop?options=endpoint%3Dep-1",
+            "jdbc:postgresql://db/shop?user=a@b&password=p@?#",
+        ] {
+            let config = Url::parse(text).unwrap().config;
+            assert_eq!(config.get_user(), Some("a@b"), "{text}");
+            assert_eq!(config.get_password(), Some(&b"p@?#"[..]), "{text}");
+            assert_eq!(config.get_hosts(), [Host::Tcp("db".to_owned())], "{text}");
+            assert_eq!(config.get_dbname(), Some("shop"), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_parameters_select_what_is_verified() {
+        for (query, expected) in [
+            ("", (SslMode::Prefer, false, false)),
+            ("sslmode=require", (SslMode::Require, false, false)),
+            (
+                "sslmode=require&sslrootcert=a",
+                (SslMode::Require, true, false),
+            ),
+            ("sslmode=verify-full", (SslMode::Require, true, true)),
+            ("sslrootcert=system", (SslMode::Require, true, true)),
+            ("ssl=true", (SslMode::Require, true, true)),
+        ] {
+            let Url { config, tls } = Url::parse(&format!("postgres://a@db?{query}")).unwrap();
+            let checks_ca = tls.servers != Servers::Any;
+            assert_eq!(
+                (config.get_ssl_mode(), checks_ca, tls.checks_host),
+                expected,
+                "{query}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_error_names_its_cause_and_no_password() {
+        for (text, cause) in [
+            (" \n", "empty"),
+            ("host=db password=secret", "expected postgres://"),
+            ("mysql://a:secret@db", "expected postgres://"),
+            ("postgres://a:secret@db\npostgres://b@db", "several lines"),
+            ("postgres://a:1/secret@db", "%2F"),
+            ("postgres://a:1/?secret=@db", "%2F"),
+            ("postgres://a@db/shop&password=secret", "%2F"),
+            ("postgres://a@db/?password=a&secret=b", "%2F"),
+            ("postgres://db?password=secret&user=a@b", "%2F"),
+            ("postgres://db/?user=a;password=secret", "%2F"),
+            ("postgres://a:secret", "port"),
+            ("postgres://db/shop", "no user"),
+            ("postgres://a:secret@db?ssl_mode=require", "`ssl_mode`"),
+            ("postgres://a:secret@db?sslmode=full", "sslmode must"),
+            ("postgres://a:secret@db?sslmode=verify-ca", "sslrootcert"),
+            ("postgres://a:secret@db?sslcert=a", "sslkey"),
+        ] {
+            let error = Url::parse(text).err().expect(text);
+            assert!(error.contains(cause), "{text}: {error}");
+            assert!(!error.contains("secret"), "{text}: {error}");
+        }
+    }
+}
