@@ -129,6 +129,21 @@ restore:
   # For `snapshot`: the flag --large-revisions of `conclave snapshot restore`.
   largeRevisions: false
 
+# Runs `conclave postgres relay` for one database; see docs/integrations/postgres.md.
+relay:
+  enabled: false
+  # A Secret with the database's URL, and its key there. All its keys are files in /etc/conclave/postgres.
+  secret: ""
+  secretKey: url
+  # With `auth.enabled`, the one of `auth.users` as which the relays log in.
+  user: ""
+  # One is active, and the others stand by.
+  replicas: 2
+  # At least their request of 100m.
+  cpuLimit: ""
+  # Further flags, such as --poll=20ms.
+  extraArgs: []
+
 podDisruptionBudget:
   # Lets node drains evict only one member at a time.
   enabled: true
@@ -138,7 +153,7 @@ spread:
   nodes: required
   zones: preferred
 
-# These apply to the members and to the pods of the chart's jobs.
+# These apply to the members, the relays and the pods of the chart's jobs.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

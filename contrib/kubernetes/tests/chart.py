@@ -18,6 +18,7 @@ AUTH = "auth.enabled=true,auth.secret=root"
 BUCKET = "backup.enabled=true,backup.url=s3://bucket/a/,backup.secret=s3"
 RESTORE = f"{BACKUP},bootstrap.enabled=false,restore.snapshot=a"
 CERT_MANAGER = "tls.enabled=true,tls.certManager.enabled=true"
+RELAY = "relay.enabled=true,relay.secret=shop"
 # Each option, and a text that is rendered only with it.
 OPTIONS = {
     "tls.enabled=true,tls.serverSecret=a,tls.peerSecret=b": "--peer-tls=only",
@@ -117,6 +118,10 @@ MISTAKES = {
     f"{AUTH},auth.file=auth: {{users: {{a: {{password: b}}}}}}": "has the key password",
     f"{AUTH},auth.file=auth: {{users: {{root: {{}}}}}}": "must not list root",
     "alerts.enabled=true,alerts.rules.NoLeader.enabled=false": "names no alert",
+    "relay.enabled=true": "needs relay.secret",
+    f"{RELAY},{AUTH}": "relay.user must name",
+    f"{RELAY},relay.user=a": "relay.user must name",
+    f"{RELAY},image.tag=0.1.5": "needs 0.1.6",
     "settings.members=a": "is not allowed",
     "settings.quota-backend-bytes=1": "set quota instead",
     f"{CERT_MANAGER},settings.client-cert-auth=true": "needs tls.requireClientCertificates",
@@ -281,6 +286,28 @@ def keep_releases_apart(cluster: Cluster) -> None:
         assert [selected(it) for it in sources] == [1, 5], "the members, and the five jobs"
 
 
+def deploy_relays(cluster: Cluster) -> None:
+    guide = (REPOSITORY / "docs/integrations/postgres.md").read_text()
+    (values,) = re.findall(r"```yaml\n(.*?)```", guide, re.DOTALL)
+    accept(run(*template(""), "--values=-", stdin=values))
+    specs = defaultdict(list)
+    for it in accept(run(*template(f"{EVERYTHING},{RELAY},relay.user=a,relay.cpuLimit=1"))):
+        specs[it["kind"]].append(it.get("spec", {}))
+    pod = specs["Deployment"][0]["template"]
+    labels, (container,) = pod["metadata"]["labels"].items(), pod["spec"]["containers"]
+    assert not any(it["selector"].items() <= labels for it in specs["Service"])
+    assert sum(it["selector"]["matchLabels"].items() <= labels for it in specs["PodMonitor"]) == 1
+    admitted = specs["NetworkPolicy"][0]["ingress"][1]["from"][1]
+    assert admitted["podSelector"]["matchLabels"].items() <= labels
+    variables = json.dumps(container["env"])
+    assert "root" not in variables and '"key": "c"' in variables, variables
+    # The flags are valid if it gets as far as the file.
+    words = [BINARY, *container["args"], "--listen-metrics=127.0.0.1:0"]
+    words.remove("--keep-trying")
+    _, output = cluster.attempt(shlex.join(words))
+    assert f"{container['volumeMounts'][0]['mountPath']}/url: No such file" in output, output
+
+
 def choose_alerts(cluster: Cluster) -> None:
     prepare_section(cluster, "Monitoring")
     off = ",".join(
@@ -313,7 +340,7 @@ def fire_alerts(cluster: Cluster) -> None:
     job = specs["PodMonitor"]["podMetricsEndpoints"][0]["relabelings"][0]["replacement"]
     rules = specs["PrometheusRule"]
     source = (REPOSITORY / "docs/monitoring/alerts.yaml").read_text()
-    shared = rules["groups"][0]["rules"]
+    shared = [it for group in rules["groups"][:-1] for it in group["rules"]]
     assert [it["alert"] for it in shared] == re.findall(r"- alert: (\w+)", source)
     assert all(f'job="{job}"' in it["expr"] for it in shared)
     cron_job = f'{{namespace="{NAMESPACE}",cronjob="conclave-backup"}}'
@@ -339,6 +366,8 @@ def fire_alerts(cluster: Cluster) -> None:
         ("DiskNearlyFull", gauges(disk_free_bytes=0, state_bytes=1e6), "10m", False),
         ("JobBodiesMissing", gauges(job_bodies_missing=3), "5m", False),
         ("JobBodiesMissing", gauges(job_bodies_missing=3), "15m", True),
+        ("RelayDown", gauges(relay_active=1), "5m", False),
+        ("RelayDown", gauges(relay_active=0), "5m", True),
         ("BackupMissing", created, "2h", False),
         ("BackupMissing", created, "4h", True),
         ("BackupMissing", created | {succeeded: "0+60x300"}, "5h", False),

@@ -62,6 +62,7 @@ SCENARIOS: dict[str, list[Callable[[Cluster], None]]] = {
         chart.keep_the_users_instance_label,
         chart.end_jobs_that_hang,
         chart.keep_releases_apart,
+        chart.deploy_relays,
         chart.choose_alerts,
         chart.fire_alerts,
     ],

@@ -207,3 +207,18 @@ groups:
         expr: (max by (job) (max_over_time(conclave_founded_beside_backups_timestamp_seconds[1d])) > 0) > time() - 86400
         annotations:
           summary: "the cluster started EMPTY, since no snapshot matched --restore-from, although its folder has others"
+  # For `conclave postgres relay`. All relays with the same label `job` serve one database.
+  - name: conclave-relay
+    rules:
+      - alert: ConclaveRelayDown
+        # Also for a day after the last relay has vanished.
+        expr: group by (job) (last_over_time(conclave_relay_active[1d])) unless max by (job) (conclave_relay_active) == 1
+        for: 2m
+        annotations:
+          summary: "no relay of {{ $labels.job }} is active, so committed jobs stay in PostgreSQL"
+      - alert: ConclaveOutboxWaits
+        # The age counts from before the commit, so a long transaction's rows are briefly old.
+        expr: max by (job, queue) (conclave_relay_oldest_row_seconds) > 240
+        for: 1m
+        annotations:
+          summary: "queue {{ $labels.queue }}: a job has waited in PostgreSQL for {{ $value | humanizeDuration }}; see the relay's log"

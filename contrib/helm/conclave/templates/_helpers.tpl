@@ -27,6 +27,11 @@ app.kubernetes.io/part-of: {{ include "conclave.name" . | quote }}
 app.kubernetes.io/component: job
 {{- end }}
 
+{{- define "conclave.relaySelector" -}}
+app.kubernetes.io/part-of: {{ include "conclave.name" . | quote }}
+app.kubernetes.io/component: relay
+{{- end }}
+
 {{/* Takes the context, a suffix for the name, and optionally further labels. */}}
 {{- define "conclave.metadata" -}}
 {{- $root := first . -}}

@@ -20,6 +20,11 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "conclave.jobSelector" . | nindent 14 }}
+        {{- if (.Values.relay).enabled }}
+        - podSelector:
+            matchLabels:
+              {{- include "conclave.relaySelector" . | nindent 14 }}
+        {{- end }}
         {{- with .Values.networkPolicy.clients }}{{ toYaml . | nindent 8 }}{{ end }}
     {{- /* A rule with an empty `from` would admit everyone. */}}
     {{- with .Values.networkPolicy.metrics }}

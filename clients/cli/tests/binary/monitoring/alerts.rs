@@ -64,7 +64,9 @@ async fn the_series_of_those_tests_are_in_a_real_scrape() {
     ok(&cluster, "queue put mail x").await;
     ok(&cluster, "tso safe-point db --advance --keep 1m").await;
     let cases = fs::read_to_string(CASES).unwrap();
-    for rest in cases.split("series: '").skip(1) {
+    // .ci/postgres checks those of the relay.
+    let is_of_server = |rest: &&str| !rest.starts_with("conclave_relay_");
+    for rest in cases.split("series: '").skip(1).filter(is_of_server) {
         let (series, _) = rest.split_once('\'').unwrap();
         eventually(series, || async {
             let page = |node| http_get(cluster.ports(node).0, "/metrics");

@@ -452,3 +452,24 @@ tests:
       - eval_time: 26h
         alertname: ConclaveFoundedBesideBackups
         exp_alerts: []
+  - interval: 1m
+    input_series:
+      - {series: 'conclave_relay_active{job="healthy",instance="a"}', values: 1x20}
+      - {series: 'conclave_relay_active{job="healthy",instance="b"}', values: 0x20}
+      - {series: 'conclave_relay_active{job="idle",instance="a"}', values: 0x20}
+      - {series: 'conclave_relay_active{job="gone",instance="a"}', values: 1 stale}
+      - {series: 'conclave_relay_oldest_row_seconds{job="healthy",instance="b",queue="mail"}', values: 0x9 900 0}
+      - {series: 'conclave_relay_oldest_row_seconds{job="idle",instance="a",queue="mail"}', values: 0+60x20}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: ConclaveRelayDown
+        exp_alerts:
+          - exp_labels: {job: gone}
+            exp_annotations: {summary: "no relay of gone is active, so committed jobs stay in PostgreSQL"}
+          - exp_labels: {job: idle}
+            exp_annotations: {summary: "no relay of idle is active, so committed jobs stay in PostgreSQL"}
+      - eval_time: 10m
+        alertname: ConclaveOutboxWaits
+        exp_alerts:
+          - exp_labels: {job: idle, queue: mail}
+            exp_annotations: {summary: "queue mail: a job has waited in PostgreSQL for 10m 0s; see the relay's log"}
