@@ -1,0 +1,86 @@
+"""Compares the relay with River on one PostgreSQL, in turns. `.ci/postgres bench` runs it."""
+
+import os
+import re
+import signal
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from statistics import median
+from tempfile import TemporaryDirectory
+
+from manual import install
+from servers import ROOT, TOOLS, Cluster, Postgres, Relay, run
+
+ROUNDS = 3
+
+
+class Trial:
+    """One system on a new database."""
+
+    def __init__(self, postgres: Postgres, system: str, stack: ExitStack) -> None:
+        self.system, self.db, self.stack = system, install(postgres.create()), stack
+        stack.callback(self.db.drop)
+        self.directory = Path(stack.enter_context(TemporaryDirectory(dir=postgres.directory)))
+        if system == "conclave":
+            cluster = Cluster(self.directory, 3)
+            stack.callback(cluster.stop)
+            os.environ["CONCLAVE_ENDPOINTS"] = cluster.endpoints
+
+    def drive(self, what: str, size: int) -> str:
+        url = self.db.url("owner") + "?sslmode=disable"
+        return run(TOOLS / "postgres-bench", self.system, url, what, str(size))
+
+    @contextmanager
+    def relaying(self) -> Iterator[None]:
+        if self.system == "river":
+            yield
+            return
+        relay = Relay(self.directory, self.db.url("relay") + "?sslmode=disable")
+        self.stack.callback(relay.stop)
+        yield
+        (peak,) = re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{relay.child.pid}/status").read_text())
+        print(f"  the relay's peak memory: {int(peak) >> 10} MiB")
+
+    def measure(self, what: str, size: int) -> float:
+        with self.relaying():
+            return float(self.drive(what, size))
+
+    def drain(self, jobs: int) -> float:
+        self.drive("fill", jobs)
+        self.db.sql("VACUUM ANALYZE")
+        self.db.sql("CHECKPOINT")
+        began = time.monotonic()
+        with self.relaying():
+            self.drive("drain", jobs)
+            return jobs / (time.monotonic() - began)
+
+
+def compare(postgres: Postgres) -> None:
+    def report(title: str, measure: Callable[[Trial], float], *systems: str) -> float:
+        """Returns Conclave's median."""
+        print(title)
+        results: dict[str, list[int]] = {it: [] for it in systems}
+        for system in systems * ROUNDS:
+            with ExitStack() as stack:
+                results[system].append(round(measure(Trial(postgres, system, stack))))
+        for system, values in results.items():
+            print(f"  {system}: {median(values)}, the median of {values}")
+        return median(results["conclave"])
+
+    both = ["conclave", "river"]
+    half = int(report("commits per second", lambda it: it.measure("commits", 4), *both) / 2)
+    report(f"p99 in ms at {half} commits per second", lambda it: it.measure("latency", half), *both)
+    report("jobs per second, of 100,000", lambda it: it.drain(100_000), *both)
+    report("jobs per second, of a million", lambda it: it.drain(1_000_000), "conclave")
+
+
+if __name__ == "__main__":
+    # Not in /tmp, which may be in memory.
+    with TemporaryDirectory(dir=ROOT / "target") as directory:
+        server = Postgres(Path(directory))
+        try:
+            compare(server)
+        finally:
+            server.stop(signal.SIGQUIT)

@@ -1,0 +1,18 @@
+"""The manual's examples, which the tests run as they are written."""
+
+import re
+
+from servers import BINARY, ROOT, Database, run
+
+
+def example(containing: str, page: str = "integrations/postgres") -> str:
+    text = (ROOT / f"docs/{page}.md").read_text("utf-8")
+    (found,) = (
+        it for it in re.findall(r"^```\w+\n(.*?)^```", text, re.M | re.S) if containing in it
+    )
+    return str(found)
+
+
+def install(db: Database) -> Database:
+    db.sql(run(BINARY, "postgres", "schema") + example("GRANT USAGE"), user="owner")
+    return db

@@ -1,0 +1,99 @@
+"""What Conclave rejects waits in the outbox, and everything else goes on."""
+
+import re
+
+import pytest
+from conftest import StartRelay
+from manual import example
+from servers import ROOT, TOOLS, WAIT, Cluster, Database, eventually, run
+
+NUMBERS = [str(it) for it in range(1500)]
+
+
+def test_a_full_queue(db: Database, cluster: Cluster, relay: StartRelay) -> None:
+    cluster.cli("queue create full --jobs-max 7")
+    db.enqueue("full", *NUMBERS, group="ann")
+    relay().await_line("wait", 'queue="full"', "is full")
+    for queue in ["a", "z"]:
+        db.enqueue(queue, *NUMBERS)
+    db.await_rows(len(NUMBERS) - 7)
+    cluster.cli("queue create full --jobs-max 2000")
+    db.await_rows()
+    assert [cluster.bodies(it) for it in ["a", "full", "z"]] == [NUMBERS] * 3
+
+
+@pytest.mark.parametrize("cluster", [[1, "--bcrypt-cost=4"]], indirect=True)
+def test_a_forbidden_queue(db: Database, cluster: Cluster, relay: StartRelay) -> None:
+    for line in example("role add").splitlines():
+        cluster.cli(line.removeprefix("conclave "))
+    for line in ["user add root", "user grant root root", "user add relay", "auth enable"]:
+        cluster.cli(line, stdin="pw")
+    without_role = relay("--user=relay:pw")
+    assert without_role.child.wait(WAIT) == 1 and db.relay_name() in without_role.log()
+
+    cluster.cli("user grant relay relay --user root:pw")
+    db.enqueue("bills", "a", "b", "c")
+    db.enqueue("mail", *NUMBERS)
+    (running := relay("--user=relay:pw")).await_line("wait", 'queue="bills"', "permission")
+    db.await_rows(3)
+    cluster.cli("role grant relay write --queue bills --user root:pw")
+    running.await_line("no longer wait", "bills")
+    cluster.cli("auth disable --user root:pw")
+    assert (cluster.bodies("bills"), cluster.bodies("mail")) == (["a", "b", "c"], NUMBERS)
+
+
+@pytest.mark.parametrize("cluster", [[1, "--max-request-bytes=65536"]], indirect=True)
+def test_a_row_above_the_servers_limit(db: Database, cluster: Cluster, relay: StartRelay) -> None:
+    padded = [it.ljust(2000) for it in NUMBERS]
+    _, uuid, _ = db.enqueue("mail", "before", "x" * 1_000_000, "after", group="ann")
+    db.enqueue("mail", *padded, group="bob")
+    db.enqueue("news", "a", group="ann")
+    (running := relay()).await_line("a row waits", uuid, "large")
+    db.await_rows(2)
+    assert db.sql(example("WHERE error"), user="owner") == ["mail"]
+    assert "conclave_relay_rejected_rows_total 0" not in running.metrics()
+    db.sql("DELETE FROM conclave.outbox WHERE uuid = %s", uuid)
+    db.await_rows()
+    assert cluster.bodies("mail") == ["before", *padded, "after"]
+
+
+def test_edited_rows_are_retried(db: Database, cluster: Cluster, relay: StartRelay) -> None:
+    db.enqueue("mail", "a", "b", group="ann")
+    db.enqueue("mail", "c", "d")
+    edit = "UPDATE conclave.outbox SET options = options || %s WHERE body = %s"
+    db.sql(edit, '{"replace": true}', "a")
+    db.sql(edit, '{"colour": 1}', "c")
+    (running := relay()).await_line("a row waits", "unique key")
+    running.await_line("a row waits", "colour")
+    db.await_rows(3)
+    db.sql("""UPDATE conclave.outbox
+        SET options = options - 'replace' - 'colour', retry_at = retry_at - interval '1 minute'""")
+    db.await_rows()
+    assert cluster.bodies("mail") == ["d", "a", "b", "c"]
+
+
+def test_a_backlog_delays_others_by_one_put(
+    db: Database, cluster: Cluster, relay: StartRelay
+) -> None:
+    db.enqueue("a", *NUMBERS * 3)
+    db.enqueue("b", "urgent")
+    relay()
+    db.await_rows()
+    assert int(cluster.jobs("b")[0]["number"]) < int(cluster.jobs("a")[999]["number"])
+
+
+def test_a_standby_reports_what_the_alerts_need(
+    db: Database, cluster: Cluster, relay: StartRelay
+) -> None:
+    cluster.cli('queue create a"\\ --jobs-max 1')
+    db.enqueue('a"\\', "a", "b")
+    (first := relay()).await_line("wait")
+    (standby := relay()).await_line("standing by")
+    eventually(lambda: r'oldest_row_seconds{queue="a\"\\"} ' in standby.metrics())
+    assert "conclave_relay_jobs_total 1\n" in first.metrics() and not standby.is_active()
+    run(TOOLS / "prometheus/usr/bin/promtool", "check", "metrics", input=standby.metrics())
+    for page in ["monitoring/alerts.yaml", "integrations/postgres.md"]:
+        names = re.findall(r"conclave_relay_\w+", (ROOT / "docs" / page).read_text())
+        assert names and all(f"\n{it}" in standby.metrics() for it in names)
+    # The console and the alerts look for ready and dead jobs.
+    assert [it["status"] for it in cluster.jobs(db.relay_name())] == ["DELAYED"]
