@@ -13,8 +13,6 @@ from tempfile import TemporaryDirectory
 from manual import install
 from servers import ROOT, TOOLS, Cluster, Postgres, Relay, run
 
-ROUNDS = 3
-
 
 class Trial:
     """One system on a new database."""
@@ -47,22 +45,29 @@ class Trial:
         with self.relaying():
             return float(self.drive(what, size))
 
-    def drain(self, jobs: int) -> float:
+    def drain(self, jobs: int, has_worker: bool = True) -> float:
+        """Without a worker, it ends when the last row has left the outbox."""
         self.drive("fill", jobs)
         self.db.sql("VACUUM ANALYZE")
         self.db.sql("CHECKPOINT")
+        last = f"SELECT FROM conclave.outbox WHERE queue = 'mail' AND id = {jobs}"
         began = time.monotonic()
-        with self.relaying():
-            self.drive("drain", jobs)
+        with self.relaying(), self.db.connect() as connection:
+            if has_worker:
+                self.drive("drain", jobs)
+            while connection.execute(last).fetchall():
+                time.sleep(0.05)
             return jobs / (time.monotonic() - began)
 
 
 def compare(postgres: Postgres) -> None:
-    def report(title: str, measure: Callable[[Trial], float], *systems: str) -> float:
+    def report(
+        title: str, measure: Callable[[Trial], float], *systems: str, rounds: int = 3
+    ) -> float:
         """Returns Conclave's median."""
         print(title)
         results: dict[str, list[int]] = {it: [] for it in systems}
-        for system in systems * ROUNDS:
+        for system in systems * rounds:
             with ExitStack() as stack:
                 results[system].append(round(measure(Trial(postgres, system, stack))))
         for system, values in results.items():
@@ -73,7 +78,8 @@ def compare(postgres: Postgres) -> None:
     half = int(report("commits per second", lambda it: it.measure("commits", 4), *both) / 2)
     report(f"p99 in ms at {half} commits per second", lambda it: it.measure("latency", half), *both)
     report("jobs per second, of 100,000", lambda it: it.drain(100_000), *both)
-    report("jobs per second, of a million", lambda it: it.drain(1_000_000), "conclave")
+    report("rows per second, of 100,000", lambda it: it.drain(100_000, False), "conclave")
+    report("rows per second, of a million", lambda it: it.drain(10**6, False), "conclave", rounds=1)
 
 
 if __name__ == "__main__":

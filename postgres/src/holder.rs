@@ -3,13 +3,20 @@
 //! Row 8 can commit before row 7, so there is no cursor: each read begins at a queue's lowest ID.
 //! Queues share a put in the order of their names. If `mail` fills it, the next one begins after
 //! `mail`, so a backlog delays the other queues by one put.
+//!
+//! Queues with rejected jobs are read over a second connection, since such a read may have to step
+//! over a million rows that wait behind an invalid one. No queue is read over both at once.
 
-use std::{convert::Infallible, time::Duration};
+use std::{cell::RefCell, convert::Infallible, time::Duration};
 
 use conclave_client::{Client, Error as PutError, LockGuard, Queue};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
 
 use crate::{
+    connection::UrlSource,
     error::{Error, is_forbidden},
     metrics::Metrics,
     outbox::{Outbox, Queues, ROWS_MAX},
@@ -25,12 +32,10 @@ const BUSY_POLLS: u32 = 4;
 pub(crate) struct Holder<'a> {
     client: &'a Client,
     outbox: Outbox,
-    /// The position's queue. Puts through it are guarded by the lock.
-    own: Queue,
+    /// The position's queue, guarded by the lock. It stays locked from a put to its delete.
+    own: Mutex<Queue>,
     metrics: &'a Metrics,
-    retries: Retries,
-    /// The queue that filled the last shared put; empty if none did.
-    previous: String,
+    retries: RefCell<Retries>,
 }
 
 impl<'a> Holder<'a> {
@@ -41,89 +46,99 @@ impl<'a> Holder<'a> {
         outbox: Outbox,
         metrics: &'a Metrics,
     ) -> Result<Self, Error> {
-        let own = lock.session().queue(outbox.name());
-        let holder = Holder {
+        // The guard also fails if the database has changed its ID while this relay waited.
+        let name = outbox.name();
+        let own = lock.session().queue(&name).guarded(name, lock.token());
+        outbox.delete(&position::read(client, &own).await?).await?;
+        Ok(Holder {
             client,
-            // The guard also fails if the database has changed its ID while this relay waited.
-            own: own.guarded(outbox.name(), lock.token()),
             outbox,
+            own: Mutex::new(own),
             metrics,
-            retries: Retries::default(),
-            previous: String::new(),
-        };
-        holder.delete_sent_rows().await?;
-        Ok(holder)
-    }
-
-    /// After an error, a put may still be applied, so the caller must give up the lock.
-    pub(crate) async fn run(mut self, poll: Duration) -> Result<Infallible, Error> {
-        loop {
-            let rest = self.send_shared(poll).await?;
-            match self.retries.next() {
-                Some((queue, rows_max)) => self.send_alone(&queue, rows_max).await?,
-                None if rest.is_zero() => {}
-                None => sleep(rest).await,
-            }
-        }
-    }
-
-    /// Returns how long to rest before the next call.
-    async fn send_shared(&mut self, poll: Duration) -> Result<Duration, Error> {
-        let (began, previous) = (Instant::now(), std::mem::take(&mut self.previous));
-        let queues = Queues::After {
-            previous: &previous,
-            skipped: self.retries.queues(),
-        };
-        let batch = self.outbox.read(queues, ROWS_MAX).await?;
-        let has_passed = self.send(&batch.rows).await?;
-        Ok(match batch.rows.last() {
-            Some(last) if batch.is_full => {
-                self.previous.clone_from(&last.queue);
-                Duration::ZERO
-            }
-            _ if !has_passed || !previous.is_empty() => Duration::ZERO,
-            Some(_) => poll / BUSY_POLLS,
-            // Dead rows can make an empty read slow.
-            None => poll.max(began.elapsed()),
+            retries: RefCell::default(),
         })
     }
 
-    async fn send_alone(&mut self, queue: &str, rows_max: usize) -> Result<(), Error> {
-        let batch = self.outbox.read(Queues::Only(queue), rows_max).await?;
-        if self.send(&batch.rows).await? {
-            self.retries.passed(queue, batch.rows.len(), batch.is_full);
+    /// After an error, a put may still be applied, so the caller must give up the lock.
+    pub(crate) async fn run(self, url: &UrlSource, poll: Duration) -> Result<Infallible, Error> {
+        tokio::select! {
+            failed = self.send_shared(poll) => failed,
+            failed = self.send_retries(url, poll) => failed,
         }
-        Ok(())
+    }
+
+    async fn send_shared(&self, poll: Duration) -> Result<Infallible, Error> {
+        // The queue that filled the last put; empty if none did.
+        let mut previous = String::new();
+        loop {
+            let (began, skipped) = (Instant::now(), self.retries.borrow().queues());
+            let queues = Queues::After {
+                previous: &previous,
+                skipped,
+            };
+            let batch = self.outbox.read(queues, ROWS_MAX).await?;
+            self.send(&self.outbox, &batch.rows).await?;
+            match batch.rows.last() {
+                Some(last) if batch.is_full => previous.clone_from(&last.queue),
+                _ if !previous.is_empty() => previous.clear(),
+                Some(_) => sleep(poll / BUSY_POLLS).await,
+                // Dead rows can make an empty read slow.
+                None => sleep(poll.max(began.elapsed())).await,
+            }
+        }
+    }
+
+    async fn send_retries(&self, url: &UrlSource, poll: Duration) -> Result<Infallible, Error> {
+        let mut second = None;
+        loop {
+            let Some((queue, rows_max)) = self.retries.borrow().next() else {
+                second.take_if(|_| self.retries.borrow().is_empty());
+                sleep(poll).await;
+                continue;
+            };
+            let outbox = match &second {
+                Some(outbox) => outbox,
+                None => second.insert(self.outbox.open_again(url).await?),
+            };
+            let began = Instant::now();
+            let batch = outbox.read(Queues::Only(&queue), rows_max).await?;
+            let rest = poll.max(began.elapsed());
+            if self.send(outbox, &batch.rows).await? {
+                self.retries.borrow_mut().passed(&queue, &batch, rest);
+            }
+        }
     }
 
     /// Returns `false` if Conclave has rejected the jobs.
-    async fn send(&mut self, rows: &[Row]) -> Result<bool, Error> {
+    async fn send(&self, outbox: &Outbox, rows: &[Row]) -> Result<bool, Error> {
         if rows.is_empty() {
             return Ok(true);
         }
-        match position::put(self.client, &self.own, rows).await {
+        let own = self.own.lock().await;
+        match position::put(self.client, &own, rows).await {
             Ok(position) => {
                 self.metrics.update(|it| it.jobs += rows.len() as u64);
-                self.outbox.delete(&position).await?;
+                outbox.delete(&position).await?;
                 Ok(true)
             }
             Err(error) if is_full(&error) || is_forbidden(&error) || is_invalid(&error) => {
                 // What was rejected may be the client's retry of a put that had been applied.
-                self.delete_sent_rows().await?;
-                self.narrow_down(rows, &error).await?;
+                let position = position::read(self.client, &own).await?;
+                outbox.delete(&position).await?;
+                self.narrow_down(outbox, rows, &error).await?;
                 Ok(false)
             }
             Err(error) => Err(error.into()),
         }
     }
 
-    async fn delete_sent_rows(&self) -> Result<(), Error> {
-        let position = position::read(self.client, &self.own).await?;
-        self.outbox.delete(&position).await
-    }
-
     /// Takes one step towards the queue or the row that a rejection is about.
-    async fn narrow_down(&mut self, rows: &[Row], error: &PutError) -> Result<(), Error> {
+    async fn narrow_down(
+        &self,
+        outbox: &Outbox,
+        rows: &[Row],
+        error: &PutError,
+    ) -> Result<(), Error> {
         let named = match error {
             PutError::QueueFull { queue } => by_queue(rows).find(|it| it[0].queue == *queue),
             _ => None,
@@ -131,8 +146,8 @@ impl<'a> Holder<'a> {
         match named.unwrap_or(rows) {
             [row] if is_invalid(error) => {
                 let error = error.to_string();
-                self.outbox.reject(row, &error).await?;
-                self.retries.limit(&row.queue, 1);
+                outbox.reject(row, &error).await?;
+                self.retries.borrow_mut().found_invalid(&row.queue);
                 self.metrics.update(|it| it.rejected_rows += 1);
                 let Row { queue, uuid, .. } = row;
                 tracing::warn!(
@@ -142,12 +157,8 @@ impl<'a> Holder<'a> {
                     "a row waits, with the rest of its group"
                 );
             }
-            [row] => self.retries.back_off(&row.queue, error),
-            rows => {
-                for rows in by_queue(rows) {
-                    self.retries.limit(&rows[0].queue, rows.len().div_ceil(2));
-                }
-            }
+            [row] => self.retries.borrow_mut().back_off(&row.queue, error),
+            rows => by_queue(rows).for_each(|it| self.retries.borrow_mut().halve(it)),
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ pub(crate) enum Queues<'a> {
     /// Those whose names sort after `previous`, except the `skipped` ones.
     After {
         previous: &'a str,
-        skipped: Vec<&'a str>,
+        skipped: Vec<String>,
     },
     Only(&'a str),
 }
@@ -58,6 +58,14 @@ impl Outbox {
         Ok(Outbox {
             connection,
             installation,
+        })
+    }
+
+    /// Another connection, which expects the same ID.
+    pub(crate) async fn open_again(&self, url: &UrlSource) -> Result<Outbox, Error> {
+        Ok(Outbox {
+            connection: Connection::open(url).await?,
+            installation: self.installation.clone(),
         })
     }
 

@@ -117,7 +117,7 @@ impl Relay {
         metrics.update(|it| it.is_active = true);
         tracing::info!(lock = name, token = lock.token(), "relaying");
         tokio::select! {
-            failed = Box::pin(holder.run(self.poll)) => failed,
+            failed = Box::pin(holder.run(&self.url, self.poll)) => failed,
             reason = lock.lost() => Err(Error::LockLost(reason)),
             never = self.keep_vacuuming() => match never {},
         }

@@ -5,17 +5,22 @@
 //!
 //! So such a queue leaves the shared puts. Its batch is halved after each rejection, and doubled
 //! after each success, which also narrows down an invalid row. If even one job is too many, the
-//! queue backs off. It returns once it has caught up, or its batch has the full size again.
+//! queue backs off. It returns once it has caught up and has no invalid row.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use conclave_client::Error;
 use tokio::time::Instant;
 
-use crate::outbox::ROWS_MAX;
+use crate::{
+    outbox::{Batch, ROWS_MAX},
+    row::Row,
+};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// An invalid row is rejected every minute, so after this long it is gone.
+const INVALID_FOR: Duration = Duration::from_secs(90);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -26,11 +31,16 @@ struct Retry {
     due: Instant,
     backoff: Duration,
     logged: Option<Instant>,
+    found_invalid: Option<Instant>,
 }
 
 impl Retries {
-    pub(crate) fn queues(&self) -> Vec<&str> {
-        self.0.keys().map(String::as_str).collect()
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn queues(&self) -> Vec<String> {
+        self.0.keys().cloned().collect()
     }
 
     /// The queue that has been due for longest, and the size of its batch.
@@ -39,9 +49,13 @@ impl Retries {
         (retry.due <= Instant::now()).then(|| (queue.clone(), retry.rows_max))
     }
 
-    /// Makes a queue due now, for a batch of at most this size.
-    pub(crate) fn limit(&mut self, queue: &str, rows_max: usize) {
-        self.schedule(queue, rows_max);
+    /// Notes that these rows of one queue were in a rejected put.
+    pub(crate) fn halve(&mut self, rows: &[Row]) {
+        self.schedule(&rows[0].queue, rows.len().div_ceil(2));
+    }
+
+    pub(crate) fn found_invalid(&mut self, queue: &str) {
+        self.schedule(queue, 1).found_invalid = Some(Instant::now());
     }
 
     /// Notes that a queue takes no job at all.
@@ -55,12 +69,23 @@ impl Retries {
         }
     }
 
-    /// Notes that a queue has taken its batch.
-    pub(crate) fn passed(&mut self, queue: &str, rows: usize, has_more: bool) {
-        if has_more && 2 * rows < ROWS_MAX {
-            self.schedule(queue, 2 * rows).backoff = BACKOFF_MIN;
-        } else if self.0.remove(queue).is_some_and(|it| it.logged.is_some()) {
+    /// Notes that a queue has taken its batch. If it has caught up but stays here, it rests.
+    pub(crate) fn passed(&mut self, queue: &str, batch: &Batch, rest: Duration) {
+        let retry = self.schedule(queue, ROWS_MAX);
+        retry.backoff = BACKOFF_MIN;
+        if batch.is_full {
+            retry.rows_max = ROWS_MAX.min(2 * batch.rows.len());
+            return;
+        }
+        retry.due += rest;
+        if retry.logged.take().is_some() {
             tracing::info!(queue, "the rows of a queue no longer wait");
+        }
+        if retry
+            .found_invalid
+            .is_none_or(|at| at.elapsed() > INVALID_FOR)
+        {
+            self.0.remove(queue);
         }
     }
 
@@ -71,6 +96,7 @@ impl Retries {
             due,
             backoff: BACKOFF_MIN,
             logged: None,
+            found_invalid: None,
         };
         let retry = self.0.entry(queue.to_owned()).or_insert(new);
         (retry.rows_max, retry.due) = (rows_max, due);

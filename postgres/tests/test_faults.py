@@ -107,6 +107,8 @@ def test_exactly_once_and_in_order(
             AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END';
         CREATE TRIGGER stall BEFORE DELETE ON conclave.outbox EXECUTE FUNCTION stall();
     """)
+    # This invalid row has the queue `bills` read over a relay's second connection.
+    db.sql("INSERT INTO conclave.outbox (queue, body, options) VALUES ('bills', '', 'null')")
     faults = 2 * [kill_between_put_and_delete, kill_relay, pause_relay, crash_postgres, kill_leader]
     done = threading.Event()
     # From another member, the client would move on to the leader.
@@ -123,12 +125,13 @@ def test_exactly_once_and_in_order(
                 print(fault.__name__)
                 fault(db, cluster, relays)
                 await_relayed(db, commit_one(db))
+                db.sql("UPDATE conclave.outbox SET retry_at = now() WHERE error IS NOT NULL")
                 time.sleep(random.random() / 2)
         finally:
             done.set()
         for writer in writers:
             writer.result()
-    db.await_rows()
+    db.await_rows(1)
     assert [it.child.poll() for it in relays] == [None, None]
     jobs = eventually(lambda: {it: cluster.jobs(it) for it in QUEUES})
     ledger = 'SELECT uuid FROM ledger WHERE queue = %s AND "group" = %s ORDER BY number'

@@ -72,6 +72,24 @@ def test_edited_rows_are_retried(db: Database, cluster: Cluster, relay: StartRel
     assert cluster.bodies("mail") == ["d", "a", "b", "c"]
 
 
+def test_a_slow_read_behind_an_invalid_row_delays_no_other_queue(
+    db: Database, relay: StartRelay
+) -> None:
+    db.enqueue("mail", "a", "b", group="ann")
+    db.sql("""UPDATE conclave.outbox SET options = options || '{"colour": 1}' WHERE id = 1""")
+    (running := relay()).await_line("a row waits")
+    db.sql("""
+        CREATE FUNCTION stall() RETURNS boolean LANGUAGE plpgsql
+            AS 'BEGIN PERFORM pg_sleep(600); RETURN true; END';
+        CREATE POLICY slow ON conclave.outbox USING (body <> 'b' OR stall());
+        ALTER TABLE conclave.outbox ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+    """)
+    eventually(lambda: db.sql("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+    db.enqueue("news", *NUMBERS)
+    db.await_rows(2)
+    assert "not relaying" not in running.log()
+
+
 def test_a_backlog_delays_others_by_one_put(
     db: Database, cluster: Cluster, relay: StartRelay
 ) -> None:
