@@ -79,7 +79,7 @@ const LAYERS: [(&str, &str); 7] = [
     ),
     (
         "postgres/src",
-        "relay > holder > metrics position retries > outbox > connection row > url > error",
+        "relay > holder > metrics position retries > outbox > connection row > url > error schema",
     ),
     ("clients/cli/src", "cli > commands > child > common"),
     (
