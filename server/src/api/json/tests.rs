@@ -81,7 +81,7 @@ async fn post(address: &str, path: &str, body: &str, count: usize) -> (u16, Vec<
 
 /// Removes fields that differ between servers.
 fn normalized(value: &mut Value) {
-    const OWN: [&str; 9] = [
+    const OWN: [&str; 10] = [
         "cluster_id",
         "member_id",
         "leader",
@@ -91,6 +91,8 @@ fn normalized(value: &mut Value) {
         "raftAppliedIndex",
         "dbSize",
         "dbSizeInUse",
+        // Each etcd raises it some time after its start.
+        "storageVersion",
     ];
     match value {
         Value::Array(values) => values.iter_mut().for_each(normalized),

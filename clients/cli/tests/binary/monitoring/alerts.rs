@@ -47,7 +47,9 @@ fn shape(series: &str) -> Vec<&str> {
     let parts = series.split(['{', ',', '}']).filter(|it| !it.is_empty());
     let kept = parts.filter_map(|part| match part.split_once('=') {
         Some(("job" | "instance", _)) => None,
-        Some((label @ ("member" | "peer" | "version" | "method" | "code"), _)) => Some(label),
+        Some((label @ ("member" | "peer" | "version" | "method" | "code" | "name"), _)) => {
+            Some(label)
+        }
         _ => Some(part),
     });
     kept.collect()
