@@ -63,6 +63,14 @@ wire::schema! {
 }
 
 impl Coordinator {
+    /// An ordinary key that blocks this lock or election, if the reader may see it. Bounded work.
+    #[doc(hidden)]
+    pub fn blocking_key(&self, view: View<'_>, name: &str) -> Option<Bytes> {
+        read_keys(&view.reader, name).ok()?;
+        let lock = Bytes::copy_from_slice(name.as_bytes());
+        self.contenders.blocking_key(view, &lock)
+    }
+
     /// Up to `limit` current grants of a lock or election, as events without a number or an end.
     /// It is no query, so that it can be read together with the history. It checks permissions.
     pub fn held(

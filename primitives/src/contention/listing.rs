@@ -10,7 +10,7 @@ use conclave_core::{
 
 use super::{
     QueryResult,
-    contenders::Contenders,
+    contenders::{Contenders, is_lock_key},
     mode::Mode,
     mutex::AT_LEAST,
     rules::{companion_of, is_candidate, live},
@@ -100,7 +100,18 @@ impl ListBudget {
     }
 }
 
+/// How far into a queue to look for an ordinary key. Each failed acquire pays for that search, and
+/// a key that is further back moves up as the contenders before it leave.
+const SEARCHED_MAX: usize = 64;
+
 impl Contenders {
+    /// An ordinary key near the front of a lock's queue. Nobody behind it gets the lock.
+    pub(crate) fn blocking_key(&self, view: View<'_>, lock: &Bytes) -> Option<Bytes> {
+        let mut keys = self.queue(lock).take(SEARCHED_MAX).map(|it| &it.waiter.key);
+        keys.find(|key| !is_lock_key(live(view.keyspace.get(key))))
+            .cloned()
+    }
+
     /// The lock-delay of a lock's minimum hold. Only the holder can be before it.
     pub(super) fn minimum_hold(&self, lock: &Bytes) -> Option<&Ticket> {
         let mut front = self.queue(lock).take(2);

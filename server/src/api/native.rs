@@ -13,6 +13,7 @@ pub(crate) mod history;
 pub(crate) mod inspect;
 pub(crate) mod keys;
 pub(crate) mod lock;
+mod obstacle;
 pub(crate) mod oracle;
 pub(crate) mod queue;
 pub(crate) mod renewal;

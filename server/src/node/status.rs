@@ -7,7 +7,7 @@
 //!
 //! - `may_have_applied`: `true` or `false`; present if the state machine did not respond;
 //! - `leader`: the leader's client address, where useful;
-//! - `token`, `forced`, `loss`, `detail`, `attachment`: depend on the reason.
+//! - `token`, `forced`, `loss`, `detail`, `attachment`, `obstacle`: depend on the reason.
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use std::collections::HashMap;
@@ -70,6 +70,9 @@ pub(crate) enum ApiError {
     /// Like `Rejected`, after waiting in a queue. The queue position is lost.
     #[error("{}", .0.describe().text)]
     WaitEnded(Rejection),
+    /// A lock or leadership was not granted, and this sentence names the key that blocks it.
+    #[error("{}: {}", .0.describe().text, .1)]
+    Blocked(Box<Rejection>, String),
     /// A revision that cannot be read or compacted.
     #[error(transparent)]
     Revision(#[from] RevisionError),
@@ -125,6 +128,7 @@ impl ApiError {
                 let described = rejection.describe();
                 (code_of(described.kind), described.reason)
             }
+            Self::Blocked(rejection, _) => Self::Rejected(*rejection.clone()).code_and_reason(),
             Self::NoSchedule => (Code::NotFound, "NO_SCHEDULE"),
             Self::TransferFailed(_) => (Code::Aborted, "TRANSFER_FAILED"),
             Self::NotRun(why) => not_run_status(*why),
@@ -165,6 +169,7 @@ impl ApiError {
             | Self::Revision(_)
             | Self::NoSpace => vec![],
             Self::Rejected(rejection) | Self::WaitEnded(rejection) => rejection.describe().details,
+            Self::Blocked(_, obstacle) => vec![("obstacle", obstacle.clone())],
             Self::NotRun(NotRun::Attached { attachment }) => {
                 vec![("attachment", attachment.to_string())]
             }

@@ -147,6 +147,7 @@ impl From<ApiError> for Error {
             | ApiError::LoginEnded
             | ApiError::Rejected(_)
             | ApiError::WaitEnded(_)
+            | ApiError::Blocked(..)
             | ApiError::NoSpace
             | ApiError::Failed(_)
             | ApiError::SlowReader
@@ -409,6 +410,7 @@ fn api_error(error: &ApiError) -> (Code, &'static str) {
         | ApiError::NotRun(_)
         | ApiError::Rejected(_)
         | ApiError::WaitEnded(_)
+        | ApiError::Blocked(..)
         | ApiError::Revision(_)
         | ApiError::NoSchedule
         | ApiError::TransferFailed(_)

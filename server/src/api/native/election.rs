@@ -24,7 +24,7 @@ use crate::{
         convert,
         dispatch::service,
         lock::{cancel, detailed, of_contention, query, run},
-        validate,
+        obstacle, validate,
     },
     api::response::{self, Placeholder},
     budget::stall::Holds,
@@ -89,12 +89,14 @@ pub(crate) async fn campaign(
         preempt_after_ms: request.preempt_after_ms.filter(|_| request.priority != 0),
     };
     let (name, session_id, owner) = candidate.clone();
-    let (header, reply) = if has_request_id {
-        run(context, Command::ElectCampaign(command)).await?
+    let outcome = if has_request_id {
+        run(context, Command::ElectCampaign(command)).await
     } else {
         let tagged = |tag| Command::ElectCampaign(ElectCampaign { tag, ..command });
-        of_contention(run_without_request_id(context, candidate, None, tagged).await?)?
+        let ran = run_without_request_id(context, candidate, None, tagged).await;
+        ran.and_then(of_contention)
     };
+    let (header, reply) = obstacle::explain(context, [name.clone()], outcome).await?;
     match reply {
         Reply::Granted { key, token }
             if contender_key(&name, SessionId(session_id), &owner).as_ref() == Ok(&key) =>

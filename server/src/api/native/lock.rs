@@ -18,7 +18,7 @@ use conclave_proto::{
 };
 
 use crate::{
-    api::native::{convert, dispatch::service, validate},
+    api::native::{convert, dispatch::service, obstacle, validate},
     node::{
         context::ServiceContext,
         replicated::{self, Header, REQUEST_ID_REUSED, filled_page, run_without_request_id},
@@ -52,6 +52,7 @@ pub(crate) async fn acquire(
     validate::minimum_hold(request.at_least_ms, request.wait_ms)?;
     let number = validate::number(request.number)?;
     let acquirer = Acquirer::new(&request.name, request.session_id, &request.owner, &number)?;
+    let names = [request.name.clone()];
     let command = |tag| {
         let command = LockAcquire {
             name: request.name,
@@ -71,7 +72,8 @@ pub(crate) async fn acquire(
             false => Command::LockAcquireSet(set_of_one(command, party)),
         }
     };
-    acquirer.run(context, command).await
+    let outcome = acquirer.run(context, command).await;
+    obstacle::explain(context, names, outcome).await
 }
 
 pub(crate) async fn acquire_set(
@@ -84,6 +86,7 @@ pub(crate) async fn acquire_set(
     let number = validate::number(request.number)?;
     let party = party(context, request.party)?;
     let acquirer = Acquirer::new(&locks[0].name, request.session_id, &request.owner, &number)?;
+    let names = Vec::from_iter(locks.iter().map(|lock| lock.name.clone()));
     let command = |tag| {
         Command::LockAcquireSet(LockAcquireSet {
             locks,
@@ -97,7 +100,8 @@ pub(crate) async fn acquire_set(
             party,
         })
     };
-    acquirer.run(context, command).await
+    let outcome = acquirer.run(context, command).await;
+    obstacle::explain(context, names, outcome).await
 }
 
 /// The party to store. It only serves the deadlock report, so an unfinished upgrade drops it.
@@ -320,11 +324,20 @@ async fn check(
 ) -> Result<v1::CheckResponse, ApiError> {
     validate::lock_name(&request.name)?;
     let v1::CheckRequest { name, token } = request;
+    let awaited = (token == 0).then(|| vec![name.clone()]);
     let (header, found) = query(context, Query::Check { name, token }).await?;
     let QueryResult::Checked(held) = found else {
         return Err(UNEXPECTED_RESPONSE);
     };
-    Ok(v1::CheckResponse { header, held })
+    let obstacle = match awaited {
+        Some(names) => obstacle::find(context, names).await.unwrap_or_default(),
+        None => String::new(),
+    };
+    Ok(v1::CheckResponse {
+        header,
+        held,
+        obstacle,
+    })
 }
 
 async fn deadlocks(
