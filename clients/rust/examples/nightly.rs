@@ -2,27 +2,28 @@
 //!
 //! With `conclave dev` running: `cargo run -p conclave-client --example nightly`
 
-use conclave_client::{Client, Error, NewJob, Put, Rule, Session, SessionOptions};
+use conclave_client::{Client, Error, NewJob, Put, Rule, SessionOptions};
+use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let client = Client::connect(["127.0.0.1:2379"])?;
-    let session = client.session(SessionOptions::default()).await?;
-    run(
-        &client,
-        &session,
-        Rule::cron("0 3 * * *").zone("Europe/Berlin"),
-    )
-    .await
+    let when = Rule::cron("0 3 * * *").zone("Europe/Berlin");
+    run(&client, when, terminated()).await
 }
 
-/// Processes jobs until the session is lost.
-pub async fn run(client: &Client, session: &Session, when: Rule) -> Result<(), Error> {
+/// Processes jobs, also after an outage. When `stop` resolves, it finishes the running job.
+pub async fn run(
+    client: &Client,
+    when: Rule,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> Result<(), Error> {
     // The key prevents enqueuing a new report while the last one is unfinished.
     let report = NewJob::new("all").queue("reports").key("nightly");
     client.queues().schedule("nightly", when, report).await?;
-    let reports = session.queue("reports").worker();
-    reports
+    client
+        .worker("reports", SessionOptions::default())
+        .until(stop)
         .run(|job| {
             let kv = client.kv();
             async move {
@@ -31,4 +32,13 @@ pub async fn run(client: &Client, session: &Session, when: Rule) -> Result<(), E
             }
         })
         .await
+}
+
+/// Resolves at SIGTERM or Ctrl-C.
+async fn terminated() {
+    let mut terminate = signal(SignalKind::terminate()).expect("SIGTERM can be handled");
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
 }

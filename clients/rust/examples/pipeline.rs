@@ -4,7 +4,8 @@
 
 use std::str::{self, Utf8Error};
 
-use conclave_client::{Client, Error, NewJob, Put, Session, SessionOptions};
+use conclave_client::{Client, Error, NewJob, Put, SessionOptions};
+use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
@@ -12,23 +13,29 @@ async fn main() -> Result<(), Error> {
     let session = client.session(SessionOptions::default()).await?;
     let texts = session.queue("texts");
     texts.put_all(["one", "one two", "one two three"]).await?;
+    session.close().await?;
     // To see the results: conclave kv get --prefix words/
-    run(&client, &session).await
+    run(&client, terminated).await
 }
 
-/// Processes jobs until the session is lost. Any number of processes can share the work.
-pub async fn run(client: &Client, session: &Session) -> Result<(), Error> {
-    let count = session
-        .queue("texts")
-        .worker()
-        .concurrency(4)
-        .run(async |job| {
-            let text = str::from_utf8(job.body())?;
-            let words = text.split_whitespace().count();
-            let count = NewJob::new(words.to_string()).header("text", text);
-            Ok::<_, Utf8Error>(count.queue("counts"))
-        });
-    let keep = session.queue("counts").worker().run(|job| {
+/// Processes jobs, also after an outage. Any number of processes can share the work. When the
+/// futures from `stop` resolve, it finishes the running jobs.
+pub async fn run<S>(client: &Client, stop: impl Fn() -> S) -> Result<(), Error>
+where
+    S: Future<Output = ()> + Send + 'static,
+{
+    let worker = |queue| {
+        client
+            .worker(queue, SessionOptions::default())
+            .until(stop())
+    };
+    let count = worker("texts").concurrency(4).run(async |job| {
+        let text = str::from_utf8(job.body())?;
+        let words = text.split_whitespace().count();
+        let count = NewJob::new(words.to_string()).header("text", text);
+        Ok::<_, Utf8Error>(count.queue("counts"))
+    });
+    let keep = worker("counts").run(|job| {
         let kv = client.kv();
         async move {
             // A job may run again if its worker is lost, so this write is idempotent.
@@ -37,4 +44,13 @@ pub async fn run(client: &Client, session: &Session) -> Result<(), Error> {
         }
     });
     tokio::try_join!(count, keep).map(drop)
+}
+
+/// Resolves at SIGTERM or Ctrl-C.
+async fn terminated() {
+    let mut terminate = signal(SignalKind::terminate()).expect("SIGTERM can be handled");
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+    }
 }

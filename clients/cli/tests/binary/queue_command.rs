@@ -258,16 +258,21 @@ async fn keys(client: &Client, prefix: &'static str) -> Vec<(String, String, i64
 async fn the_pipeline_example_works() {
     let cluster = Cluster::ready("example-pipeline", 3).await;
     let client = cluster.client();
-    let session = cluster.session(&client, TTL).await;
-    session
-        .queue("texts")
-        .put_all(["one", "two of them"])
-        .await
-        .unwrap();
+    let (running, stopped) = tokio::sync::watch::channel(());
+    let stop = move || {
+        let mut stopped = stopped.clone();
+        async move { stopped.changed().await.unwrap_or_default() }
+    };
     let working = tokio::spawn({
-        let (client, session) = (client.clone(), session.clone());
-        async move { pipeline::run(&client, &session).await }
+        let client = client.clone();
+        async move { pipeline::run(&client, stop).await }
     });
+    let both = || async { client.sessions().await.ok().filter(|it| it.len() == 2) };
+    for lost in eventually("both workers", both).await {
+        client.leases().revoke(lost.session_id).await.unwrap();
+    }
+    let texts = cluster.session(&client, TTL).await.queue("texts");
+    texts.put_all(["one", "two of them"]).await.unwrap();
     let found = eventually("both results", || async {
         Some(keys(&client, "words/").await).filter(|keys| keys.len() == 2)
     })
@@ -275,8 +280,8 @@ async fn the_pipeline_example_works() {
     let expected = [("words/one", "1"), ("words/two of them", "3")];
     let found = found.iter().map(|(key, value, _)| (&key[..], &value[..]));
     assert!(found.eq(expected));
-    session.close().await.unwrap();
-    assert!(matches!(working.await.unwrap(), Err(Error::SessionLost(_))));
+    drop(running);
+    working.await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -285,9 +290,9 @@ async fn the_nightly_example_runs_its_job_once_each_time() {
     let client = cluster.client();
     let mut programs = JoinSet::new();
     for _ in 0..3 {
-        let (client, session) = (client.clone(), cluster.session(&client, TTL).await);
+        let client = client.clone();
         let every = conclave_client::Rule::every(Duration::from_secs(1));
-        programs.spawn(async move { nightly::run(&client, &session, every).await });
+        programs.spawn(async move { nightly::run(&client, every, std::future::pending()).await });
     }
     let reports = eventually("three reports", || async {
         Some(keys(&client, "reports/").await).filter(|keys| keys.len() >= 3)
