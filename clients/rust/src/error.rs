@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use tonic::{Code, Status, metadata::MetadataValue};
 use tonic_types::StatusExt as _;
 
-use crate::session_state::LossReason;
+use crate::{obstacle, session_state::LossReason};
 
 /// The domain of the error details that Conclave servers send.
 pub(crate) const ERROR_DOMAIN: &str = "conclave.dev";
@@ -14,6 +14,9 @@ pub(crate) const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
 /// How the message begins if a proxy rejects a request for its size.
 pub(crate) const TOO_LARGE: &str = "the request is too large";
 const OLDER_SERVER: &str = "the server is too old for this call; upgrade it";
+/// Follows the address of a server that knows nothing of a call's service.
+pub(crate) const WRONG_PORT: &str = "does not serve Conclave's client API; it may be a peer port, a \
+    metrics port or another server. The client port is 2379 by default";
 
 /// The error returned by a failed call.
 ///
@@ -209,7 +212,9 @@ impl Error {
     /// For methods newer than the first release: maps `Unimplemented` to an outdated server.
     pub(crate) fn of_newer_call(self) -> Error {
         match self {
-            Error::Server { reason, .. } if reason == "Unimplemented" => Error::older_server(),
+            Error::Server { reason, message } if reason == "Unimplemented" => {
+                Error::older_server(&message)
+            }
             error => error,
         }
     }
@@ -225,18 +230,30 @@ impl Error {
         matches!(self, Error::Server { reason, .. } if reason == "NO_SPACE")
     }
 
-    fn older_server() -> Error {
+    fn older_server(cause: &str) -> Error {
         Error::Server {
             reason: UPGRADE_UNFINISHED.to_owned(),
-            message: OLDER_SERVER.to_owned(),
+            message: older_server_message(cause),
         }
     }
 }
 
+/// A wrong port rejects a newer service just as an old server does, so the message names both.
+fn older_server_message(cause: &str) -> String {
+    match cause.ends_with(WRONG_PORT) {
+        true => format!("{OLDER_SERVER}. If it is current, {cause}"),
+        false => OLDER_SERVER.to_owned(),
+    }
+}
+
 /// The status for a method that the server does not know.
-pub(crate) fn older_server_status() -> Status {
+pub(crate) fn older_server_status(cause: &str) -> Status {
     let details = tonic_types::ErrorDetails::with_error_info(UPGRADE_UNFINISHED, ERROR_DOMAIN, []);
-    Status::with_error_details(Code::FailedPrecondition, OLDER_SERVER, details)
+    Status::with_error_details(
+        Code::FailedPrecondition,
+        older_server_message(cause),
+        details,
+    )
 }
 
 /// How one attempt failed.
@@ -333,6 +350,7 @@ impl From<Status> for Failure {
 fn rejection(reason: &str, message: String, details: &HashMap<String, String>) -> Error {
     let detail = |name: &str| details.get(name).map_or("", String::as_str);
     let value = || detail("value").parse().unwrap_or_default();
+    obstacle::log(detail("obstacle"));
     match reason {
         "OUT_OF_BOUNDS" => Error::OutOfBounds { value: value() },
         "NOT_EXPECTED" => Error::NotExpected { value: value() },
@@ -363,7 +381,9 @@ fn rejection(reason: &str, message: String, details: &HashMap<String, String>) -
         "SESSION_SUPERSEDED" | "ATTACHMENT_CHANGED" => Error::SessionLost(LossReason::Superseded),
         "SESSION_REVOKED" => Error::SessionLost(LossReason::Revoked),
         // An older server's message for an unknown call.
-        _ if message == "request: there is none that this server knows" => Error::older_server(),
+        _ if message == "request: there is none that this server knows" => {
+            Error::older_server(&message)
+        }
         _ if reason.starts_with("INVALID_") => Error::InvalidArgument {
             reason: reason.to_owned(),
             message,

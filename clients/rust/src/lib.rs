@@ -48,6 +48,8 @@
 //!   [`Counter`], [`Barrier`], [`Sequence`], timestamps and [`SafePoint`];
 //! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`QueueAdmin`] for operators;
 //! - `tasks` (a cargo feature): typed jobs that are routed by name;
+//! - [`testing`]: a local server for your tests, and a way to run a queue's jobs at once;
+//! - `obstacle`: the warning about an ordinary key that blocks a lock;
 //! - `outage`: deadlines, and the worker and leader loop that replace a lost session;
 //! - `kv`: [`Kv`], [`WatchStream`] and [`Lease`];
 //! - [`config`]: history, rollback, import and export of keys;
@@ -82,12 +84,14 @@ mod discovery;
 mod error;
 mod kv;
 mod namespace;
+mod obstacle;
 mod outage;
 mod primitives;
 mod queue;
 mod session;
 #[cfg(feature = "tasks")]
 pub mod tasks;
+pub mod testing;
 mod transport;
 
 pub use admin::history::{Callers, History, HistoryQuery};

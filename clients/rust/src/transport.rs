@@ -391,7 +391,7 @@ impl Transport {
     {
         let read = self.retry(retry_timeout, limit, call).await;
         read.map_err(|error| match error {
-            Error::OutcomeUnknown { message } => self.unreachable(message),
+            Error::OutcomeUnknown { message } => Error::Unreachable { message },
             error => error,
         })
     }
@@ -507,7 +507,10 @@ impl Transport {
     ) -> Result<(), Error> {
         let reasons = |server: &Connections| server.rejection_since(since);
         let all: Option<Vec<_>> = self.servers().connections.iter().map(reasons).collect();
-        match all.and_then(|mut all| all.pop()) {
+        match all
+            .and_then(|mut all| all.pop())
+            .map(|cause| self.with_servers(&cause))
+        {
             Some(message) if may_have_applied => Err(Error::OutcomeUnknown { message }),
             Some(message) => Err(Error::Handshake { message }),
             None => Ok(()),
@@ -517,6 +520,9 @@ impl Transport {
     fn final_error(&self, last: Failure, may_have_applied: bool) -> Error {
         match last.into_error(may_have_applied) {
             Error::Unreachable { message } => self.unreachable(message),
+            Error::OutcomeUnknown { message } => Error::OutcomeUnknown {
+                message: self.with_servers(&message),
+            },
             error => error,
         }
     }

@@ -113,9 +113,6 @@ pub(crate) async fn all(members: &Members) -> Result<Vec<MemberInfo>, Failure> {
     members.list().await.map_err(|error| {
         let hint = match &error {
             Error::Unreachable { .. } => "; a majority must be up, see `conclave status`",
-            Error::Server { reason, .. } if reason == "Unimplemented" => {
-                "; this address does not serve clients: is it the peer port?"
-            }
             _ => "",
         };
         let Failure { code, message } = error.into();

@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     error::Error,
+    obstacle,
     session::{
         Core, Session,
         idempotent::{execute_now, long_poll, retry_until_response, split, wait_ms},
@@ -162,6 +163,7 @@ pub(crate) async fn contend(
         biased;
         held = session.core().window.wait(line, wait, request) => held,
         never = log_if_lasting(kind, &contended.name) => never,
+        never = obstacle::watch(session.core().transport(), &contended.name, &contended.others) => never,
     }
 }
 

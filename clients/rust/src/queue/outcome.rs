@@ -74,7 +74,7 @@ pub(crate) async fn of_job(transport: &Arc<Transport>, number: u64) -> Result<Jo
         .retry_call(CALL_TIMEOUT, || request(0))
         .await
         .map_err(|error| match error {
-            Error::OutcomeUnknown { message } => transport.unreachable(message),
+            Error::OutcomeUnknown { message } => Error::Unreachable { message },
             error => error,
         })?;
     loop {

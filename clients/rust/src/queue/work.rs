@@ -365,6 +365,21 @@ impl Worker {
     }
 }
 
+/// Runs one job and reports it, like a worker that is stopping.
+pub(crate) async fn run_one<W, N, E>(claim: Claim, work: impl FnOnce(Job) -> W) -> Result<(), Error>
+where
+    W: Future<Output = Result<N, E>> + Send + 'static,
+    N: Into<Next>,
+    E: fmt::Display + 'static,
+{
+    let handler = Handler::start(claim.job().clone(), work);
+    let (_phase, phases) = watch::channel(Phase::Stopping);
+    match finish(claim, handler, GRACE, phases).await? {
+        Some(ack) => ack.await,
+        None => Ok(()),
+    }
+}
+
 /// Waits until all jobs are reported.
 async fn drain(queue: &Queue, running: &mut Running) -> Result<(), Error> {
     while let Some(progress) = running.next().await {

@@ -28,7 +28,7 @@ const SPARE_WAITS_MAX: usize = 1_536;
 const ASK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const ASK_INTERVAL_PER_LINE: Duration = Duration::from_millis(1);
 /// A wait that lasts this long is logged.
-const LOG_AFTER: Duration = Duration::from_secs(5);
+pub(crate) const LOG_AFTER: Duration = Duration::from_secs(5);
 
 /// The room for one session's requests.
 #[derive(Debug)]

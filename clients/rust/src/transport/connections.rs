@@ -103,7 +103,7 @@ impl Connections {
                 ..timeouts
             };
             let (address, tls) = (address.to_owned(), security.tls.clone());
-            let (contact, runtime) = (Contact::default(), runtime.clone());
+            let (contact, runtime) = (Contact::new(&address), runtime.clone());
             let (shared, resolver) = (contact.clone(), Resolver::default());
             let dial = move || {
                 let _within = runtime.enter();

@@ -27,6 +27,7 @@ pub(crate) struct Contact(Arc<Mutex<History>>);
 
 #[derive(Debug, Default)]
 struct History {
+    address: String,
     known: Known,
     /// When and why a TLS handshake was rejected by either side, unless a later one succeeded.
     rejection: Option<(Instant, String)>,
@@ -43,6 +44,16 @@ enum Known {
 }
 
 impl Contact {
+    pub(crate) fn new(address: &str) -> Contact {
+        let contact = Contact::default();
+        address.clone_into(&mut contact.history().address);
+        contact
+    }
+
+    pub(crate) fn address(&self) -> String {
+        self.history().address.clone()
+    }
+
     /// Why the server has rejected every connection, in which case it has executed no call.
     pub(crate) fn rejection(&self) -> Option<String> {
         match &self.history().known {
@@ -76,6 +87,19 @@ impl Contact {
     }
 }
 
+/// What is wrong with a server whose first bytes these are, unless they can be HTTP/2.
+fn protocol_problem(bytes: &[u8]) -> Option<&'static str> {
+    let is_page = bytes.starts_with(b"HTTP/1.");
+    let says = |words| is_page && String::from_utf8_lossy(bytes).contains(words);
+    if bytes.first() == Some(&ALERT) || says("TLS") || says("HTTPS") {
+        return Some("the server requires TLS: use https://");
+    }
+    (*bytes.get(FRAME_TYPE)? != SETTINGS).then_some(
+        "the server does not speak gRPC; it may be a web server or another program, or a proxy \
+         that needs https://. Conclave's client port is 2379 by default",
+    )
+}
+
 /// A connection that reports to a `Contact`.
 pub(crate) struct ContactStream<S> {
     stream: S,
@@ -100,12 +124,9 @@ impl<S: AsyncRead + Unpin> ContactStream<S> {
     fn note_first(&mut self, bytes: &[u8]) {
         self.is_new = false;
         self.contact.history().rejection = None;
-        let speaks_tls = bytes.starts_with(b"HTTP/1.") || bytes.first() == Some(&ALERT);
-        self.contact.note(match bytes.get(FRAME_TYPE) {
-            Some(&SETTINGS) | None if !speaks_tls => Known::Responded,
-            _ if speaks_tls => Known::Rejected("the server requires TLS: use https://".to_owned()),
-            _ => Known::Rejected("the server does not speak gRPC".to_owned()),
-        });
+        let problem = protocol_problem(bytes).map(str::to_owned);
+        self.contact
+            .note(problem.map_or(Known::Responded, Known::Rejected));
     }
 
     fn note_end(&mut self, error: &io::Error) {

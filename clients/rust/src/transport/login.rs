@@ -237,7 +237,9 @@ impl Future for ResponseFuture {
                 AuthFailure::Unreached.mark(&mut status);
                 Ok(status.into_http())
             }
-            None => result.map(|it| proxy::status_of(&it).map_or(it, Status::into_http)),
+            None => {
+                result.map(|it| proxy::status_of(&it, &self.contact).map_or(it, Status::into_http))
+            }
         })
     }
 }

@@ -1,27 +1,43 @@
-//! Translates a proxy's error pages, which tonic would report as malformed gRPC responses.
+//! Translates responses that do not come from a member's client port: a proxy's error pages, which
+//! tonic would report as malformed gRPC, and the bare rejections of a peer port or a metrics port.
 
 use tonic::{
     Code, Status,
-    codegen::http::{Response, StatusCode},
+    codegen::http::{Response, StatusCode, header::CONTENT_TYPE},
     metadata::MetadataValue,
 };
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::error::{AuthFailure, ERROR_DOMAIN, TOO_LARGE};
+use crate::{
+    error::{AuthFailure, ERROR_DOMAIN, TOO_LARGE, WRONG_PORT},
+    transport::contact::Contact,
+};
 
 /// Marks a status as a proxy's permanent rejection.
 const REJECTED_HEADER: &str = "conclave-proxy-rejected";
 
-/// The status for an HTTP error that does not come from a gRPC server.
-pub(super) fn status_of<B>(response: &Response<B>) -> Option<Status> {
-    let code = response.status();
-    if code == StatusCode::OK || response.headers().contains_key("grpc-status") {
-        return None;
+/// The status that replaces such a response. It names the server.
+pub(super) fn status_of<B>(response: &Response<B>, server: &Contact) -> Option<Status> {
+    let (code, headers) = (response.status(), response.headers());
+    if let Some(status) = Status::from_header_map(headers) {
+        let is_unknown =
+            status.message().is_empty() || status.message().starts_with("unknown service");
+        return (status.code() == Code::Unimplemented && is_unknown)
+            .then(|| Status::unimplemented(format!("{} {WRONG_PORT}", server.address())));
     }
-    let message = format!("a proxy responded with HTTP {code}");
+    let content_type = headers.get(CONTENT_TYPE);
+    let is_grpc = content_type.is_none_or(|it| it.as_bytes().starts_with(b"application/grpc"));
+    (code != StatusCode::OK || !is_grpc).then(|| of_page(code, &server.address()))
+}
+
+fn of_page(code: StatusCode, address: &str) -> Status {
+    let mut message = format!("a proxy or web server at {address} responded with HTTP {code}");
+    if code == StatusCode::NOT_FOUND || code.is_success() || code.is_redirection() {
+        message = format!("{message}, so it {WRONG_PORT}");
+    }
     let is_transient = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&code);
     if is_transient || !code.is_client_error() {
-        return Some(Status::unavailable(message));
+        return Status::unavailable(message);
     }
     let mut status = match code {
         StatusCode::PAYLOAD_TOO_LARGE => Status::with_error_details(
@@ -39,7 +55,7 @@ pub(super) fn status_of<B>(response: &Response<B>) -> Option<Status> {
     };
     let mark = MetadataValue::from_static("true");
     status.metadata_mut().insert(REJECTED_HEADER, mark);
-    Some(status)
+    status
 }
 
 /// Whether a proxy rejected the request, and would reject a retry too.

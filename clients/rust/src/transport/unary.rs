@@ -25,7 +25,7 @@ pub(super) async fn call(channel: Channel, call: MethodCall) -> Result<Bytes, St
         Ok(response) => Ok(response.into_inner()),
         // The same error as for an unknown name on the stream.
         Err(status) if status.code() == Code::Unimplemented && !proxy::is_rejection(&status) => {
-            Err(older_server_status())
+            Err(older_server_status(status.message()))
         }
         Err(status) => Err(status),
     }
