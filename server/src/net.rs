@@ -278,7 +278,7 @@ pub(crate) fn incoming(
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "documented by the error messages")]
 pub enum BindError {
-    #[error("{address} is in use by another process")]
+    #[error("{address} is in use by another process, or by another URL of this server")]
     InUse { address: Address },
     #[error("cannot resolve the host of {url}")]
     UnknownHost { url: Url, source: io::Error },

@@ -2,6 +2,8 @@
 
 pub(crate) mod dashes;
 pub(crate) mod etcd_forms;
+mod groups;
+pub(crate) mod hints;
 #[cfg(test)]
 mod interface;
 pub(crate) mod man;
@@ -45,13 +47,24 @@ use crate::{
     common::global::Global,
 };
 
+const HELP: &str = "\
+Try it:
+  conclave dev                                start a local cluster; then, in another terminal:
+  conclave lock deploy -- ./deploy.sh         run a command under a lock
+  conclave elect primary host-1 -- ./serve    run a command while leading
+  conclave queue put mail 'to ann'            enqueue a job
+  conclave queue work mail -- cat             run a command for each job
+  conclave tso                                print a timestamp
+
+`conclave help COMMAND` explains a command.";
+
 /// Distributed locks, elections, job queues and timestamps.
 #[derive(Debug, Parser)]
 #[command(
     name = "conclave",
     version,
     args_override_self = true,
-    after_help = "Try it:\n  conclave dev                          start a local three-server cluster\n  conclave lock deploy -- ./deploy.sh   run a command under a lock\n  conclave locks                        list holders and waiters\n  conclave elect primary $HOST -- ./serve   run a command while leading"
+    after_help = HELP
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]

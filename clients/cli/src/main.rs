@@ -18,7 +18,7 @@ use clap::{CommandFactory as _, error::ErrorKind};
 
 use crate::{
     child::watchdog,
-    cli::{Cli, Command, dashes, etcd_forms, man},
+    cli::{Cli, Command, dashes, etcd_forms, hints, man},
     commands::{
         barrier, bench, callers, certs, check_data, compact, counter, dev, elect, gateway, history,
         kv, lease, list, lock, locks, member, postgres, queue, readiness,
@@ -35,6 +35,9 @@ use crate::{
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = env::args_os().collect();
+    if let Some(hint) = hints::verb_as_name(&args) {
+        output::report_line(&hint);
+    }
     let serve = etcd_forms::as_serve(&args);
     let is_server = serve.is_some();
     let args = match serve {

@@ -11,22 +11,27 @@ use std::{
 };
 
 use clap::{
-    Arg, Command, CommandFactory as _, Error, Parser as _,
+    Arg, Command, CommandFactory as _, Error, FromArgMatches as _, Parser as _,
     builder::StyledStr,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use crate::{cli::Cli, common::flags::MARK};
+use crate::{
+    cli::{Cli, groups},
+    common::flags::MARK,
+};
 
 /// Parses the command line.
 pub(crate) fn parse(args: &[OsString]) -> Result<Cli, Error> {
-    let result = Cli::try_parse_from(args).or_else(|error| {
-        match between_dashes(args).map(Cli::try_parse_from) {
+    let matches = groups::command().try_get_matches_from(args);
+    let parsed = matches.and_then(|mut matches| Cli::from_arg_matches_mut(&mut matches));
+    let result = parsed.or_else(
+        |error| match between_dashes(args).map(Cli::try_parse_from) {
             Some(Ok(cli)) => Ok(cli),
             Some(Err(again)) if error.kind() == ErrorKind::MissingRequiredArgument => Err(again),
             _ => Err(error),
-        }
-    });
+        },
+    );
     result.map_err(|error| with_tip(error, args))
 }
 

@@ -2,9 +2,9 @@
 
 use std::{env, fs};
 
-use clap::{Command, CommandFactory as _};
+use clap::Command;
 
-use super::Cli;
+use super::groups;
 
 const PATH: &str = "../../docs/reference/cli.md";
 const HEAD: &str = "\
@@ -40,7 +40,7 @@ fn describe(command: &Command, path: &str, page: &mut String) {
 #[test]
 fn the_cli_reference_is_current() {
     let mut page = HEAD.to_owned();
-    describe(&Cli::command(), "conclave", &mut page);
+    describe(&groups::command(), "conclave", &mut page);
     if env::var_os("CONCLAVE_GENERATE").is_some() {
         fs::write(PATH, &page).unwrap();
     }

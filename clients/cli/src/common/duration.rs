@@ -1,13 +1,32 @@
 //! Parses and formats durations: `500ms`, `1.5s`, `1h30m`, `7d`. A bare number is in seconds.
 
-use std::time::Duration;
+use std::{sync::Once, time::Duration};
+
+use crate::common::output;
 
 /// Parses a duration. Accepts everything that this module formats.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+    warn_of_milliseconds(text);
     let is_bare = text.trim().chars().all(|c| c.is_ascii_digit() || c == '.');
     let unit = if is_bare { "s" } else { "" };
     conclave_server::duration::parse(&format!("{text}{unit}"))
         .ok_or_else(|| "expected a duration such as 500ms, 10s, 1h30m or 7d".to_owned())
+}
+
+/// Warns of a bare number such as 30000. People write round thousands for milliseconds, and numbers
+/// such as 1800 or 86400 for seconds.
+fn warn_of_milliseconds(text: &str) {
+    static WARNED: Once = Once::new();
+    if let Ok(number) = text.trim().parse::<u32>()
+        && number % 1_000 == 0
+        && number % 3_600 != 0
+    {
+        let time = exact(u64::from(number) * 1_000);
+        let line = format!(
+            "{number} means {time}, since a bare number is in seconds; write {number}ms or {number}s"
+        );
+        WARNED.call_once(|| output::report_line(&line));
+    }
 }
 
 /// Formats a duration without rounding, for settings.

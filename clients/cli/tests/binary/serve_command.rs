@@ -252,7 +252,7 @@ async fn serve_names_a_port_or_data_directory_in_use() {
         assert_eq!(ended.code, 1);
         assert_eq!(
             ended.error_message(),
-            format!("{taken} is in use by another process")
+            format!("{taken} is in use by another process, or by another URL of this server")
         );
         assert!(!directory.path().join("default.conclave").exists());
     }

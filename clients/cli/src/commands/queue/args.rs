@@ -31,7 +31,7 @@ pub(crate) enum QueueCommand {
     #[command(after_help = help::LIST)]
     List,
     /// Enqueue jobs.
-    #[command(after_help = help::PUT)]
+    #[command(after_help = help::PUT, alias = "enqueue")]
     Put(PutArgs),
     /// Run a command for each job.
     #[command(after_help = help::WORK)]
@@ -69,7 +69,7 @@ pub(crate) enum QueueCommand {
     #[command(after_help = help::BATCH)]
     Batch(BatchArgs),
     /// Requeue dead-letter jobs.
-    #[command(after_help = help::REDRIVE)]
+    #[command(after_help = help::REDRIVE, visible_alias = "retry", alias = "requeue")]
     Redrive(RedriveArgs),
     /// Change when jobs run.
     Reschedule(RescheduleArgs),

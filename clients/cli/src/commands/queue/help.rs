@@ -14,9 +14,8 @@ The last column shows a queue's problems:
   jobs fail      some jobs are waiting for a retry; `conclave queue peek` shows them
   dead jobs      some jobs have failed too often; see `conclave queue dead`
 
-WAITING counts workers that wait for a job.
-READY includes jobs that are blocked by others in their groups or held for a batch. OLDEST is the
-time since the oldest ready job was enqueued.
+WAITING counts workers that wait for a job. OLDEST is the time since the oldest ready job was
+enqueued. BLOCKED counts jobs that are due, but wait for others in their groups or for a batch.
 
 Notes on stderr name the dead jobs that halt groups and the batches that hold jobs, as do
 `halted_by` and `held_for` in JSON. They cover up to 1,000 of a queue's oldest jobs, or of its

@@ -38,19 +38,21 @@ pub(super) fn list(queues: &[(QueueInfo, Obstacles)], format: Format) -> io::Res
         let oldest = queue.oldest_ready_ms.map(duration::show);
         vec![
             queue.name.clone(),
-            (queue.ready + queue.blocked).to_string(),
+            queue.ready.to_string(),
             queue.delayed.to_string(),
             queue.retrying.to_string(),
             queue.claimed.to_string(),
             queue.dead.to_string(),
             queue.waiting.to_string(),
             oldest.unwrap_or_else(|| "-".to_owned()),
+            queue.blocked.to_string(),
             problems(queue).join(", "),
         ]
     };
     let rows: Vec<Vec<String>> = queues.iter().map(row).collect();
     let header = [
-        "QUEUE", "READY", "DELAYED", "RETRYING", "CLAIMED", "DEAD", "WAITING", "OLDEST", "TROUBLE",
+        "QUEUE", "READY", "DELAYED", "RETRYING", "CLAIMED", "DEAD", "WAITING", "OLDEST", "BLOCKED",
+        "TROUBLE",
     ];
     output::table(&header, &rows)?;
     for (info, obstacles) in queues {

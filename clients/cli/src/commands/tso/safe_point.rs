@@ -20,7 +20,8 @@ never passes a pin or a hold.
 
 A pin covers the open transactions of a client's session. It moves every ten seconds, and ends
 with the session. A hold covers one timestamp, as for a backup, until it is released or its
-TTL has passed. BLOCKED is how far the oldest of them is behind what --advance has aimed at.
+TTL has passed. BLOCKED is how far the oldest of them is behind what --advance has aimed at,
+if that is a minute or more.
 
 Examples:
   conclave tso safe-point                             list all
@@ -28,6 +29,9 @@ Examples:
   conclave tso safe-point db --advance --keep 10m     print the new safe point
   conclave tso safe-point db --hold backup --at $(conclave tso) --ttl 1h
   conclave tso safe-point db --release backup";
+
+/// A healthy pin lags by up to ten seconds, however short its transactions are.
+const BLOCKED_MS_MIN: u64 = 60_000;
 
 #[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("change").requires("name"))]
@@ -105,7 +109,7 @@ fn list(all: &[SafePointInfo], format: Format) -> io::Result<()> {
             it.pins.to_string(),
             it.holds.to_string(),
             match it.blocked_ms {
-                0 => "-".to_owned(),
+                ..BLOCKED_MS_MIN => "-".to_owned(),
                 ms => duration::show(ms),
             },
         ]
@@ -132,7 +136,7 @@ fn show(details: &SafePointDetails, format: Format) -> io::Result<()> {
         let rows = Vec::from_iter(details.holds.iter().map(hold_row));
         output::table(&["HOLD", "AT", "TIME", "EXPIRES_IN"], &rows)?;
     }
-    if let Some(oldest) = oldest(details).filter(|_| details.info.blocked_ms > 0) {
+    if let Some(oldest) = oldest(details).filter(|_| details.info.blocked_ms >= BLOCKED_MS_MIN) {
         output::report_line(&format!("blocked by {oldest}"));
     }
     Ok(())
