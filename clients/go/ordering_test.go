@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -171,18 +172,20 @@ func TestLargeJobsOfABatchFitInTheirFrames(t *testing.T) {
 	equal(t, must(client.BatchProgress(ctx, name))(t).Total, 6)
 }
 
-// ageing raises one version in the names of calls, so that the member is too old for them.
+// ageing spoils one version in the names of calls, so that the member seems too old for them.
 type ageing struct {
 	io.Writer
 	version string
 }
 
 func (a ageing) Write(data []byte) (int, error) {
+	// No member will ever know it, since it is not a number. Its length keeps the frames valid.
+	unknown := strings.Repeat("?", len(a.version))
 	for _, method := range []string{"Put", "Finish", "Schedule", "SetPolicy", "ShowBatch"} {
-		data = bytes.ReplaceAll(data, []byte("Queue/"+method+"@"+a.version), []byte("Queue/"+method+"@9"))
+		data = bytes.ReplaceAll(data, []byte("Queue/"+method+"@"+a.version), []byte("Queue/"+method+"@"+unknown))
 	}
 	for _, method := range []string{"Election/Campaign", "Lock/Acquire"} {
-		data = bytes.ReplaceAll(data, []byte(method+"@"+a.version), []byte(method+"@9"))
+		data = bytes.ReplaceAll(data, []byte(method+"@"+a.version), []byte(method+"@"+unknown))
 	}
 	return a.Writer.Write(data)
 }
