@@ -1393,9 +1393,12 @@ func (x *CheckRequest) GetToken() uint64 {
 }
 
 type CheckResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Held          bool                   `protobuf:"varint,2,opt,name=held,proto3" json:"held,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Held   bool                   `protobuf:"varint,2,opt,name=held,proto3" json:"held,omitempty"`
+	// Only for the token 0. If an ordinary key under the name blocks the lock or election, this is a
+	// sentence for people that names the key. Members before 0.1.6 leave it empty.
+	Obstacle      string `protobuf:"bytes,3,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1442,6 +1445,13 @@ func (x *CheckResponse) GetHeld() bool {
 		return x.Held
 	}
 	return false
+}
+
+func (x *CheckResponse) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
 }
 
 type DeadlocksRequest struct {
@@ -1777,10 +1787,11 @@ const file_conclave_v1_lock_proto_rawDesc = "" +
 	"\x11_preempt_after_ms\"8\n" +
 	"\fCheckRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"X\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"t\n" +
 	"\rCheckResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x12\n" +
-	"\x04held\x18\x02 \x01(\bR\x04held\"\x12\n" +
+	"\x04held\x18\x02 \x01(\bR\x04held\x12\x1a\n" +
+	"\bobstacle\x18\x03 \x01(\tR\bobstacle\"\x12\n" +
 	"\x10DeadlocksRequest\"\x9b\x01\n" +
 	"\x11DeadlocksResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x123\n" +

@@ -65,7 +65,8 @@ type LockClient interface {
 	ForceRelease(ctx context.Context, in *ForceReleaseRequest, opts ...grpc.CallOption) (*ForceReleaseResponse, error)
 	// Lists locks with their holders and waiters. Linearizable.
 	List(ctx context.Context, in *ListLocksRequest, opts ...grpc.CallOption) (*ListLocksResponse, error)
-	// Whether the grant with this token is still held, in any mode. Linearizable.
+	// Whether the grant with this token is still held, in any mode. With the token 0, it tells a
+	// waiter whether an ordinary key blocks the lock. Linearizable.
 	Check(ctx context.Context, in *CheckRequest, opts ...grpc.CallOption) (*CheckResponse, error)
 	// Finds cycles of (session, party) pairs that wait for each other. Linearizable. Deadlocks are
 	// never broken, since the tasks that share a pair may still release their locks.
@@ -205,7 +206,8 @@ type LockServer interface {
 	ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error)
 	// Lists locks with their holders and waiters. Linearizable.
 	List(context.Context, *ListLocksRequest) (*ListLocksResponse, error)
-	// Whether the grant with this token is still held, in any mode. Linearizable.
+	// Whether the grant with this token is still held, in any mode. With the token 0, it tells a
+	// waiter whether an ordinary key blocks the lock. Linearizable.
 	Check(context.Context, *CheckRequest) (*CheckResponse, error)
 	// Finds cycles of (session, party) pairs that wait for each other. Linearizable. Deadlocks are
 	// never broken, since the tasks that share a pair may still release their locks.
