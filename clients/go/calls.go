@@ -3,6 +3,7 @@ package conclave
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -71,10 +72,19 @@ type retries struct {
 	// limit is the wait for the next attempt's response.
 	limit                    time.Duration
 	members, badCertificates int
+	wrongEndpoints           []*member
 }
 
 func (c *Client) retries(timeout time.Duration) retries {
 	return retries{started: time.Now(), timeout: timeout, limit: c.attemptTimeout, members: len(c.members.all)}
+}
+
+// isFinal records the failure of an attempt, and reports whether no further attempt could succeed.
+func (r *retries) isFinal(failure *Error) bool {
+	if m := failure.wrongEndpoint; m != nil && !slices.Contains(r.wrongEndpoints, m) {
+		r.wrongEndpoints = append(r.wrongEndpoints, m)
+	}
+	return !failure.isTemporary() || len(r.wrongEndpoints) == r.members
 }
 
 // giveUp records the temporary failure of an attempt, and reports whether it was the last one.
@@ -113,7 +123,7 @@ func (c caller) Invoke(outer context.Context, method string, request, response a
 		final.MayHaveApplied = mayHaveApplied
 		// A release that failed for good would leave its grant or job with a live session.
 		mustPersist := c.lane == laneReleases && (failure.isStaleToken || failure.isUnrouted)
-		if !failure.isTemporary() && !mustPersist {
+		if retries.isFinal(failure) && !mustPersist {
 			return &final
 		}
 		if ctx.Err() == nil && (c.isOnce && mayHaveApplied || retries.giveUp(sent, failure)) {
@@ -217,13 +227,11 @@ func (c caller) send(ctx context.Context, l *link, method string, request, respo
 	if failure == nil {
 		failure = c.client.login.review(token, c.transmit(ctx, l, token, method, request, response))
 	}
-	if failure == nil || failure.Reason != ErrUnavailable {
-		return failure
+	if failure != nil {
+		return l.diagnose(ctx, failure)
 	}
-	if failure = failure.at(l.member); failure.code == codes.DeadlineExceeded {
-		failure.Message = l.member.address + ": no response in time"
-	}
-	return failure
+	l.member.noteSuccess()
+	return nil
 }
 
 func (c caller) transmit(ctx context.Context, l *link, token, method string, request, response any) *Error {

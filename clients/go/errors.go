@@ -120,6 +120,12 @@ type Error struct {
 	isStaleToken bool
 	// isUnrouted: a proxy has no route for the request, as during a deployment.
 	isUnrouted bool
+	// httpCode is the status of a response that is not gRPC.
+	httpCode int
+	// wrongEndpoint is set if the endpoint does not serve the client API.
+	wrongEndpoint *member
+	// isLocated: the message names the endpoint.
+	isLocated bool
 }
 
 func (e *Error) Error() string {
@@ -221,8 +227,8 @@ func fromStatus(err error, sent bool) *Error {
 
 // fromProxy converts a response that is not gRPC, which the library describes only as text.
 func fromProxy(httpCode int, code codes.Code, sent bool) *Error {
-	failure := newError(errRejected, "a proxy or another server responded with HTTP %d %s", httpCode, http.StatusText(httpCode))
-	failure.code = code
+	failure := newError(errRejected, "a proxy or another server responded with %s", httpStatus(httpCode))
+	failure.code, failure.httpCode = code, httpCode
 	switch httpCode {
 	case http.StatusUnauthorized:
 		failure.Reason = ErrLoginNeeded
@@ -246,7 +252,9 @@ func fromProxy(httpCode int, code codes.Code, sent bool) *Error {
 // at returns a copy of the failure that names the endpoint.
 func (e *Error) at(m *member) *Error {
 	located := *e
-	located.Message = m.address + ": " + e.Message
+	if !e.isLocated {
+		located.Message, located.isLocated = m.address+": "+e.Message, true
+	}
 	return &located
 }
 
@@ -256,7 +264,7 @@ func (e *Error) blamesMember() bool {
 	case ErrUnavailable, "NOT_LEADER", "NOT_AGREED", "SHUTTING_DOWN", "OUTCOME_UNKNOWN", "INTERNAL":
 		return true
 	}
-	return false
+	return e.wrongEndpoint != nil
 }
 
 // isTemporary reports whether the same request may succeed when it is sent again.

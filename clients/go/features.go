@@ -31,7 +31,7 @@ func (c caller) onlyAs(alias string) caller {
 
 // orTooOld converts the error of a method that a member lacks.
 func orTooOld(err error) error {
-	if failure, ok := err.(*Error); ok && failure.Reason == errUnimplemented && !failure.isUnrouted {
+	if failure, ok := err.(*Error); ok && failure.Reason == errUnimplemented && !failure.isUnrouted && failure.wrongEndpoint == nil {
 		tooOld := memberTooOld()
 		tooOld.MayHaveApplied = failure.MayHaveApplied
 		return tooOld

@@ -3,6 +3,7 @@ package conclave
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -29,6 +30,14 @@ type member struct {
 	options []grpc.DialOption
 	// link serves calls. spare, if any, is a new link for late renewals. Guarded by members.mu.
 	link, spare *link
+	// hasServed: a request has succeeded here, so the endpoint is right.
+	hasServed atomic.Bool
+}
+
+func (m *member) noteSuccess() {
+	if !m.hasServed.Load() { // A store would make concurrent calls contend for the cache line.
+		m.hasServed.Store(true)
+	}
 }
 
 // dial returns a connection, which is made on first use.

@@ -3,7 +3,6 @@ package conclave_test
 import (
 	"context"
 	"errors"
-	"net"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -169,11 +168,9 @@ func (m oldMember) Find(ctx context.Context, search *pb.FindJobsRequest) (*pb.Fi
 
 // serveAs returns the endpoint of a stand-in for a member.
 func serveAs(t *testing.T, member pb.QueueServer) string {
-	server, listener := grpc.NewServer(), must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	server := grpc.NewServer()
 	pb.RegisterQueueServer(server, member)
-	go func() { _ = server.Serve(listener) }()
-	t.Cleanup(server.Stop)
-	return listener.Addr().String()
+	return serveGRPC(t, server)
 }
 
 func TestOldMemberFindsOnlyMatchesAndChangesNone(t *testing.T) {

@@ -40,6 +40,7 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 	defer cancel(nil)
 	retries := c.retries(from.timeout)
 	var downSince time.Time
+	var previous *Error
 	hasWarned := false
 	for failures := 0; sleep(ctx, backoff(failures)); failures++ {
 		l, tenure := c.members.pick()
@@ -60,24 +61,31 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 			}
 			downSince, hasWarned, wasAccepted = time.Time{}, false, true
 			c.noteSuccess()
+			l.member.noteSuccess()
 		}
 		failure := readStream(attempt, c, l, from, accepted, func(message T) bool {
 			disarm()
 			failures, retries.timeout = 0, 0
 			return handle(message)
 		})
+		if failure != nil {
+			failure = l.diagnose(attempt, failure)
+		}
 		disarm()
 		stop(nil)
 		l.release()
 		if failure == nil {
 			return nil
-		} else if !failure.isTemporary() {
+		} else if retries.isFinal(failure) {
 			return failure
 		} else if isOver(ctx) {
 			continue
 		}
 		if context.Cause(attempt) == context.DeadlineExceeded {
 			failure = newError(ErrUnavailable, "the member did not respond")
+			if previous != nil && time.Since(sent) < retries.limit {
+				failure = previous // The timeout has cut this attempt short, so it says nothing.
+			}
 		}
 		// Proxies end streams that are silent for long. If the member is at fault, the retry fails too.
 		isWorn := wasAccepted && context.Cause(attempt) != context.DeadlineExceeded && time.Since(sent) > attemptTimeout
@@ -89,6 +97,7 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 			final.Reason, final.MayHaveApplied = ErrUnavailable, false
 			return &final
 		}
+		previous = failure
 		if downSince.IsZero() {
 			downSince = time.Now()
 		} else if !hasWarned && time.Since(downSince) >= c.config.Timeout {

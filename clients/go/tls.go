@@ -76,7 +76,7 @@ func (f *tlsFiles) readPair() ([]tls.Certificate, error) {
 
 func transportSecurity(config *Config) credentials.TransportCredentials {
 	if config.TLS == nil {
-		return insecure.NewCredentials()
+		return plaintext{insecure.NewCredentials()}
 	}
 	files, ok := config.TLS.ClientSessionCache.(*tlsFiles)
 	if !ok {
