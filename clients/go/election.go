@@ -89,7 +89,7 @@ func (e Election) send(ctx context.Context, r request, owner string, value []byt
 // campaigns again, also through outages. If serve returns while it leads, Lead resigns and returns its
 // error. When ctx ends, it waits for serve, resigns and returns nil.
 //
-// A request to step down does not end the context; see [Leadership.SteppingDown]. Lead waits for
+// A request to step down does not end the context; see [Leadership.UntilStepDown]. Lead waits for
 // serve, logs its error if it has one, resigns and campaigns again.
 func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Context, *Leadership) error) error {
 	if serve == nil {
@@ -100,13 +100,13 @@ func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Con
 		if err == nil {
 			err = e.serveTerm(ctx, l, serve)
 			switch {
-			case ctx.Err() != nil && errors.Is(err, ctx.Err()):
+			case ctx.Err() != nil && (errors.Is(err, ctx.Err()) || errors.Is(err, ErrAskedToStepDown)):
 				return nil
 			case l.isLost() || e.wasDeposed(ctx, l, err):
 				err = l.explainLoss(err)
 			case ctx.Err() != nil || !l.wasAskedToStepDown():
 				return err
-			case err == nil:
+			case isOrderlyStop(err):
 				continue
 			}
 		} else if ctx.Err() != nil {

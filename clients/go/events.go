@@ -47,7 +47,7 @@ func (gs *grants) add(g *grant) {
 		g.end(early.cause)
 	}
 	if _, ok := gs.stepDowns[g.token]; ok && g.stepDown != nil {
-		g.stepDown(errAskedToStepDown)
+		g.stepDown(ErrAskedToStepDown)
 	}
 	gs.checkListed(g)
 }
@@ -62,7 +62,7 @@ func (gs *grants) remove(g *grant) {
 func (gs *grants) askToStepDown(token, lastRequest uint64) {
 	for _, g := range gs.held[token] {
 		if g.stepDown != nil {
-			g.stepDown(errAskedToStepDown)
+			g.stepDown(ErrAskedToStepDown)
 			return
 		}
 	}

@@ -62,7 +62,9 @@ func ExampleElection_Lead() {
 	defer cancel()
 
 	election := client.Election("primary")
-	err = election.Lead(ctx, []byte("host-1"), func(ctx context.Context, _ *conclave.Leadership) error {
+	err = election.Lead(ctx, []byte("host-1"), func(ctx context.Context, l *conclave.Leadership) error {
+		ctx, cancel := l.UntilStepDown(ctx)
+		defer cancel()
 		// A service would run until ctx ends. Returning earlier resigns.
 		leader, err := election.Leader(ctx)
 		if leader != nil {

@@ -232,7 +232,7 @@ func (m *membership) review(slot *Slot, err error) {
 	if !isInterrupted && !slot.wasAskedToStepDown() {
 		log.Warn("conclave: the work on a slot ended early; giving it up", "slot", slot.name, "error", err)
 		sleep(m.serving, retryPause)
-	} else if err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, m.serving.Err()) {
+	} else if !isOrderlyStop(err) && !errors.Is(err, m.serving.Err()) {
 		log.Warn("conclave: the work on a slot failed while it was stopping", "slot", slot.name, "error", err)
 	}
 }

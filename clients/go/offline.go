@@ -69,7 +69,7 @@ func (j *Job) heartbeatOffline() error {
 func offlineGrant(name string, token uint64, holder *offline.Holder) (*Lock, *Leadership) {
 	g := &grant{name: name, token: token, life: holder.Life, end: holder.End, offline: holder}
 	g.steppingDown, g.stepDown = context.WithCancelCause(g.life)
-	holder.StepDown = func() { g.stepDown(errAskedToStepDown) }
+	holder.StepDown = func() { g.stepDown(ErrAskedToStepDown) }
 	return &Lock{g}, &Leadership{g}
 }
 

@@ -51,7 +51,7 @@ func (sc scope) Slots(name string, count int) Slots { return Slots{sc, name, cou
 // Serve joins the members, and calls work in a goroutine for each slot that it is granted. value, of
 // up to 1 KiB, is proclaimed in each. It also identifies the process, so give each its own.
 //
-// work must return once its slot is stepping down (see [Leadership.SteppingDown]), since the slot
+// work must return once its slot is stepping down (see [Leadership.UntilStepDown]), since the slot
 // moves only then. Its context ends with ctx, or when the slot is lost. If it returns or panics
 // earlier, that is logged, and the slot is given up after a second, which may bench the value. Calls for
 // one index never overlap: a new grant is given up if the earlier call still runs a second later.

@@ -8,7 +8,8 @@ import (
 	pb "conclave.example/conclave/conclavepb"
 )
 
-var errAskedToStepDown = errors.New("asked to step down")
+// ErrAskedToStepDown is the cause with which a request to step down ends the context of [Leadership.UntilStepDown].
+var ErrAskedToStepDown = errors.New("asked to step down")
 
 // SteppingDown returns a channel that is closed when the leader should finish its work: it was asked
 // to step down, its term has ended, or the context of Lead or Serve has. Unless the term has ended,
@@ -21,9 +22,22 @@ func (l *Leadership) SteppingDown() <-chan struct{} {
 // IsSteppingDown is like [Leadership.SteppingDown], for the condition of a loop.
 func (l *Leadership) IsSteppingDown() bool { return l.life.Err() != nil || l.steppingDown.Err() != nil }
 
+// UntilStepDown returns a child of ctx that also ends when [Leadership.SteppingDown] is closed. Use it for
+// work that runs until its context ends, and the leadership's Context for any last writes. Returning its
+// error to Lead or Serve is an orderly stop. Call cancel when the work is over.
+func (l *Leadership) UntilStepDown(ctx context.Context) (_ context.Context, cancel context.CancelFunc) {
+	active, end := within(ctx, &checked{l.steppingDown, func() { _ = l.life.Err() }})
+	return active, func() { end(nil) }
+}
+
+// isOrderlyStop reports whether a function that was to step down has returned no failure of its own.
+func isOrderlyStop(err error) bool {
+	return err == nil || errors.Is(err, context.Canceled) || errors.Is(err, ErrAskedToStepDown)
+}
+
 // wasAskedToStepDown reports whether the cluster's request was the first reason to step down.
 func (l *Leadership) wasAskedToStepDown() bool {
-	return context.Cause(l.steppingDown) == errAskedToStepDown
+	return context.Cause(l.steppingDown) == ErrAskedToStepDown
 }
 
 // stepDownWith lets a work loop notice the end of ctx without a further check.

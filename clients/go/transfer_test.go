@@ -185,3 +185,45 @@ func TestOnlyALeaderThatFailsByItselfIsBenched(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyTheContextUntilStepDownEndsAtATransfer(t *testing.T) {
+	ctx, name := begin(t)
+	client, log := lasting(t, shared.Config)
+	election, ends := client.Election(name), make(chan [3]error, 1)
+	loop, stop := context.WithCancel(ctx)
+	defer stop()
+	terms := make(chan uint64, 1)
+	led := spawn(func() error {
+		return election.Lead(loop, nil, func(held context.Context, l *conclave.Leadership) error {
+			active, cancel := l.UntilStepDown(held)
+			defer cancel()
+			terms <- l.Token()
+			<-active.Done()
+			ends <- [3]error{context.Cause(active), held.Err(), l.Context().Err()}
+			return active.Err()
+		})
+	})
+	receive(t, terms)
+	successor := campaigning(t, ctx, election, "next")
+	awaitWaiters(t, ctx, client, name, 1)
+	must(election.Transfer(ctx, conclave.TransferWithin(time.Hour)))(t)
+	equal(t, receive(t, ends), [3]error{conclave.ErrAskedToStepDown})
+	ok(t, successor().Resign(ctx))
+	term := receive(t, terms)
+	equal(t, log.count("WARN"), 0)
+
+	ok(t, client.ForceRelease(ctx, name, term, "stuck"))
+	is(t, receive(t, ends)[0], conclave.ErrForced)
+	receive(t, terms)
+	stop()
+	ok(t, receive(t, led))
+}
+
+func TestContextUntilStepDownChecksTheSessionsDeadline(t *testing.T) {
+	ctx, name := begin(t)
+	session := must(shared.Client(t).Session(ctx))(t)
+	active, cancel := must(session.Election(name).Campaign(ctx, nil))(t).UntilStepDown(ctx)
+	defer cancel()
+	session.MissRenewals()
+	is(t, context.Cause(active), conclave.ErrSessionExpired)
+}

@@ -18,11 +18,18 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer client.Close()
-	return client.Election("primary").Lead(ctx, nil, func(ctx context.Context, l *conclave.Leadership) error {
+	host, err := os.Hostname()
+	if err != nil {
+		return err
+	}
+	return client.Election("primary").Lead(ctx, []byte(host), func(ctx context.Context, l *conclave.Leadership) error {
+		ctx, cancel := l.UntilStepDown(ctx) // ends at a transfer too
+		defer cancel()
 		return serve(ctx, l.Token())
 	})
 }
 
+// serve stands for work that stops when ctx ends, and passes the term to what it changes.
 func serve(ctx context.Context, term uint64) error {
 	fmt.Println("active in term", term)
 	<-ctx.Done()
