@@ -86,6 +86,7 @@ func Connect(config Config) (*Client, error) {
 		login:          &login{user: config.User, password: config.Password, token: config.Token},
 		sessions:       map[*Session]struct{}{},
 	}
+	c.checkDuration("Config.Timeout", config.Timeout)
 	c.oracle = &oracle{client: c}
 	c.middleware.Store(&middleware{})
 	c.scope, c.close = scope{client: c}, sync.OnceValue(c.shutDown)

@@ -60,6 +60,7 @@ func (e Election) Campaign(ctx context.Context, value []byte) (*Leadership, erro
 	if e.preemptAfter < 0 {
 		return nil, newError(ErrInvalid, "the wait before a preemption is negative")
 	}
+	e.scope.client.checkDuration("PreemptAfter", e.preemptAfter)
 	g, err := e.scope.contend(ctx, subject{kind: kindElection, name: e.name}, func(r request, g *grant) error {
 		response, err := e.send(ctx, r, g.owner, value)
 		g.token, g.revision = response.GetTerm(), response.GetHeader().GetRevision()

@@ -20,3 +20,6 @@ func (s *Session) TrackedClaims() int {
 	defer s.claims.mu.Unlock()
 	return len(s.claims.held)
 }
+
+// ForgetWarnedOptions lets each implausible duration be logged again.
+func ForgetWarnedOptions() { warnedOptions.Clear() }

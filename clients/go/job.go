@@ -86,7 +86,7 @@ func (j *Job) Heartbeat(ctx context.Context) error {
 // verdict is a handler's error that says what becomes of the job.
 type verdict struct {
 	error
-	delay             *uint64
+	delay             *time.Duration
 	isDead, isSnoozed bool
 	// text is what the cluster keeps; see [judge].
 	text string
@@ -107,13 +107,13 @@ func RetryAfter(delay time.Duration, err error) error {
 	if err == nil {
 		return nil
 	}
-	return &verdict{error: err, delay: new(millis(delay))}
+	return &verdict{error: err, delay: &delay}
 }
 
 // Snooze returns an error with which a handler has its job run again after delay, without using an
 // attempt.
 func Snooze(delay time.Duration) error {
-	return &verdict{error: fmt.Errorf("snoozed for %v", delay), delay: new(millis(delay)), isSnoozed: true}
+	return &verdict{error: fmt.Errorf("snoozed for %v", delay), delay: &delay, isSnoozed: true}
 }
 
 // IsSnooze reports whether a handler's error snoozes its job, which is not a failure.

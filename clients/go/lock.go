@@ -121,6 +121,8 @@ func (sc scope) acquire(ctx context.Context, name string, options []LockOption, 
 			option(&wanted)
 		}
 	}
+	sc.client.checkDuration("LockDelay", wanted.delay)
+	sc.client.checkDuration("AtLeast", wanted.atLeast)
 	if err := wanted.validate(); err != nil {
 		return nil, err
 	} else if wanted.atLeast > 0 {

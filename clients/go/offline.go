@@ -35,7 +35,7 @@ func offlineRun(ctx context.Context, handler Handler, job *Job) offline.Report[N
 	case endingFailed:
 		report := offline.Report[NewJob]{Err: err, IsDead: failure.isDead, IsSnoozed: failure.isSnoozed}
 		if failure.delay != nil {
-			report.Delay = time.Duration(*failure.delay) * time.Millisecond
+			report.Delay = time.Duration(millis(*failure.delay)) * time.Millisecond
 		}
 		return report
 	}

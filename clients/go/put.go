@@ -158,6 +158,10 @@ func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, needs feature, e
 		if min(job.KeepKey, job.AttemptTimeout, job.KeepResult) < 0 {
 			return nil, 0, newError(ErrInvalid, "KeepKey, AttemptTimeout or KeepResult is negative")
 		}
+		q.scope.client.checkDuration("NewJob.Delay", job.Delay)
+		q.scope.client.checkDuration("NewJob.KeepKey", job.KeepKey)
+		q.scope.client.checkDuration("NewJob.AttemptTimeout", job.AttemptTimeout)
+		q.scope.client.checkDuration("NewJob.KeepResult", job.KeepResult)
 		message := &pb.NewJob{
 			Queue: cmp.Or(job.Queue, q.name), Body: job.Body, Headers: job.Headers, Priority: job.Priority,
 			DelayMs: millis(job.Delay), Group: job.Group, Key: job.Key, KeyKeptMs: millis(job.KeepKey),

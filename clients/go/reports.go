@@ -85,10 +85,15 @@ func newAckMerger(s *Session) *merger[*pb.JobResult, *pb.FinishJobsResponse] {
 
 func (j *Job) fail(v *verdict) error {
 	if v.isSnoozed {
-		snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: *v.delay}
+		j.queue.scope.client.checkDuration("Snooze", *v.delay)
+		snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: millis(*v.delay)}
 		return j.report(context.Background(), &pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, featureResults)
 	}
-	nack := &pb.JobNack{Claim: j.claim, Error: v.text, DelayMs: v.delay, Dead: v.isDead}
+	nack := &pb.JobNack{Claim: j.claim, Error: v.text, Dead: v.isDead}
+	if v.delay != nil {
+		j.queue.scope.client.checkDuration("RetryAfter", *v.delay)
+		nack.DelayMs = new(millis(*v.delay))
+	}
 	return j.report(context.Background(), &pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}}, featureBasic)
 }
 

@@ -30,6 +30,7 @@ func (q Queue) Schedule(ctx context.Context, schedule Schedule) ([]time.Time, er
 	if err != nil {
 		return nil, err
 	}
+	q.scope.client.checkDuration("Schedule.Every", schedule.Every)
 	conn := q.scope.client.idempotent()
 	declare := pb.NewQueueClient(conn).Schedule
 	switch needs {
@@ -46,7 +47,7 @@ func (q Queue) Schedule(ctx context.Context, schedule Schedule) ([]time.Time, er
 	for _, ms := range response.GetNextMs() {
 		next = append(next, time.UnixMilli(int64(ms)))
 	}
-	return next, err
+	return next, withUnitHint(err, "Schedule.Every", schedule.Every)
 }
 
 // Unschedule deletes a schedule. The jobs that it enqueued remain.

@@ -79,9 +79,10 @@ func (c *Client) newSession(ctx context.Context, conn caller, options SessionOpt
 		host, _ := os.Hostname()
 		options.Name = processName(cmp.Or(host, "unknown"), os.Getpid())
 	}
+	c.checkDuration("SessionOptions.TTL", options.TTL)
 	s, sent, err := openSession(ctx, conn, options)
 	if err != nil {
-		return nil, err
+		return nil, withUnitHint(err, "SessionOptions.TTL", options.TTL)
 	}
 	s.scope, s.room, s.pins = scope{client: c, fixed: s}, newRoom(), map[string]*pin{}
 	s.puts, s.acks = newPutMerger(s), newAckMerger(s)

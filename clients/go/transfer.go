@@ -80,6 +80,7 @@ func (e Election) Transfer(ctx context.Context, options ...TransferOption) (*Lea
 		if *wanted.within < 0 {
 			return nil, newError(ErrInvalid, "the time for a transfer is negative")
 		}
+		e.scope.client.checkDuration("TransferWithin", *wanted.within)
 		request.WithinMs = new(millis(*wanted.within))
 	}
 	leader, err := e.Leader(ctx)

@@ -95,6 +95,10 @@ func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption)
 	if w.handler = q.scope.client.middleware.Load().wrapHandler(handler); w.handler == nil {
 		return newError(ErrInvalid, "a middleware returned no handler")
 	}
+	q.scope.client.checkDuration("HeartbeatTimeout", w.heartbeat)
+	if w.stopTimeout != nil {
+		q.scope.client.checkDuration("StopTimeout", *w.stopTimeout)
+	}
 	w.stopped, w.stop = context.WithCancel(ctx)
 	// Handlers run concurrently, so they are not one party to a deadlock.
 	handlers, abort := context.WithCancelCause(unnested{context.WithoutCancel(ctx)})
