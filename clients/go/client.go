@@ -38,6 +38,7 @@ type Client struct {
 	// wasServed: some attempt has succeeded, so the configuration has been right.
 	wasServed atomic.Bool
 	notices   sync.Map // the subjects of waits that were logged
+	obstacles *obstacles
 
 	middleware atomic.Pointer[middleware]
 
@@ -87,7 +88,7 @@ func Connect(config Config) (*Client, error) {
 		sessions:       map[*Session]struct{}{},
 	}
 	c.checkDuration("Config.Timeout", config.Timeout)
-	c.oracle = &oracle{client: c}
+	c.oracle, c.obstacles = &oracle{client: c}, newObstacles(c)
 	c.middleware.Store(&middleware{})
 	c.scope, c.close = scope{client: c}, sync.OnceValue(c.shutDown)
 	c.life, c.end = context.WithCancelCause(context.Background())

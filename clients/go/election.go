@@ -61,6 +61,7 @@ func (e Election) Campaign(ctx context.Context, value []byte) (*Leadership, erro
 		return nil, newError(ErrInvalid, "the wait before a preemption is negative")
 	}
 	e.scope.client.checkDuration("PreemptAfter", e.preemptAfter)
+	defer e.scope.client.obstacles.watch(e.name)()
 	g, err := e.scope.contend(ctx, subject{kind: kindElection, name: e.name}, func(r request, g *grant) error {
 		response, err := e.send(ctx, r, g.owner, value)
 		g.token, g.revision = response.GetTerm(), response.GetHeader().GetRevision()

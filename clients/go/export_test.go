@@ -23,3 +23,15 @@ func (s *Session) TrackedClaims() int {
 
 // ForgetWarnedOptions lets each implausible duration be logged again.
 func ForgetWarnedOptions() { warnedOptions.Clear() }
+
+// SetObstacleTimes sets when a wait first asks for a key that blocks it, and how often. Call it before the client is used.
+func (c *Client) SetObstacleTimes(delay, interval time.Duration) {
+	c.obstacles.delay, c.obstacles.interval = delay, interval
+}
+
+// WatchedNames counts the names for which the client asks.
+func (c *Client) WatchedNames() int {
+	c.obstacles.mu.Lock()
+	defer c.obstacles.mu.Unlock()
+	return len(c.obstacles.waits)
+}

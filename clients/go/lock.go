@@ -128,6 +128,9 @@ func (sc scope) acquire(ctx context.Context, name string, options []LockOption, 
 	} else if wanted.atLeast > 0 {
 		contend = sc.try
 	}
+	for _, lock := range wanted.locks {
+		defer sc.client.obstacles.watch(lock.Name)()
+	}
 	g, err := contend(ctx, subject{kind: kindLock, name: name, owner: wanted.owner}, func(r request, g *grant) error {
 		response, err := wanted.send(ctx, r, g)
 		g.token, g.revision = response.GetToken(), response.GetHeader().GetRevision()

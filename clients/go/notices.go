@@ -39,12 +39,8 @@ func (c *Client) describe(wanted subject) []any {
 	} else if wanted.kind != kindLock {
 		return attributes
 	}
-	ctx, cancel := context.WithTimeout(c.life, c.config.Timeout/2)
-	defer cancel()
-	l, _ := c.members.pick()
-	defer l.release()
 	listed := &pb.ListLocksResponse{}
-	if c.reading().send(ctx, l, pb.Lock_List_FullMethodName, &pb.ListLocksRequest{Name: wanted.name}, listed) != nil {
+	if !c.askOnce(pb.Lock_List_FullMethodName, &pb.ListLocksRequest{Name: wanted.name}, listed) {
 		return attributes
 	}
 	for _, lock := range listed.Locks {
@@ -55,4 +51,13 @@ func (c *Client) describe(wanted subject) []any {
 		}
 	}
 	return attributes
+}
+
+// askOnce reads something for the log, and reports whether it has succeeded. A failure has no effect on other calls.
+func (c *Client) askOnce(method string, request, response any) bool {
+	ctx, cancel := context.WithTimeout(c.life, c.config.Timeout/2)
+	defer cancel()
+	l, _ := c.members.pick()
+	defer l.release()
+	return c.reading().send(ctx, l, method, request, response) == nil
 }
