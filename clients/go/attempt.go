@@ -80,7 +80,11 @@ func (a *attempt) report(failure *verdict) {
 	chores.add(1)
 	defer chores.add(-1)
 	// A handler that was abandoned at the stop timeout still has its claim.
-	w.note(job, w.conclude(job, failure, context.Cause(a.ctx)))
+	ended := context.Cause(a.ctx)
+	w.note(job, w.conclude(job, failure, ended))
+	if w.onReport != nil {
+		w.onReport(job, failure, ended)
+	}
 }
 
 // ending is what a worker reports about an attempt.

@@ -36,6 +36,7 @@ type Job struct {
 	keepsResult bool
 	result      []byte
 	resultErr   error // why a task's result could not be encoded
+	rejection   error // why the last completion failed
 	next        []NewJob
 	trace       traceContext // for next
 	// freeSlot lets the worker take another job. Only its first call counts.

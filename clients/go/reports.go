@@ -12,7 +12,8 @@ import (
 const resultBytesMax = 64 << 10
 
 // complete acknowledges the job, with its result and the jobs that follow it.
-func (j *Job) complete() error {
+func (j *Job) complete() (err error) {
+	defer func() { j.rejection = err }()
 	jobs, needs, err := j.queue.messages(j.next...)
 	if err != nil {
 		return err

@@ -61,6 +61,8 @@ type worker struct {
 	heartbeat   time.Duration
 	stopTimeout *time.Duration
 	abortOn     context.Context
+	// onReport, if set, gets the arguments of conclude after it, and before the attempt is settled.
+	onReport func(job *Job, failure *verdict, ended error)
 
 	stopped  context.Context // ends when no more jobs are taken
 	stop     context.CancelFunc
@@ -83,6 +85,14 @@ type worker struct {
 //
 // A handler may end ctx, and close the session or the client. It must not wait for Work to return.
 func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption) error {
+	w, err := newWorker(q, handler, options)
+	if err != nil {
+		return err
+	}
+	return w.run(ctx, w.claimJobs)
+}
+
+func newWorker(q Queue, handler Handler, options []WorkOption) (*worker, error) {
 	w := &worker{queue: q, handler: handler, log: q.scope.client.config.Logger.With("queue", q.name), concurrency: 1}
 	for _, option := range options {
 		if option != nil {
@@ -90,15 +100,20 @@ func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption)
 		}
 	}
 	if handler == nil || w.concurrency < 1 || w.heartbeat < 0 {
-		return newError(ErrInvalid, "a worker needs a handler, a concurrency of at least 1, and no negative timeout")
+		return nil, newError(ErrInvalid, "a worker needs a handler, a concurrency of at least 1, and no negative timeout")
 	}
 	if w.handler = q.scope.client.middleware.Load().wrapHandler(handler); w.handler == nil {
-		return newError(ErrInvalid, "a middleware returned no handler")
+		return nil, newError(ErrInvalid, "a middleware returned no handler")
 	}
 	q.scope.client.checkDuration("HeartbeatTimeout", w.heartbeat)
 	if w.stopTimeout != nil {
 		q.scope.client.checkDuration("StopTimeout", *w.stopTimeout)
 	}
+	return w, nil
+}
+
+// run lets claim start jobs until it returns or ctx ends, and then waits for them.
+func (w *worker) run(ctx context.Context, claim func() error) error {
 	w.stopped, w.stop = context.WithCancel(ctx)
 	// Handlers run concurrently, so they are not one party to a deadlock.
 	handlers, abort := context.WithCancelCause(unnested{context.WithoutCancel(ctx)})
@@ -111,7 +126,7 @@ func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption)
 	go func() {
 		defer close(claimed)
 		defer w.stop()
-		if err := w.claimJobs(); err != nil {
+		if err := claim(); err != nil {
 			w.failure.CompareAndSwap(nil, &err)
 		}
 	}()
@@ -211,24 +226,29 @@ func (w *worker) take(free int) ([]*Job, error) {
 	if err != nil {
 		return nil, err
 	}
-	q := w.queue
-	q.scope = s.scope
-	call := func(ctx context.Context, r request) (jobs []*Job, err error) {
-		response, err := pb.NewQueueClient(r).Take(ctx, &pb.TakeJobsRequest{
-			Queue: q.name, SessionId: s.id, Number: r.number, Max: uint32(free), TimeoutMs: millis(w.heartbeat), WaitMs: r.waitMs,
-		})
+	call := func(ctx context.Context, r request) ([]*Job, error) {
+		jobs, err := w.sendTake(ctx, r, free)
 		// A take that waits has no jobs if their claims ended before its retry. The worker takes again.
-		if err == nil && len(response.Jobs) == 0 && r.waitMs != nil {
+		if err == nil && len(jobs) == 0 && r.waitMs != nil {
 			return nil, newError(errWaitTimedOut, "no job is ready")
-		}
-		for _, taken := range response.GetJobs() {
-			jobs = append(jobs, newJob(q, taken, w.heartbeat))
 		}
 		return jobs, err
 	}
 	s.chores.add(1)
-	jobs, err := await(w.stopped, s, subject{kind: kindQueue, name: q.name}, call)
+	jobs, err := await(w.stopped, s, subject{kind: kindQueue, name: w.queue.name}, call)
 	s.chores.add(len(jobs) - 1)
+	return jobs, err
+}
+
+func (w *worker) sendTake(ctx context.Context, r request, free int) (jobs []*Job, err error) {
+	q := w.queue
+	q.scope = r.session.scope
+	response, err := pb.NewQueueClient(r).Take(ctx, &pb.TakeJobsRequest{
+		Queue: q.name, SessionId: r.session.id, Number: r.number, Max: uint32(free), TimeoutMs: millis(w.heartbeat), WaitMs: r.waitMs,
+	})
+	for _, taken := range response.GetJobs() {
+		jobs = append(jobs, newJob(q, taken, w.heartbeat))
+	}
 	return jobs, err
 }
 

@@ -1,4 +1,5 @@
-// Package conclavetest starts real Conclave clusters for tests. For unit tests without one, it builds
+// Package conclavetest starts real Conclave clusters for tests ([NewClient], [Start]), and runs a queue's jobs
+// without their delays ([Drain]). For unit tests without a cluster, it builds
 // jobs ([NewAttempt]), locks ([NewLock]), leaderships ([NewLeadership]) and slots ([NewSlot]).
 package conclavetest
 
@@ -52,6 +53,12 @@ type Cluster struct {
 	command *exec.Cmd
 	input   io.Closer
 	cancel  context.CancelFunc
+}
+
+// NewClient starts an empty server for this test alone, as [Start] does, and returns a client of it.
+func NewClient(t testing.TB) *conclave.Client {
+	t.Helper()
+	return Start(t, Options{}).Client(t)
 }
 
 // Start starts a cluster on free ports and stops it when the test ends. The server is the program

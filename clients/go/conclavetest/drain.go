@@ -1,0 +1,150 @@
+package conclavetest
+
+// A test cannot wait for delays and backoffs. Drain works in rounds: each makes the postponed jobs due one
+// by one, earliest first, and runs what is then ready. So a job that keeps snoozing does not starve one
+// with a longer delay. A round without an attempt is the last.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/grpc"
+
+	"conclave.example/conclave"
+	pb "conclave.example/conclave/conclavepb"
+	"conclave.example/conclave/internal/stepping"
+)
+
+var (
+	workOnce = stepping.WorkOnce.(func(context.Context, conclave.Queue, conclave.Handler) (*stepping.Attempt, error))
+	connOf   = stepping.ConnOf.(func(conclave.Queue) grpc.ClientConnInterface)
+)
+
+// ErrTooManyAttempts means that [Drain] has reached [MaxAttempts] while jobs were still ready.
+var ErrTooManyAttempts = errors.New("conclavetest: too many attempts")
+
+// Drained tells what [Drain] has done.
+type Drained struct {
+	// Completed, Failed and Snoozed count attempts.
+	Completed, Failed, Snoozed int
+	// Errors has an error for each failed attempt, in order: the handler's own, its panic, the end of its
+	// claim, or why the cluster rejected its completion.
+	Errors []error
+	// Left counts the jobs that could not run, other than dead ones.
+	Left int
+}
+
+// DrainOption configures [Drain].
+type DrainOption func(*drain)
+
+// MaxAttempts limits the attempts of all jobs together, including snoozes. The default is 1,000.
+func MaxAttempts(attempts int) DrainOption { return func(d *drain) { d.attemptsMax = attempts } }
+
+type drain struct {
+	Drained
+	queue       conclave.Queue
+	handler     conclave.Handler
+	attemptsMax int
+	last        stepping.Attempt
+}
+
+// Drain runs a queue's jobs now, one at a time, in a real worker with the client's middleware. For tasks,
+// pass a [conclave.Router]. Delayed, snoozed and retrying jobs run without their wait, and so do the jobs that
+// handlers add to this queue. Groups keep their order, and dead jobs stay dead. No other worker should
+// serve the queue meanwhile.
+//
+// Drain returns once no job can be claimed. It does not wait for a paused queue, a rate limit or a blocked
+// job; see [Drained.Left]. Failed attempts are in the result, and are not an error of Drain.
+func Drain(ctx context.Context, queue conclave.Queue, handler conclave.Handler, options ...DrainOption) (Drained, error) {
+	d := &drain{queue: queue, handler: handler, attemptsMax: 1000}
+	for _, option := range options {
+		if option != nil {
+			option(d)
+		}
+	}
+	for before := -1; d.attempts() > before; {
+		before = d.attempts()
+		if err := d.runRound(ctx); err != nil {
+			return d.Drained, err
+		}
+	}
+	info, err := queue.Info(ctx)
+	d.Left = int(info.GetReady() + info.GetDelayed() + info.GetRetrying() + info.GetBlocked() + info.GetClaimed())
+	return d.Drained, err
+}
+
+func (d *drain) attempts() int { return d.Completed + d.Failed + d.Snoozed }
+
+func (d *drain) runRound(ctx context.Context) error {
+	// Searching first cannot miss a job that becomes due by itself.
+	postponed, err := d.findPostponed(ctx)
+	if err != nil {
+		return err
+	} else if err := d.runReady(ctx); err != nil {
+		return err
+	}
+	for _, job := range postponed {
+		if err := d.makeDue(ctx, job.Number); err != nil {
+			return err
+		} else if err := d.runReady(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func isPostponed(job *pb.JobInfo) bool {
+	return job.Status == pb.JobInfo_DELAYED || job.Status == pb.JobInfo_RETRYING
+}
+
+func (d *drain) findPostponed(ctx context.Context) (jobs []*pb.JobInfo, _ error) {
+	for job, err := range d.queue.Find(ctx) {
+		if err != nil {
+			return nil, err
+		} else if isPostponed(job) {
+			jobs = append(jobs, job)
+		}
+	}
+	slices.SortStableFunc(jobs, func(a, b *pb.JobInfo) int { return cmp.Compare(a.GetLeftMs(), b.GetLeftMs()) })
+	return jobs, nil
+}
+
+// makeDue looks again, since the job may have died after the search, and Reschedule would revive it.
+func (d *drain) makeDue(ctx context.Context, number uint64) error {
+	stub := pb.NewQueueClient(connOf(d.queue))
+	shown, err := stub.Show(ctx, &pb.ShowJobsRequest{Number: number, BodyBytesMax: 1})
+	if slices.ContainsFunc(shown.GetJobs(), isPostponed) {
+		_, err = stub.Reschedule(ctx, &pb.RescheduleJobsRequest{Numbers: []uint64{number}})
+	}
+	return err
+}
+
+func (d *drain) runReady(ctx context.Context) error {
+	for d.attempts() < d.attemptsMax {
+		attempt, err := workOnce(ctx, d.queue, d.handler)
+		if attempt == nil {
+			return err
+		}
+		d.record(*attempt)
+	}
+	info, err := d.queue.Info(ctx)
+	if info.GetReady() == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: the queue %q still has jobs after %d; does a job always snooze or enqueue another? "+
+		"If not, raise MaxAttempts (the last was job %d, with the error %v)", ErrTooManyAttempts, info.Name, d.attempts(), d.last.Number, d.last.Err)
+}
+
+func (d *drain) record(attempt stepping.Attempt) {
+	switch d.last = attempt; {
+	case attempt.Err == nil:
+		d.Completed++
+	case conclave.IsSnooze(attempt.Err):
+		d.Snoozed++
+	default:
+		d.Failed, d.Errors = d.Failed+1, append(d.Errors, attempt.Err)
+	}
+}

@@ -1,0 +1,118 @@
+package conclave_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"conclave.example/conclave"
+	pb "conclave.example/conclave/conclavepb"
+	"conclave.example/conclave/conclavetest"
+)
+
+// drains checks the counts of completed, failed and snoozed attempts, and of the jobs that are left.
+func drains(t *testing.T, ctx context.Context, q conclave.Queue, handler conclave.Handler, want ...int) []error {
+	t.Helper()
+	d := must(conclavetest.Drain(ctx, q, handler))(t)
+	same(t, []int{d.Completed, d.Failed, d.Snoozed, d.Left}, want...)
+	return d.Errors
+}
+
+func succeed(context.Context, *conclave.Job) error { return nil }
+
+func TestDrainSkipsDelaysAndKeepsTheOrder(t *testing.T) {
+	ctx, name := begin(t)
+	q, busy, order := shared.Client(t).Queue(name), errors.New("busy"), ""
+	putMany(t, ctx, q,
+		conclave.NewJob{Body: []byte("a"), Group: "g", Delay: 3 * time.Hour},
+		conclave.NewJob{Body: []byte("b"), Group: "g", Delay: time.Hour},
+		conclave.NewJob{Body: []byte("c"), Delay: 2 * time.Hour},
+	)
+	failures := drains(t, ctx, q, func(_ context.Context, job *conclave.Job) error {
+		switch order += string(job.Body); order {
+		case "c":
+			return conclave.Snooze(10 * time.Minute)
+		case "ca":
+			return conclave.RetryAfter(time.Hour, busy)
+		case "cacab":
+			job.Then(conclave.NewJob{Body: []byte("d"), Delay: time.Hour})
+		}
+		return nil
+	}, 4, 1, 1, 0)
+	equal(t, order, "cacabd")
+	is(t, failures[0], busy)
+}
+
+func TestDrainLeavesDeadAndBlockedJobs(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	putMany(t, ctx, q, conclave.NewJob{Batch: name, Attempts: 3}, conclave.NewJob{After: []string{name}, Delay: time.Hour})
+	contains(t, drains(t, ctx, q, func(context.Context, *conclave.Job) error { panic("boom") }, 0, 3, 0, 1), "boom")
+	drains(t, ctx, q, succeed, 0, 0, 0, 1)
+}
+
+func TestDrainSparesJobsThatEndedAfterItsSearch(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	q := client.Queue(name)
+	numbers := putMany(t, ctx, q, conclave.NewJob{}, conclave.NewJob{Delay: time.Hour}, conclave.NewJob{Delay: time.Hour})
+	drains(t, ctx, q, func(ctx context.Context, job *conclave.Job) error {
+		if job.Number == numbers[0] {
+			return errOf(pb.NewQueueClient(client.Conn()).Reschedule(ctx, &pb.RescheduleJobsRequest{Numbers: numbers[1:]}))
+		} else if job.Number == numbers[1] {
+			return conclave.Permanent(errors.New("dead"))
+		}
+		return nil
+	}, 2, 1, 0, 0)
+}
+
+func TestDrainDoesNotWaitForAPauseOrARateLimit(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	drains(t, ctx, q, succeed, 0, 0, 0, 0)
+	putMany(t, ctx, q, conclave.NewJob{}, conclave.NewJob{Delay: time.Hour})
+	ok(t, q.Configure(ctx, &pb.QueueSettings{Paused: new(true)}, nil))
+	drains(t, ctx, q, succeed, 0, 0, 0, 2)
+	hourly := &pb.QueuePolicy{RateMax: new(uint32(1)), RatePeriodMs: new(uint64(3_600_000))}
+	ok(t, q.Configure(ctx, &pb.QueueSettings{Paused: new(false)}, hourly))
+	drains(t, ctx, q, succeed, 1, 0, 0, 1)
+}
+
+func TestDrainGivesUpOnEndlessJobs(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	ok(t, q.Configure(ctx, &pb.QueueSettings{JobsMax: new(uint64(2))}, nil))
+	put(t, ctx, q, "")
+	enqueue := func(jobs int) conclave.Handler {
+		return func(_ context.Context, job *conclave.Job) error {
+			job.Then(make([]conclave.NewJob, jobs)...)
+			return nil
+		}
+	}
+	for want, handler := range map[[3]int]conclave.Handler{
+		{3, 0, 0}: enqueue(1),
+		{0, 3, 0}: enqueue(3), // They never fit.
+		{0, 0, 3}: func(context.Context, *conclave.Job) error { return conclave.Snooze(time.Hour) },
+	} {
+		d, err := conclavetest.Drain(ctx, q, handler, conclavetest.MaxAttempts(3))
+		is(t, err, conclavetest.ErrTooManyAttempts)
+		equal(t, [3]int{d.Completed, d.Failed, d.Snoozed}, want)
+	}
+	must(conclavetest.Drain(ctx, q, succeed, conclavetest.MaxAttempts(1)))(t)
+}
+
+func TestDrainEndsAHandlerWithItsClaimOrItsContext(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	putMany(t, ctx, q, conclave.NewJob{Attempts: 1, AttemptTimeout: 100 * time.Millisecond})
+	drains(t, ctx, q, func(context.Context, *conclave.Job) error { <-ctx.Done(); return nil }, 0, 1, 0, 0)
+
+	put(t, ctx, q, "")
+	draining, stop := context.WithCancel(ctx)
+	is(t, errOf(conclavetest.Drain(draining, q, func(ctx context.Context, _ *conclave.Job) error {
+		stop()
+		<-ctx.Done()
+		return ctx.Err()
+	})), context.Canceled)
+}
