@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -76,14 +75,12 @@ func init() {
 // codeBlocks returns the Go blocks of the repository's README and guides, by a name for each.
 func codeBlocks(t *testing.T) map[string]string {
 	pages, _ := filepath.Glob("../../../docs/guides/*.md") // Fails only for a bad pattern.
-	fenced, blocks := regexp.MustCompile("(?ms)^```go\n(.*?)^```"), map[string]string{}
+	blocks := map[string]string{}
 	for _, page := range append(pages, "../../../README.md") {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for i, match := range fenced.FindAllStringSubmatch(string(text), -1) {
-			blocks[fmt.Sprintf("%s#%d", filepath.Base(page), i+1)] = match[1]
+		for i, block := range blocksOf(t, page, "go") {
+			if !strings.HasPrefix(block, "package ") { // Complete files have their own tests.
+				blocks[fmt.Sprintf("%s#%d", filepath.Base(page), i+1)] = block
+			}
 		}
 	}
 	if blocks["README.md#1"] == "" || blocks["locks.md#1"] == "" {
@@ -101,6 +98,7 @@ func (t terminator) Write(output []byte) (int, error) {
 }
 
 func TestGuidesRun(t *testing.T) {
+	t.Parallel()
 	blocks, code := codeBlocks(t), program
 	for name, block := range blocks {
 		code += fmt.Sprintf(example, name, block)
@@ -139,4 +137,7 @@ func TestGuidesRun(t *testing.T) {
 			other.Wait()
 		})
 	}
+	checkLeader(t, cluster, binary, "elections.md#1")
+	checkSlots(t, cluster, binary, "slots.md#1")
+	checkLock(t, cluster, binary, "locks.md#1")
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
 
 	"conclave.example/conclave"
 )
@@ -20,9 +21,10 @@ func run(ctx context.Context) error {
 	defer client.Close()
 	return client.Queue("mail").Work(ctx, func(ctx context.Context, job *conclave.Job) error {
 		return send(ctx, job.Body)
-	}, conclave.Concurrency(4))
+	}, conclave.Concurrency(4), conclave.StopTimeout(20*time.Second))
 }
 
+// send stands for work that stops when ctx ends, and is safe to repeat.
 func send(ctx context.Context, mail []byte) error {
 	fmt.Printf("sending %s\n", mail)
 	return ctx.Err()
