@@ -155,10 +155,10 @@ class _Line:
             request.may_have_applied = True
             status, body, _ = self._connection.post(path, data, PATIENCE)
             if status != 200:
-                rejection = error_of(self._connection.url + path, status, body)
+                rejection = error_of(self._connection.url, status, body)
                 request.may_have_applied = rejection.may_have_applied
                 return None
-            response = parse(body)
+            response = parse(self._connection.url, body)
             is_intact = self._leader in (None, _header(response, "leader_id"))
             self.used, self.has_served = now(), True
             return response
@@ -192,7 +192,7 @@ def _connect(transport: Transport, credentials: Credentials) -> tuple[Connection
         with suppress(OSError, ValueError, Error), ExitStack() as closing:
             connection = Connection(url, credentials, transport.sockets)
             closing.callback(connection.close)
-            status = parse(connection.post("/v1/cluster/status", b"{}", CONNECT_TIMEOUT).body)
+            status = parse(url, connection.post("/v1/cluster/status", b"{}", CONNECT_TIMEOUT).body)
             leader = _header(status, "leader_id") or leader
             if leader and leader == _header(status, "member_id"):
                 closing.pop_all()

@@ -1,49 +1,63 @@
 """Reads the responses of servers and of proxies."""
 
+import re
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import aiohttp
 import msgspec
 
-from ._wire import Json, Unrouted, decode_error, invalid
+from ._endpoints import expects_tls, not_conclave
+from ._wire import Json, Rejected, Unrouted, decode_error, invalid
 from .errors import Error, Unavailable
 
 _decoder = msgspec.json.Decoder(Json)
+# What Conclave, nginx, Apache and Go's servers say about a plain request on a TLS port.
+_TLS_ONLY = re.compile(rb"TLS only|plain HTTP|to an HTTPS server")
 
 
-def parse(text: bytes) -> Json:
+def unexpected(url: str) -> Unavailable:
+    """The request may have applied, since a proxy can replace a member's response with a page."""
+    return Unavailable(not_conclave(url, "HTTP 200 with an unexpected body"), "", True)
+
+
+def parse(url: str, text: bytes) -> Json:
     try:
         return _decoder.decode(text)
     except (msgspec.DecodeError, UnicodeError):
-        raise Unavailable(f"the response is not a JSON object: {text[:100]!r}", "", True) from None
+        raise unexpected(url) from None
 
 
-async def read_error(response: aiohttp.ClientResponse) -> Error:
+async def read_error(url: str, response: aiohttp.ClientResponse) -> Error:
     text = b""
     # A proxy may close the connection right after its status.
     with suppress(aiohttp.ClientError):
         text = await response.read()
-    return error_of(str(response.url), response.status, text)
+    return error_of(url, response.status, text)
 
 
 def error_of(url: str, status: int, text: bytes) -> Error:
     with suppress(Unavailable):
-        body = parse(text)
+        body = parse(url, text)
         body = body["error"] if isinstance(body.get("error"), dict) else body
         # Some proxies also respond in JSON, but not with a gRPC code.
         if "message" in body and (body.get("code") or body.get("grpc_code")) in range(1, 17):
             return decode_error(body)
-    page = " ".join(text[:200].decode(errors="replace").split())
-    message = f"{url}: HTTP {status} {page}"
+    detail = f"HTTP {status} {_excerpt(text)}".rstrip()
     if status == 413:
-        return invalid(message, "REQUEST_TOO_LARGE")
-    if status == 404:
-        return Unrouted(f"{message} (the server may be too old for the HTTP API)")
+        return invalid(f"{url}: {detail}", "REQUEST_TOO_LARGE")
     is_transient = status in (408, 429) or status >= 500
     if is_transient and status not in (501, 505):
-        return Unavailable(message, "", True)
-    return Error(message)
+        return Unavailable(f"{url}: {detail}, probably from a proxy", "", True)
+    if status == 400 and url.startswith("http:") and _TLS_ONLY.search(text):
+        return Rejected(expects_tls(url))
+    return (Unrouted if status == 404 else Rejected)(not_conclave(url, detail))
+
+
+def _excerpt(body: bytes) -> str:
+    """The start of a body, unless it is markup or binary."""
+    text = " ".join(body[:200].decode(errors="replace").split())
+    return text if text.isascii() and text.isprintable() and "<" not in text else ""
 
 
 async def lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
@@ -55,3 +69,5 @@ async def lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
             *complete, pending = pending.split(b"\n")
             for line in filter(None, complete):
                 yield bytes(line)
+    if pending:
+        yield bytes(pending)

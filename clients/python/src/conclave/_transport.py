@@ -15,11 +15,12 @@ import aiohttp
 
 from ._clock import now, sleep
 from ._connection import Credentials
+from ._endpoints import Endpoint
 from ._pools import Pool
-from ._responses import lines, parse, read_error
+from ._responses import lines, parse, read_error, unexpected
 from ._settings import Settings
 from ._tasks import Backoff, Interrupted, Scopes, Tasks, acquire, log
-from ._wire import Json, Unrouted, decode_error
+from ._wire import Json, Rejected, Unrouted, decode_error
 from .errors import DeadlineExceeded, Error, Unauthenticated, Unavailable
 
 ATTEMPT_TIMEOUT = 3.0
@@ -36,6 +37,8 @@ MEMBER_MISSED, MEMBER_HUNG = 5.0, 15.0
 # How long to assume that the cluster still lacks a feature.
 LACKS_FOR = 60.0
 LARGE_BODY = 16 * 1024
+# Every response of a member, and every line of its streams, has one of these objects.
+ENVELOPE = ("header", "result", "error")
 RENEW = "/v1/session/renew"
 REPORTS = {"/v1/queue/complete", "/v1/queue/finish"}
 # These never queue behind ordinary calls. Reports have their own slots, so they delay no release.
@@ -67,6 +70,7 @@ class Transport:
         self.sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
         self.renewals, self.unused = Pool(self.sockets), Pool(self.sockets, reuse=False)
         self._pool = Pool(self.sockets)
+        self._endpoints = [Endpoint(url) for url in settings.urls]
         self._ordinary = asyncio.Semaphore(settings.max_calls)
         self._releases = asyncio.Semaphore(settings.max_calls // 2)
         self._reports = asyncio.Semaphore(settings.max_calls // 2)
@@ -181,13 +185,13 @@ class Transport:
                 self._waiting.enter(limit) if waits else asyncio.timeout(limit),
                 self._post(server, path, body, pool or self._pool, announce) as response,
             ):
-                return self._note_member(parse(await response.read()))
+                return self._note_member(self._parse(server, await response.read()))
 
     async def stream(
         self, path: str, body: Body, deliver: Callable[[Json], Awaitable[None]]
     ) -> None:
         """Delivers messages until the server refuses; `body` is evaluated for each connection."""
-        backoff = Backoff()
+        backoff, warn_at = Backoff(), now() + self.settings.timeout
         while True:
             server, request = self.current, body() if callable(body) else body
             with suppress(Unavailable), self._failures(server):
@@ -199,8 +203,11 @@ class Transport:
                 ):
                     opening.reschedule(None)
                     async for line in lines(response):
-                        message, backoff = self._parse_line(line), Backoff()
+                        message, backoff = self._parse_line(server, line), Backoff()
                         await deliver(message)
+            if now() >= warn_at and not any(it.has_served for it in self._endpoints):
+                log.warning("failed to open a stream; retrying: %s", self.cause)
+                warn_at = math.inf
             await backoff.pause()
 
     def move(self, server: int) -> None:
@@ -216,8 +223,16 @@ class Transport:
             return Unavailable(str(error), error.reason)
         return error
 
-    def _parse_line(self, line: bytes) -> Json:
-        message = parse(line)
+    def _parse(self, server: int, text: bytes) -> Json:
+        endpoint = self._endpoints[server]
+        message = parse(endpoint.url, text)
+        if not (endpoint.has_served or any(isinstance(message.get(it), dict) for it in ENVELOPE)):
+            raise unexpected(endpoint.url)
+        endpoint.has_served = True
+        return message
+
+    def _parse_line(self, server: int, line: bytes) -> Json:
+        message = self._parse(server, line)
         if "error" in message:
             raise self.stream_error(message["error"])
         return self._note_member(message["result"])
@@ -233,7 +248,7 @@ class Transport:
                     self._post(server, path, body, self._pool) as response,
                 ):
                     async for line in lines(response):
-                        steps.append(self._parse_line(line))
+                        steps.append(self._parse_line(server, line))
                         if steps[-1]["done"]:
                             return steps
                         silence.reschedule(now() + patience)
@@ -318,8 +333,11 @@ class Transport:
 
     @contextmanager
     def _failures(self, server: int) -> Iterator[None]:
-        """Turns network failures into `Unavailable`, and fails over."""
-        url, moves = self.settings.urls[server], self.moves
+        """Turns network failures into `Unavailable`, and fails over.
+
+        `Rejected` counts as such a failure until every endpoint has given one.
+        """
+        endpoint, moves = self._endpoints[server], self.moves
         try:
             yield
         except Unavailable as error:
@@ -327,10 +345,18 @@ class Transport:
             if error.reason not in ("OVERLOADED", "TOO_MANY_REQUESTS"):
                 self._leave(server, moves)
             raise
+        except Rejected as error:
+            endpoint.has_rejected = True
+            if len(self._endpoints) > 1:
+                self._leave(server, moves)
+            if all(it.has_rejected for it in self._endpoints):
+                raise
+            self._failure = str(error)
+            raise Unavailable(str(error)) from None
         except Error:
             raise
         except (aiohttp.ClientError, OSError) as error:
-            message = f"{url}: {str(error) or 'no response'}"
+            message = endpoint.explain(error)
             if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
                 self._failure, self._out_of_files_until = message, now() + ATTEMPT_TIMEOUT
             elif not isinstance(error, Interrupted):
@@ -339,8 +365,9 @@ class Transport:
                 # This forgets the addresses of host names, so that renewals find a moved member.
                 self.unused.reset()
                 self._leave(server, moves)
-            unsent = aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError
-            raise Unavailable(message, "", not isinstance(error, unsent)) from error
+            # A traceback would show the bytes that aiohttp failed to parse.
+            cause = None if isinstance(error, aiohttp.ClientResponseError) else error
+            raise Unavailable(message, "", endpoint.may_have_applied(error)) from cause
 
     def _leave(self, server: int, moves: int) -> None:
         if (server, moves) == (self.current, self.moves):
@@ -360,7 +387,7 @@ class Transport:
                     self._failure = ""
                     yield response
                     return
-                error = await read_error(response)
+                error = await read_error(self.settings.urls[server], response)
             if not isinstance(error, Unauthenticated) or is_last or not self._replace_token(token):
                 raise error
             await self._log_in(server)
@@ -436,8 +463,8 @@ class Transport:
                     self._send(server, path, body, None, pool, False) as response,
                 ):
                     if response.status != 200:
-                        raise await read_error(response)
-                    self._token = parse(await response.read())["token"]
+                        raise await read_error(self.settings.urls[server], response)
+                    self._token = self._parse(server, await response.read())["token"]
         except Error as error:
             if error.reason != "LOGIN_DISABLED":
                 error.may_have_applied = False

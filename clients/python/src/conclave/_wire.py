@@ -65,7 +65,11 @@ _BY_ETCD_MESSAGE: dict[str, tuple[type[errors.Error], str]] = {
 }
 
 
-class Unrouted(errors.Error):
+class Rejected(errors.Error):
+    """A proxy or another server has rejected the request, so another endpoint may accept it."""
+
+
+class Unrouted(Rejected):
     """A 404 that is not Conclave's: a proxy may have no route, as during a deployment."""
 
 
