@@ -165,7 +165,9 @@ class Leadership(Held[aio.Leadership]):
             return True
         if current_deadline.get() < math.inf:
             return self._inner._engine.block(self._inner.wait_stepping_down(timeout))
-        self._inner._holding.stepping_down.wait_blocking(seconds(timeout))
+        self._inner._holding.stepping_down.wait_blocking(
+            seconds(timeout, "wait_stepping_down: timeout")
+        )
         return self.stepping_down
 
     proclaim = blocking(aio.Leadership.proclaim)
@@ -394,7 +396,12 @@ class Queue(Blocking[aio.Queue]):
         _check_blocking(handler)
         engine, handlers = self._inner._engine, ThreadHandlers(lambda job: handler(Job(job)))
         worker = Worker(
-            engine, self._inner.take, handlers, concurrency, stop, seconds(stop_timeout)
+            engine,
+            self._inner.take,
+            handlers,
+            concurrency,
+            stop,
+            seconds(stop_timeout, "work: stop_timeout"),
         )
         with no_deadline():
             running = engine.start(worker.run())

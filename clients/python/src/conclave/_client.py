@@ -56,7 +56,7 @@ class Session(Remote):
     @remote
     async def wait_lost(self, timeout: Seconds | None = None) -> Loss | None:
         """Waits until `lost` is set, and returns it; None after `timeout` seconds."""
-        await wait_for(self._state.ended, seconds(timeout))
+        await wait_for(self._state.ended, seconds(timeout, "wait_lost: timeout"))
         return self.lost
 
     @remote
@@ -104,8 +104,11 @@ class Client(Remote):
             it if isinstance(it, LockSpec) else LockSpec(it, shared, limit, permits)
             for it in (name, *others)
         ]
-        body: Json = {"lock_delay_ms": millis(lock_delay), "reentrant": reentrant}
-        if at_least_ms := millis(at_least):
+        body: Json = {
+            "lock_delay_ms": millis(lock_delay, "lock: lock_delay"),
+            "reentrant": reentrant,
+        }
+        if at_least_ms := millis(at_least, "lock: at_least"):
             return MinimumHold(self._link, specs, body | {"at_least_ms": at_least_ms}, owner, wait)
         body["locks"] = [encode_spec(spec) for spec in specs]
         first = specs[0].name

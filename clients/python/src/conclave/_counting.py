@@ -66,7 +66,7 @@ class Counter(Remote):
         session, body = await self._engine.session(), {"name": self.name, "at_least": at_least}
         response = await self._engine.waits.run(
             lambda left: session.wait("/v1/counter/wait", body, left),
-            seconds(wait),
+            seconds(wait, "counter.wait: wait"),
             subject=f"the counter {self.name!r} to reach {at_least}",
         )
         return int(response["value"])
@@ -102,7 +102,7 @@ class Barrier(Remote):
         `CANCELLED`, so a restarted process counts once. Until all members support names, they
         fail with `UPGRADE_UNFINISHED`.
         """
-        wait = seconds(wait)
+        wait = seconds(wait, "barrier.wait: wait")
         millis(wait)
         session, waits = await self._engine.session(), self._engine.waits
         body = present(name=self.name, parties=self.parties, party=party or None)

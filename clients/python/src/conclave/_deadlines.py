@@ -20,7 +20,7 @@ def deadline(seconds: Seconds) -> Iterator[None]:
     call ends as if it were interrupted: waits are withdrawn, and releases continue in the
     background. `Queue.work`, `Election.lead` and `Slots.serve` ignore it.
     """
-    millis(seconds)
+    millis(seconds, "deadline: seconds")
     with _until(min(now() + _wire.seconds(seconds), current_deadline.get())):
         yield
 

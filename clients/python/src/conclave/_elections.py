@@ -69,7 +69,7 @@ class Leadership(Held):
 
     @remote
     async def _wait_stepping_down(self, timeout: Seconds | None) -> None:
-        await wait_for(self._holding.stepping_down, seconds(timeout))
+        await wait_for(self._holding.stepping_down, seconds(timeout, "wait_stepping_down: timeout"))
 
     @remote
     async def proclaim(self, value: Data) -> None:
@@ -220,7 +220,7 @@ class Election(Remote):
         resigns, for at most its TTL. Interrupting this call does not stop the transfer.
         """
         target = None if to is None else encode(to)
-        body = present(name=self.name, to=target, within_ms=millis(within))
+        body = present(name=self.name, to=target, within_ms=millis(within, "transfer: within"))
         path, subject = "/v1/election/transfer", f"the transfer of {self.name!r}"
         patience = (TRANSFER_WITHIN if within is None else seconds(within)) + HANDOVER_PATIENCE
         transport, waits = self._engine.transport, self._engine.waits
@@ -258,7 +258,9 @@ class Election(Remote):
     def _request(self, value: Data, priority: int, preempt_after: Seconds | None) -> Json:
         if not 0 <= priority <= PRIORITY_MAX:
             raise invalid(f"the priority must be between 0 and {PRIORITY_MAX:,}, but is {priority}")
-        rank = present(priority=priority, preempt_after_ms=millis(preempt_after))
+        rank = present(
+            priority=priority, preempt_after_ms=millis(preempt_after, "campaign: preempt_after")
+        )
         # Old members reject these fields, which mean nothing without a priority.
         return {"name": self.name, "value": encode(value)} | (rank if priority else {})
 

@@ -75,7 +75,7 @@ class Held(Resource):
     @remote
     async def wait_lost(self, timeout: Seconds | None = None) -> Loss | None:
         """Waits until `lost` is set, and returns it; None after `timeout` seconds."""
-        await wait_for(self._holding.ended, seconds(timeout))
+        await wait_for(self._holding.ended, seconds(timeout, "wait_lost: timeout"))
         return self.lost
 
     @remote
@@ -209,7 +209,7 @@ class Contention(Remote, Generic[H]):
         wait: Seconds | None,
     ) -> None:
         super().__init__(link)
-        millis(wait)
+        millis(wait, f"{kind._SERVICE}: wait")
         self._kind, self._method, self._name, self._body = kind, method, name, body
         self._owner, self._wait = owner, seconds(wait)
         self._blocks: GrantBlocks[H] = GrantBlocks()

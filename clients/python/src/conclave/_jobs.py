@@ -90,13 +90,13 @@ def _names(batches: str | Iterable[str]) -> list[str] | None:
 _FIELDS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "headers": ("headers", dict),
     "priority": ("priority", lambda it: it),
-    "delay": ("delay_ms", millis),
+    "delay": ("delay_ms", lambda it: millis(it, "job: delay")),
     "due": ("due_ms", unix_millis),
     "group": ("group", lambda it: it),
     "key": ("key", lambda it: it),
-    "keep_key": ("key_kept_ms", millis),
-    "attempt_timeout": ("attempt_timeout_ms", millis),
-    "keep_result": ("result_kept_ms", millis),
+    "keep_key": ("key_kept_ms", lambda it: millis(it, "job: keep_key")),
+    "attempt_timeout": ("attempt_timeout_ms", lambda it: millis(it, "job: attempt_timeout")),
+    "keep_result": ("result_kept_ms", lambda it: millis(it, "job: keep_result")),
     # So are these defaults, since an old member rejects these fields whatever their value.
     "batch": ("batch", lambda it: it or None),
     "after": ("after", _names),
@@ -209,7 +209,7 @@ class Job(Resource, JobFields):
     @remote
     async def wait_cancelled(self, timeout: Seconds | None = None) -> bool:
         """Waits until `cancelled` is set or `timeout` seconds pass, and returns `cancelled`."""
-        await asyncio.wait([self._ended], timeout=seconds(timeout))
+        await asyncio.wait([self._ended], timeout=seconds(timeout, "wait_cancelled: timeout"))
         return self.cancelled
 
     @remote
@@ -240,18 +240,26 @@ class Job(Resource, JobFields):
     async def fail(self, error: str, *, delay: Seconds | None = None, dead: bool = False) -> None:
         """Retries the job after `delay` or the queue's backoff; never, if it is `dead`."""
         self._failure = error = error[:1024].encode(errors="replace").decode()
-        nack = present(claim=self._claim, error=error, delay_ms=millis(delay), dead=dead)
+        nack = present(
+            claim=self._claim, error=error, delay_ms=millis(delay, "fail: delay"), dead=dead
+        )
         await self._finish({"nacks": [nack]})
 
     @remote
     async def snooze(self, delay: Seconds = 0) -> None:
         """Gives the job back to run after `delay` seconds, without using an attempt."""
-        await self._finish({"snoozes": [{"claim": self._claim, "delay_ms": millis(delay)}]})
+        await self._snooze(seconds(delay, "snooze: delay"))
 
     @remote
     async def extend(self, timeout: Seconds) -> None:
         """A heartbeat: the claim now expires in `timeout` seconds, unless it is extended again."""
-        await self._report({"extensions": [{"claim": self._claim, "timeout_ms": millis(timeout)}]})
+        await self._report(
+            {
+                "extensions": [
+                    {"claim": self._claim, "timeout_ms": millis(timeout, "extend: timeout")}
+                ]
+            }
+        )
 
     def _abandon(self) -> None:
         self._engine.cleanups.spawn(self._release())
@@ -259,6 +267,9 @@ class Job(Resource, JobFields):
     async def _release(self) -> None:
         """This keeps the mark of a suspect, which may yet crash a worker."""
         await self._finish({"releases": [self._claim]})
+
+    async def _snooze(self, delay: float) -> None:
+        await self._finish({"snoozes": [{"claim": self._claim, "delay_ms": millis(delay)}]})
 
     def _cancel(self) -> None:
         if not self._ended.done():

@@ -100,7 +100,7 @@ class Keys(Remote):
         key is deleted after `ttl` seconds (at least 2), or with the session if it is `ephemeral`.
         """
         put: Json = {"key": encode(key), "value": encode(value)}
-        ttl = seconds(ttl)
+        ttl = seconds(ttl, "keys.put: ttl")
         if ttl is not None and (ephemeral or not 0 < ttl < math.inf):
             raise invalid("a TTL must be positive, and excludes `ephemeral`")
         if ephemeral:

@@ -54,8 +54,8 @@ class MinimumHold(Contention[Grant]):
             raise invalid("at_least needs a single exclusive lock")
         if millis(wait):
             raise invalid("a lock with at_least cannot wait")
-        if options["at_least_ms"] > AT_LEAST_MS_MAX:
-            raise invalid("at_least must be at most 24 hours")
+        if (at_least_ms := options["at_least_ms"]) > AT_LEAST_MS_MAX:
+            raise invalid(f"at_least must be at most 24 hours, not {at_least_ms / 1000} seconds")
         body = options | {"name": name}
         super().__init__(link, Grant, "acquire", name, body, owner=owner, wait=0)
 

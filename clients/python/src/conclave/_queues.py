@@ -137,7 +137,7 @@ class Queue(Remote):
         """
         if count < 1:
             raise invalid("the number of jobs must be positive")
-        body = present(queue=self.name, max=count, timeout_ms=millis(timeout))
+        body = present(queue=self.name, max=count, timeout_ms=millis(timeout, "take: timeout"))
         session = await self._engine.session()
 
         async def undo(request: int) -> None:
@@ -161,7 +161,9 @@ class Queue(Remote):
 
         path = "/v1/queue/take"
         try:
-            response = await self._engine.waits.run(call, seconds(wait), line=f"queue {self.name}")
+            response = await self._engine.waits.run(
+                call, seconds(wait, "take: wait"), line=f"queue {self.name}"
+            )
         except WaitTimeout:
             return []
         return [Job(self._engine, session, taken) for taken in response["jobs"]]
@@ -185,7 +187,14 @@ class Queue(Remote):
         engine = self._engine
         with no_deadline():
             handlers = TaskHandlers(handler)
-        worker = Worker(engine, self.take, handlers, concurrency, stop, seconds(stop_timeout))
+        worker = Worker(
+            engine,
+            self.take,
+            handlers,
+            concurrency,
+            stop,
+            seconds(stop_timeout, "work: stop_timeout"),
+        )
         try:
             await worker.run_for_task(on_cancel=worker.interrupt)
         finally:
@@ -216,7 +225,7 @@ class Queue(Remote):
                     raise WaitTimeout(f"job {number} is not finished", "WAIT_TIMED_OUT")
 
         job = await self._engine.waits.run(
-            call, seconds(wait), subject=f"the result of job {number}"
+            call, seconds(wait, "result: wait or timeout"), subject=f"the result of job {number}"
         )
         return _result(number, job)
 
@@ -275,7 +284,9 @@ class Queue(Remote):
 
         Replaces the cluster's schedule of this name, so every process may call it at its start.
         """
-        request = present(name=name, cron=cron, zone=zone, every_ms=millis(every))
+        request = present(
+            name=name, cron=cron, zone=zone, every_ms=millis(every, "schedule: every")
+        )
         request |= {"run_missed": run_missed, "job": NewJob(self.name, body, **options)._encoded}
         with needing_upgrade("these job options"):
             response = await self._engine.transport.call("/v1/queue/declare", request)
@@ -326,21 +337,21 @@ class Queue(Remote):
         """
         settings = present(
             attempts_max=attempts,
-            backoff_ms=millis(backoff),
+            backoff_ms=millis(backoff, "configure: backoff"),
             jobs_max=max_jobs,
             paused=paused,
             bytes_max=max_bytes,
-            waiting_ms_max=millis(max_waiting),
-            dead_ms_max=millis(keep_dead),
+            waiting_ms_max=millis(max_waiting, "configure: max_waiting"),
+            dead_ms_max=millis(keep_dead, "configure: keep_dead"),
         )
         policy = present(
-            backoff_ms_max=millis(max_backoff),
+            backoff_ms_max=millis(max_backoff, "configure: max_backoff"),
             jitter_percent=jitter_percent,
-            attempt_timeout_ms=millis(attempt_timeout),
-            result_kept_ms=millis(keep_result),
+            attempt_timeout_ms=millis(attempt_timeout, "configure: attempt_timeout"),
+            result_kept_ms=millis(keep_result, "configure: keep_result"),
             concurrency_max=concurrency,
             rate_max=rate,
-            rate_period_ms=millis(rate_period),
+            rate_period_ms=millis(rate_period, "configure: rate_period"),
             burst_max=burst,
         )
         ordering = present(

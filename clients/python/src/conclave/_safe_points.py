@@ -52,7 +52,7 @@ class SafePoint(Remote):
         """
         if not isinstance(at, int):
             raise TypeError(f"`at` must be a timestamp, which is an int, not {type(at).__name__}")
-        await self._execute("hold", {"id": id, "at": at, "ttl_ms": millis(ttl)})
+        await self._execute("hold", {"id": id, "at": at, "ttl_ms": millis(ttl, "hold: ttl")})
 
     @remote
     async def release(self, id: str) -> bool:
@@ -68,7 +68,9 @@ class SafePoint(Remote):
         if keep is None:
             # The cluster would take it for zero, and nothing can undo that.
             raise TypeError("`keep` must be a time, not None")
-        return int((await self._call("advance", {"keep_ms": millis(keep)}))["safe_point"])
+        return int(
+            (await self._call("advance", {"keep_ms": millis(keep, "advance: keep")}))["safe_point"]
+        )
 
     @remote
     async def get(self) -> int:

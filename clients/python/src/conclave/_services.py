@@ -127,7 +127,9 @@ class Service(Remote):
         _check_address(address)
         record = {"Op": 0, "Addr": address, "Metadata": metadata}
         value = json.dumps(record, separators=(",", ":"), allow_nan=False).encode()
-        registration = Registration(self._engine, f"{self.name}/{address}", value, seconds(ttl))
+        registration = Registration(
+            self._engine, f"{self.name}/{address}", value, seconds(ttl, "register: ttl")
+        )
         await registration._start()
         return registration
 

@@ -66,9 +66,10 @@ def resolve(endpoints: Endpoints, options: Options) -> Settings:
     if _variable("NAMESPACE"):
         # Ignoring it would give this client other locks than the CLI next to it.
         raise invalid("CONCLAVE_NAMESPACE is not supported; unset it and use full names")
-    ttl, timeout = seconds(options.get("ttl", 30.0)), seconds(options.get("timeout", 15.0))
+    ttl = seconds(options.get("ttl", 30.0), "connect: ttl")
+    timeout = seconds(options.get("timeout", 15.0), "connect: timeout")
     if not 0.5 <= ttl <= 86_400:
-        raise invalid("the TTL must be between 0.5 s and 24 h", "INVALID_TTL")
+        raise invalid(f"the TTL must be between 0.5 s and 24 h, not {ttl} seconds", "INVALID_TTL")
     if not timeout > 0:
         raise invalid("the timeout must be positive")
     files = _open_files_max()

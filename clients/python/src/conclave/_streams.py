@@ -87,7 +87,7 @@ class Stream(Resource, Generic[T]):
         self._buffer.drained.set()
         if not self._items and not self._producer.done():
             self._buffer.changed.clear()
-            if not await wait_for(self._buffer.changed, seconds(timeout)):
+            if not await wait_for(self._buffer.changed, seconds(timeout, "next: timeout")):
                 raise WaitTimeout("nothing changed in time", "WAIT_TIMED_OUT")
         if not self._items:
             error = None if self._producer.cancelled() else self._producer.exception()

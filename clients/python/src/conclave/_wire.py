@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Protocol, overload
 
 from . import errors
+from ._durations import check_unit
 
 Json = dict[str, Any]
 Data = bytes | str
@@ -119,18 +120,21 @@ def decode(text: str) -> bytes:
 
 
 @overload
-def seconds(time: Seconds) -> float: ...
+def seconds(time: Seconds, option: str = "") -> float: ...
 @overload
-def seconds(time: None) -> None: ...
-def seconds(time: Seconds | None) -> float | None:
+def seconds(time: None, option: str = "") -> None: ...
+def seconds(time: Seconds | None, option: str = "") -> float | None:
+    """A value that comes from the program has the name of its `option`; see `check_unit`."""
+    if option:
+        check_unit(option, time)
     return time.total_seconds() if isinstance(time, timedelta) else time
 
 
-def millis(time: Seconds | None) -> int | None:
+def millis(time: Seconds | None, option: str = "") -> int | None:
     """Rounds up, since zero often means "none" or "do not wait"."""
     if time is None:
         return None
-    time = seconds(time)
+    time = seconds(time, option)
     if not 0 <= time < math.inf:
         raise invalid(f"a time must be finite and not negative, but is {time}")
     # As a float, 2.007 s is slightly more than 2,007 ms.

@@ -265,7 +265,7 @@ class Worker:
             self.failures += 1
             await job.fail(outcome.error, dead=outcome.is_permanent)
         elif outcome.snooze is not None:
-            await job.snooze(outcome.snooze)
+            await job._snooze(outcome.snooze)
         else:
             await _complete(job, outcome.result)
 

@@ -127,7 +127,7 @@ class App:
     ) -> None:
         """`work` with async tasks on the current loop. Cancelling it is like setting `stop`."""
         workload = self._workload([queues] if isinstance(queues, str) else queues)
-        timeout = None if stop_timeout is None else seconds(stop_timeout)
+        timeout = None if stop_timeout is None else seconds(stop_timeout, "work: stop_timeout")
         await serve(workload, concurrency=concurrency, drain=drain, stop=stop, stop_timeout=timeout)
 
     def close(self) -> None:

@@ -24,7 +24,7 @@ class Snooze(Exception):
 
     def __init__(self, delay: Seconds) -> None:
         super().__init__(delay)
-        millis(delay)
+        millis(delay, "Snooze: delay")
         self.delay = seconds(delay)
 
 
