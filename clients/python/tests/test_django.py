@@ -20,7 +20,7 @@ from conclave import Client
 from conclave.testing import Cluster
 
 GUIDE = (Path(__file__).parents[3] / "docs/integrations/django.md").read_text("utf-8")
-SETTINGS, TASKS, USE, ON_COMMIT = re.findall(r"^```python\n(.*?)^```", GUIDE, re.M | re.S)[:4]
+SETTINGS, TASKS, USE, ON_COMMIT, TEST = re.findall(r"^```python\n(.*?)^```", GUIDE, re.M | re.S)
 
 MORE_TASKS = """
 import asyncio, os, pathlib, time
@@ -91,6 +91,10 @@ class Project:
     def migrate(self) -> None:
         self._run("manage.py", "migrate")
 
+    def run_tests(self, source: str) -> None:
+        (self.directory / "shop/tests.py").write_text(self._adapt(source))
+        self._run("manage.py", "test", "shop.tests")
+
     def shell(self, program: str) -> str:
         source = PRELUDE + textwrap.dedent(program)
         (self.directory / "script.py").write_text(self._adapt(source))
@@ -124,6 +128,12 @@ def project(request: pytest.FixtureRequest, tmp_path: Path, cluster: Cluster, na
         assert "CI" not in os.environ, "DJANGO_6_PYTHON is not set"
         pytest.skip("DJANGO_6_PYTHON is not set; see .ci/python")
     return Project(python, tmp_path, cluster, f"{name}.")
+
+
+def test_the_guides_test(project: Project, client: Client) -> None:
+    client.queue(project.queue).put("not in the test's cluster")
+    project.run_tests(TEST)
+    assert client.queue(project.queue).stats().ready == 1
 
 
 def test_the_guide(project: Project, client: Client) -> None:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -60,6 +61,43 @@ def test_the_environment_leads_to_the_test_cluster(cluster: Cluster, tmp_path: P
     with pytest_run(tmp_path, ENVIRONMENT, CONCLAVE_BINARY=cluster.binary, **variables) as process:
         assert process.wait(2 * WAIT) == 0
     assert not list(tmp_path.glob("data/conclave-*"))
+
+
+ISOLATION = """
+import conclave.tasks, pytest
+
+app = conclave.tasks.App()
+
+@pytest.mark.parametrize("run", [1, 2])
+def test_it(conclave_client, conclave_fresh_client, run):
+    assert conclave_client.counter("n").add() == run
+    assert conclave_fresh_client.counter("n").add() == 1
+    assert app.client.counter("n").add() == 2
+"""
+
+
+def test_only_the_fresh_fixtures_start_empty(tmp_path: Path) -> None:
+    with pytest_run(tmp_path, ISOLATION) as process:
+        assert process.wait(2 * WAIT) == 0
+    assert not list(tmp_path.glob("data/conclave-*"))
+
+
+def test_as_default_restores_the_environment(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("CONCLAVE_NAMESPACE", "staging/")
+    before = dict(os.environ)
+    with cluster.as_default():
+        assert "CONCLAVE_NAMESPACE" not in os.environ
+        assert os.environ["CONCLAVE_ENDPOINTS"] == cluster.endpoints[0]
+    assert dict(os.environ) == before
+
+
+def test_the_guide_to_testing(tmp_path: Path) -> None:
+    page = (Path(__file__).parents[3] / "docs/guides/testing.md").read_text("utf-8")
+    tests = "\n".join(re.findall(r"^```python\n(.*?)^```", page, re.M | re.S))
+    with pytest_run(tmp_path, tests) as process:
+        assert process.wait(2 * WAIT) == 0
 
 
 DYING = """

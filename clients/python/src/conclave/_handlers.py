@@ -188,6 +188,8 @@ class _Outcomes:
             return Outcome(None)
 
     def raised(self, job: Job, error: BaseException) -> Outcome:
+        if job._on_raised:
+            job._on_raised(job, error)
         # A broken log handler must not keep the job claimed.
         with suppress(BaseException):
             if isinstance(error, Permanent):

@@ -191,6 +191,9 @@ class Job(Resource, JobFields):
         # For follow-up jobs. It becomes that of the attempt's span, if there is one.
         self._trace = trace_of(self.headers)
         self._failure: str | None = None
+        self._is_completed = False
+        # Set by a test's drain, since nothing else may keep a handler's exception.
+        self._on_raised: Callable[[Job, BaseException], None] | None = None
         # Set by the worker that runs it, if there is one.
         self._is_stopping: Callable[[], bool] | None = None
         self._reports = 0
@@ -317,6 +320,7 @@ class Job(Resource, JobFields):
                 self._session.claims.end(self._id)
                 raise self._lost() from error
             raise
+        self._is_completed = "results" in body
         self._session.claims.discard(self._id)
 
     async def _report(self, body: Json) -> None:

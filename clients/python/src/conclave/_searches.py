@@ -75,12 +75,16 @@ class Search:
     async def find(self, limit: int | None) -> list[JobInfo]:
         if limit is not None and limit < 1:
             raise invalid("the limit must be positive")
-        found: list[JobInfo] = []
-        request = self._request | {"limit": min(limit or PER_CALL, PER_CALL)}
+        return list(map(_job_info, await self.scan(limit)))
+
+    async def scan(self, limit: int | None = None, **fields: object) -> list[Json]:
+        """The matches as the cluster describes them. `fields` are added to the requests."""
+        found: list[Json] = []
+        request = self._request | fields | {"limit": min(limit or PER_CALL, PER_CALL)}
         while True:
             with needing_upgrade("this search"):
                 step = await self._transport.call("/v1/queue/find", request)
-            found += map(_job_info, step["jobs"])
+            found += step["jobs"]
             if step["after"] == step["up_to"] or (limit and len(found) >= limit):
                 return found[:limit]
             request |= {"after": step["after"], "up_to": step["up_to"]}

@@ -1,13 +1,12 @@
 """Fixtures, which pytest finds once the package is installed."""
 
-import os
 from collections.abc import Iterator
 
 import pytest
 
 from . import Client
 from ._app_links import reread_environment
-from .testing import Cluster
+from .testing import Cluster, _client_variables
 
 
 @pytest.fixture(scope="session")
@@ -38,11 +37,34 @@ def conclave_environment(
     `CONCLAVE_BINARY`. Apps of `conclave.tasks` and Django's backend reconnect, unless they name
     endpoints. Any other client that was created earlier keeps its endpoints.
     """
-    for name in list(os.environ):
-        if name.startswith("CONCLAVE_") and name != "CONCLAVE_BINARY":
-            monkeypatch.delenv(name)
-    for name, value in conclave_cluster.environment.items():
-        monkeypatch.setenv(name, value)
-    reread_environment()
+    _point_at(conclave_cluster, monkeypatch)
     yield dict(conclave_cluster.environment)
+    reread_environment()
+
+
+@pytest.fixture
+def conclave_fresh_cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    """An empty one-member cluster for this test alone.
+
+    The environment leads to it, as `conclave_environment` does to the shared one.
+    """
+    with Cluster() as cluster:
+        _point_at(cluster, monkeypatch)
+        yield cluster
+        reread_environment()
+
+
+@pytest.fixture
+def conclave_fresh_client(conclave_fresh_cluster: Cluster) -> Iterator[Client]:
+    """A client of `conclave_fresh_cluster`."""
+    with conclave_fresh_cluster.connect() as client:
+        yield client
+
+
+def _point_at(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Through the test's own `monkeypatch`, so that its changes are undone in order with these.
+    for name in _client_variables():
+        monkeypatch.delenv(name)
+    for name, value in cluster.environment.items():
+        monkeypatch.setenv(name, value)
     reread_environment()

@@ -1,4 +1,4 @@
-"""A real local cluster for tests."""
+"""A real local cluster for tests, and a way to run its jobs at once."""
 
 import os
 import random
@@ -9,13 +9,18 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from importlib import metadata
 from pathlib import Path
 from typing import Self, Unpack
 
 from . import Client, Options, _test_server, connect
+from ._app_links import reread_environment
 from ._clock import now
+from ._drain_api import adrain as adrain
+from ._drain_api import drain as drain
+from ._draining import Drained as Drained
 
 START_TIMEOUT = 60.0
 _READY = "Ctrl-C stops"
@@ -28,6 +33,17 @@ def _packaged_binary() -> str | None:
             if file.name == "conclave":
                 return shutil.which(str(file.locate()))
     return None
+
+
+def _client_variables() -> list[str]:
+    return [it for it in os.environ if it.startswith("CONCLAVE_") and it != "CONCLAVE_BINARY"]
+
+
+def _swap_client_variables(variables: Mapping[str, str]) -> dict[str, str]:
+    previous = {name: os.environ.pop(name) for name in _client_variables()}
+    os.environ.update(variables)
+    reread_environment()
+    return previous
 
 
 class Cluster:
@@ -74,6 +90,18 @@ class Cluster:
     def connect(self, **options: Unpack[Options]) -> Client:
         """A new blocking client of this cluster."""
         return connect(self.endpoints, **(self.options() | options))
+
+    @contextmanager
+    def as_default(self) -> Iterator[None]:
+        """Points `conclave.connect()`, apps, Django's backend and subprocesses here in a block.
+
+        It is the fixture `conclave_environment` for tests that do not use pytest.
+        """
+        previous = _swap_client_variables(self.environment)
+        try:
+            yield
+        finally:
+            _swap_client_variables(previous)
 
     def close(self) -> None:
         """Stops the servers, including paused ones."""

@@ -1,9 +1,11 @@
 """Enqueues Django's tasks, and reads their results."""
 
+import functools
 import hmac
 import json
 import re
 import secrets
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
@@ -12,6 +14,8 @@ from django.utils import timezone
 
 from .._app_links import app_client
 from .._blocking import Client
+from .._handlers import ThreadHandlers
+from .._serving import Workload
 from .._settings import resolve
 from .._task_format import KEEP_RESULT, check_size
 from .._wire import Json, decode, millis
@@ -19,6 +23,7 @@ from ..errors import Error, InvalidArgument
 from . import _records
 from ._framework import BaseTaskBackend, Task, TaskResultDoesNotExist, TaskResultStatus, signals
 from ._records import Result
+from ._running import run_job
 
 # How often a task runs again, beyond its attempts, because its worker was lost.
 LOST_ATTEMPTS = 2
@@ -90,6 +95,11 @@ class Backend(BaseTaskBackend):
         if not hmac.compare_digest(result.id.encode(), result_id.encode()):
             raise TaskResultDoesNotExist(result_id)
         return result
+
+    def _workload(self, queues: Sequence[str] | None, keeps_connections: bool = False) -> Workload:
+        names = [self.queue_prefix + it for it in queues or sorted(self.queues)]
+        run = functools.partial(run_job, self, keeps_connections)
+        return Workload(self.client._inner, names, lambda: ThreadHandlers(run))
 
     def _show(self, number: int) -> Json | None:
         engine = self.client._inner._engine

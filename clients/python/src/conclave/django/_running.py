@@ -3,6 +3,7 @@
 import inspect
 import json
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from django.db import close_old_connections, connections, reset_queries
 from django.utils import timezone, translation
@@ -14,12 +15,14 @@ from .._task_format import malformed
 from .._tasks import log
 from ..errors import ClaimLost, Permanent, SessionLost
 from . import _records
-from ._backend import Backend
 from ._framework import TaskContext, TaskResultStatus, normalize_json, signals
 from ._records import Result
 
+if TYPE_CHECKING:
+    from ._backend import Backend
 
-def run_job(backend: Backend, keeps_connections: bool, job: Job) -> bytes:
+
+def run_job(backend: "Backend", keeps_connections: bool, job: Job) -> bytes:
     """Treats database connections as a request does, and leaves no language or zone active."""
     reset_queries()
     close_old_connections()
@@ -31,7 +34,7 @@ def run_job(backend: Backend, keeps_connections: bool, job: Job) -> bytes:
         (close_old_connections if keeps_connections else connections.close_all)()
 
 
-def _resolve(backend: Backend, job: Job) -> Result:
+def _resolve(backend: "Backend", job: Job) -> Result:
     try:
         result = backend._decode_call(json.loads(job.body), job.number, job.queue)
     except LookupError as error:
@@ -41,7 +44,7 @@ def _resolve(backend: Backend, job: Job) -> Result:
     return result.record_attempt(job.attempt, f"{job._session.id:x}", timezone.now())
 
 
-def _run(backend: Backend, job: Job, result: Result) -> bytes:
+def _run(backend: "Backend", job: Job, result: Result) -> bytes:
     sender, began = type(backend), now()
     result.update(status=TaskResultStatus.RUNNING)
     # A receiver that raises must not decide whether the task runs, or runs again.

@@ -1,6 +1,5 @@
 """`manage.py conclave_worker`"""
 
-import functools
 import logging
 import sys
 from argparse import ArgumentParser
@@ -10,12 +9,9 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
 from .... import _command
-from ...._handlers import ThreadHandlers
-from ...._serving import Workload
 from ...._tasks import log
 from ..._backend import Backend
 from ..._framework import task_backends
-from ..._running import run_job
 
 
 class Command(BaseCommand):
@@ -29,15 +25,14 @@ class Command(BaseCommand):
         if flags["processes"] and not self._called_from_command_line:
             raise _usage("--processes starts this program again, so it needs the command line")
         backend = _backend(flags["backend"])
-        queues = [backend.queue_prefix + it for it in _queues(backend, flags["queues"])]
+        queues = _queues(backend, flags["queues"])
         _command.set_up_logging(logging.INFO if flags["verbosity"] else logging.WARNING, log)
         # This thread runs no task, so those that starting up has opened would stay idle.
         for connection in connections.all(initialized_only=True):
             if not connection.in_atomic_block:
                 connection.close()
         # A test that calls this command cannot drop its database while threads are connected.
-        run = functools.partial(run_job, backend, self._called_from_command_line)
-        workload = Workload(backend.client._inner, queues, lambda: ThreadHandlers(run))
+        workload = backend._workload(queues, keeps_connections=self._called_from_command_line)
         if code := _command.run(workload, flags, may_exit=self._called_from_command_line):
             sys.exit(code)
 
