@@ -51,3 +51,8 @@ def test_each_option_has_its_own_warning(
     options = ["deadline: seconds", "lock: wait", "configure: backoff", "job: attempt_timeout"]
     options += ["take: timeout", "take: wait", "snooze: delay", "Snooze: delay"]
     assert [it.partition("=")[0] for it in caplog.messages] == (options if time == 5000 else [])
+
+
+def test_a_servers_rejection_gives_the_unit(client: Client, name: str) -> None:
+    with pytest.raises(InvalidArgument, match="takes seconds"):
+        client.lock(name, lock_delay=500).acquire()

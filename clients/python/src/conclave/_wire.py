@@ -3,6 +3,7 @@
 import base64
 import math
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -192,5 +193,7 @@ def decode_error(body: Json) -> errors.Error:
         return known[0](message, known[1])
     code = body.get("code") or body.get("grpc_code") or 0
     kind = _BY_REASON.get(reason) or _BY_CODE.get(code, errors.Error)
+    if kind is errors.InvalidArgument and re.match(r"\w+_ms(_max)?\b", message):
+        message += " (this client takes seconds, and sends them as milliseconds)"
     applied = body.get("may_have_applied", kind is errors.Unavailable)
     return kind(message, reason, applied, body.get("metadata"))
