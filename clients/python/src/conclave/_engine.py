@@ -24,6 +24,7 @@ from ._clock import sleep
 from ._deadlines import current_deadline, no_deadline
 from ._direct import Direct
 from ._loop import Loop
+from ._obstacles import Obstacles
 from ._session import Session
 from ._settings import Settings
 from ._tasks import SIGNAL_POLL, STOP_POLL, Tasks, log
@@ -63,6 +64,7 @@ class Engine:
     transport: Transport
     timestamps: Timestamps
     waits: Waits
+    obstacles: Obstacles
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
@@ -237,6 +239,7 @@ class Engine:
         self.transport = Transport(self.settings)
         self.timestamps = Timestamps(self.transport)
         self.waits = Waits(self.transport)
+        self.obstacles = Obstacles(self.transport)
         await self._closing.wait()
         if self.before_close:
             await asyncio.gather(*(prepare() for prepare in self.before_close))

@@ -242,13 +242,15 @@ class Contention(Remote, Generic[H]):
             if grant._session is session and service == "lock":
                 party = grant._party
         advice = None if party == owner else {"party": party}
-        response = await self._engine.waits.run(
-            lambda wait: session.wait(path, body, wait, cancel, advice=advice),
-            self._wait,
-            # A reentrant acquire overtakes the waiters.
-            line="" if body.get("reentrant") else repr(self._body),
-            subject=f"the {service} {self._name!r}",
-        )
+        names = [it["name"] for it in self._body.get("locks", [self._body])]
+        with self._engine.obstacles.waiting_for(names):
+            response = await self._engine.waits.run(
+                lambda wait: session.wait(path, body, wait, cancel, advice=advice),
+                self._wait,
+                # A reentrant acquire overtakes the waiters.
+                line="" if body.get("reentrant") else repr(self._body),
+                subject=f"the {service} {self._name!r}",
+            )
         held = self._kind(self._engine, session, contender, response)
         held._party = party
         return held
