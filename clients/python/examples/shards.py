@@ -1,7 +1,11 @@
-"""Run several at once: they share 16 shards, and hand them over on SIGTERM or Ctrl-C."""
+"""Run several at once: they share 16 shards, and hand them over on SIGTERM or Ctrl-C.
+
+On one host, give each its own name: python shards.py NAME
+"""
 
 import signal
 import socket
+import sys
 import threading
 
 import conclave
@@ -13,7 +17,8 @@ def work(slot: conclave.Slot) -> None:
         print("shard", slot.index, "run", runs, flush=True)
 
 
+name = sys.argv[1] if sys.argv[1:] else socket.gethostname()
 stop = threading.Event()
 signal.signal(signal.SIGTERM, lambda *_: stop.set())
 with conclave.connect() as client:
-    client.slots("shards", count=16).serve(work, socket.gethostname(), stop=stop)
+    client.slots("shards", count=16).serve(work, name, stop=stop)

@@ -4,7 +4,9 @@ python tasks.py work QUEUE
 python tasks.py greet QUEUE NAME TIMES
 """
 
+import signal
 import sys
+import threading
 from dataclasses import dataclass
 
 import conclave.tasks
@@ -26,7 +28,9 @@ def greet(name: str, times: int) -> Reply:
 if __name__ == "__main__":
     match sys.argv[1:]:
         case ["work", queue]:
-            app.work(queue)
+            stop = threading.Event()
+            signal.signal(signal.SIGTERM, lambda *_: stop.set())
+            app.work(queue, stop=stop)
         case ["greet", queue, name, times]:
             reply = greet.using(queue=queue).enqueue(name, int(times)).get(timeout=60)
             print(f"{reply.language}: {reply.text}")

@@ -48,7 +48,7 @@ def test_example(cluster: Cluster, code: str) -> None:
     with ExitStack() as stack:
         started = [stack.enter_context(python(cluster, "-c", PROGRAM, code)) for _ in range(copies)]
         for process in started:
-            if "SIGTERM" in code:
+            if "SIGTERM" in code and ".work(" not in code:
                 assert line(process)
                 process.terminate()
             _, errors = process.communicate(timeout=WAIT)

@@ -158,3 +158,5 @@ def test_the_tutorial(tmp_path: Path) -> None:
         book_in_order(reader, cluster)
         kill_the_leader(reader, cluster)
         assert not reader.steps
+        reader.type('wait $west; first=$?; wait $worker; echo "exit codes: $first $?."\n')
+        assert reader.expect(r"exit codes: (.*)\.")[1] == "0 0"
