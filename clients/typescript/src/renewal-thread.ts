@@ -88,6 +88,7 @@ class Renewals {
 
 parentPort?.on("message", (order: Order) => {
   transport.current = order.server;
+  transport.confirmed.add(order.server);
   transport.credentials.login = order.login;
   for (const [host, addresses] of order.known) known.set(host, addresses);
   // When a failover needs them, lookups may be stuck.

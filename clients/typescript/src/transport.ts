@@ -2,13 +2,14 @@ import type { Readable } from "node:stream";
 import { now } from "./clock.js";
 import { detached } from "./context.js";
 import { Credentials } from "./credentials.js";
+import { decodeRejection, decodeResponse, unreachable, WrongEndpoint } from "./diagnosis.js";
 import { ConclaveError, describe, hasReason, Unavailable } from "./errors.js";
 import { Pool, type Request, readText } from "./pool.js";
 import { Semaphore } from "./semaphore.js";
 import type { Settings } from "./settings.js";
 import { abortable, backoff, isTimeout, onAbort, pause, scoped } from "./signals.js";
 import { after } from "./timers.js";
-import { decodeError, decodeRejection, type WireError } from "./wire.js";
+import { decodeError, type WireError } from "./wire.js";
 
 const ATTEMPT_TIMEOUT = 3000;
 // Password verification is deliberately slow.
@@ -22,7 +23,8 @@ const PROGRESS_SILENCE_MAX = 15_000;
 const PROBE_AFTER = 2000;
 const RELEASE = /\/(lock\/cancel|election\/cancel|resign|leave|release|close|withdraw)$/;
 const REPORT = "/v1/queue/complete";
-const REFUSED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"];
+// How long an endpoint that has rejected a path is not worth another try.
+const WRONG_FOR = 5000;
 
 /** A function is evaluated for each attempt, and not before the call's turn. */
 export type Body = object | (() => object);
@@ -40,6 +42,10 @@ class Repeat extends Unavailable {}
 export class Transport {
   current = 0;
   readonly credentials: Credentials;
+  /** The servers that have responded as Conclave does. */
+  readonly confirmed = new Set<number>();
+  /** When each URL, including its path, last gave a `WrongEndpoint`. */
+  readonly #wrongAt = new Map<string, number>();
   // Releases share no limit with other calls, and each wait has a connection of its own.
   readonly #ordinary = { pool: this.pool("multiplexed"), turns: new Semaphore(64) };
   readonly #reports = { pool: this.pool("multiplexed"), turns: new Semaphore(32) };
@@ -116,7 +122,7 @@ export class Transport {
         const open = (it: AbortSignal): Promise<Readable> => this.#open(server, this.#waits, path, body, it);
         const stream = await scoped([connected], 2 * ATTEMPT_TIMEOUT, open);
         for await (const line of lines(stream, STREAM_SILENCE_MAX, connected)) {
-          const message: Line<T> = JSON.parse(line);
+          const message = this.#decode<Line<T>>(server, path, line);
           if (!message.error) deliver(message.result);
           // If the login is over, the next attempt logs in again.
           else if (message.error.reason !== "LOGIN_OVER") throw decodeError(message.error);
@@ -146,7 +152,7 @@ export class Transport {
         PROGRESS_SILENCE_MAX,
         signal,
       )) {
-        const { result, error }: Line<T> = JSON.parse(line);
+        const { result, error } = this.#decode<Line<T>>(server, path, line);
         if (error) throw decodeError({ ...error, may_have_applied: hasBegun || error.may_have_applied });
         hasBegun = true;
         deliver(result);
@@ -168,7 +174,8 @@ export class Transport {
 
   /** Sends a request to one server. */
   attempt<T>(server: number, pool: Pool, path: string, body: Body, limit: number, signal: AbortSignal): Promise<T> {
-    const exchange = async (it: AbortSignal): Promise<T> => parse(await this.#open(server, pool, path, body, it), it);
+    const exchange = async (it: AbortSignal): Promise<T> =>
+      this.#read(server, path, await this.#open(server, pool, path, body, it), it);
     return this.#failingOver(server, signal, () => scoped([signal], limit, exchange));
   }
 
@@ -179,7 +186,10 @@ export class Transport {
       return await work();
     } catch (thrown) {
       signal.throwIfAborted();
-      const error = thrown instanceof ConclaveError ? thrown : unreachable(this.settings.urls[server], thrown);
+      const error =
+        thrown instanceof ConclaveError
+          ? thrown
+          : unreachable(this.settings.urls[server], thrown, this.confirmed.has(server));
       if (!(error instanceof Unavailable) || error instanceof Repeat) throw error;
       this.#failure = error.message;
       const isBusy = ["OVERLOADED", "TOO_MANY_REQUESTS"].includes(error.reason);
@@ -208,9 +218,29 @@ export class Transport {
       throw error;
     });
     if (request.url === this.settings.urls[this.current]) this.#heard = now();
-    if (status !== 200) throw decodeRejection(request.url, status, await readText(body));
+    if (status === 200) return body;
+    const error = decodeRejection(request.url, status, await readText(body));
+    throw error instanceof WrongEndpoint ? this.#passOver(request, error) : error;
+  }
+
+  /** A wrong endpoint counts as unavailable, so that the call fails over, unless all endpoints are wrong. */
+  #passOver({ url, path }: Request, error: WrongEndpoint): ConclaveError {
+    this.#wrongAt.set(url + path, now());
+    const isWrong = (it: string): boolean => now() - (this.#wrongAt.get(it + path) ?? -Infinity) < WRONG_FOR;
+    return this.settings.urls.every(isWrong) ? error : new Unavailable(error.message);
+  }
+
+  async #read<T>(server: number, path: string, body: Readable, signal: AbortSignal): Promise<T> {
+    const text = await readText(body);
+    signal.throwIfAborted();
+    return this.#decode(server, path, text);
+  }
+
+  #decode<T>(server: number, path: string, text: string): T {
+    const response = decodeResponse<T>(this.settings.urls[server], path, text);
+    this.confirmed.add(server);
     this.#failure = "";
-    return body;
+    return response;
   }
 
   #authenticate(server: number, body: object): Promise<{ token: string }> {
@@ -221,7 +251,7 @@ export class Transport {
       body: serialize(body),
     };
     return scoped([], LOGIN_TIMEOUT, async (signal) => {
-      return parse(await this.#post(this.pool("fresh"), { ...request, signal }), signal);
+      return this.#read(server, request.path, await this.#post(this.pool("fresh"), { ...request, signal }), signal);
     });
   }
 
@@ -291,17 +321,6 @@ function serialize(body: object): string {
   }
 }
 
-async function parse<T>(body: Readable, signal: AbortSignal): Promise<T> {
-  const text = await readText(body);
-  signal.throwIfAborted();
-  return JSON.parse(text);
-}
-
-function unreachable(url: string, thrown: unknown): Unavailable {
-  const { code = "", message } = thrown as NodeJS.ErrnoException;
-  return new Unavailable(`${url}: ${message || code}`, "", !REFUSED.includes(code));
-}
-
 /** The lines of a stream. It fails if the stream is silent for `silenceMs`. */
 async function* lines(stream: Readable, silenceMs: number, signal: AbortSignal): AsyncGenerator<string> {
   const expect = (): (() => void) => after(silenceMs, () => stream.destroy(new Error("the stream is silent")));
@@ -315,6 +334,7 @@ async function* lines(stream: Readable, silenceMs: number, signal: AbortSignal):
       pending = parts.pop() ?? "";
       yield* parts;
     }
+    if (pending.trim()) yield pending;
   } finally {
     cancel();
     unsubscribe();

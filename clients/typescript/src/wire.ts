@@ -80,20 +80,6 @@ export function decodeError(body: WireError): ConclaveError {
   return new kind(body.message, reason, body.may_have_applied ?? kind === Unavailable, body.metadata);
 }
 
-/** The error for a status other than 200, which may be a proxy's. */
-export function decodeRejection(url: string, status: number, text: string): ConclaveError {
-  try {
-    const body: WireError = JSON.parse(text);
-    // Some proxies also respond in JSON, but not with a gRPC code.
-    if (typeof body.message === "string" && body.code >= 1 && body.code <= 16) return decodeError(body);
-  } catch {
-    // A proxy's page is described below.
-  }
-  const message = `${url}: HTTP ${status} ${text.slice(0, 200).replace(/\s+/g, " ")}`;
-  if ([408, 429, 500, 502, 503, 504].includes(status)) return new Unavailable(message, "", true);
-  return new ConclaveError(message, { 404: "UNROUTED", 413: "REQUEST_TOO_LARGE" }[status]);
-}
-
 export function encode(data: Data): string {
   const isBytes = types.isInt8Array(data) || types.isUint8ClampedArray(data);
   if (isBytes || isData(data)) return Buffer.from(data).toString("base64");
