@@ -1,4 +1,5 @@
 import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
+import { warnOfSeconds } from "./durations.js";
 import { Election } from "./election.js";
 import { type CallOptions, Engine } from "./engine.js";
 import { invalid, WaitTimeout } from "./errors.js";
@@ -93,6 +94,7 @@ export class Client implements AsyncDisposable {
     const { guard, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     const [engine, encoded] = [this.#engine, encodeJobs(jobs)];
+    for (const job of jobs) warnOfSeconds(engine.logger, "a job", job);
     if (encoded.length === 0) return [];
     return enqueueTraced(engine.spans, encoded, (it) => submit(engine, it, { guard, signal }));
   }
@@ -107,6 +109,8 @@ export class Client implements AsyncDisposable {
     rejectUnknown(unknown);
     requireString("the name of a schedule", name);
     const body = { name, job: encodeJob(job), cron, zone, every_ms: millis(everyMs), run_missed: runMissed };
+    warnOfSeconds(this.#engine.logger, "schedule", { everyMs });
+    warnOfSeconds(this.#engine.logger, "a job", job);
     const response = await this.#engine.call<{ next_ms: string[] }>("/v1/queue/declare", body, signal);
     return response.next_ms.map((ms) => new Date(Number(ms)));
   }

@@ -1,5 +1,6 @@
 import { EventEmitter, on } from "node:events";
 import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
+import { warnOfSeconds } from "./durations.js";
 import { type CallOptions, type Engine, STOP_TIMEOUT } from "./engine.js";
 import { describe, hasReason, invalid } from "./errors.js";
 import { contend, type WaitOptions } from "./grant.js";
@@ -50,6 +51,7 @@ export class Election {
   async campaign(options: WaitOptions & CampaignOptions = {}): Promise<Leadership> {
     const { value = "", priority, preemptAfterMs, signal, waitMs, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
+    warnOfSeconds(this.#engine.logger, "campaign", { preemptAfterMs, waitMs });
     const [{ name }, service] = [this, "election" as const];
     const body = { name, value: encode(value), ...encodeRank(priority, preemptAfterMs) };
     return contend(this.#engine, Leadership, { service, method: "campaign", name, body }, { signal, waitMs });
@@ -91,6 +93,7 @@ export class Election {
   async transfer(options: TransferOptions = {}): Promise<Leader> {
     const { to, withinMs, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
+    warnOfSeconds(this.#engine.logger, "transfer", { withinMs });
     const wanted = { name: this.name, to: to === undefined ? undefined : encode(to), within_ms: millis(withinMs) };
     const leader = await this.leader({ signal });
     // Only a term keeps a retry from deposing the successor.

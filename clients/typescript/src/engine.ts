@@ -1,6 +1,7 @@
 import { MessageChannel, type MessagePort } from "node:worker_threads";
 import { now } from "./clock.js";
 import { detached } from "./context.js";
+import { warnOfSeconds } from "./durations.js";
 import { ConclaveError, describe, hasReason, SessionLost, Unavailable } from "./errors.js";
 import { Oracle } from "./oracle.js";
 import type { Pin } from "./pin.js";
@@ -70,6 +71,7 @@ export class Engine {
         }
       },
     };
+    warnOfSeconds(this.logger, "connect", options);
   }
 
   get closed(): AbortSignal {

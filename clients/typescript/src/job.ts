@@ -2,6 +2,7 @@ import { checkOptions, onlySignal, rejectUnknown } from "./arguments.js";
 import type { Batcher } from "./batcher.js";
 import { now } from "./clock.js";
 import { Context } from "./context.js";
+import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { ClaimLost, GivenBack, hasReason, invalid } from "./errors.js";
 import { encodeJobs, type NewJob } from "./new-job.js";
@@ -186,13 +187,16 @@ export class ClaimedJob implements Job {
     const { enqueue = [], guard, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     const body = { results: [this.#result(result)], guard: encodeGuard(guard) };
-    await sendTraced(this.#trace, encodeJobs(enqueue), (jobs) => this.#sendWithSpace({ ...body, jobs }));
+    const followUps = encodeJobs(enqueue);
+    for (const job of enqueue) warnOfSeconds(this.#runner.engine.logger, "a job", job);
+    await sendTraced(this.#trace, followUps, (jobs) => this.#sendWithSpace({ ...body, jobs }));
     this.#onEnd();
   }
 
   async extend(timeoutMs: number, options: CallOptions = {}): Promise<void> {
     const [timeout_ms, signal] = [millis(timeoutMs), onlySignal(options)];
     if (!timeout_ms) throw invalid("the timeout must be positive");
+    warnOfSeconds(this.#runner.engine.logger, "extend", { timeoutMs });
     const body = { extensions: [{ claim: this.#claim, timeout_ms }] };
     const [stale] = await this.#runner.engine.run(signal, Infinity, (it) => {
       // The handler may block the event loop next, and with it the completions of other jobs.
@@ -231,6 +235,7 @@ export class ClaimedJob implements Job {
   }
 
   snooze(delayMs: number): Promise<void> {
+    warnOfSeconds(this.#runner.engine.logger, "Snooze", { delayMs });
     return this.#sendAlone({ snoozes: [{ claim: this.#claim, delay_ms: delayMs }] });
   }
 

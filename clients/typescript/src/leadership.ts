@@ -1,5 +1,6 @@
 import { checkOptions, onlySignal, rejectUnknown } from "./arguments.js";
 import { Context } from "./context.js";
+import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { hasReason, safely } from "./errors.js";
 import { Grant, type Granted } from "./grant.js";
@@ -52,6 +53,7 @@ export class Leadership extends Grant {
   async waitSteppingDown(options: CallOptions & { waitMs?: number } = {}): Promise<boolean> {
     const { signal, waitMs, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
+    warnOfSeconds(this.#engine.logger, "waitSteppingDown", { waitMs });
     const ms = millis(waitMs) ?? Infinity;
     await this.#engine.busy(() =>
       scoped([signal, this.stepDownSignal], Infinity, (it) => pause(ms, it)).catch(() => {}),

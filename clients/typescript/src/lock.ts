@@ -1,4 +1,5 @@
 import { checkOptions, onlySignal, rejectUnknown, requireString } from "./arguments.js";
+import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid, WaitTimeout } from "./errors.js";
 import { contend, Grant, type WaitOptions } from "./grant.js";
@@ -66,6 +67,7 @@ export async function acquire(
     at_least_ms: encodeAtLeast(atLeastMs, isPlain, waitMs),
     reentrant: owner !== undefined,
   };
+  warnOfSeconds(engine.logger, "lock", { waitMs, lockDelayMs, atLeastMs });
   const request = { service: "lock", method: isPlain ? "acquire" : "acquire_set", name, body, owner } as const;
   try {
     return await contend(engine, Lock, request, { signal, waitMs: ifAvailable || body.at_least_ms ? 0 : waitMs });

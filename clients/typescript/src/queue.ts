@@ -1,6 +1,7 @@
 import { checkOptions, ignoreIndex, onlySignal, rejectUnknown, requireString } from "./arguments.js";
 import { Batcher } from "./batcher.js";
 import { now } from "./clock.js";
+import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid, JobFailed, WaitTimeout } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
@@ -64,6 +65,7 @@ export class Queue {
   async put(body: Data, options: JobOptions & PutOptions = {}, ...rest: never[]): Promise<bigint> {
     const { guard, signal, ...own } = checkOptions(ignoreIndex(options, rest));
     const [engine, job] = [this.#engine, { queue: this.name, body: encode(body), ...encodeOptions(own) }];
+    warnOfSeconds(engine.logger, "a job", own);
     const isPlain = guard === undefined && !signal && mayMerge(own);
     const send = (it: WireJob): Promise<bigint> => {
       const bytes = isPlain ? Buffer.byteLength(JSON.stringify(it)) : Infinity;
@@ -86,6 +88,7 @@ export class Queue {
   async result(number: bigint, options: WaitOptions = {}, ...rest: never[]): Promise<Buffer> {
     const { signal, waitMs, ...unknown } = checkOptions(ignoreIndex(options, rest));
     rejectUnknown(unknown);
+    warnOfSeconds(this.#engine.logger, "result", { waitMs });
     const [{ transport }, encoded] = [this.#engine, encodeNumber(number)];
     return this.#engine.wait(signal, millis(waitMs) ?? Infinity, "", async (ms, it) => {
       const end = now() + ms;
@@ -143,6 +146,7 @@ export class Queue {
    */
   async configure(settings: Partial<QueueSettings>, options: CallOptions = {}): Promise<void> {
     const [{ unordered, ...parts }, signal] = [encodeSettings(settings), onlySignal(options)];
+    warnOfSeconds(this.#engine.logger, "configure", settings);
     const send = (fields: object): Promise<void> =>
       this.#engine.call("/v1/queue/set_policy", { queue: this.name, ...parts, ...fields }, signal);
     await (unordered === false ? withOptional({ unordered }, send) : send({ unordered }));

@@ -1,4 +1,5 @@
 import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
+import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
 import { Pin } from "./pin.js";
@@ -70,6 +71,7 @@ export class SafePoint {
     rejectUnknown(unknown);
     // A number would be rounded, perhaps upwards.
     if (typeof at !== "bigint") throw invalid("`at` must be a timestamp, which is a bigint");
+    warnOfSeconds(this.#engine.logger, "hold", { ttlMs });
     await this.#change("hold", id, { at: String(at), ttl_ms: requireMillis("ttlMs", ttlMs) }, signal);
   }
 
@@ -85,6 +87,7 @@ export class SafePoint {
   async advance(options: CallOptions & { keepMs: number }): Promise<bigint> {
     const { keepMs, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
+    warnOfSeconds(this.#engine.logger, "advance", { keepMs });
     const fields = { keep_ms: requireMillis("keepMs", keepMs) };
     return BigInt((await this.#call<{ safe_point: string }>("advance", fields, signal)).safe_point);
   }

@@ -65,7 +65,9 @@ export function resolve(options: ConnectOptions): Settings {
   rejectUnknown(unknown);
   // Ignoring it would give this client other locks than the CLI next to it.
   if (variable("NAMESPACE")) throw invalid("CONCLAVE_NAMESPACE is not supported; unset it and use full names");
-  if (!(ttlMs >= 500 && ttlMs <= 86_400_000)) throw invalid("ttlMs must be between 500 ms and 24 h");
+  if (!(ttlMs >= 500 && ttlMs <= 86_400_000)) {
+    throw invalid(`ttlMs must be between 500 ms and 24 h, but is ${ttlMs} ms`);
+  }
   if (!(timeoutMs > 0)) throw invalid("timeoutMs must be positive");
   if (token && tokenFile) throw invalid("token and tokenFile exclude each other");
   const list = typeof endpoints === "string" ? endpoints.split(",") : endpoints;

@@ -2,6 +2,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { checkOptions, ignoreStray, rejectUnknown, requireFunction } from "./arguments.js";
 import { Batcher } from "./batcher.js";
 import { now } from "./clock.js";
+import { warnOfSeconds } from "./durations.js";
 import { type Engine, STOP_TIMEOUT } from "./engine.js";
 import { describe, invalid, WaitTimeout } from "./errors.js";
 import { ClaimedJob, type Job, type Result, type Runner, release, sendReports, type TakenJob } from "./job.js";
@@ -74,6 +75,7 @@ export class Worker implements AsyncDisposable {
       throw invalid("the concurrency must be between 1 and 1,000");
     }
     engine.checkOpen();
+    warnOfSeconds(engine.logger, "work", { heartbeatTimeoutMs });
     this.#engine = engine;
     this.#queue = queue;
     this.#handler = handler;
@@ -99,6 +101,7 @@ export class Worker implements AsyncDisposable {
     const isBare = Number.isFinite(options) && Number(options) > 0;
     const { timeoutMs, ...unknown } = isBare ? { timeoutMs: Number(options) } : ignoreStray(options);
     rejectUnknown(unknown);
+    warnOfSeconds(this.#engine.logger, "stop", { timeoutMs });
     const cancel = after(millis(timeoutMs) ?? Infinity, () => this.#overdue.abort());
     this.#giveBackMs = Math.max(this.#giveBackMs, timeoutMs ?? 0);
     this.#stopping.abort();

@@ -1,0 +1,59 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connect, Snooze } from "conclave-client";
+import { Cluster, eventually } from "./harness.js";
+
+const cluster = await Cluster.start();
+
+test("plausible durations are not logged", async (t) => {
+  const client = cluster.connect(t);
+  await client.lock("quiet", { waitMs: 0, atLeastMs: 1000 }, () => {});
+  await client.queue("quiet").put("", { delayMs: 100, priority: 5 });
+  await client.queue("quiet").configure({ backoffMs: 10, attempts: 3 });
+  assert.deepEqual(client.log, []);
+});
+
+test("a duration that looks like seconds is logged once per process, and used as given", async (t) => {
+  const clients = [cluster.connect(t), cluster.connect(t)];
+  for (const it of clients) await it.queue("once").configure({ keepDeadMs: 86_400 });
+  const line = "conclave: keepDeadMs of configure is read as 86400 milliseconds; for 86400 seconds, pass 86400000";
+  assert.deepEqual([clients[0].log, clients[1].log], [[line], []]);
+  assert.equal((await clients[0].queue("once").settings())?.keepDeadMs, 86_400);
+});
+
+test("each call examines its durations", async (t) => {
+  const client = cluster.connect(t);
+  const [queue, election, gc] = [client.queue("all"), client.election("all"), client.safePoint("all")];
+  await (await election.campaign({ preemptAfterMs: 60 })).waitSteppingDown({ waitMs: 1 });
+  const number = await queue.put("", { delayMs: 5 });
+  await Promise.allSettled([
+    client.lock("cron", { atLeastMs: 300 }),
+    client.putJobs([{ queue: "other", body: "", keepResultMs: 600 }]),
+    client.schedule("often", { queue: "other", body: "", attemptTimeoutMs: 30 }, { everyMs: 30 }),
+    election.transfer({ withinMs: 10 }),
+    gc.hold("backup", { at: 1n, ttlMs: 3600 }),
+    gc.advance({ keepMs: 600 }),
+    queue.result(number, { waitMs: 5 }),
+  ]);
+  await client
+    .queue("idle")
+    .work(() => {}, { heartbeatTimeoutMs: 10 })
+    .stop({ timeoutMs: 20 });
+  queue.work(async (job) => {
+    await job.extend(86_400);
+    throw new Snooze(3600);
+  });
+  await eventually("the snooze", () => client.log.join().includes("Snooze"));
+  const log = [...client.log, ...cluster.connect(t, { timeoutMs: 15 }).log];
+  assert.equal(
+    log
+      .map((it) => / of (.+) is read/.exec(it)?.[1])
+      .sort()
+      .join(),
+    "Snooze,a job,a job,a job,advance,campaign,connect,extend,hold,lock,result,schedule,stop,transfer,waitSteppingDown,work",
+  );
+});
+
+test("a rejected TTL is named with its unit", () => {
+  assert.throws(() => connect({ ttlMs: 30 }), /is 30 ms/);
+});
