@@ -73,6 +73,8 @@ export interface Result {
   dropped: boolean;
 }
 
+type ReportKind = "completed" | "failed" | "snoozed";
+
 /** What a job needs from its worker. */
 export interface Runner {
   engine: Pick<Engine, "logger" | "spans" | "run">;
@@ -120,6 +122,7 @@ export class ClaimedJob implements Job {
   #timeoutMs: number | undefined;
   #isCancelled = false;
   #report?: Promise<void>;
+  #reportedAs?: ReportKind;
 
   /** `results` tells for each result whether its claim had ended. */
   constructor(taken: TakenJob, session: Session, results: Batcher<Result, boolean>, runner: Runner, onEnd: () => void) {
@@ -161,6 +164,11 @@ export class ClaimedJob implements Job {
   /** Whether a report was accepted or is in flight. */
   get isReporting(): boolean {
     return this.#report !== undefined;
+  }
+
+  /** The report that the cluster has accepted, if any. */
+  get reportedAs(): ReportKind | undefined {
+    return this.#reportedAs;
   }
 
   toString(): string {
@@ -211,7 +219,7 @@ export class ClaimedJob implements Job {
     const [{ engine, stopping }, end] = [this.#runner, now() + SPACE_WAIT];
     for (let tries = 1; tries === 1 || (!stopping.aborted && now() < end); tries++) {
       try {
-        return await this.#send(async () => (await sendReports(this.#session, body)).length > 0);
+        return await this.#send("completed", async () => (await sendReports(this.#session, body)).length > 0);
       } catch (error) {
         if (!hasReason(error, "QUEUE_FULL") || error.metadata.cause !== "shared_space") throw error;
         if (tries === 1) engine.logger.warn(`${this} is waiting for space: ${error.message}`);
@@ -227,16 +235,16 @@ export class ClaimedJob implements Job {
   /** Completes it in a batch with others. Without a result, it counts as dropped. */
   succeed(result: Data | undefined): Promise<void> {
     const report = this.#result(result);
-    return this.#send(() => this.#results.add(report, report.result.length + 100));
+    return this.#send("completed", () => this.#results.add(report, report.result.length + 100));
   }
 
   fail(error: string, dead: boolean): Promise<void> {
-    return this.#sendAlone({ nacks: [{ claim: this.#claim, error, dead }] });
+    return this.#sendAlone("failed", { nacks: [{ claim: this.#claim, error, dead }] });
   }
 
   snooze(delayMs: number): Promise<void> {
     warnOfSeconds(this.#runner.engine.logger, "Snooze", { delayMs });
-    return this.#sendAlone({ snoozes: [{ claim: this.#claim, delay_ms: delayMs }] });
+    return this.#sendAlone("snoozed", { snoozes: [{ claim: this.#claim, delay_ms: delayMs }] });
   }
 
   /** Waits for a report in flight, which a later one could overtake. */
@@ -256,17 +264,18 @@ export class ClaimedJob implements Job {
     return { claim: this.#claim, result: dropped ? "" : encode(result), dropped };
   }
 
-  #sendAlone(body: object): Promise<void> {
+  #sendAlone(kind: ReportKind, body: object): Promise<void> {
     // A session needs no permission to give up a claim that it holds.
     const denied = (error: unknown): boolean | Promise<never> =>
       hasReason(error, "PERMISSION_DENIED") || Promise.reject(error);
-    return this.#send(() => sendReports(this.#session, body).then((stale) => stale.length > 0, denied));
+    return this.#send(kind, () => sendReports(this.#session, body).then((stale) => stale.length > 0, denied));
   }
 
-  async #send(isStale: () => Promise<boolean>): Promise<void> {
+  async #send(kind: ReportKind, isStale: () => Promise<boolean>): Promise<void> {
     if (this.#report) throw new ClaimLost(`${this} is already reported`, "STALE_CLAIMS");
     const send = async (): Promise<void> => {
       if (await isStale()) throw new ClaimLost(`${this} is no longer claimed`, "STALE_CLAIMS");
+      this.#reportedAs = kind;
     };
     this.#report = send().catch((error) => {
       this.#report = undefined;

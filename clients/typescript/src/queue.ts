@@ -61,6 +61,11 @@ export class Queue {
     this.name = name;
   }
 
+  /** @internal */
+  get engine(): Engine {
+    return this.#engine;
+  }
+
   /** Enqueues a job exactly once, and returns its number. Concurrent calls may apply in any order. */
   async put(body: Data, options: JobOptions & PutOptions = {}, ...rest: never[]): Promise<bigint> {
     const { guard, signal, ...own } = checkOptions(ignoreIndex(options, rest));

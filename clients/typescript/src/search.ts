@@ -44,9 +44,10 @@ export interface Redriven {
   readonly skipped: readonly bigint[];
 }
 
-interface JobInfo extends Pick<FoundJob, "status" | "attempts" | "error"> {
+export interface JobInfo extends Pick<FoundJob, "status" | "attempts" | "error"> {
   number: string;
   cancelled: boolean;
+  left_ms?: string;
   job: Pick<FoundJob, "headers" | "group" | "batch" | "key"> & { body: string };
 }
 
@@ -65,14 +66,19 @@ export async function* findJobs(
   filter: JobFilter,
   options: CallOptions,
 ): AsyncGenerator<FoundJob, void> {
+  for await (const job of scanJobs(engine, { queue, ...encodeFilter(filter) }, onlySignal(options)))
+    yield decodeJob(job);
+}
+
+/** Takes all steps of an encoded search. */
+export async function* scanJobs(engine: Engine, search: object, signal?: AbortSignal): AsyncGenerator<JobInfo, void> {
   type Step = { jobs: JobInfo[]; after: string; up_to: string };
-  const [search, signal] = [{ queue, ...encodeFilter(filter) }, onlySignal(options)];
-  let [after, up_to] = ["0", "0"];
+  let body = { after: "0", up_to: "0", ...search };
   do {
-    const step = await engine.call<Step>("/v1/queue/find", { ...search, after, up_to }, signal).catch(rejectTooOld);
-    ({ after, up_to } = step);
-    yield* step.jobs.map(decodeJob);
-  } while (BigInt(after) < BigInt(up_to));
+    const { jobs, after, up_to } = await engine.call<Step>("/v1/queue/find", body, signal).catch(rejectTooOld);
+    body = { ...search, after, up_to };
+    yield* jobs;
+  } while (BigInt(body.after) < BigInt(body.up_to));
 }
 
 /** Has the cluster change all matches, and adds up its responses. */

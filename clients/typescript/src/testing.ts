@@ -1,5 +1,5 @@
 /// <reference lib="esnext.disposable" preserve="true" />
-// `conclave-client/testing`: a real local cluster for tests.
+// `conclave-client/testing`: a real local cluster for tests, and `drain`.
 
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
@@ -9,6 +9,8 @@ import { type Client, connect } from "./client.js";
 import { invalid } from "./errors.js";
 import type { ConnectOptions } from "./settings.js";
 import { after } from "./timers.js";
+
+export { type Drained, type DrainOptions, drain } from "./drain.js";
 
 export interface ClusterOptions {
   /** The number of members, at most 5; one by default. */

@@ -66,8 +66,8 @@ export class Worker implements AsyncDisposable {
   #takeMax = Infinity;
   #madeRoom = (): void => {};
 
-  /** @internal */
-  constructor(engine: Engine, queue: string, handler: Handler, options: WorkOptions) {
+  /** @internal With `once`, it waits that long for one job, runs it and stops. */
+  constructor(engine: Engine, queue: string, handler: Handler, options: WorkOptions, once?: { waitMs: number }) {
     requireFunction("the handler", handler);
     const { concurrency = 1, heartbeatTimeoutMs, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
@@ -85,7 +85,8 @@ export class Worker implements AsyncDisposable {
       heartbeatTimeoutMs: millis(heartbeatTimeoutMs) || undefined,
     };
     onAbort(this.#stopping.signal, () => this.#madeRoom());
-    this.done = engine.busy(() => this.#run(concurrency, signal));
+    const claim = (): Promise<void> => (once ? this.#claimOne(once.waitMs) : this.#claim(concurrency));
+    this.done = engine.busy(() => this.#run(claim, signal));
   }
 
   /**
@@ -116,9 +117,9 @@ export class Worker implements AsyncDisposable {
     return this.stop();
   }
 
-  async #run(concurrency: number, signal: AbortSignal | undefined): Promise<void> {
+  async #run(claim: () => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
     const subscriptions = [signal, this.#engine.closed].map((it) => onAbort(it, () => this.#stopping.abort()));
-    const claiming = this.#claim(concurrency);
+    const claiming = claim();
     this.#claiming = claiming;
     this.#engine.takers.add(claiming);
     try {
@@ -140,6 +141,13 @@ export class Worker implements AsyncDisposable {
       // The jobs that end in one turn of the event loop share one report and one take.
       await nextTurn();
     }
+  }
+
+  async #claimOne(waitMs: number): Promise<void> {
+    const { signal } = this.#stopping;
+    await this.#engine
+      .run(signal, Infinity, (it) => this.#take(1, waitMs, it))
+      .catch((error) => signal.aborted || Promise.reject(error));
   }
 
   #room(): Promise<void> {

@@ -6,7 +6,7 @@ import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { test } from "node:test";
 import { Cluster } from "conclave-client/testing";
-import { BINARY, eventually, Program } from "./harness.js";
+import { AS_TEST, BINARY, eventually, Program } from "./harness.js";
 
 const DIRECTORY = join(import.meta.dirname, "guides");
 const FLAGS = "--strict --skipLibCheck --target es2022 --lib es2023 --types node --module nodenext".split(" ");
@@ -43,7 +43,7 @@ async function compile(modules: Example[]): Promise<void> {
 /** An example that mentions SIGTERM gets it once it has printed something. */
 async function run({ name, code }: Example, cluster: Cluster): Promise<void> {
   const args = ["--import=./guides/given.mjs", `guides/${name}.mjs`];
-  const program = new Program(process.execPath, args, cluster.environment);
+  const program = new Program(process.execPath, args, { ...cluster.environment, ...AS_TEST });
   let errors = "";
   program.child.stderr?.on("data", (chunk) => {
     errors += chunk;

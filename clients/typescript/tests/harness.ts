@@ -13,6 +13,8 @@ export const TIMEOUT = 60_000;
 /** Outlasts a test, so that no expiry can hide a leaked lock or job. */
 export const LONG = 600_000;
 for (const name of Object.keys(process.env)) if (name.startsWith("CONCLAVE_")) delete process.env[name];
+/** The variables for a program that is itself a test with a cluster. */
+export const AS_TEST = { CONCLAVE_BINARY: BINARY, NODE_TEST_CONTEXT: "" };
 
 export async function eventually<T>(what: string, probe: () => T | Promise<T>): Promise<NonNullable<T>> {
   for (const end = performance.now() + TIMEOUT; performance.now() < end; await sleep(20)) {

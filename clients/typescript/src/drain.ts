@@ -1,0 +1,138 @@
+// A test cannot wait for delays and backoffs, and a worker never says that it has run out of jobs.
+// So a drain runs the ready jobs, makes the waiting ones due in turn, and repeats that until no job runs.
+
+import { checkOptions, rejectUnknown, requireFunction } from "./arguments.js";
+import type { CallOptions } from "./engine.js";
+import { describe, invalid, Snooze } from "./errors.js";
+import type { ClaimedJob } from "./job.js";
+import type { Queue } from "./queue.js";
+import { type JobInfo, scanJobs } from "./search.js";
+import { onAbort } from "./signals.js";
+import { type Handler, Worker } from "./worker.js";
+
+export interface DrainOptions extends CallOptions {
+  /** Rejects if jobs can still run after this many attempts in total, including snoozed ones; 1,000 by default. */
+  maxAttempts?: number;
+}
+
+/** How the attempts of a drain have ended. */
+export interface Drained {
+  completed: number;
+  /** Includes attempts that timed out or were cancelled. */
+  failed: number;
+  snoozed: number;
+  /** What the handler has thrown, other than `Snooze`, or else why its job was aborted; oldest first. */
+  errors: unknown[];
+  /** The jobs that are left and not dead, such as blocked ones and those of a paused queue. */
+  remaining: number;
+}
+
+// How long to wait for a ready job. Without that, even a high rate limit would end a drain at random.
+const TAKE_WAIT = 500;
+
+/**
+ * Runs a queue's jobs now, one at a time and as a worker does, until none is left that can run. For tasks, pass
+ * their `router`. Delayed, snoozed and retrying jobs are made due, so one that always fails runs until it is dead.
+ *
+ * Dead jobs stay dead, and groups keep their order. It returns early if the queue is paused, or if its limits
+ * hold a job back for half a second. No other worker may serve the queue meanwhile.
+ */
+export async function drain(queue: Queue, handler: Handler, options: DrainOptions = {}): Promise<Drained> {
+  if (!queue?.engine) throw invalid("the first argument must be a queue, as from client.queue(name)");
+  requireFunction("the handler", handler);
+  const { maxAttempts = 1000, signal, ...unknown } = checkOptions(options);
+  rejectUnknown(unknown);
+  if (!(maxAttempts >= 1)) throw invalid("maxAttempts must be at least 1");
+  return new Drain(queue, handler, maxAttempts, signal).run();
+}
+
+class Drain {
+  readonly #counts = { completed: 0, failed: 0, snoozed: 0 };
+  readonly #errors: unknown[] = [];
+  #attempts = 0;
+
+  constructor(
+    private readonly queue: Queue,
+    private readonly handler: Handler,
+    private readonly maxAttempts: number,
+    private readonly signal: AbortSignal | undefined,
+  ) {}
+
+  async run(): Promise<Drained> {
+    let isAgain = await this.#runReady();
+    while (isAgain) isAgain = await this.#runWaiting();
+    const { ready, delayed, blocked, claimed, retrying } = await this.queue.stats({ signal: this.signal });
+    return { ...this.#counts, errors: [...this.#errors], remaining: ready + delayed + blocked + claimed + retrying };
+  }
+
+  /** Returns false if the queue holds a ready job back. */
+  async #runReady(): Promise<boolean> {
+    while ((await this.queue.stats({ signal: this.signal })).ready > 0) {
+      if (this.#attempts >= this.maxAttempts) throw this.#endless();
+      if (!(await this.#attempt())) return false;
+    }
+    return true;
+  }
+
+  /** Gives each waiting job one turn, so that one that snoozes starves no other. Returns whether to continue. */
+  async #runWaiting(): Promise<boolean> {
+    const before = this.#attempts;
+    for (const { number } of await this.#waiting()) {
+      // It may have died while other jobs ran, and rescheduling would revive it.
+      const range = { after: String(BigInt(number) - 1n), up_to: number };
+      const isWaiting = this.#attempts === before || (await this.#waiting(range)).length > 0;
+      if (isWaiting) await this.queue.engine.call("/v1/queue/reschedule", { numbers: [number] }, this.signal);
+      if (!(await this.#runReady())) return false;
+    }
+    if (this.#attempts > before) return true;
+    // A job may have become due by itself just before the search.
+    return (await this.#runReady()) && this.#attempts > before;
+  }
+
+  /** The jobs that are not yet due, earliest first. */
+  async #waiting(range: object = {}): Promise<JobInfo[]> {
+    const [{ engine, name }, jobs] = [this.queue, [] as JobInfo[]];
+    for await (const job of scanJobs(engine, { queue: name, body_bytes_max: 1, ...range }, this.signal)) {
+      if (job.status === "DELAYED" || job.status === "RETRYING") jobs.push(job);
+    }
+    return jobs.sort((a, b) => Number(a.left_ms ?? 0) - Number(b.left_ms ?? 0));
+  }
+
+  /** Returns whether a job has run. */
+  async #attempt(): Promise<boolean> {
+    let job: ClaimedJob | undefined;
+    const errors: unknown[] = [];
+    await this.#workOnce(async (it) => {
+      job = it as ClaimedJob;
+      try {
+        return await this.handler.call(undefined, it);
+      } catch (error) {
+        if (!(error instanceof Snooze)) errors.push(error);
+        throw error;
+      }
+    });
+    if (!job) return false;
+    if (job.isCancelled && errors.length === 0) errors.push(job.signal.reason);
+    this.#errors.push(...errors);
+    this.#counts[job.reportedAs ?? "failed"]++;
+    this.#attempts++;
+    return true;
+  }
+
+  async #workOnce(handler: Handler): Promise<void> {
+    const worker = new Worker(this.queue.engine, this.queue.name, handler, {}, { waitMs: TAKE_WAIT });
+    const unsubscribe = onAbort(this.signal, () => void worker.stop({ timeoutMs: 0 }).catch(() => {}));
+    await worker.done.finally(unsubscribe);
+  }
+
+  #endless(): Error {
+    const counts = Object.entries(this.#counts)
+      .map(([name, count]) => `${count} ${name}`)
+      .join(", ");
+    const state = `the queue ${JSON.stringify(this.queue.name)} still has jobs after ${this.#attempts} attempts`;
+    const last = this.#errors.length > 0 ? `. The last error was ${describe(this.#errors.at(-1))}` : "";
+    return new Error(
+      `${state} (${counts}); a job may always snooze or enqueue itself, or maxAttempts is too low${last}`,
+    );
+  }
+}
