@@ -2,7 +2,7 @@ import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString
 import { warnOfSeconds } from "./durations.js";
 import { Election } from "./election.js";
 import { type CallOptions, Engine } from "./engine.js";
-import { invalid, WaitTimeout } from "./errors.js";
+import { invalid } from "./errors.js";
 import { acquire, type Lock, type LockNames, type LockOptions } from "./lock.js";
 import { encodeJob, encodeJobs, type NewJob } from "./new-job.js";
 import { type PutOptions, Queue, submit } from "./queue.js";
@@ -70,7 +70,7 @@ export class Client implements AsyncDisposable {
     if (!callback) throw invalid("tryLock needs a callback");
     const { signal, waitMs = 0 } = options;
     const lock = await acquire(this.#engine, names, { ...options, signal, waitMs }).catch((error) =>
-      error instanceof WaitTimeout ? null : Promise.reject(error),
+      this.#engine.obstacles.swallow(error),
     );
     await lock?.hold(callback, signal);
     return lock !== null;

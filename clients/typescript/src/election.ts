@@ -54,7 +54,7 @@ export class Election {
     warnOfSeconds(this.#engine.logger, "campaign", { preemptAfterMs, waitMs });
     const [{ name }, service] = [this, "election" as const];
     const body = { name, value: encode(value), ...encodeRank(priority, preemptAfterMs) };
-    return contend(this.#engine, Leadership, { service, method: "campaign", name, body }, { signal, waitMs });
+    return contend(this.#engine, Leadership, { service, method: "campaign", names: [name], body }, { signal, waitMs });
   }
 
   /**

@@ -3,6 +3,7 @@ import { now } from "./clock.js";
 import { detached } from "./context.js";
 import { warnOfSeconds } from "./durations.js";
 import { ConclaveError, describe, hasReason, SessionLost, Unavailable } from "./errors.js";
+import { Obstacles } from "./obstacles.js";
 import { Oracle } from "./oracle.js";
 import type { Pin } from "./pin.js";
 import { Renewer } from "./renewer.js";
@@ -41,6 +42,7 @@ export class Engine {
   readonly waits = new Waits();
   readonly oracle: Oracle = new Oracle(this);
   readonly logger: Logger;
+  readonly obstacles: Obstacles;
   /** The loops in which workers take jobs. Once stopped, each has begun to give back what it has not started. */
   readonly takers = new Set<Promise<void>>();
   /** The pin of each open transaction, by its start. Its session may be lost. */
@@ -71,6 +73,7 @@ export class Engine {
         }
       },
     };
+    this.obstacles = new Obstacles(this.transport, this.logger, this.closed);
     warnOfSeconds(this.logger, "connect", options);
   }
 

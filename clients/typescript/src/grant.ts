@@ -217,15 +217,16 @@ export abstract class Grant implements AsyncDisposable {
 export function contend<G extends Grant>(
   engine: Engine,
   kind: new (granted: Granted) => G,
-  request: { service: Granted["service"]; method: string; name: string; body: object; owner?: string },
+  request: { service: Granted["service"]; method: string; names: string[]; body: object; owner?: string },
   { signal, waitMs }: WaitOptions,
 ): Promise<G> {
   // Distinct owners make the callers within one session exclude each other.
-  const { service, method, name, body, owner = randomUUID() } = request;
+  const { service, method, names, body, owner = randomUUID() } = request;
+  const [name] = names;
   const outer = enclosing.getStore()?.();
   // A reentrant acquire overtakes the waiters.
   const line = request.owner === undefined ? JSON.stringify(body) : "";
-  return engine.wait(signal, millis(waitMs) ?? Infinity, line, async (ms, call) => {
+  const wait = engine.wait(signal, millis(waitMs) ?? Infinity, line, async (ms, call) => {
     const session = await engine.session(call);
     const party = service === "lock" && outer?.session === session ? outer.party : undefined;
     return session.wait(`/v1/${service}/${method}`, { ...body, owner, party }, ms, call, {
@@ -236,4 +237,5 @@ export function contend<G extends Grant>(
       undo: (request) => session.repeat(`/v1/${service}/cancel`, { name, owner, session_id: session.id, request }),
     });
   });
+  return engine.obstacles.watch(names, wait);
 }

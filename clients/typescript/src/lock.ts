@@ -1,7 +1,7 @@
 import { checkOptions, onlySignal, rejectUnknown, requireString } from "./arguments.js";
 import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
-import { invalid, WaitTimeout } from "./errors.js";
+import { invalid } from "./errors.js";
 import { contend, Grant, type WaitOptions } from "./grant.js";
 import { millis } from "./wire.js";
 
@@ -68,11 +68,12 @@ export async function acquire(
     reentrant: owner !== undefined,
   };
   warnOfSeconds(engine.logger, "lock", { waitMs, lockDelayMs, atLeastMs });
-  const request = { service: "lock", method: isPlain ? "acquire" : "acquire_set", name, body, owner } as const;
+  const method = isPlain ? "acquire" : "acquire_set";
+  const request = { service: "lock", method, names: locks.map((it) => it.name), body, owner } as const;
   try {
     return await contend(engine, Lock, request, { signal, waitMs: ifAvailable || body.at_least_ms ? 0 : waitMs });
   } catch (error) {
-    if (ifAvailable && error instanceof WaitTimeout) return null;
+    if (ifAvailable) return engine.obstacles.swallow(error);
     throw error;
   }
 }

@@ -15,6 +15,9 @@ const LATE = 500;
 /** Waits in the cluster for so long, which may be infinite, and then throws `WaitTimeout`. */
 export type Call<T> = (waitMs: number) => Promise<T>;
 
+/** `obstacle` is the sentence with which the server names a key that blocks the lock. */
+type Refusal = { obstacle?: string };
+
 /** Limits the calls that wait in the cluster, since each needs a connection and a request ID. */
 export class Waits {
   readonly #slots = new Semaphore(SLOTS);
@@ -34,7 +37,7 @@ export class Waits {
     try {
       const served = await front.runWithin(waitMs, signal, () => this.#inSlot(call, end, signal));
       const outcome = served ?? (await this.#try(call, end, signal));
-      if (!outcome) throw timedOut();
+      if (!("value" in outcome)) throw timedOut(outcome);
       return outcome.value;
     } finally {
       if (front.isIdle && this.#lines.get(line) === front) this.#lines.delete(line);
@@ -45,8 +48,8 @@ export class Waits {
   async #inSlot<T>(call: Call<T>, end: number, signal: AbortSignal): Promise<T> {
     while (this.#slots.isFull) {
       const outcome = await this.#try(call, end, signal);
-      if (outcome) return outcome.value;
-      if (now() >= end) throw timedOut();
+      if ("value" in outcome) return outcome.value;
+      if (now() >= end) throw timedOut(outcome);
       if (this.#slots.isFull) await this.#rest(end, signal);
     }
     try {
@@ -58,12 +61,12 @@ export class Waits {
     }
   }
 
-  /** Gives nothing if the call would have to wait, or if the deadline passes before its turn. */
-  async #try<T>(call: Call<T>, end: number, signal: AbortSignal): Promise<{ value: T } | undefined> {
+  /** Gives no value if the call would have to wait, or if the deadline passes before its turn. */
+  async #try<T>(call: Call<T>, end: number, signal: AbortSignal): Promise<{ value: T } | Refusal> {
     try {
-      return await this.#tries.runWithin(end + LATE - now(), signal, () => call(0));
+      return (await this.#tries.runWithin(end + LATE - now(), signal, () => call(0))) ?? {};
     } catch (error) {
-      if (error instanceof WaitTimeout) return undefined;
+      if (error instanceof WaitTimeout) return { obstacle: error.metadata.obstacle };
       throw error;
     }
   }
@@ -81,6 +84,7 @@ export class Waits {
   }
 }
 
-function timedOut(): WaitTimeout {
+function timedOut({ obstacle }: Refusal): WaitTimeout {
+  if (obstacle) return new WaitTimeout(`the wait timed out: ${obstacle}`, "WAIT_TIMED_OUT", false, { obstacle });
   return new WaitTimeout("the wait timed out", "WAIT_TIMED_OUT");
 }
