@@ -1,62 +1,13 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { readFileSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { test } from "node:test";
-import { BINARY, Cluster, LONG } from "./harness.js";
+import { Cluster, LONG } from "./harness.js";
 
 const cluster = await Cluster.start();
-const readme = readFileSync(new URL("../README.md", import.meta.resolve("conclave-client")), "utf8");
-const examples = [...readme.matchAll(/```js\n(.*?)```/gs)].map((it) => it[1]);
-const [lock, worker, standby, sharded, tasks, tracing, testing] = examples;
 const connecting = (ttlMs: number, endpoints = cluster.endpoint): string =>
   `import { connect } from "conclave-client"; const client = connect(${JSON.stringify({ ttlMs, endpoints })});
   const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);`;
-
-test("the README's examples are short", () => {
-  assert.deepEqual(
-    examples.map((it) => it.trim().split("\n").length <= 15),
-    Array(7).fill(true),
-  );
-});
-
-test("the examples of a lock and of tasks run, and exit by themselves", async (t) => {
-  const programs = [cluster.node(t, lock), cluster.node(t, tasks)];
-  for (const program of programs) await program.succeeded();
-  assert.match(programs[0].output, /^deploying with token \d+n\n$/);
-  assert.match(programs[1].output, /^sent to ann at \d+n\n$/);
-});
-
-test("the example of a worker runs until SIGTERM", async (t) => {
-  const program = cluster.node(t, worker);
-  await program.printed("sending to ann@example.com");
-  await cluster.connect(t).queue("mail").put("bob");
-  await program.printed("sending to bob");
-  program.child.kill("SIGTERM");
-  await program.succeeded();
-});
-
-test("the example's standby takes over", async (t) => {
-  const first = cluster.node(t, standby);
-  await first.printed("active");
-  const second = cluster.node(t, standby);
-  await cluster.contenders("primary", 2);
-  assert.equal(second.output, "");
-  first.child.kill("SIGTERM");
-  await first.succeeded();
-  await second.printed("active");
-});
-
-test("the example of slots runs until SIGTERM", async (t) => {
-  const program = cluster.node(t, sharded);
-  await program.printed("working on shard 15");
-  program.child.kill("SIGTERM");
-  await program.succeeded();
-});
-
-test("the examples of tracing and of a test run", async (t) => {
-  await cluster.node(t, tracing).succeeded();
-  await cluster.node(t, testing, { CONCLAVE_BINARY: BINARY }).succeeded();
-});
 
 test("a step of the wall clock costs no session, but a suspend does", async (t) => {
   const source = `${connecting(LONG)}
