@@ -162,6 +162,7 @@ fn with_advice(error: Error) -> Error {
         Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
             "grant the relay's user USAGE on the schema, and EXECUTE on its functions"
         }
+        Some(&SqlState::INVALID_COLUMN_REFERENCE) => "finish restoring the database",
         _ => return error,
     };
     Error::Schema(format!("PostgreSQL: {}; {advice}", describe(cause)))

@@ -136,7 +136,8 @@ END $$;
 
 CREATE FUNCTION conclave.relay_start() RETURNS TABLE (version integer, installation text)
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '10s' AS $$
-    INSERT INTO conclave.installation DEFAULT VALUES ON CONFLICT DO NOTHING;
+    -- With the column named, this fails until pg_restore has loaded the row and added the constraint.
+    INSERT INTO conclave.installation DEFAULT VALUES ON CONFLICT (single) DO NOTHING;
     SELECT 1, id::text FROM conclave.installation;
 $$;
 

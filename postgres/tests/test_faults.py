@@ -13,7 +13,7 @@ import pytest
 from conftest import StartRelay
 from link import Link
 from manual import install
-from servers import WAIT, Cluster, Database, PgBouncer, Relay, eventually
+from servers import WAIT, Cluster, Database, PgBouncer, Relay, eventually, run
 
 QUEUES, GROUPS = ["mail", "bills"], ["", "ann", "bob"]
 
@@ -192,3 +192,18 @@ def test_a_relay_may_start_before_both_servers(
     eventually(lambda: 'oldest_row_seconds{queue="mail"}' in running.metrics())
     cluster.members[0].start()
     db.await_rows()
+
+
+def test_a_relay_may_run_during_a_restore(db: Database, relay: StartRelay) -> None:
+    db.enqueue("mail", "a")
+    restored = db.server.create()
+
+    def restore(*sections: str) -> None:
+        dump = run("pg_dump", *(f"--section={it}" for it in sections), db.url("owner"))
+        run("psql", "-vON_ERROR_STOP=1", restored.url("owner"), input=dump)
+
+    restore("pre-data")
+    relay("--keep-trying", url=restored.url("owner")).await_line("retrying")
+    restore("data", "post-data")
+    restored.await_rows()
+    assert restored.relay_name() == db.relay_name()
