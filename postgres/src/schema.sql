@@ -90,6 +90,9 @@ DECLARE
         WHEN jsonb_typeof(options) IS DISTINCT FROM 'object' THEN 'the options must be a JSON object'
         WHEN octet_length(convert_to(queue, 'UTF8')) NOT BETWEEN 1 AND 1024
             THEN 'the name of the queue must have 1 to 1,024 bytes'
+        -- EUC_JP has two codes for some characters. The relay would not find the row to delete it.
+        WHEN convert_from(convert_to(queue, 'UTF8'), 'UTF8') <> queue COLLATE "C"
+            THEN 'the name of the queue changes in a conversion to UTF-8 and back'
         WHEN split_part(queue COLLATE "C", '/', 1) IN ('_conclave', 'conclave-relay')
             THEN 'the name of the queue is reserved'
         WHEN octet_length(convert_to(body, 'UTF8')) > 1048576 THEN 'the body must have at most 1 MiB'

@@ -93,6 +93,12 @@ def test_another_encoding(postgres: Postgres, cluster: Cluster, relay: StartRela
     assert cluster.bodies("é") == bodies
 
 
+def test_a_name_must_survive_its_conversion(postgres: Postgres) -> None:
+    db = install(postgres.create("TEMPLATE template0 ENCODING EUC_JP"))
+    with pytest.raises(psycopg.DataError, match="UTF-8 and back"):
+        db.sql(r"SELECT conclave.enqueue(convert_from('\xadf0', 'EUC_JP'), '')")
+
+
 def test_only_an_ordered_group_waits(db: Database) -> None:
     db.sql(f"ALTER DATABASE {db.name} SET lock_timeout = '200ms'")
     with db.connect("app") as first, first.transaction():
