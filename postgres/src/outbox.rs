@@ -39,6 +39,7 @@ pub(crate) struct Batch {
 pub(crate) struct Outbox {
     connection: Connection,
     installation: String,
+    may_vacuum: bool,
 }
 
 impl Outbox {
@@ -54,18 +55,18 @@ impl Outbox {
                 "the schema has version {found}, but this relay needs version {needed}"
             )));
         }
-        let installation = row.try_get("installation")?;
         Ok(Outbox {
             connection,
-            installation,
+            installation: row.try_get("installation")?,
+            may_vacuum: row.try_get("may_vacuum")?,
         })
     }
 
     /// Another connection, which expects the same ID.
     pub(crate) async fn open_again(&self, url: &UrlSource) -> Result<Outbox, Error> {
         Ok(Outbox {
-            connection: Connection::open(url).await?,
             installation: self.installation.clone(),
+            ..Outbox::open(url).await?
         })
     }
 
@@ -102,7 +103,7 @@ impl Outbox {
 
     /// Durably deletes the rows that a position names.
     pub(crate) async fn delete(&self, position: &str) -> Result<(), Error> {
-        let statement = "SELECT conclave.relay_delete($1::json)";
+        let statement = "SELECT conclave.relay_delete($1::pg_catalog.json)";
         let values = [(&position as _, Type::TEXT)];
         self.connection.query(statement, &values).await.map(drop)
     }
@@ -130,10 +131,7 @@ impl Outbox {
     /// Removes deleted rows, which every read has to step over, if this user may.
     pub(crate) async fn vacuum(&self) -> Result<(), Error> {
         // Without the privilege, VACUUM would only put a warning into the server's log.
-        let if_allowed = "SELECT FROM pg_class WHERE oid = 'conclave.outbox'::regclass AND CASE
-            WHEN current_setting('server_version_num')::int < 170000 THEN pg_has_role(relowner, 'USAGE')
-            ELSE has_table_privilege(oid, 'MAINTAIN') END";
-        if self.connection.query(if_allowed, &[]).await?.is_empty() {
+        if !self.may_vacuum {
             return Ok(());
         }
         let command = "VACUUM (SKIP_LOCKED, INDEX_CLEANUP ON) conclave.outbox";

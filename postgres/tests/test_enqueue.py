@@ -135,7 +135,11 @@ def test_a_batch_fetches_only_its_own_rows_with_stale_statistics(db: Database) -
     assert 20 <= fetched < 200
 
 
-def test_an_owner_vacuums(db: Database, relay: StartRelay) -> None:
+def test_an_owner_vacuums_whatever_its_search_path_has(db: Database, relay: StartRelay) -> None:
+    db.sql("""
+        CREATE FUNCTION never(oid, regclass) RETURNS boolean LANGUAGE sql AS 'SELECT false';
+        CREATE OPERATOR = (FUNCTION = never, LEFTARG = oid, RIGHTARG = regclass);
+    """)
     relay(url=db.url("owner"))
     eventually(lambda: db.sql("SELECT pg_stat_get_vacuum_count('conclave.outbox'::regclass)")[0])
 
