@@ -40,6 +40,8 @@ pub(crate) struct Outbox {
     connection: Connection,
     installation: String,
     may_vacuum: bool,
+    /// A single statement cannot choose its isolation level.
+    pub(crate) is_serializable: bool,
 }
 
 impl Outbox {
@@ -58,6 +60,7 @@ impl Outbox {
         Ok(Outbox {
             connection,
             installation: row.try_get("installation")?,
+            is_serializable: row.try_get("is_serializable")?,
             may_vacuum: row.try_get("may_vacuum")?,
         })
     }

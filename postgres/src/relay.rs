@@ -112,6 +112,12 @@ impl Relay {
         };
         let lock = lock.map_err(explain)?;
         let outbox = Outbox::open(&self.url).await?;
+        if outbox.is_serializable {
+            tracing::warn!(
+                "the relay's serializable reads can make other transactions fail; \
+                set default_transaction_isolation = 'read committed' for its role"
+            );
+        }
         let holder = Holder::take_over(&self.client, &lock, outbox, metrics).await?;
         (state.has_started, state.logged) = (true, None);
         metrics.update(|it| it.is_active = true);

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta, timezone
 import psycopg
 import pytest
 from conftest import StartRelay
-from manual import install
+from manual import example, install
 from servers import BINARY, Cluster, Database, Postgres, eventually, run
 
 WRONG_OPTIONS: dict[str, list[object]] = {
@@ -142,6 +142,22 @@ def test_an_owner_vacuums_whatever_its_search_path_has(db: Database, relay: Star
     """)
     relay(url=db.url("owner"))
     eventually(lambda: db.sql("SELECT pg_stat_get_vacuum_count('conclave.outbox'::regclass)")[0])
+
+
+def test_a_serializable_database(db: Database, relay: StartRelay) -> None:
+    db.sql(f"""
+        CREATE TABLE prices AS SELECT 1 AS price;
+        ALTER DATABASE {db.name} SET default_transaction_isolation = serializable;
+    """)
+    (running := relay("--ttl=1s")).await_line("WARN", "default_transaction_isolation")
+    running.stop()
+    db.sql(example("ALTER ROLE").replace(" SET", f" IN DATABASE {db.name} SET"))
+    running.start()
+    with db.connect() as connection, connection.transaction():
+        connection.execute("TABLE prices")
+        db.sql("UPDATE prices SET price = 2; SELECT conclave.enqueue('mail', '')")
+        eventually(lambda: "conclave_relay_jobs_total 1" in running.metrics())
+        connection.execute("SELECT conclave.enqueue('mail', '')")
 
 
 def test_only_later_versions_are_printed() -> None:
