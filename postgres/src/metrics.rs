@@ -47,11 +47,13 @@ impl Metrics {
 
     pub(crate) async fn serve(&self, listener: &TcpListener, url: &UrlSource) -> Infallible {
         let keep_watching = async {
+            let mut is_first = true;
             loop {
                 let Err(error) = self.watch_backlog(url).await;
-                if self.update(|it| it.backlog.take()).is_some() {
+                if self.update(|it| it.backlog.take()).is_some() || is_first {
                     tracing::warn!(%error, "failed to read the age of the waiting rows");
                 }
+                is_first = false;
                 sleep(BACKLOG_INTERVAL).await;
             }
         };

@@ -115,3 +115,8 @@ def test_a_standby_reports_what_the_alerts_need(
         assert names and all(f"\n{it}" in standby.metrics() for it in names)
     # The console and the alerts look for ready and dead jobs.
     assert [it["status"] for it in cluster.jobs(db.relay_name())] == ["DELAYED"]
+
+
+def test_the_log_says_why_ages_are_missing(db: Database, relay: StartRelay) -> None:
+    db.sql("REVOKE ALL ON FUNCTION conclave.relay_backlog FROM relay")
+    relay().await_line("permission denied", "relay_backlog")
