@@ -25,7 +25,8 @@ use crate::{
     url::{Tls, Url},
 };
 
-/// For the TCP connection to each address, unless the URL has `connect_timeout`.
+/// For the TCP connection to each address, and for the login if there is another host to try. The
+/// URL's `connect_timeout` overrides it.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// For a login or a statement.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,15 +70,22 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) async fn open(source: &UrlSource) -> Result<Connection, Error> {
-        let Url { mut config, tls } = source.read().map_err(Error::Url)?;
-        if config.get_application_name().is_none() {
-            config.application_name("conclave-relay");
-        }
-        if config.get_connect_timeout().is_none() {
-            config.connect_timeout(DIAL_TIMEOUT);
-        }
+        let Url { mut configs, tls } = source.read().map_err(Error::Url)?;
         let tls = connector(tls).map_err(|error| Error::Url(error.to_string()))?;
-        let (client, connection) = within(TIMEOUT, Box::pin(config.connect(tls))).await?;
+        // The driver would never get past a host that accepts the connection and then hangs.
+        let (client, connection) = loop {
+            let mut config = configs.remove(0);
+            if config.get_application_name().is_none() {
+                config.application_name("conclave-relay");
+            }
+            let limit = *config.get_connect_timeout().unwrap_or(&DIAL_TIMEOUT);
+            let login = Box::pin(config.connect_timeout(limit).connect(tls.clone()));
+            if configs.is_empty() {
+                break within(TIMEOUT, login).await?;
+            } else if let Ok(connected) = within(limit, login).await {
+                break connected;
+            }
+        };
         let task = tokio::spawn(connection).abort_handle();
         Ok(Connection { client, task })
     }

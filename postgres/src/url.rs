@@ -9,13 +9,16 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use conclave_tls::{Pair, Servers, Trust};
 use percent_encoding::percent_decode_str;
-use tokio_postgres::{Config, config::SslMode};
+use tokio_postgres::{
+    Config,
+    config::{SslMode, TargetSessionAttrs},
+};
 
 use crate::error::describe;
 
-/// Parameters of other drivers that mean nothing to the relay. Any other unknown one is an error,
-/// since it may be a misspelled `sslmode`.
-const IGNORED: [&str; 10] = [
+/// Parameters that mean nothing to the relay, which always wants the primary. Any other unknown one
+/// is an error, since it may be a misspelled `sslmode`.
+const IGNORED: [&str; 12] = [
     "client_encoding",
     "connection_limit",
     "currentSchema",
@@ -25,6 +28,8 @@ const IGNORED: [&str; 10] = [
     "schema",
     "search_path",
     "supa",
+    "targetServerType",
+    "target_session_attrs",
     "uselibpqcompat",
 ];
 const MALFORMED: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?NAME=VALUE&..., \
@@ -34,7 +39,8 @@ const MALFORMED: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE?NA
 type Parameters<'a> = BTreeMap<&'a str, &'a str>;
 
 pub(crate) struct Url {
-    pub(crate) config: Config,
+    /// One for each host, so at least one.
+    pub(crate) configs: Vec<Config>,
     pub(crate) tls: Tls,
 }
 
@@ -55,26 +61,60 @@ impl Url {
         // The server would quote such a user or database in its error.
         let user = login.split(':').next().unwrap_or_default();
         let hides_password = parameters.values().any(|it| it.contains("password="));
-        if place.contains(['@', '=']) || user.contains('=') || hides_password {
+        let (hosts, database) = place.split_once('/').unwrap_or((place, ""));
+        if place.contains(['@', '=']) || hosts.contains('&') || user.contains('=') || hides_password
+        {
             return Err(MALFORMED.to_owned());
         }
         let tls = Tls::take(&mut parameters)?;
         parameters.retain(|name, _| !IGNORED.contains(name));
+        let hosts = take_hosts(hosts, &mut parameters);
 
         let left = parameters.iter().map(|(name, it)| format!("{name}={it}&"));
         let (login, left) = (login.replace('@', "%40"), String::from_iter(left));
-        let mut config = match format!("postgres://{login}@{place}?{left}").parse::<Config>() {
-            Ok(config) => config,
-            Err(_) if query.contains('@') || query.contains("password") => Err(MALFORMED)?,
-            Err(error) => Err(describe(&error))?,
-        };
-        // The driver would ask the system for a name, which a static binary cannot do safely.
-        if config.get_user().is_none_or(str::is_empty) {
-            return Err(format!("it names no user; {MALFORMED}"));
+        let mut configs = Vec::new();
+        for host in hosts {
+            let text = format!("postgres://{login}@/{database}?{host}{left}");
+            let mut config = match text.parse::<Config>() {
+                Ok(config) => config,
+                Err(_) if query.contains('@') || query.contains("password") => Err(MALFORMED)?,
+                Err(error) => Err(describe(&error))?,
+            };
+            // The driver would ask the system for a name, which a static binary cannot do safely.
+            if config.get_user().is_none_or(str::is_empty) {
+                return Err(format!("it names no user; {MALFORMED}"));
+            }
+            config.ssl_mode(tls.mode);
+            config.target_session_attrs(TargetSessionAttrs::ReadWrite);
+            configs.push(config);
         }
-        config.ssl_mode(tls.mode);
-        Ok(Url { config, tls })
+        Ok(Url { configs, tls })
     }
+}
+
+/// Turns `a:1,b` into `host=a&port=1&` and `host=b&`. As in libpq, a parameter overrides that list,
+/// to which the driver would add it.
+fn take_hosts<'a>(list: &'a str, parameters: &mut Parameters<'a>) -> Vec<String> {
+    let pairs = list.split(',').map(|it| {
+        let pair = it.rsplit_once(':').filter(|_| !it.ends_with(']'));
+        let (host, port) = pair.unwrap_or((it, ""));
+        (host.trim_matches(['[', ']']), port)
+    });
+    let (hosts, ports): (Vec<_>, Vec<_>) = pairs.unzip();
+    let mut columns = [("host", hosts), ("hostaddr", vec![""]), ("port", ports)];
+    let mut count = 1;
+    for (name, values) in &mut columns {
+        if let Some(given) = parameters.remove(*name) {
+            *values = given.split(',').collect();
+        }
+        count = count.max(values.len());
+    }
+    Vec::from_iter((0..count).map(|index| {
+        String::from_iter(columns.iter().filter_map(|(name, values)| {
+            let value = values.get(index).unwrap_or(&values[0]);
+            (!value.is_empty()).then(|| format!("{name}={value}&"))
+        }))
+    }))
 }
 
 /// Also accepts `jdbc:postgresql://` and `postgresql+psycopg://`, and quotes around the URL.
@@ -163,11 +203,27 @@ mod tests {
             "postgresql+psycopg://a@b:p@?#@db/shop?options=endpoint%3Dep-1",
             "jdbc:postgresql://db/shop?user=a@b&password=p@?#",
         ] {
-            let config = Url::parse(text).unwrap().config;
+            let config = Url::parse(text).unwrap().configs.remove(0);
             assert_eq!(config.get_user(), Some("a@b"), "{text}");
             assert_eq!(config.get_password(), Some(&b"p@?#"[..]), "{text}");
             assert_eq!(config.get_hosts(), [Host::Tcp("db".to_owned())], "{text}");
             assert_eq!(config.get_dbname(), Some("shop"), "{text}");
+        }
+    }
+
+    #[test]
+    fn each_host_has_its_port() {
+        for (text, expected) in [
+            ("[::1],[::2]:7", [("::1", None), ("::2", Some(7))]),
+            ("a,b/shop?port=7", [("a", Some(7)), ("b", Some(7))]),
+            ("c:7/shop?host=a,b", [("a", Some(7)), ("b", Some(7))]),
+        ] {
+            let configs = Url::parse(&format!("postgres://u@{text}")).unwrap().configs;
+            assert_eq!(configs.len(), 2, "{text}");
+            for (config, (host, port)) in configs.iter().zip(expected) {
+                assert_eq!(config.get_hosts(), [Host::Tcp(host.to_owned())], "{text}");
+                assert_eq!(config.get_ports(), port.as_slice(), "{text}");
+            }
         }
     }
 
@@ -184,10 +240,10 @@ mod tests {
             ("sslrootcert=system", (SslMode::Require, true, true)),
             ("ssl=true", (SslMode::Require, true, true)),
         ] {
-            let Url { config, tls } = Url::parse(&format!("postgres://a@db?{query}")).unwrap();
+            let Url { configs, tls } = Url::parse(&format!("postgres://a@db?{query}")).unwrap();
             let checks_ca = tls.servers != Servers::Any;
             assert_eq!(
-                (config.get_ssl_mode(), checks_ca, tls.checks_host),
+                (configs[0].get_ssl_mode(), checks_ca, tls.checks_host),
                 expected,
                 "{query}"
             );
@@ -208,6 +264,7 @@ mod tests {
             ("postgres://db?password=secret&user=a@b", "%2F"),
             ("postgres://db/?user=a;password=secret", "%2F"),
             ("postgres://a:secret", "port"),
+            ("postgres://a:1&secret?user=a", "%2F"),
             ("postgres://db/shop", "no user"),
             ("postgres://a:secret@db?ssl_mode=require", "`ssl_mode`"),
             ("postgres://a:secret@db?sslmode=full", "sslmode must"),

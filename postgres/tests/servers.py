@@ -83,7 +83,7 @@ class Postgres(Process):
         run(BINARY, "certs", self.certs, "--hosts=localhost", "--client=relay")
         run(*NOT_ROOT, "initdb", "--no-sync", "--no-locale", "-EUTF8", "-Upostgres", data)
         (data / "pg_hba.conf").write_text(
-            "local all all trust\nhost all postgres all trust\n"
+            "local all,replication all trust\nhost all postgres all trust\n"
             "hostssl certified all all cert\nhost all all all scram-sha-256\n"
         )
         super().__init__(

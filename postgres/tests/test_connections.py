@@ -1,12 +1,26 @@
 """URLs, TLS and pools. The fixture `relay` checks that no log has the password."""
 
+import shutil
 import signal
+import socket
 import subprocess
 from pathlib import Path
 
 from conftest import StartRelay
 from manual import install
-from servers import BINARY, PASSWORD, WAIT, Database, PgBouncer, eventually
+from servers import (
+    BINARY,
+    NOT_ROOT,
+    PASSWORD,
+    PORTS,
+    WAIT,
+    Cluster,
+    Database,
+    PgBouncer,
+    Process,
+    eventually,
+    run,
+)
 
 
 def test_urls_that_work(db: Database, relay: StartRelay, pgbouncer: PgBouncer) -> None:
@@ -18,6 +32,8 @@ def test_urls_that_work(db: Database, relay: StartRelay, pgbouncer: PgBouncer) -
         f"{direct}?sslmode=require&channel_binding=require&options=-c%20timezone%3DAsia/Tokyo",
         f"{direct}?sslmode=verify-ca&{ca}".replace("localhost", "127.0.0.2"),
         f"{direct}?target_session_attrs=read-write".replace("@", "@localhost:1,"),
+        f"{db.url('relay', 1)}?port={port}",
+        f"{db.url('relay', 1)}?host={db.server.directory}&port={port}&targetServerType=primary",
         f"jdbc:postgresql://localhost:{port}/{db.name}?user=relay&password={PASSWORD}&ssl=true&{ca}",
         f"postgresql+psycopg://relay@/{db.name}?host={db.server.directory}&port={port}",
         f'\ufeff "{direct}?sslmode=disable" \r\n\r\n',
@@ -26,6 +42,36 @@ def test_urls_that_work(db: Database, relay: StartRelay, pgbouncer: PgBouncer) -
         running = relay(url=url)
         db.await_rows()
         assert running.stop(signal.SIGINT) == 0 and "WARN" not in running.log(), url
+
+
+def test_a_silent_host_is_skipped(db: Database, relay: StartRelay) -> None:
+    with socket.create_server(("127.0.0.1", port := next(PORTS))):
+        url = db.url("relay").replace("@", f"@localhost:{port},")
+        eventually(relay(url=f"{url}?connect_timeout=1").is_active)
+
+
+def test_a_replica_is_skipped_until_it_is_promoted(
+    db: Database, cluster: Cluster, relay: StartRelay, tmp_path: Path
+) -> None:
+    data, port, primary = tmp_path / "replica", next(PORTS), db.server
+    source = [f"-h{primary.directory}", f"-p{primary.port}", "-Upostgres"]
+    run("pg_basebackup", *source, f"-D{data}", "--write-recovery-conf", "--checkpoint=fast")
+    replica = Process(tmp_path / "log", *NOT_ROOT, "postgres", f"-D{data}", "-k", "", f"-p{port}")
+    try:
+        replica.await_line("started streaming")
+        relay(url=db.url("relay").replace("@", f"@localhost:{port},"))
+        db.enqueue("mail", "a")
+        db.await_rows()
+        primary.child.send_signal(signal.SIGINT)
+        primary.child.wait(WAIT)
+        statements = ["-cSELECT pg_promote()", "-cSELECT conclave.enqueue('mail', 'b')"]
+        run("psql", *statements, db.url("postgres", port))
+        eventually(lambda: cluster.bodies("mail") == ["a", "b"])
+    finally:
+        replica.stop(signal.SIGQUIT)
+        if primary.child.poll() is not None:
+            primary.start()
+    shutil.rmtree(data)
 
 
 def test_a_client_certificate(db: Database, relay: StartRelay) -> None:
