@@ -50,12 +50,16 @@ impl<'a> Holder<'a> {
         let name = outbox.name();
         let own = lock.session().queue(&name).guarded(name, lock.token());
         outbox.delete(&position::read(client, &own).await?).await?;
+        let mut retries = Retries::default();
+        for queue in &outbox.with_invalid_rows {
+            retries.found_invalid(queue);
+        }
         Ok(Holder {
             client,
             outbox,
             own: Mutex::new(own),
             metrics,
-            retries: RefCell::default(),
+            retries: RefCell::new(retries),
         })
     }
 

@@ -42,6 +42,8 @@ pub(crate) struct Outbox {
     may_vacuum: bool,
     /// A single statement cannot choose its isolation level.
     pub(crate) is_serializable: bool,
+    /// The queues that had invalid rows at the time of connecting.
+    pub(crate) with_invalid_rows: Vec<String>,
 }
 
 impl Outbox {
@@ -61,6 +63,7 @@ impl Outbox {
             connection,
             installation: row.try_get("installation")?,
             is_serializable: row.try_get("is_serializable")?,
+            with_invalid_rows: row.try_get("with_invalid_rows")?,
             may_vacuum: row.try_get("may_vacuum")?,
         })
     }

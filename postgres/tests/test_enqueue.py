@@ -129,6 +129,7 @@ def test_a_batch_fetches_only_its_own_rows_with_stale_statistics(db: Database) -
                 FROM conclave.installation;
             SELECT conclave.relay_delete('[{"queue":"mail","first":1,"last":10,"uuids":[]}]');
             SELECT conclave.relay_reject('mail', 1, ''), conclave.relay_backlog();
+            SELECT conclave.relay_start();
         """)
         [(fetched,)] = connection.execute("""SELECT seq_tup_read + idx_tup_fetch
             FROM pg_stat_xact_user_tables WHERE relname = 'outbox'""")

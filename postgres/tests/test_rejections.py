@@ -1,6 +1,7 @@
 """What Conclave rejects waits in the outbox, and everything else goes on."""
 
 import re
+import signal
 
 import pytest
 from conftest import StartRelay
@@ -86,6 +87,10 @@ def test_a_slow_read_behind_an_invalid_row_delays_no_other_queue(
     """)
     eventually(lambda: db.sql("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
     db.enqueue("news", *NUMBERS)
+    db.await_rows(2)
+    running.stop(signal.SIGTERM)
+    db.enqueue("news", "after a takeover")
+    running.start()
     db.await_rows(2)
     assert "not relaying" not in running.log()
 
