@@ -13,7 +13,7 @@ use std::{
 };
 
 use conclave_tls::{Connector, Protocol};
-use tokio::{task::AbortHandle, time::timeout};
+use tokio::{sync::Mutex, task::AbortHandle, time::timeout};
 use tokio_postgres::{
     Client, Row,
     types::{ToSql, Type},
@@ -64,7 +64,8 @@ impl UrlSource {
 }
 
 pub(crate) struct Connection {
-    client: Client,
+    /// The driver would pipeline concurrent statements, which a pool need not support.
+    client: Mutex<Client>,
     task: AbortHandle,
 }
 
@@ -87,6 +88,7 @@ impl Connection {
             }
         };
         let task = tokio::spawn(connection).abort_handle();
+        let client = Mutex::new(client);
         Ok(Connection { client, task })
     }
 
@@ -96,12 +98,13 @@ impl Connection {
         statement: &str,
         values: &[(&(dyn ToSql + Sync), Type)],
     ) -> Result<Vec<Row>, Error> {
-        within(TIMEOUT, self.client.query_typed(statement, values)).await
+        let client = self.client.lock().await;
+        within(TIMEOUT, client.query_typed(statement, values)).await
     }
 
     /// Runs a command that may take as long as `limit`.
     pub(crate) async fn execute(&self, command: &str, limit: Duration) -> Result<(), Error> {
-        within(limit, self.client.batch_execute(command)).await
+        within(limit, self.client.lock().await.batch_execute(command)).await
     }
 }
 

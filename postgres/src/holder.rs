@@ -28,6 +28,8 @@ use crate::{
 /// While rows keep coming, the relay polls this many times as often. Without any rest, it would
 /// cost the database and the cluster a commit for every few rows.
 const BUSY_POLLS: u32 = 4;
+/// How long to do without a second connection that was refused.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct Holder<'a> {
     client: &'a Client,
@@ -93,19 +95,32 @@ impl<'a> Holder<'a> {
     }
 
     async fn send_retries(&self, url: &UrlSource, poll: Duration) -> Result<Infallible, Error> {
-        let mut second = None;
+        let (mut second, mut connect_at) = (None, Instant::now());
         loop {
             let Some((queue, rows_max)) = self.retries.borrow().next() else {
                 second.take_if(|_| self.retries.borrow().is_empty());
                 sleep(poll).await;
                 continue;
             };
-            let outbox = match &second {
-                Some(outbox) => outbox,
-                None => second.insert(self.outbox.open_again(url).await?),
+            if second.is_none() && connect_at <= Instant::now() {
+                match self.outbox.open_again(url).await {
+                    Ok(outbox) => second = Some(outbox),
+                    Err(error) => {
+                        tracing::warn!(%error, "no second connection; retries share the first");
+                        connect_at = Instant::now() + CONNECT_INTERVAL;
+                    }
+                }
+            }
+            let (outbox, began) = (second.as_ref().unwrap_or(&self.outbox), Instant::now());
+            let batch = match outbox.read(Queues::Only(&queue), rows_max).await {
+                Ok(batch) => batch,
+                // If the cause concerns all queues, the shared reads fail too.
+                Err(error) => {
+                    self.retries.borrow_mut().back_off(&queue, &error);
+                    second = None;
+                    continue;
+                }
             };
-            let began = Instant::now();
-            let batch = outbox.read(Queues::Only(&queue), rows_max).await?;
             let rest = poll.max(began.elapsed());
             if self.send(outbox, &batch.rows).await? {
                 self.retries.borrow_mut().passed(&queue, &batch, rest);

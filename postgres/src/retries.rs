@@ -7,9 +7,8 @@
 //! after each success, which also narrows down an invalid row. If even one job is too many, the
 //! queue backs off. It returns once it has caught up and has no invalid row.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
-use conclave_client::Error;
 use tokio::time::Instant;
 
 use crate::{
@@ -58,8 +57,8 @@ impl Retries {
         self.schedule(queue, 1).found_invalid = Some(Instant::now());
     }
 
-    /// Notes that a queue takes no job at all.
-    pub(crate) fn back_off(&mut self, queue: &str, error: &Error) {
+    /// Notes that a queue takes no job at all, or that its rows cannot be read.
+    pub(crate) fn back_off(&mut self, queue: &str, error: &impl Display) {
         let retry = self.schedule(queue, 1);
         retry.due += retry.backoff;
         retry.backoff = BACKOFF_MAX.min(2 * retry.backoff);

@@ -73,9 +73,11 @@ def test_edited_rows_are_retried(db: Database, cluster: Cluster, relay: StartRel
     assert cluster.bodies("mail") == ["d", "a", "b", "c"]
 
 
+@pytest.mark.parametrize("statement_timeout", ["0", "3s"])
 def test_a_slow_read_behind_an_invalid_row_delays_no_other_queue(
-    db: Database, relay: StartRelay
+    db: Database, relay: StartRelay, statement_timeout: str
 ) -> None:
+    db.sql(f"ALTER ROLE relay IN DATABASE {db.name} SET statement_timeout = '{statement_timeout}'")
     db.enqueue("mail", "a", "b", group="ann")
     db.sql("""UPDATE conclave.outbox SET options = options || '{"colour": 1}' WHERE id = 1""")
     (running := relay()).await_line("a row waits")
@@ -86,12 +88,25 @@ def test_a_slow_read_behind_an_invalid_row_delays_no_other_queue(
         ALTER TABLE conclave.outbox ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
     """)
     eventually(lambda: db.sql("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+    if statement_timeout != "0":
+        running.await_line("wait", 'queue="mail"', "statement timeout")
     db.enqueue("news", *NUMBERS)
     db.await_rows(2)
     running.stop(signal.SIGTERM)
     db.enqueue("news", "after a takeover")
     running.start()
     db.await_rows(2)
+    assert "not relaying" not in running.log()
+
+
+def test_retries_need_no_second_connection(
+    db: Database, cluster: Cluster, relay: StartRelay
+) -> None:
+    eventually((running := relay()).is_active)
+    db.sql(f"ALTER DATABASE {db.name} CONNECTION LIMIT 0")
+    cluster.cli("queue create full --jobs-max 2")
+    db.sql("SELECT conclave.enqueue(unnest('{full,full,full,mail}'::text[]), '')")
+    db.await_rows(1)
     assert "not relaying" not in running.log()
 
 
