@@ -97,7 +97,7 @@ impl<'a> Holder<'a> {
     async fn send_retries(&self, url: &UrlSource, poll: Duration) -> Result<Infallible, Error> {
         let (mut second, mut connect_at) = (None, Instant::now());
         loop {
-            let Some((queue, rows_max)) = self.retries.borrow().next() else {
+            let Some((queues, rows_max)) = self.retries.borrow().next() else {
                 second.take_if(|_| self.retries.borrow().is_empty());
                 sleep(poll).await;
                 continue;
@@ -112,18 +112,20 @@ impl<'a> Holder<'a> {
                 }
             }
             let (outbox, began) = (second.as_ref().unwrap_or(&self.outbox), Instant::now());
-            let batch = match outbox.read(Queues::Only(&queue), rows_max).await {
+            let batch = match outbox.read(Queues::Only(&queues), rows_max).await {
                 Ok(batch) => batch,
                 // If the cause concerns all queues, the shared reads fail too.
                 Err(error) => {
-                    self.retries.borrow_mut().back_off(&queue, &error);
+                    for queue in &queues {
+                        self.retries.borrow_mut().back_off(queue, &error);
+                    }
                     second = None;
                     continue;
                 }
             };
             let rest = poll.max(began.elapsed());
             if self.send(outbox, &batch.rows).await? {
-                self.retries.borrow_mut().passed(&queue, &batch, rest);
+                self.retries.borrow_mut().passed(&queues, &batch, rest);
             }
         }
     }
@@ -177,7 +179,7 @@ impl<'a> Holder<'a> {
                 );
             }
             [row] => self.retries.borrow_mut().back_off(&row.queue, error),
-            rows => by_queue(rows).for_each(|it| self.retries.borrow_mut().halve(it)),
+            rows => self.retries.borrow_mut().halve(rows),
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ pub(crate) enum Queues<'a> {
         previous: &'a str,
         skipped: Vec<String>,
     },
-    Only(&'a str),
+    Only(&'a [String]),
 }
 
 /// The rows for one put, by queue and then by ID.
@@ -84,15 +84,15 @@ impl Outbox {
     /// Reads the oldest rows that do not wait for a rejected one. Fails if the schema was installed
     /// anew, since its rows then belong to the holder of another lock.
     pub(crate) async fn read(&self, queues: Queues<'_>, rows_max: usize) -> Result<Batch, Error> {
-        let (first, last, skipped) = match queues {
-            Queues::After { previous, skipped } => (format!("{previous}\u{1}"), None, skipped),
-            Queues::Only(queue) => (queue.to_owned(), Some(queue), Vec::new()),
+        let (previous, chosen, skipped) = match queues {
+            Queues::After { previous, skipped } => (previous, None, skipped),
+            Queues::Only(chosen) => ("", Some(chosen), Vec::new()),
         };
         let statement = "SELECT * FROM conclave.relay_read($1, $2, $3, $4, $5, $6)";
         let values = [
             (&self.installation as _, Type::TEXT),
-            (&first as _, Type::TEXT),
-            (&last as _, Type::TEXT),
+            (&previous as _, Type::TEXT),
+            (&chosen as _, Type::TEXT_ARRAY),
             (&skipped as _, Type::TEXT_ARRAY),
             (&(rows_max as i32) as _, Type::INT4),
             (&BYTES_MAX as _, Type::INT4),

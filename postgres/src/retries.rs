@@ -6,6 +6,9 @@
 //! So such a queue leaves the shared puts. Its batch is halved after each rejection, and doubled
 //! after each success, which also narrows down an invalid row. If even one job is too many, the
 //! queue backs off. It returns once it has caught up and has no invalid row.
+//!
+//! If the error names no queue, all queues of the put come here, in two halves. A half that passes
+//! returns, and one that fails is halved again. So 20 puts find one queue among 999.
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
@@ -13,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::{
     outbox::{Batch, ROWS_MAX},
-    row::Row,
+    row::{Row, by_queue},
 };
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -23,9 +26,15 @@ const INVALID_FOR: Duration = Duration::from_secs(90);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(crate) struct Retries(BTreeMap<String, Retry>);
+pub(crate) struct Retries {
+    queues: BTreeMap<String, Retry>,
+    /// How many halves have got a number.
+    halves: u64,
+}
 
 struct Retry {
+    /// Queues with the same number share their put.
+    half: Option<u64>,
     rows_max: usize,
     due: Instant,
     backoff: Duration,
@@ -35,22 +44,38 @@ struct Retry {
 
 impl Retries {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.queues.is_empty()
     }
 
     pub(crate) fn queues(&self) -> Vec<String> {
-        self.0.keys().cloned().collect()
+        self.queues.keys().cloned().collect()
     }
 
-    /// The queue that has been due for longest, and the size of its batch.
-    pub(crate) fn next(&self) -> Option<(String, usize)> {
-        let (queue, retry) = self.0.iter().min_by_key(|(_, it)| it.due)?;
-        (retry.due <= Instant::now()).then(|| (queue.clone(), retry.rows_max))
+    /// The queues of the put that has been due for longest, and the size of its batch.
+    pub(crate) fn next(&self) -> Option<(Vec<String>, usize)> {
+        let (queue, retry) = self.queues.iter().min_by_key(|(_, it)| it.due)?;
+        let same_half = self.queues.iter().filter(|(_, it)| it.half == retry.half);
+        let queues = match retry.half {
+            Some(_) => same_half.map(|(queue, _)| queue.clone()).collect(),
+            None => vec![queue.clone()],
+        };
+        (retry.due <= Instant::now()).then_some((queues, retry.rows_max))
     }
 
-    /// Notes that these rows of one queue were in a rejected put.
+    /// Notes that a put was rejected because of some of these rows.
     pub(crate) fn halve(&mut self, rows: &[Row]) {
-        self.schedule(&rows[0].queue, rows.len().div_ceil(2));
+        let queues = Vec::from_iter(by_queue(rows));
+        if queues.len() == 1 {
+            self.schedule(&rows[0].queue, rows.len().div_ceil(2));
+            return;
+        }
+        for half in queues.chunks(queues.len().div_ceil(2)) {
+            let rows_max = half.iter().map(|it| it.len()).sum();
+            for rows in half {
+                self.schedule(&rows[0].queue, rows_max).half = Some(self.halves);
+            }
+            self.halves += 1;
+        }
     }
 
     pub(crate) fn found_invalid(&mut self, queue: &str) {
@@ -68,8 +93,14 @@ impl Retries {
         }
     }
 
-    /// Notes that a queue has taken its batch. If it has caught up but stays here, it rests.
-    pub(crate) fn passed(&mut self, queue: &str, batch: &Batch, rest: Duration) {
+    /// Notes that the batch was accepted. A queue that has caught up but stays here rests.
+    pub(crate) fn passed(&mut self, queues: &[String], batch: &Batch, rest: Duration) {
+        let [queue] = queues else {
+            for queue in queues {
+                self.queues.remove(queue);
+            }
+            return;
+        };
         let retry = self.schedule(queue, ROWS_MAX);
         retry.backoff = BACKOFF_MIN;
         if batch.is_full {
@@ -84,21 +115,22 @@ impl Retries {
             .found_invalid
             .is_none_or(|at| at.elapsed() > INVALID_FOR)
         {
-            self.0.remove(queue);
+            self.queues.remove(queue);
         }
     }
 
     fn schedule(&mut self, queue: &str, rows_max: usize) -> &mut Retry {
         let due = Instant::now();
         let new = Retry {
+            half: None,
             rows_max,
             due,
             backoff: BACKOFF_MIN,
             logged: None,
             found_invalid: None,
         };
-        let retry = self.0.entry(queue.to_owned()).or_insert(new);
-        (retry.rows_max, retry.due) = (rows_max, due);
+        let retry = self.queues.entry(queue.to_owned()).or_insert(new);
+        (retry.half, retry.rows_max, retry.due) = (None, rows_max, due);
         retry
     }
 }

@@ -151,15 +151,17 @@ SET enable_seqscan = off SET jit = off AS $$
     WHERE c.oid = 'conclave.outbox'::regclass;
 $$;
 
--- Reads the oldest rows of the queues from first_queue to last_queue, which may be null. It stops
+-- Reads the oldest rows of the chosen queues, or if that is null, of those after previous. It stops
 -- after the row whose running total of bytes exceeds bytes_max. STABLE gives all its queries one
 -- snapshot: with two, it could miss a row and yet see the next one of the same group.
 CREATE FUNCTION conclave.relay_read(
-    installation text, first_queue text, last_queue text, skipped text[], rows_max integer, bytes_max integer
+    installation text, previous text, chosen text[], skipped text[], rows_max integer, bytes_max integer
 ) RETURNS TABLE (queue text, id bigint, uuid text, body text, options text, bytes integer)
 LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '10s'
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET jit = off AS $$
 DECLARE
+    first_queue text := previous || chr(1);
+    last_queue text;
     first_id bigint;
     -- For each queue and group, the ID of its first rejected row.
     blockers jsonb;
@@ -177,13 +179,16 @@ BEGIN
             FROM (SELECT * FROM conclave.outbox WHERE retry_at > now() OFFSET 0) r GROUP BY 1, 2
         ) g WHERE g.name IS NOT NULL GROUP BY 1
     ) q;
+    IF chosen IS NOT NULL THEN
+        SELECT min(c COLLATE "C"), max(c COLLATE "C") INTO first_queue, last_queue FROM unnest(chosen) c;
+    END IF;
     bytes := 0;
     LOOP
         SELECT o.queue, o.id INTO queue, first_id FROM conclave.outbox o
         WHERE o.queue >= first_queue ORDER BY o.queue, o.id LIMIT 1;
         EXIT WHEN NOT FOUND OR queue > last_queue COLLATE "C";
         first_queue := queue || chr(1);
-        CONTINUE WHEN queue = ANY (skipped);
+        CONTINUE WHEN queue = ANY (skipped) OR queue <> ALL (chosen);
         own_blockers := blockers -> queue;
         FOR id, uuid, body, options IN
             SELECT o.id, o.uuid::text, o.body, o.options::text FROM conclave.outbox o

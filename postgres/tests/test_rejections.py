@@ -110,6 +110,19 @@ def test_retries_need_no_second_connection(
     assert "not relaying" not in running.log()
 
 
+def test_few_puts_find_one_queue_among_many(db: Database, relay: StartRelay) -> None:
+    db.sql("""
+        SELECT conclave.enqueue('tenant' || generate_series(1, 500), '');
+        UPDATE conclave.outbox SET options = 'null' WHERE id = 77;
+    """)
+    (before,) = db.sql("SELECT txid_current()")
+    running = relay()
+    db.await_rows(1)
+    assert "conclave_relay_jobs_total 499\n" in running.metrics()
+    # Each put is followed by one transaction that writes.
+    assert db.sql("SELECT txid_current()")[0] - before < 100
+
+
 def test_a_backlog_delays_others_by_one_put(
     db: Database, cluster: Cluster, relay: StartRelay
 ) -> None:
