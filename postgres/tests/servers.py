@@ -58,9 +58,11 @@ class Process:
         self._log, self._command = log, command
         self.start()
 
-    def start(self) -> None:
+    def start(self, *flags: str) -> None:
         with self._log.open("a") as log:
-            self.child = subprocess.Popen(self._command, stdout=log, stderr=log, process_group=0)
+            self.child = subprocess.Popen(
+                [*self._command, *flags], stdout=log, stderr=log, process_group=0
+            )
 
     def stop(self, how: signal.Signals = signal.SIGKILL) -> int:
         if self.child.poll() is None:

@@ -5,6 +5,7 @@ import signal
 
 import pytest
 from conftest import StartRelay
+from link import Link
 from manual import example
 from servers import ROOT, TOOLS, WAIT, Cluster, Database, eventually, run
 
@@ -41,6 +42,23 @@ def test_a_forbidden_queue(db: Database, cluster: Cluster, relay: StartRelay) ->
     running.await_line("no longer wait", "bills")
     cluster.cli("auth disable --user root:pw")
     assert (cluster.bodies("bills"), cluster.bodies("mail")) == (["a", "b", "c"], NUMBERS)
+
+
+def test_a_put_that_was_applied_but_whose_retry_is_rejected(
+    db: Database, cluster: Cluster, relay: StartRelay
+) -> None:
+    db.enqueue("mail", body := "x" * 1_000_000)
+    with Link(cluster.urls[0]) as link:
+        # The position ends the put.
+        link.cut_after(b"uuids")
+        running = relay("--ttl=1m", f"--endpoints={link.url}")
+        eventually(lambda: cluster.jobs("mail"))
+        cluster.stop()
+        cluster.members[0].start("--max-request-bytes=65536")
+        link.release()
+        running.await_line("large")
+        db.await_rows()
+    assert cluster.bodies("mail") == [body]
 
 
 @pytest.mark.parametrize("cluster", [[1, "--max-request-bytes=65536"]], indirect=True)
