@@ -39,6 +39,8 @@ pub(crate) struct Batch {
 pub(crate) struct Outbox {
     connection: Connection,
     installation: String,
+    /// Its name and the outbox's OID. A replica has the same, but most copies do not.
+    pub(crate) database: String,
     may_vacuum: bool,
     /// A single statement cannot choose its isolation level.
     pub(crate) is_serializable: bool,
@@ -62,6 +64,7 @@ impl Outbox {
         Ok(Outbox {
             connection,
             installation: row.try_get("installation")?,
+            database: row.try_get("database")?,
             is_serializable: row.try_get("is_serializable")?,
             with_invalid_rows: row.try_get("with_invalid_rows")?,
             may_vacuum: row.try_get("may_vacuum")?,

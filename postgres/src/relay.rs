@@ -89,7 +89,10 @@ impl Relay {
 
     async fn attempt(&self, state: &mut State, metrics: &Metrics) -> Result<Infallible, Error> {
         // A standby keeps no connection, which might be dead by the time it is needed.
-        let name = Outbox::open(&self.url).await?.name();
+        let (name, database) = {
+            let outbox = Outbox::open(&self.url).await?;
+            (outbox.name(), outbox.database)
+        };
         let options = SessionOptions {
             ttl: self.ttl,
             ..SessionOptions::default()
@@ -102,11 +105,12 @@ impl Relay {
         // A standby must not learn of a missing permission only when it is needed.
         let own = session.queue(&name);
         position::read(&self.client, &own).await.map_err(explain)?;
-        let lock = match session.lock(&name).try_now().await {
+        let lock = match session.lock(&name).owner(&database).try_now().await {
             Err(conclave_client::Error::LockHeld) => {
                 state.has_started = true;
-                tracing::info!(lock = name, "standing by");
-                session.lock(&name).await
+                tracing::info!(lock = name, database, "standing by");
+                self.warn_of_copy(&name, &database).await;
+                session.lock(&name).owner(&database).await
             }
             lock => lock,
         };
@@ -121,11 +125,25 @@ impl Relay {
         let holder = Holder::take_over(&self.client, &lock, outbox, metrics).await?;
         (state.has_started, state.logged) = (true, None);
         metrics.update(|it| it.is_active = true);
-        tracing::info!(lock = name, token = lock.token(), "relaying");
+        tracing::info!(lock = name, database, token = lock.token(), "relaying");
         tokio::select! {
             failed = Box::pin(holder.run(&self.url, self.poll)) => failed,
             reason = lock.lost() => Err(Error::LockLost(reason)),
             never = self.keep_vacuuming() => match never {},
+        }
+    }
+
+    /// Only warns, since a database that was moved or renamed looks like a copy.
+    async fn warn_of_copy(&self, lock: &str, database: &str) {
+        let info = self.client.lock_info(lock).await.ok().flatten();
+        let other = info.and_then(|it| it.holder).map(|it| it.owner);
+        if let Some(other) = other.filter(|it| !it.is_empty() && it != database) {
+            tracing::warn!(
+                database,
+                other,
+                "the active relay seems to serve another database with the same ID; \
+                if one is a copy, give it a new ID, or only one of them is relayed"
+            );
         }
     }
 

@@ -137,13 +137,15 @@ END $$;
 -- The other functions are the relay's. Statistics often call the outbox empty, so their settings
 -- leave the planner only the index. With lock_timeout, no backend outlasts a relay that gave up.
 
-CREATE FUNCTION conclave.relay_start()
-RETURNS TABLE (version integer, installation text, is_serializable boolean, may_vacuum boolean, with_invalid_rows text[])
-LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '10s'
+CREATE FUNCTION conclave.relay_start() RETURNS TABLE (
+    version integer, installation text, database text,
+    is_serializable boolean, may_vacuum boolean, with_invalid_rows text[]
+) LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = '10s'
 SET enable_seqscan = off SET jit = off AS $$
     -- With the column named, this fails until pg_restore has loaded the row and added the constraint.
     INSERT INTO conclave.installation DEFAULT VALUES ON CONFLICT (single) DO NOTHING;
-    SELECT 1, i.id::text, current_setting('transaction_isolation') = 'serializable',
+    SELECT 1, i.id::text, current_database() || '/' || c.oid,
+        current_setting('transaction_isolation') = 'serializable',
         CASE WHEN current_setting('server_version_num')::integer < 170000 THEN pg_has_role(caller, c.relowner, 'USAGE')
             ELSE has_table_privilege(caller, c.oid, 'MAINTAIN') END,
         ARRAY(SELECT DISTINCT queue FROM (SELECT queue FROM conclave.outbox WHERE retry_at IS NOT NULL OFFSET 0) r)

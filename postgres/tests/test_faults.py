@@ -207,3 +207,11 @@ def test_a_relay_may_run_during_a_restore(db: Database, relay: StartRelay) -> No
     restore("data", "post-data")
     restored.await_rows()
     assert restored.relay_name() == db.relay_name()
+
+
+def test_the_relay_of_a_copy_warns(db: Database, relay: StartRelay) -> None:
+    copy = db.server.create(f"TEMPLATE {db.name}")
+    eventually(relay().is_active)
+    (standby := relay()).await_line("standing by")
+    relay(url=copy.url("relay")).await_line("WARN", db.name, copy.name)
+    assert "WARN" not in standby.log()
