@@ -127,6 +127,11 @@ def test_django(db: Database, cluster: Cluster, relay: StartRelay, tmp_path: Pat
     assert "conclave_relay_jobs_total 1\n" in running.metrics()
 
 
+def test_checking_the_outbox(db: Database) -> None:
+    db.enqueue("mail", "a", "b")
+    assert [db.sql(example("WITH taken"), user="owner") for _ in range(2)] == [["a", "b"], []]
+
+
 def test_a_task(db: Database, cluster: Cluster, relay: StartRelay, tmp_path: Path) -> None:
     db.sql(example('"task": "send"'), user="app")
     relay()
