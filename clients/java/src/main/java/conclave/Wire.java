@@ -74,7 +74,8 @@ final class Wire {
 
   static Map<String, String> strings(JsonNode object) {
     var strings = new HashMap<String, String>();
-    object.properties().forEach(it -> strings.put(it.getKey(), it.getValue().asText()));
+    // Spring Boot 3.0 has a Jackson without `properties`.
+    object.fieldNames().forEachRemaining(it -> strings.put(it, object.get(it).asText()));
     return strings;
   }
 
