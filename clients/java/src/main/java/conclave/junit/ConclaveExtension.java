@@ -1,27 +1,47 @@
 package conclave.junit;
 
 import conclave.Client;
-import java.io.IOException;
-import java.io.UncheckedIOException;
-import java.util.Set;
 import org.junit.jupiter.api.extension.ExtensionContext;
 import org.junit.jupiter.api.extension.ParameterContext;
+import org.junit.jupiter.api.extension.ParameterResolutionException;
 import org.junit.jupiter.api.extension.ParameterResolver;
 
 /**
- * Provides parameters of the types {@link Client} and {@link TestCluster}. The tests of a class
- * share one real server. Each client is new, and is closed after its test.
+ * Provides parameters of the types {@link Client} and {@link TestCluster}, in JUnit 5.9 or later.
+ * The tests of a class share one real server; see {@link PerTest} for the alternative. Each client
+ * is new, and is closed after its test.
  */
 public final class ConclaveExtension implements ParameterResolver {
-  private static final ExtensionContext.Namespace NAMESPACE =
-      ExtensionContext.Namespace.create(ConclaveExtension.class);
+  /**
+   * Use it instead to give each test a new, empty server. The test shares that with its {@code
+   * BeforeEach} and {@code AfterEach} methods.
+   */
+  public static final class PerTest implements ParameterResolver {
+    /** For JUnit's {@code ExtendWith}. */
+    public PerTest() {}
+
+    @Override
+    public boolean supportsParameter(ParameterContext parameter, ExtensionContext context) {
+      return Parameters.supports(parameter);
+    }
+
+    @Override
+    public Object resolveParameter(ParameterContext parameter, ExtensionContext context) {
+      if (context.getTestMethod().isEmpty()) {
+        throw new ParameterResolutionException(
+            "each test has its own server, so move the parameter of %s to a test or a @BeforeEach method"
+                .formatted(parameter.getDeclaringExecutable().getName()));
+      }
+      return Parameters.resolve(parameter, context, context);
+    }
+  }
 
   /** For JUnit's {@code ExtendWith}. */
   public ConclaveExtension() {}
 
   @Override
   public boolean supportsParameter(ParameterContext parameter, ExtensionContext context) {
-    return Set.of(Client.class, TestCluster.class).contains(parameter.getParameter().getType());
+    return Parameters.supports(parameter);
   }
 
   @Override
@@ -30,24 +50,6 @@ public final class ConclaveExtension implements ParameterResolver {
     while (owner.getTestMethod().isPresent()) {
       owner = owner.getParent().orElseThrow();
     }
-    // A store closes its values when its context ends.
-    TestCluster cluster =
-        owner
-            .getStore(NAMESPACE)
-            .computeIfAbsent(TestCluster.class, key -> start(), TestCluster.class);
-    if (parameter.getParameter().getType() == TestCluster.class) {
-      return cluster;
-    }
-    Client client = cluster.settings().connect();
-    context.getStore(NAMESPACE).put(client, client);
-    return client;
-  }
-
-  private static TestCluster start() {
-    try {
-      return TestCluster.start("--nodes=1");
-    } catch (IOException e) {
-      throw new UncheckedIOException(e);
-    }
+    return Parameters.resolve(parameter, context, owner);
   }
 }

@@ -51,6 +51,11 @@ public final class TestCluster implements AutoCloseable {
     return Map.copyOf(environment);
   }
 
+  /** The addresses, separated by commas, such as for a property of a Spring test. */
+  public String endpoints() {
+    return environment.get("CONCLAVE_ENDPOINTS");
+  }
+
   /** New settings for a client of this cluster. */
   public Settings settings() {
     return new Settings(environment);
@@ -80,6 +85,11 @@ public final class TestCluster implements AutoCloseable {
         List.of("--", "sh", "-c", "env | grep ^CONCLAVE_; echo " + READY + "; exec cat"));
     var builder = new ProcessBuilder(command).redirectErrorStream(true);
     builder.environment().keySet().removeIf(it -> it.startsWith("CONCLAVE_"));
-    return builder.start();
+    try {
+      return builder.start();
+    } catch (IOException e) {
+      throw new IOException(
+          e.getMessage() + "; put conclave on the PATH, or set CONCLAVE_BINARY", e);
+    }
   }
 }
