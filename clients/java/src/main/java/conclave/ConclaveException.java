@@ -23,6 +23,9 @@ public class ConclaveException extends RuntimeException {
   final HashMap<String, String> metadata = new HashMap<>();
   boolean mayHaveApplied;
 
+  /** The endpoint, if something other than Conclave has rejected the request there. */
+  transient Server wrongEndpoint;
+
   ConclaveException(String reason, String message) {
     super(message);
     this.reason = reason;

@@ -7,6 +7,7 @@ import java.nio.file.Path;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 
 /** The token that requests carry. */
@@ -76,6 +77,8 @@ final class Credentials {
       } else if (!e.getMessage().contains("authentication is not enabled")) {
         throw e;
       }
+    } catch (ExecutionException e) {
+      throw Diagnosis.ofFailure(server, e.getCause());
     } finally {
       response.cancel(true);
     }

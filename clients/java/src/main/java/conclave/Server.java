@@ -26,6 +26,7 @@ final class Server {
 
   final Addresses addresses;
   private volatile int failures;
+  private volatile boolean hasResponded;
   private long failingSince;
   private boolean hasWarned;
 
@@ -49,8 +50,14 @@ final class Server {
     return !host.contains("_");
   }
 
+  /** If it ever has, its address and scheme are not the cause of a failed connection. */
+  boolean hasResponded() {
+    return hasResponded;
+  }
+
   void noteResponse() {
-    if (failures != 0) {
+    if (failures != 0 || !hasResponded) {
+      hasResponded = true;
       failures = 0;
     }
   }

@@ -1,13 +1,12 @@
 package conclave;
 
 import com.fasterxml.jackson.databind.JsonNode;
-import java.net.ConnectException;
-import java.net.UnknownHostException;
-import java.net.http.HttpConnectTimeoutException;
 import java.util.EnumMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Semaphore;
@@ -151,6 +150,7 @@ final class Transport {
       throw overdue(false);
     }
     boolean mayHaveApplied = false;
+    var wrong = new HashSet<Server>();
     try {
       for (int failures = 0; !end.isDone(); failures++) {
         if (Time.isOverdue()) {
@@ -171,7 +171,7 @@ final class Transport {
           boolean persists =
               (kind == Kind.RELEASE || kind == Kind.REPORT)
                   && (e.is("UNROUTED") || credentials.mayBeLate(e));
-          if (!(e instanceof UnavailableException || persists)) {
+          if (!(e instanceof UnavailableException || skipsEndpoint(e, wrong) || persists)) {
             throw e;
           }
           mayHaveApplied |= e.mayHaveApplied;
@@ -186,6 +186,23 @@ final class Transport {
     } finally {
       turns.get(kind).release();
     }
+  }
+
+  /**
+   * A request that something other than Conclave has rejected had no effect. So the call moves on,
+   * until it has found all endpoints to be wrong.
+   */
+  private boolean skipsEndpoint(ConclaveException error, Set<Server> wrong) {
+    if (error.wrongEndpoint == null || servers.size() == 1) {
+      return false;
+    }
+    failure = error.getMessage();
+    Route current = route();
+    if (servers.get(current.server) == error.wrongEndpoint) {
+      move(current, current.server + 1);
+    }
+    wrong.add(error.wrongEndpoint);
+    return wrong.size() < servers.size();
   }
 
   /** A wait of unknown length. After each period, it continues only if the cluster responds. */
@@ -290,7 +307,11 @@ final class Transport {
         heard = Time.now();
       }
       try {
-        return Wire.read(server, response);
+        JsonNode read = Wire.read(server, response);
+        if (Diagnosis.isForeign(path, read)) {
+          throw Diagnosis.ofResponse(server, response);
+        }
+        return read;
       } catch (ConclaveException e) {
         if (!e.is("LOGIN_NEEDED", "LOGIN_OVER") || !credentials.replace(token) || isLast) {
           throw e;
@@ -312,17 +333,13 @@ final class Transport {
       // The client's own reasons to give up must not cause a failover.
       throw end.isDone() || Time.isOverdue()
           ? new UnavailableException("INTERRUPTED", server + ": no response", true)
-          : server.noteFailure("no response", true);
+          : Diagnosis.ofSilence(server);
     } catch (ExecutionException e) {
       Throwable cause = e.getCause();
       if (cause instanceof ConclaveException rejection) {
         throw rejection;
       }
-      boolean isUnsent =
-          cause instanceof ConnectException
-              || cause instanceof UnknownHostException
-              || cause instanceof HttpConnectTimeoutException;
-      throw server.noteFailure(Wire.printable(cause.toString()), !isUnsent);
+      throw Diagnosis.ofFailure(server, cause);
     } finally {
       step.cancel(true);
     }

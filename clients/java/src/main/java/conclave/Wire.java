@@ -108,7 +108,7 @@ final class Wire {
     int code = error.path("code").asInt();
     // Some proxies also respond in JSON, but not with a gRPC code.
     if (code < 1 || code > UNAUTHENTICATED || !error.has("message")) {
-      throw proxyError(server, response);
+      throw Diagnosis.ofResponse(server, response);
     }
     var failure = serverError(code, error.path("reason").asText(), error.get("message").asText());
     failure.mayHaveApplied = error.path("may_have_applied").asBoolean(failure.mayHaveApplied);
@@ -169,23 +169,6 @@ final class Wire {
           code == DEADLINE_EXCEEDED || code == INTERNAL || code == UNAVAILABLE
               ? new UnavailableException(reason, message, true)
               : new ConclaveException(reason, message);
-    };
-  }
-
-  private static ConclaveException proxyError(Server server, Response response) {
-    int status = response.status();
-    String page = response.body().substring(0, Math.min(response.body().length(), 200));
-    String message = server + ": HTTP " + status + " " + printable(page);
-    return switch (status) {
-      case 404 -> new ConclaveException("UNROUTED", message);
-      case 413 -> new ConclaveException("REQUEST_TOO_LARGE", message);
-      case 408, 429 -> new UnavailableException("", message, true);
-      case 501, 505 -> new ConclaveException("", message);
-      // RFC 9110, section 15: an unknown status counts as its class, and an invalid one as 5xx.
-      default ->
-          status >= 300 && status < 500
-              ? new ConclaveException("", message)
-              : new UnavailableException("", message, true);
     };
   }
 }

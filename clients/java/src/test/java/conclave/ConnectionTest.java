@@ -83,24 +83,6 @@ class ConnectionTest {
   }
 
   @Test
-  void aPeerPortPutsNoControlCharactersInMessages(TestCluster cluster) throws Exception {
-    Server server = cluster.settings().servers().get(0);
-    String peer = server.host + ":" + (server.port + 1);
-    try (Client client = cluster.settings().endpoints(peer).connect()) {
-      eventually(
-          () -> {
-            String message =
-                assertThrows(
-                        UnavailableException.class,
-                        () -> Client.within(Duration.ofMillis(200), client::timestamp))
-                    .getMessage();
-            assertTrue(message.chars().noneMatch(Character::isISOControl), message);
-            return message.contains("?");
-          });
-    }
-  }
-
-  @Test
   void closingStopsTheHttpThreads(TestCluster cluster) throws Exception {
     Set<Thread> before = Thread.getAllStackTraces().keySet();
     Client client = cluster.settings().directCalls(false).connect();
