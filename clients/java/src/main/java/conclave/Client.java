@@ -23,6 +23,7 @@ public final class Client implements AutoCloseable {
 
   final Transport transport;
   final Waits waits;
+  final Obstacles obstacles;
   final Map<LockView.Holder, LockView.Hold> holds = new ConcurrentHashMap<>();
   final Traces traces;
   final ContextLoader loader = ContextLoader.current();
@@ -42,6 +43,7 @@ public final class Client implements AutoCloseable {
   Client(Settings settings) {
     transport = new Transport(settings);
     waits = new Waits(transport);
+    obstacles = new Obstacles(transport);
     timestamps = new Timestamps(transport);
     traces = new Traces(settings.tracing);
     ttl = settings.ttl;
@@ -71,10 +73,10 @@ public final class Client implements AutoCloseable {
    * LockSpec#atLeast} it does not wait, and fails with {@code LOCK_HELD} instead.
    */
   public Grant lock(LockSpec locks) throws InterruptedException {
-    return locks
-        .contest(this)
-        .enter(locks.mayWait() ? Time.FOREVER : 0, Grant::new)
-        .orElseThrow(() -> new ConclaveException("LOCK_HELD", locks.name() + " is held"));
+    Contest contest = locks.contest(this);
+    return locks.mayWait()
+        ? contest.enter(Time.FOREVER, Grant::new).orElseThrow()
+        : contest.enterNow();
   }
 
   /**

@@ -1,13 +1,14 @@
 package conclave;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.function.Function;
 
 /** A request for a lock or a leadership. */
-record Contest(Client client, String method, String name, Map<String, Object> body) {
+record Contest(Client client, String method, List<String> names, Map<String, Object> body) {
   /** What the cluster has granted, at or before the revision, and to whom. */
   record Won(
       Client client,
@@ -26,27 +27,56 @@ record Contest(Client client, String method, String name, Map<String, Object> bo
   /** Waits for its turn. A call that fails or is interrupted leaves nothing behind. */
   <G extends Grant> Optional<G> enter(long wait, Function<Won, G> kind)
       throws InterruptedException {
-    return client.waits.run(
-        body,
-        wait,
-        left -> {
-          Session session = client.session();
-          String party = isLock() ? session.holdings.enclosingParty() : null;
-          try {
-            return attempt(session, party, left, kind);
-          } catch (ConclaveException e) {
-            // A member before 0.1.3 rejects the field.
-            if (party != null
-                && e.is("INVALID_ARGUMENT", "UPGRADE_UNFINISHED")
-                && e.getMessage().contains("party")) {
-              return attempt(session, null, left, kind);
-            }
-            throw e;
-          }
-        });
+    return client.obstacles.during(
+        names, () -> client.waits.run(body, wait, left -> tryAcquire(left, kind)));
   }
 
-  private <G extends Grant> Optional<G> attempt(
+  /** Does not wait, and fails with the cluster's {@code LOCK_HELD} instead. */
+  Grant enterNow() throws InterruptedException {
+    try {
+      return Time.within(client.transport.timeout, () -> acquire(0, Grant::new));
+    } catch (ConclaveException e) {
+      if (!e.is("LOCK_HELD")) {
+        throw e;
+      }
+      // The cluster's message does not name the lock.
+      var named = new ConclaveException(e.reason(), name() + " is held: " + e.getMessage());
+      named.metadata.putAll(e.metadata);
+      throw named;
+    }
+  }
+
+  private <G extends Grant> Optional<G> tryAcquire(long wait, Function<Won, G> kind)
+      throws InterruptedException {
+    try {
+      return Optional.of(acquire(wait, kind));
+    } catch (ConclaveException e) {
+      if (!e.is("LOCK_HELD", "WAIT_TIMED_OUT")) {
+        throw e;
+      }
+      client.obstacles.report(e);
+      return Optional.empty();
+    }
+  }
+
+  private <G extends Grant> G acquire(long wait, Function<Won, G> kind)
+      throws InterruptedException {
+    Session session = client.session();
+    String party = isLock() ? session.holdings.enclosingParty() : null;
+    try {
+      return attempt(session, party, wait, kind);
+    } catch (ConclaveException e) {
+      // A member before 0.1.3 rejects the field.
+      if (party != null
+          && e.is("INVALID_ARGUMENT", "UPGRADE_UNFINISHED")
+          && e.getMessage().contains("party")) {
+        return attempt(session, null, wait, kind);
+      }
+      throw e;
+    }
+  }
+
+  private <G extends Grant> G attempt(
       Session session, String party, long wait, Function<Won, G> kind) throws InterruptedException {
     String owner = newOwner();
     try (var request = new Request(session)) {
@@ -58,15 +88,15 @@ record Contest(Client client, String method, String name, Map<String, Object> bo
       G grant =
           kind.apply(
               new Won(
-                  client, session, name, owner, party == null ? owner : party, token, revision));
+                  client, session, name(), owner, party == null ? owner : party, token, revision));
       session.holdings.add(grant);
-      return Optional.of(grant);
-    } catch (ConclaveException e) {
-      if (e.is("LOCK_HELD", "WAIT_TIMED_OUT")) {
-        return Optional.empty();
-      }
-      throw e;
+      return grant;
     }
+  }
+
+  /** The first name identifies a set of locks. */
+  private String name() {
+    return names.get(0);
   }
 
   private boolean isLock() {
@@ -74,7 +104,7 @@ record Contest(Client client, String method, String name, Map<String, Object> bo
   }
 
   private void cancel(Session session, String owner, long request) throws InterruptedException {
-    var fields = Wire.with(session.identity(), "name", name, "owner", owner, "request", request);
+    var fields = Wire.with(session.identity(), "name", name(), "owner", owner, "request", request);
     try {
       session.repeat(method.replaceFirst("/.*", "/cancel"), () -> fields, Transport.Kind.RELEASE);
     } catch (ConclaveException e) {

@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
@@ -174,7 +175,7 @@ public final class Election {
     return new Contest(
         client,
         "election/campaign",
-        name,
+        List.of(name),
         Wire.with(rank, "name", name, "value", value.getBytes(UTF_8)));
   }
 }

@@ -77,9 +77,10 @@ public final class LockSpec {
   Contest contest(Client client) {
     // Older members reject the minimum hold even if it is zero.
     var options = Wire.object("lock_delay_ms", delay, "at_least_ms", atLeast > 0 ? atLeast : null);
+    List<String> names = locks.stream().map(it -> (String) it.get("name")).toList();
     return isMutex()
-        ? new Contest(client, "lock/acquire", name(), Wire.with(options, "name", name()))
-        : new Contest(client, "lock/acquire_set", name(), Wire.with(options, "locks", locks));
+        ? new Contest(client, "lock/acquire", names, Wire.with(options, "name", name()))
+        : new Contest(client, "lock/acquire_set", names, Wire.with(options, "locks", locks));
   }
 
   private boolean isMutex() {
