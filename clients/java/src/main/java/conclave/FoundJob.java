@@ -83,4 +83,13 @@ public final class FoundJob {
   public String toString() {
     return "job " + number() + " of " + info.at("/job/queue").asText() + ", " + status();
   }
+
+  /** Whether it waits for a delay, a snooze or a backoff to end. */
+  boolean isPostponed() {
+    return status() == Status.DELAYED || status() == Status.RETRYING;
+  }
+
+  long millisLeft() {
+    return info.path("left_ms").asLong();
+  }
 }

@@ -29,6 +29,12 @@ public final class Job {
   /** The context of its follow-up jobs. */
   TraceContext trace = TraceContext.NONE;
 
+  /** Whether the cluster has accepted this outcome. */
+  volatile boolean isCompleted, isSnoozed;
+
+  /** Why its worker has failed the attempt, or null. */
+  volatile Throwable failure;
+
   private final JsonNode taken;
   private final List<Map<String, Object>> followUps = new ArrayList<>();
   private byte[] result = {};
@@ -113,7 +119,7 @@ public final class Job {
     var extension = Wire.object("claim", claim, "timeout_ms", Time.millis(timeout));
     var body = Wire.object("extensions", List.of(extension));
     if (!session.ask("queue/complete", body, Transport.Kind.ORDINARY).path("stale").isEmpty()) {
-      throw new ConclaveException("STALE_CLAIMS", "the claim of " + this + " has ended");
+      throw staleError();
     }
   }
 
@@ -151,6 +157,10 @@ public final class Job {
     interruption.request();
   }
 
+  ConclaveException staleError() {
+    return new ConclaveException("STALE_CLAIMS", "the claim of " + this + " has ended");
+  }
+
   void dropResult() {
     result = null;
   }
@@ -158,7 +168,8 @@ public final class Job {
   void complete() throws InterruptedException {
     var done = Wire.object("claim", claim, "result", result, "dropped", result == null);
     var body = Wire.object("results", List.of(done), "guard", Guard.encode(guard));
-    check(trace.send(followUps, jobs -> report(session, Wire.with(body, "jobs", jobs))));
+    isCompleted =
+        check(trace.send(followUps, jobs -> report(session, Wire.with(body, "jobs", jobs))));
   }
 
   /** The error must be valid Unicode, as that of {@link Failure} is. */
@@ -169,7 +180,7 @@ public final class Job {
 
   void snooze(long millis) throws InterruptedException {
     var snooze = Wire.object("claim", claim, "delay_ms", millis);
-    check(giveUp(session, Wire.object("snoozes", List.of(snooze))));
+    isSnoozed = check(giveUp(session, Wire.object("snoozes", List.of(snooze))));
   }
 
   /** Gives back jobs of one session as if never claimed, so that a suspect remains one. */
@@ -199,9 +210,12 @@ public final class Job {
     return session.ask("queue/complete", body, Transport.Kind.REPORT);
   }
 
-  private void check(JsonNode reported) {
-    if (!reported.path("stale").isEmpty()) {
+  /** Returns whether the cluster has accepted the outcome. */
+  private boolean check(JsonNode reported) {
+    boolean isAccepted = reported.path("stale").isEmpty();
+    if (!isAccepted) {
       Log.warn("the outcome of " + this + " was discarded, since its claim had ended");
     }
+    return isAccepted;
   }
 }

@@ -190,11 +190,16 @@ public final class JobQueue {
 
   /** Waits for up to {@code count} jobs. If it fails or is interrupted, it leaves none claimed. */
   List<Job> take(int count) throws InterruptedException {
+    return take(count, Time.FOREVER);
+  }
+
+  /** Returns none after so many milliseconds. */
+  List<Job> take(int count, long limit) throws InterruptedException {
     var body = Wire.object("queue", name, "max", count);
     Optional<List<Job>> taken =
         client.waits.run(
             name,
-            Time.FOREVER,
+            limit,
             wait -> {
               Session session = client.session();
               try (var request = new Request(session)) {
@@ -238,7 +243,7 @@ public final class JobQueue {
         });
   }
 
-  private JsonNode info() throws InterruptedException {
+  JsonNode info() throws InterruptedException {
     var body = Wire.object("queue", name);
     JsonNode first = client.transport.call("queue/list", body).at("/queues/0");
     // An empty name would list all queues.

@@ -73,8 +73,7 @@ public final class Worker {
     if (hasRun.getAndSet(true)) {
       throw new IllegalStateException("the worker has run before");
     }
-    loader =
-        ContextLoader.current().or(creator).or(queue.client.loader).or(ContextLoader.of(handler));
+    chooseLoader();
     queue.client.workers.add(this);
     returned.thenRun(() -> queue.client.workers.remove(this));
     CompletableFuture<Throwable> working = begin();
@@ -120,6 +119,27 @@ public final class Worker {
     isAborted = !claiming.isRequested();
     requestStop(0);
     return returned;
+  }
+
+  /** Instead of {@link #run}: runs a job that the caller has claimed, and waits for its report. */
+  void runOnly(Job job) throws InterruptedException {
+    chooseLoader();
+    // As during a stop, a completion does not wait for space.
+    claiming.request();
+    slots.drainPermits();
+    start(job);
+    try {
+      if (!Time.acquire(slots, Time.FOREVER)) {
+        throw queue.client.transport.overdue(true);
+      }
+    } finally {
+      running.forEach(it -> it.interruption.request());
+    }
+  }
+
+  private void chooseLoader() {
+    loader =
+        ContextLoader.current().or(creator).or(queue.client.loader).or(ContextLoader.of(handler));
   }
 
   /** The result has the failure that ended the work, if any. */
@@ -275,6 +295,7 @@ public final class Worker {
   }
 
   private static void fail(Job job, Throwable thrown) throws InterruptedException {
+    job.failure = thrown;
     Failure failure = Failure.of(thrown);
     try {
       job.fail(failure.text(), thrown instanceof Permanent);
