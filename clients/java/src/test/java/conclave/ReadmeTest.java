@@ -1,35 +1,38 @@
 package conclave;
 
+import static conclave.Pages.runTool;
+import static conclave.Pages.tool;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assertions.fail;
 
-import com.fasterxml.jackson.annotation.JsonProperty;
-import com.fasterxml.jackson.core.JsonProcessingException;
-import com.fasterxml.jackson.databind.ObjectMapper;
 import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
 import java.io.File;
 import java.io.IOException;
-import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.HashSet;
 import java.util.List;
-import java.util.spi.ToolProvider;
-import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Runs the README's programs in another directory, with only the jars that they need. */
-@ExtendWith(ConclaveExtension.class)
+/** Runs the documentation's programs in another directory, with only the jars that they need. */
+@ExtendWith(ConclaveExtension.PerTest.class)
 class ReadmeTest {
+  @TempDir static Path classes;
   @TempDir Path directory;
   private Process process;
+
+  @BeforeAll
+  static void compile() throws IOException {
+    Pages.compile(classes, "README.md", "REFERENCE.md", "../../docs/integrations/shedlock.md");
+  }
 
   @AfterEach
   void stop() throws IOException {
@@ -40,29 +43,32 @@ class ReadmeTest {
   }
 
   @Test
-  void theLock(TestCluster cluster) throws Exception {
-    assertTrue(start(cluster, "Deploy").startsWith("deploying with token "));
+  void theTimestamps(TestCluster cluster) throws Exception {
+    assertTrue(start(cluster, "Versions").matches("\\d+ is before \\d+"));
     assertEquals(0, process.waitFor());
   }
 
   @Test
-  void theWorker(TestCluster cluster) throws Exception {
-    assertEquals("sending to ann@example.com", start(cluster, "Mailer"));
-  }
-
-  @Test
-  void theShutdownHook(TestCluster cluster, Client client) throws Exception {
-    client.queue("reports").put("7");
-    assertEquals("writing 7", start(cluster, "Reporter"));
+  void theWorkerOutlastsItsSessionAndLosesNoAttemptAtSigterm(TestCluster cluster, Client client)
+      throws Exception {
+    assertTrue(start(cluster, "Mailer").startsWith("locked with token "));
+    assertEquals("sending to ann@example.com", process.inputReader().readLine());
+    revokeProgram(client);
+    JobQueue mail = client.queue("mail");
+    mail.result(mail.put(Checks.kept("bob")));
+    mail.putAll(Collections.nCopies(500, NewJob.of("").attempts(1)));
     process.toHandle().destroy();
     process.waitFor();
-    QueueStats stats = client.queue("reports").stats();
-    assertEquals(List.of(0L, 0L), List.of(stats.ready(), stats.claimed()));
+    assertEquals(List.of(0L, 0L), List.of(mail.stats().claimed(), mail.stats().dead()));
   }
 
   @Test
-  void theService(TestCluster cluster) throws Exception {
+  void theLeaderStepsDownAndResignsAtSigterm(TestCluster cluster, Client client) throws Exception {
     assertTrue(start(cluster, "Primary").startsWith("active in term "));
+    transferAndRevoke(client, "primary");
+    process.toHandle().destroy();
+    process.waitFor();
+    assertTrue(client.election("primary").leader().isEmpty());
   }
 
   @Test
@@ -80,16 +86,27 @@ class ReadmeTest {
   }
 
   @Test
+  void theShardedServiceOutlastsADrainAndItsSession(TestCluster cluster, Client client)
+      throws Exception {
+    start(cluster, "Shards");
+    Slots slots = client.slots("shards", 16);
+    revokeProgram(client);
+    Checks.eventually(() -> slots.owner(0).isPresent());
+    var other = Checks.run(() -> slots.serve("other", Slot::awaitSteppingDown));
+    Checks.eventually(() -> slots.members().size() == 2);
+    slots.drain("host-a:8080");
+    other.assertInterruptible();
+  }
+
+  @Test
   void theSpringBootApplicationRunsFromAnExecutableJarAndStopsInOrder(
       TestCluster cluster, Client client) throws Exception {
-    Path classes = directory.resolve("jar/BOOT-INF/classes");
-    Path source = Files.writeString(directory.resolve("Shop.java"), program("Shop"));
-    String path = System.getProperty("java.class.path");
-    runTool("javac", "-proc:none", "-cp", path, "-d", classes.toString(), source.toString());
+    Path packed = Files.createDirectories(directory.resolve("jar/BOOT-INF/classes/shop"));
+    Files.copy(classes.resolve("shop/Shop.class"), packed.resolve("Shop.class"));
     launch(cluster, "-jar", executableJar("shop.Shop").toString());
     JobQueue orders = client.queue("orders");
     orders.result(orders.put(Checks.kept("7")));
-    Checks.eventually(() -> client.election("shop").leader().isPresent());
+    transferAndRevoke(client, "shop");
     Checks.eventually(() -> client.slots("carts", 16).owner(0).isPresent());
     orders.putAll(Collections.nCopies(500, NewJob.of("").attempts(1)));
     process.destroy();
@@ -101,16 +118,33 @@ class ReadmeTest {
 
   @Test
   void theShedLockPage(TestCluster cluster, Client client) throws Exception {
-    String page = Files.readString(Path.of("../../docs/integrations/shedlock.md"));
-    Path source =
-        Files.writeString(directory.resolve("Billing.java"), page.split("```(java)?\n")[1]);
-    String path = System.getProperty("java.class.path");
-    runTool("javac", "-proc:none", "-cp", path, "-d", directory.toString(), source.toString());
-    launch(cluster, "-cp", directory + File.pathSeparator + path, "billing.Billing");
+    launch(cluster, "-cp", classes + File.pathSeparator + Pages.jars(""), "billing.Billing");
     assertTrue(process.inputReader().lines().anyMatch("sending invoices"::equals));
     process.destroy();
     process.waitFor();
     assertTrue(client.tryLock("billing/invoices", Duration.ZERO).isEmpty());
+  }
+
+  /** The program must step down by itself, and lead again after each event. */
+  private static void transferAndRevoke(Client client, String name) throws Exception {
+    Election election = client.election(name);
+    Checks.contenders(client, name, 1);
+    var standby = Checks.call(() -> election.campaign("standby"));
+    Checks.contenders(client, name, 2);
+    election.transfer(Duration.ofHours(1));
+    standby.get().close();
+    Checks.eventually(() -> election.leader().isPresent());
+    revokeProgram(client);
+    Checks.eventually(() -> election.leader().isPresent());
+  }
+
+  /** Ends all sessions but that of the test. */
+  private static void revokeProgram(Client client) throws Exception {
+    for (var lease : Checks.etcd(client, "lease/leases", Wire.object()).get("leases")) {
+      if (!lease.get("ID").asText().equals(client.session().id)) {
+        Checks.etcd(client, "lease/revoke", Wire.object("ID", lease.get("ID")));
+      }
+    }
   }
 
   /** Packs the compiled classes as Spring Boot's build plugin does. */
@@ -121,7 +155,8 @@ class ReadmeTest {
       String name = Path.of(entry).getFileName().toString();
       if (name.startsWith("spring-boot-loader")) {
         Checks.execute(root, tool("jar"), "-xf", entry, "org", "META-INF/services");
-      } else if (name.matches("(conclave|jackson|spring-(?!integ)|commons-log|micrometer).*jar")) {
+      } else if (name.matches(
+          "(conclave|jackson|spring-(?!integ|.*test)|commons-log|micrometer).*jar")) {
         Files.copy(Path.of(entry), libraries.resolve(name));
       }
     }
@@ -133,20 +168,11 @@ class ReadmeTest {
 
   /** Returns the program's first line of output. */
   private String start(TestCluster cluster, String name) throws IOException {
-    String program = program(name);
-    assertTrue(program.lines().count() <= 20);
-    Files.writeString(directory.resolve(name + ".java"), program);
-    var jars =
-        Stream.of(
-                Client.class, ObjectMapper.class, JsonProcessingException.class, JsonProperty.class)
-            .map(
-                it ->
-                    Path.of(
-                            URI.create(
-                                it.getProtectionDomain().getCodeSource().getLocation().toString()))
-                        .toString())
-            .toList();
-    launch(cluster, "-cp", String.join(File.pathSeparator, jars), name + ".java");
+    launch(
+        cluster,
+        "-cp",
+        classes + File.pathSeparator + Pages.jars("conclave|jackson-(?!datatype)"),
+        name);
     String line = process.inputReader().readLine();
     return line != null ? line : fail(Files.readString(directory.resolve("log")));
   }
@@ -161,21 +187,5 @@ class ReadmeTest {
             .directory(directory.toFile())
             .redirectError(directory.resolve("log").toFile())
             .start();
-  }
-
-  private static String program(String name) throws IOException {
-    return Stream.of(Files.readString(Path.of("README.md")).split("```(java)?\n"))
-        .filter(it -> it.contains("class " + name + " "))
-        .findAny()
-        .orElseThrow();
-  }
-
-  private static String tool(String name) {
-    return Path.of(System.getProperty("java.home"), "bin", name).toString();
-  }
-
-  private static void runTool(String name, String... arguments) {
-    var tool = ToolProvider.findFirst(name).orElseThrow();
-    assertEquals(0, tool.run(System.out, System.err, arguments));
   }
 }
