@@ -76,7 +76,10 @@ class GuidesTest {
   static void compile() throws IOException {
     try (var pages = Files.newDirectoryStream(Path.of("../../docs/guides"), "*.md")) {
       for (Path page : pages) {
-        collect(page);
+        // JunitTest runs that one.
+        if (!page.endsWith("testing.md")) {
+          collect(page);
+        }
       }
     }
     var arguments = new ArrayList<>(List.of("-proc:none", "--release", "17", "-cp", CLASS_PATH));
