@@ -81,8 +81,7 @@ async fn a_drain_runs_jobs_in_the_order_of_their_times_and_groups() {
 }
 
 #[tokio::test]
-#[should_panic(expected = "is it paused")]
-async fn a_drain_of_a_paused_queue_fails() {
+async fn a_drain_leaves_a_paused_queue_alone() {
     let (_server, client, queue) = start().await;
     let paused = QueueSettings {
         paused: Some(true),
@@ -90,9 +89,8 @@ async fn a_drain_of_a_paused_queue_fails() {
     };
     client.queues().configure("q", paused).await.unwrap();
     queue.put("a").await.unwrap();
-    drain(&client, "q", async |_| io::Result::Ok(()))
-        .await
-        .unwrap();
+    let drained = drain(&client, "q", async |_| io::Result::Ok(())).await;
+    assert_eq!(drained.unwrap().remaining, 1);
 }
 
 #[tokio::test]

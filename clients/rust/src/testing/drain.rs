@@ -24,16 +24,17 @@ pub struct Drained {
     pub completed: usize,
     /// The error of each failed attempt, in order. A panic, as of an assertion, is such a failure.
     pub errors: Vec<String>,
+    /// How many jobs still wait, without the dead ones.
+    pub remaining: u64,
 }
 
 /// Runs the queue's jobs one at a time, as [`Worker::run`](crate::Worker::run) would, but without
 /// waiting for delays, snoozes and backoffs. It includes jobs that are enqueued meanwhile, and
-/// returns when all that remain are dead, blocked, or claimed by others. For tasks, pass
-/// `|job| router.handle(job)`.
+/// returns when all that remain are dead, blocked, or held back for two seconds by a pause or a
+/// limit. For tasks, pass `|job| router.handle(job)`.
 ///
 /// # Panics
-/// If jobs remain after 1,000 attempts, or if the queue is paused or holds a ready job back for two
-/// seconds.
+/// If jobs can still run after 1,000 attempts.
 pub async fn drain<F, W, N, E>(client: &Client, queue: &str, work: F) -> Result<Drained, Error>
 where
     F: Fn(Job) -> W,
@@ -63,6 +64,8 @@ where
             Some(job) => drained.errors.push(job.error),
         }
     }
+    let left = admin.queue(queue).await?.unwrap_or_default();
+    drained.remaining = left.ready + left.blocked + left.delayed + left.retrying;
     session.close().await?;
     Ok(drained)
 }
@@ -76,12 +79,7 @@ async fn next_claim(queue: &Queue, admin: &QueueAdmin, name: &str) -> Result<Opt
             return Ok(None);
         };
         if job.status() == JobStatus::Ready {
-            let claim = queue.take().wait(READY_WAIT).await?.pop();
-            assert!(
-                claim.is_some(),
-                "`{name}` holds its ready jobs back; is it paused, or at a limit?"
-            );
-            return Ok(claim);
+            return Ok(queue.take().wait(READY_WAIT).await?.pop());
         }
         admin
             .reschedule(&[job.number], Duration::ZERO, false)
