@@ -80,11 +80,11 @@ test("a user is offered only the changes that it may make", async ({ ui, cluster
   await expect(ui.main).toContainText("is paused");
 
   const pages = [
-    ["overview", {}, "is paused", ["Resume", "Retry all"]],
+    ["overview", {}, "is paused", ["Resume", "Redrive all"]],
     ["queues", {}, queue, ["Put job"]],
-    ["queue", { name: queue }, "is paused", ["Purge", "Put job", "Resume", "Retry all", "Retry", "Cancel"]],
-    ["find", { name: queue }, "Searched all", ["Retry 1 dead job", "Cancel 1 job"]],
-    ["job", { number }, "dead", ["Retry", "Cancel"]],
+    ["queue", { name: queue }, "is paused", ["Purge", "Put job", "Resume", "Redrive all", "Redrive", "Cancel"]],
+    ["find", { name: queue }, "Searched all", ["Redrive 1 dead job", "Cancel 1 job"]],
+    ["job", { number }, "dead", ["Redrive", "Cancel"]],
     ["schedules", {}, "nightly", ["Run now", "Delete"]],
     ["counters", {}, "visits", ["Set", "Delete"]],
     ["keys", { prefix: "config/" }, "color", ["New key"]],

@@ -1,7 +1,10 @@
 import { base64 } from "./cluster.js";
 import { expect, test } from "./fixtures.js";
 
-test("where is the job of customer 42 among 100,000? The 5,000 that timed out are retried", async ({ ui, cluster }) => {
+test("where is the job of customer 42 among 100,000? The 5,000 that timed out are redriven", async ({
+  ui,
+  cluster,
+}) => {
   test.slow();
   for (let thousand = 0; thousand < 100; thousand++) {
     const jobs = Array.from({ length: 1000 }, (_, n) => ({ queue: "mail", body: base64(`order ${thousand}-${n}.`) }));
@@ -19,9 +22,9 @@ test("where is the job of customer 42 among 100,000? The 5,000 that timed out ar
   await expect(ui.row("order")).toHaveText([/order 98-7\./]);
 
   await ui.enter({ "Has the header": "", "Error contains": "timed out" });
-  await expect(ui.main.getByRole("button", { name: "Retry 5,000 dead jobs" })).toBeVisible(slowly);
+  await expect(ui.main.getByRole("button", { name: "Redrive 5,000 dead jobs" })).toBeVisible(slowly);
   await expect(ui.main).toContainText(/5,000 matching jobs.*And 4,900 more/s);
-  await ui.act("Retry 5,000 dead jobs", "5,000 dead jobs of mail");
+  await ui.act("Redrive 5,000 dead jobs", "5,000 dead jobs of mail");
   expect(await cluster.queue("mail")).toMatchObject({ ready: "95000", dead: "5000" });
   const left = await cluster.call("v1/queue/show", { queue: "mail", which: "DEAD" });
   expect(new Set(left.jobs.map((it) => it.error))).toEqual(new Set(["no such mailbox"]));

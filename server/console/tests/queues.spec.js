@@ -25,7 +25,7 @@ test("a job is put, held back by a pause, and cancelled", async ({ ui, cluster }
   expect((await cluster.queue("mail")).totals.cancelled).toBe("1");
 });
 
-test("jobs are listed by state, with their error and result, and are retried", async ({ ui, cluster }) => {
+test("jobs are listed by state, with their error and result, and are redriven", async ({ ui, cluster }) => {
   const worker = await cluster.session("worker");
   const numbers = {};
   for (const [body, report] of Object.entries({
@@ -49,7 +49,11 @@ test("jobs are listed by state, with their error and result, and are retried", a
   await ui.row("body-dead").getByRole("link").click();
   await expect(ui.main).toContainText(/Attempts\s*1.*no such mailbox/s);
   await ui.audit();
-  await ui.act(`Retry job ${numbers.dead}`, `job ${numbers.dead} of mail`);
+  await ui.act(`Redrive job ${numbers.dead}`, `job ${numbers.dead} of mail`);
+  await expect(ui.main).toContainText(/State\s*ready/);
+
+  await ui.open("job", { number: numbers.retrying });
+  await ui.act(`Run now job ${numbers.retrying}`, `job ${numbers.retrying} of mail`);
   await expect(ui.main).toContainText(/State\s*ready/);
 
   await ui.open("queues");
@@ -58,13 +62,13 @@ test("jobs are listed by state, with their error and result, and are retried", a
   await expect(ui.main.getByRole("region", { name: "Result" })).toHaveText("sent at noon");
 });
 
-test("all dead jobs are retried, and a queue is purged, in several batches", async ({ ui, cluster }) => {
+test("all dead jobs are redriven, and a queue is purged, in several batches", async ({ ui, cluster }) => {
   await cluster.call("v1/queue/configure", { queue: "mail", settings: { waiting_ms_max: 1 } });
   for (let n = 0; n < 5; n++) await cluster.call("v1/queue/put", { jobs: Array(1000).fill({ queue: "mail" }) });
   await ui.open("overview");
   await expect(ui.main).toContainText("mail has 5,000 dead jobs");
   await cluster.call("v1/queue/configure", { queue: "mail", settings: { waiting_ms_max: 0 } });
-  await ui.act("Retry all dead jobs of mail", "mail");
+  await ui.act("Redrive all dead jobs of mail", "mail");
   expect(await cluster.queue("mail")).toMatchObject({ ready: "5000", dead: "0" });
 
   await ui.open("queue", { name: "mail" });
@@ -114,7 +118,7 @@ test("a job says which dead job, batch or earlier job it waits for", async ({ ui
   await expect(ui.main).not.toContainText("others in their group");
   await expect(ui.row("body-report")).toContainText("Held for the batch <b>day</b>: 1 of 2 finished, 1 dead");
   await ui.row("body-report").getByRole("link").click();
-  await expect(ui.main).toContainText(`retry or cancel its dead jobs, starting with job ${credit}`);
+  await expect(ui.main).toContainText(`redrive or cancel its dead jobs, starting with job ${credit}`);
   await ui.audit();
 
   await ui.open("queue", { name: "ledger" });
@@ -123,7 +127,7 @@ test("a job says which dead job, batch or earlier job it waits for", async ({ ui
   await ui.audit();
   await ui.follow(`job ${credit}`);
   await expect(ui.main).toContainText("Halts the group ann");
-  await ui.act(`Retry job ${credit}`, `job ${credit} of ledger`);
+  await ui.act(`Redrive job ${credit}`, `job ${credit} of ledger`);
   await ui.open("queue", { name: "ledger" });
   await expect(ui.row("body-debit")).toContainText(`Behind job ${credit}`);
   await expect(ui.main).not.toContainText("halted group");
@@ -136,7 +140,7 @@ test("a waiter that tolerates failures names the dead job that still holds it", 
   const [dead, stuck, number] = (await cluster.call("v1/queue/put", { jobs })).numbers;
   await cluster.failJobs("pages", () => ({ dead: true }));
   await ui.open("job", { number });
-  await expect(ui.main).toContainText(`job ${stuck} cannot start until you retry or cancel dead job ${dead}.`);
+  await expect(ui.main).toContainText(`job ${stuck} cannot start until you redrive or cancel dead job ${dead}.`);
 });
 
 test("an unordered queue says what its jobs wait for, and a waiter how its batch ended", async ({ ui, cluster }) => {
@@ -173,10 +177,10 @@ test("an unordered queue says what its jobs wait for, and a waiter how its batch
   await ui.page.unrouteAll({ behavior: "wait" });
 });
 
-test("a retry says how many jobs it has skipped", async ({ ui, cluster }) => {
+test("a redrive says how many jobs it has skipped", async ({ ui, cluster }) => {
   for (const [page, button] of [
-    ["queue", "Retry all dead jobs of queue"],
-    ["find", "Retry 3 dead jobs"],
+    ["queue", "Redrive all dead jobs of queue"],
+    ["find", "Redrive 3 dead jobs"],
   ]) {
     for (const key of ["a", "b", "c"]) await cluster.putJob(page, "", { key });
     await cluster.failJobs(page, () => ({ dead: true }));

@@ -42,11 +42,11 @@ const jobLink = (number) => link("job", { number }, `job ${number}`);
 /** @type {(info: Api<"JobInfo">) => Finding | undefined} */
 const inGroup = ({ number, halted_by, behind, job }) => {
   if (halted_by === number) {
-    const detail = "No later job of the group runs. Retry this job once the cause is fixed, or cancel it to skip it.";
+    const detail = "No later job of the group runs. Redrive this job once the cause is fixed, or cancel it to skip it.";
     return { tone: "danger", title: html`Halts the group ${name(job.group, 40)}`, detail };
   }
   if (halted_by !== "0") {
-    const detail = html`The group ${name(job.group)} continues when you retry or cancel that job.`;
+    const detail = html`The group ${name(job.group)} continues when you redrive or cancel that job.`;
     return { tone: "danger", title: html`Halted by dead ${jobLink(halted_by)}`, detail };
   }
   if (behind === "0") return undefined;
@@ -80,9 +80,9 @@ const held = (batch, progress) => {
     detail: [
       `${counted(claimed, "job")} running, ${count(waiting)} waiting.`,
       hasDead &&
-        html` Unless this job was put with <code>--even-if-failed</code>, the batch holds it until you retry or cancel its dead jobs, starting with ${jobLink(first_dead)}.`,
+        html` Unless this job was put with <code>--even-if-failed</code>, the batch holds it until you redrive or cancel its dead jobs, starting with ${jobLink(first_dead)}.`,
       stuck !== "0" &&
-        html` The batch's ${jobLink(stuck)} cannot start until you retry or cancel dead ${jobLink(stuck_behind)}. That holds even a job with <code>--even-if-failed</code>.`,
+        html` The batch's ${jobLink(stuck)} cannot start until you redrive or cancel dead ${jobLink(stuck_behind)}. That holds even a job with <code>--even-if-failed</code>.`,
     ],
   };
 };

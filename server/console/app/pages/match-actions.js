@@ -21,30 +21,30 @@ export const matchButtons = (searched) => {
   const dead = searched.search.matches.filter((it) => it.status === "DEAD");
   const open = searched.search.matches.filter(isUnfinished);
   return [
-    dead.length > 0 && button(`Retry ${counted(dead.length, "dead job")}`, () => retry(searched, dead)),
+    dead.length > 0 && button(`Redrive ${counted(dead.length, "dead job")}`, () => redrive(searched, dead)),
     open.length > 0 && button(`Cancel ${counted(open.length, "job")}`, () => cancel(searched, open), { kind: "risky" }),
   ];
 };
 
 /** @type {(searched: Searched, jobs: Match[]) => void} */
-const retry = ({ queue, search, conditions }, jobs) => {
+const redrive = ({ queue, search, conditions }, jobs) => {
   const request = restricted({ ...search.request, dead_only: true }, jobs);
-  let retried = 0;
+  let redriven = 0;
   /** @param {(text: string) => void} progress */
   const run = async (progress) => {
     let skipped = 0;
     for await (const step of change("queue/redrive_matching", request)) {
-      retried += step.numbers.length;
+      redriven += step.numbers.length;
       skipped += step.skipped.length;
-      if (!step.done) progress(`${count(retried)} of ${count(jobs.length)}`);
+      if (!step.done) progress(`${count(redriven)} of ${count(jobs.length)}`);
     }
-    const rest = jobs.length - retried - skipped;
-    return requeued(retried, skipped) + (rest > 0 ? ` ${count(rest)} had changed meanwhile.` : "");
+    const rest = jobs.length - redriven - skipped;
+    return requeued(redriven, skipped) + (rest > 0 ? ` ${count(rest)} had changed meanwhile.` : "");
   };
   ask({
-    title: html`Retry ${counted(jobs.length, "dead job")} of ${name(queue)}?`,
+    title: html`Redrive ${counted(jobs.length, "dead job")} of ${name(queue)}?`,
     body: html`${conditions}<p>They will run again, with all their attempts.</p>${rangeWarning(request)}`,
-    confirm: "Retry",
+    confirm: "Redrive",
     run: (_, progress) => run(progress).finally(() => search.restart()),
   });
 };

@@ -31,7 +31,7 @@ export const haltGuard = (warnedOf) => (groups) => {
   throw new Objection([html`<p>A job has died meanwhile.</p>`, haltWarning(groups)], "Delete anyway");
 };
 
-/** The outcome of retrying dead jobs. @type {(jobs: number, skipped: number) => string} */
+/** The outcome of redriving dead jobs. @type {(jobs: number, skipped: number) => string} */
 export const requeued = (jobs, skipped) => {
   const rest = skipped > 0 ? ` ${count(skipped)} stayed dead, because another job has the same key.` : "";
   return `Requeued ${counted(jobs, "job")}.${rest}`;
@@ -99,9 +99,9 @@ const loadCount = async (queue, field) => Number((await call("queue/list", { que
 /** @type {(queue: Api<"QueueInfo">) => void} */
 export const redrive = ({ name: queue, dead }) =>
   ask({
-    title: html`Retry the dead jobs of ${name(queue)}?`,
+    title: html`Redrive the dead jobs of ${name(queue)}?`,
     body: html`<p>${counted(dead, "job")} will run again, with all their attempts.</p>`,
-    confirm: "Retry all",
+    confirm: "Redrive all",
     async run(_, progress) {
       const before = await loadCount(queue, "dead");
       const jobs = await inBatches(
@@ -145,23 +145,35 @@ export const jobButtons = (job) => {
   if (!mayWrite("queue", job.job.queue)) return undefined;
   const about = `job ${job.number}`;
   return [
-    ["DEAD", "RETRYING", "DELAYED"].includes(job.status) &&
-      button(job.status === "DELAYED" ? "Run now" : "Retry", () => retry(job), { about }),
+    job.status === "DEAD" && button("Redrive", () => redriveJob(job), { about }),
+    ["RETRYING", "DELAYED"].includes(job.status) && button("Run now", () => runNow(job), { about }),
     isUnfinished(job) && button("Cancel", () => cancel(job), { kind: "risky", about }),
   ];
 };
 
 /** It asks, since rows move while the list is updated. @type {(job: Api<"JobInfo">) => void} */
-const retry = ({ number, job }) =>
+const runNow = ({ number, job }) =>
   ask({
     title: html`Run job ${number} of ${name(job.queue)} now?`,
     confirm: "Run now",
-    async run() {
-      const { numbers } = await call("queue/reschedule", { numbers: [number] });
-      if (numbers.length === 0) throw new Error("the job is already running or gone, or another job has its key");
-      return `Job ${number} is ready to run.`;
-    },
+    run: () => reschedule(number),
   });
+
+/** @type {(job: Api<"JobInfo">) => void} */
+const redriveJob = ({ number, job }) =>
+  ask({
+    title: html`Redrive job ${number} of ${name(job.queue)}?`,
+    body: html`<p>It will run again, with all its attempts.</p>`,
+    confirm: "Redrive",
+    run: () => reschedule(number),
+  });
+
+/** @type {(number: string) => Promise<string>} */
+const reschedule = async (number) => {
+  const { numbers } = await call("queue/reschedule", { numbers: [number] });
+  if (numbers.length === 0) throw new Error("the job is already running or gone, or another job has its key");
+  return `Job ${number} is ready to run.`;
+};
 
 /** @type {(job: Api<"JobInfo">) => void} */
 const cancel = (info) => {

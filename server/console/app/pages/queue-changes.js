@@ -21,7 +21,7 @@ export const changesView = (name, changes) =>
       gapNotes(gapsOf(changes)),
       changes.events.length > 0
         ? eventTable(changes, { hasSubject: false })
-        : empty("None recorded", "Purges, pauses, retries, cancellations and settings appear here."),
+        : empty("None recorded", "Purges, pauses, redrives, cancellations and settings appear here."),
     ],
     link("history", { subject: "queue", name }, "All events"),
   );

@@ -53,7 +53,7 @@ const fullness = (queue) => {
 const halts = (queue) => {
   if (queue.halted_groups === "0") return undefined;
   const title = `has ${counted(queue.halted_groups, "halted group")}`;
-  const detail = "A dead job blocks the later jobs of its group until you retry or cancel it.";
+  const detail = "A dead job blocks the later jobs of its group until you redrive or cancel it.";
   return finding(queue, "halted", "danger", title, detail, showJobs(queue, "dead"));
 };
 
@@ -132,14 +132,15 @@ const deaths = (queue) => {
   if (queue.dead === "0") return undefined;
   const fix = [
     showJobs(queue, "dead"),
-    mayWrite("queue", queue.name) && button("Retry all", () => redrive(queue), { about: `dead jobs of ${queue.name}` }),
+    mayWrite("queue", queue.name) &&
+      button("Redrive all", () => redrive(queue), { about: `dead jobs of ${queue.name}` }),
   ];
   return finding(
     queue,
     "dead jobs",
     "warning",
     `has ${counted(queue.dead, "dead job")}`,
-    "Dead jobs failed too often or waited too long, and run only if you retry them.",
+    "Dead jobs failed too often or waited too long, and run only if you redrive them.",
     fix,
   );
 };

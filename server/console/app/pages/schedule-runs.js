@@ -29,7 +29,7 @@ export const loadLastRuns = async (names, previous = new Map()) => {
   return new Map([...known, ...due.map((name, at) => /** @type {const} */ ([name, lists[at]]))]);
 };
 
-/** Newest first. A job that died and was retried has several ends, and the last one counts. @type {(events: Event[]) => Run[]} */
+/** Newest first. A job that died and was redriven has several ends, and the last one counts. @type {(events: Event[]) => Run[]} */
 export const runsOf = (events) =>
   events.filter(isRun).map((start) => {
     const endsIt = (/** @type {Event} */ it) => it.subject === "QUEUE" && it.jobs.includes(start.jobs[0]);
