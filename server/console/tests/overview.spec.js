@@ -59,10 +59,9 @@ test.describe("with three members", () => {
   test("it shows each member's version, and an unfinished upgrade", async ({ ui, cluster }) => {
     await ui.open("overview");
     const { version } = await cluster.call("v1/cluster/status");
-    for (const { name } of cluster.members) await expect(ui.row(name)).toContainText(`${version} (accepts`);
-    const { apply_version } = await cluster.call("v1/cluster/status");
-    await expect(ui.main).toContainText(`Conclave ${version} at apply version ${apply_version},`);
+    for (const { name } of cluster.members) await expect(ui.row(name)).toContainText(version);
     await expect(ui.main).toContainText("Nothing needs attention");
+    await expect(ui.main).not.toContainText(/apply version|accepts/);
 
     // The released servers are built only for the soak.
     await ui.page.route("**/v1/inspect/member", async (route) => {

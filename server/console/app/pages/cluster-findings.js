@@ -143,12 +143,18 @@ export const timestampsAhead = () => {
   ];
 };
 
-/** @type {() => Finding[]} */
-const upgrade = () => {
+/** @type {() => boolean} */
+export const isUpgrading = () => {
   const { members, version, apply_version } = member().status;
   const isMixed = members.some((it) => it.version && it.version !== version);
   const isAnyAhead = members.some((it) => it.apply_version_max > apply_version);
-  if (apply_version === 0 || !(isMixed || isAnyAhead)) return [];
+  return apply_version > 0 && (isMixed || isAnyAhead);
+};
+
+/** @type {() => Finding[]} */
+const upgrade = () => {
+  if (!isUpgrading()) return [];
+  const { apply_version } = member().status;
   return [
     {
       tone: "info",

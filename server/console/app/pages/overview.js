@@ -5,7 +5,7 @@ import { count, counted, size } from "../text/format.js";
 import { badge, link, muted, name } from "../widgets/basics.js";
 import { card, findings, header, table, tiles } from "../widgets/layout.js";
 import { callersView } from "./callers.js";
-import { clusterFindings, lagOf, peerOf } from "./cluster-findings.js";
+import { clusterFindings, isUpgrading, lagOf, peerOf } from "./cluster-findings.js";
 import { deadlockFinding } from "./contenders.js";
 import { diskTiles, diskUse } from "./disk.js";
 import { loadCharts, requestsTo, unreported } from "./member-load.js";
@@ -32,7 +32,7 @@ export const overview = {
     return [
       header({
         title: "Overview",
-        note: html`Conclave ${status.version} at apply version ${count(status.apply_version)}, as ${name(status.member_name)} sees it.`,
+        note: html`Conclave ${status.version}, as ${name(status.member_name)} sees it.`,
       }),
       findings(attention(checks)),
       figures(),
@@ -115,7 +115,7 @@ function members() {
   /** @type {(it: Api<"Member">) => View} */
   const version = (it) => [
     it.version ? name(it.version) : muted("unknown"),
-    it.apply_version_max > 0 && muted(` (accepts ${it.apply_version_max})`),
+    isUpgrading() && it.apply_version_max > 0 && muted(` (accepts ${it.apply_version_max})`),
   ];
   const sorted = status.members.toSorted((a, b) => a.name.localeCompare(b.name));
   return table(sorted, (it) => it.id, [
