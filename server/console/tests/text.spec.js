@@ -104,6 +104,21 @@ test("names, bodies and errors of jobs stay text", async ({ ui, cluster }) => {
   await expect(ui.main).toContainText("1 MiB, binary");
 });
 
+test("an error's line breaks and colors are not shown as escapes", async ({ ui, cluster }) => {
+  const number = await cluster.putJob("mail", "");
+  await cluster.failJobs("mail", () => ({ dead: true, error: "\x1b[1;31mrefused\x1b[0m\r\n\tat send\n  at main\n" }));
+  for (const [page, params] of [
+    ["queue", { name: "mail" }],
+    ["find", { name: "mail" }],
+    ["job", { number }],
+    ["history"],
+  ]) {
+    await ui.open(page, params);
+    await expect(ui.main).toContainText("refused at send at main");
+    await expect(ui.main).not.toContainText("\\");
+  }
+});
+
 test("keys, values, services and users stay text", async ({ ui, cluster }) => {
   const huge = MARKUP + "W".repeat(MIB);
   await cluster.put(huge, "of a huge key");

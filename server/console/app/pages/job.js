@@ -1,7 +1,7 @@
 import { call } from "../api.js";
 import { html } from "../html.js";
 import { count, dateTime, duration } from "../text/format.js";
-import { badge, link, name, named, prose, sessionLink } from "../widgets/basics.js";
+import { badge, excerpt, link, name, named, prose, sessionLink } from "../widgets/basics.js";
 import { card, empty, facts, findings, header, panel, table } from "../widgets/layout.js";
 import { valueView } from "../widgets/value.js";
 import { attemptsView, isCertain, loadAttempts } from "./job-attempts.js";
@@ -24,7 +24,7 @@ const STATES = {
 export const jobState = ({ status }) => badge(STATES[status][0], STATES[status][1]);
 
 /** @type {(job: Api<"JobInfo">) => View} */
-export const lastError = ({ error }) => error && html`<span class="error">${name(error)}</span>`;
+export const lastError = ({ error }) => error && html`<span class="error">${excerpt(error)}</span>`;
 
 /** @type {Page<{info?: Api<"JobInfo">, batches: import("./job-obstacles.js").Batches, attempts?: import("./events.js").Events}>} */
 export const job = {

@@ -10,8 +10,20 @@ export const name = (text, length = 160) =>
 /** Names that differ only by a space at either end must not look the same. @type {(text: string) => string} */
 const visibleSpaces = (text) => text.replace(/^ | $/g, "␣");
 
+/** Drops the colors of a program's output, and unifies its line endings. @type {(text: string) => string} */
+// biome-ignore lint/suspicious/noControlCharactersInRegex: A color code begins with ESC.
+const plain = (text) => text.replace(/\x1b\[[\d;]*m/g, "").replace(/\r\n?/g, "\n");
+
+/** The beginning of users' text, with its lines joined. @type {(text: string) => View} */
+export const excerpt = (text) =>
+  name(
+    plain(text)
+      .replace(/[\n\t][\n\t ]*/g, " ")
+      .trim(),
+  );
+
 /** Users' text on several lines. @type {(text: string) => View} */
-export const prose = (text) => html`<bdi class="prose">${visible(clipped(text, 4096), "\n\t")}</bdi>`;
+export const prose = (text) => html`<bdi class="prose">${visible(clipped(plain(text), 4096), "\n\t")}</bdi>`;
 
 /** @type {(page: string, params: Params, label: View) => View} */
 export const link = (page, params, label) => html`<a href=${href(page, params)}>${label}</a>`;
