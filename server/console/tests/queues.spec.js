@@ -274,3 +274,41 @@ test("suspects that wait beside an idle worker are explained", async ({ ui, clus
   await ui.open("job", { number: numbers[1] });
   await expect(ui.main).toContainText("Suspect: at most 1 per worker");
 });
+
+test("a queue that keeps finished jobs opens on the others, and counts blocked ones", async ({ ui, cluster }) => {
+  const queue = "outbox";
+  const put = (length, body, group) => {
+    const job = (_, at) => ({ queue, body: base64(body), group, key: `${body}-${at}`, key_kept_ms: 600_000 });
+    return cluster.call("v1/queue/put", { jobs: Array.from({ length }, job) });
+  };
+  const finish = async (length, body) => {
+    await put(length, body);
+    const { jobs } = await cluster.call("v1/queue/take", { queue, max: length, timeout_ms: 600_000 });
+    await cluster.call("v1/queue/finish", { acks: jobs.map(({ number, token }) => ({ number, token })) });
+  };
+  await cluster.call("v1/queue/set_policy", { queue, ordering: { halt_on_dead: true } });
+  await finish(1000, "old");
+  await put(1, "credit", "ann");
+  await cluster.failJobs(queue, () => ({ dead: true, error: "refused\n  at send" }));
+  await finish(100, "recent");
+  await put(10, "debit", "ann");
+
+  await ui.open("queue", { name: queue });
+  const rows = ui.row(/\d+ (done|dead|blocked|ready)/);
+  await expect(rows).toHaveText([/credit/, ...Array(10).fill(/debit.*Halted by dead job/s)]);
+  await expect(ui.card("Depth")).toContainText(/Blocked 10\s*Dead 1/);
+  await expect(ui.main).not.toContainText("not listed here");
+  await ui.audit();
+  await ui.follow("All 1,111");
+  await ui.follow("Next page");
+  await expect(rows).toHaveText(Array(50).fill(/done/));
+
+  await finish(1000, "new");
+  await put(1, "distant", "ann");
+  await put(1, "deposit", "bob");
+  await ui.follow("Unfinished 13");
+  await expect(rows.last()).toContainText("deposit");
+  await expect(ui.main).toContainText("Some unfinished jobs are not listed here");
+  await ui.go("Queues");
+  await expect(ui.row(queue)).toContainText("11 blocked jobs");
+});

@@ -7,6 +7,7 @@ import { visible } from "../text/bytes.js";
 import { counted, duration, quoted } from "../text/format.js";
 import { button, named } from "../widgets/basics.js";
 import { redrive, resume } from "./queue-actions.js";
+import { unfinishedCount } from "./queue-jobs.js";
 
 /** A worker is briefly absent between two jobs. */
 const UNATTENDED_MS = 5000;
@@ -15,11 +16,7 @@ const BACKLOG_MS = 60_000;
 /** @typedef {Finding & {label: string}} QueueFinding */
 
 /** The jobs that count against the queue's limit. @type {(queue: Api<"QueueInfo">) => number} */
-const sizeOf = (it) =>
-  [it.ready, it.blocked, it.delayed, it.retrying, it.claimed, it.dead, it.done].reduce(
-    (sum, jobs) => sum + Number(jobs),
-    0,
-  );
+const sizeOf = (it) => unfinishedCount(it) + Number(it.done);
 
 /** The worst comes first. @type {(queue: Api<"QueueInfo">) => QueueFinding[]} */
 export const queueFindings = (queue) =>
@@ -37,7 +34,7 @@ const finding = (queue, label, tone, title, detail, fix) => ({
   fix,
 });
 
-/** @type {(queue: Api<"QueueInfo">, state: string) => View} */
+/** @type {(queue: Api<"QueueInfo">, state?: string) => View} */
 const showJobs = ({ name }, state) => html`<a class="button" href=${href("queue", { name, state })}>Show jobs</a>`;
 
 /** @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
@@ -61,7 +58,7 @@ const halts = (queue) => {
 const holds = (queue) => {
   if (queue.held === "0" || queue.ready !== "0" || queue.claimed !== "0") return undefined;
   const title = `has ${counted(queue.held, "job")} held for a batch`;
-  return finding(queue, "held", "info", title, "Each shows its batch's progress.", showJobs(queue, "all"));
+  return finding(queue, "held", "info", title, "Each shows its batch's progress.", showJobs(queue));
 };
 
 /** Why ready jobs do not run. @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
@@ -98,7 +95,7 @@ const delivery = (queue) => {
   if (Number(queue.suspects) > 0 && queue.waiting !== "0") {
     const detail = "These jobs have lost workers, and may be what crashed them. So each worker runs only some at once.";
     const title = `has ${counted(queue.suspects, "suspect")} waiting`;
-    return finding(queue, "suspects", "info", title, detail, showJobs(queue, "all"));
+    return finding(queue, "suspects", "info", title, detail, showJobs(queue));
   }
   if (waited > BACKLOG_MS) {
     return finding(

@@ -1,7 +1,6 @@
 import { mayWrite } from "../access.js";
 import { call } from "../api.js";
 import { html, nothing } from "../html.js";
-import { PAGE_SIZE } from "../paging.js";
 import { changed } from "../route.js";
 import { count, counted, duration, quoted, rounded, size } from "../text/format.js";
 import { button, link, mono, name, sessionLink } from "../widgets/basics.js";
@@ -14,37 +13,37 @@ import { loadBatches, obstacleSummary } from "./job-obstacles.js";
 import { jobButtons, pause, purge, putJob } from "./queue-actions.js";
 import { changesView, loadChanges } from "./queue-changes.js";
 import { queueFindings } from "./queue-findings.js";
+import { loadJobs, loadUnfinished, STATES, unfinishedCount } from "./queue-jobs.js";
 import { follow, remember, samplesOf } from "./queue-samples.js";
 import { orderingText } from "./queues.js";
 
 /** @typedef {import("./job-obstacles.js").Batches} Batches */
+/** @typedef {import("./queue-jobs.js").JobList} JobList */
 
-/** Each tab's name in URLs, its label, and its field of the queue's counts. */
-const TABS = /** @type {const} */ ([
-  ["all", "All", undefined],
-  ["ready", "Ready", "ready"],
-  ["running", "Running", "claimed"],
-  ["delayed", "Delayed", "delayed"],
-  ["retrying", "Retrying", "retrying"],
-  ["dead", "Dead", "dead"],
-]);
+/** What the tabs without pages say if there are more jobs. @type {Record<string, string | undefined>} */
+const OMISSIONS = {
+  ready: "These run next. The rest are under “All”.",
+  unfinished: "Some unfinished jobs are not listed here. Use the other tabs, or search for a group.",
+};
 
-/** @type {Page<{info?: Api<"QueueInfo">, list: Api<"ShowJobsResponse">, batches: Batches, changes?: import("./events.js").Events}>} */
+/** @type {Page<{info?: Api<"QueueInfo">, state: string, list: JobList, batches: Batches, changes?: import("./events.js").Events}>} */
 export const queue = {
   section: "queues",
   title: (params) => params.name ?? "Queue",
-  async load({ name: queue, state = "all", after }) {
+  async load({ name: queue, state, after }) {
     if (!queue) throw new Error("the URL names no queue");
-    const [{ queues }, list, changes] = await Promise.all([
+    const [{ queues }, changes] = await Promise.all([
       call("queue/list", { queue, with_idle: true }),
-      loadJobs(queue, state, after),
       loadChanges(queue),
     ]);
     remember(queues);
     follow(queue);
-    return { info: queues[0], list, changes, batches: await loadBatches(list.jobs) };
+    const [info] = queues;
+    state ??= info && info.done !== "0" ? "unfinished" : "all";
+    const list = await (state === "unfinished" && info ? loadUnfinished(info) : loadJobs(queue, state, after));
+    return { info, state, list, changes, batches: await loadBatches(list.jobs) };
   },
-  view({ info, list, batches, changes }, { name: id = "", state = "all" }) {
+  view({ info, state, list, batches, changes }, { name: id = "" }) {
     const controls = info && [
       info.settings.paused ? undefined : button("Pause", () => pause(id)),
       button("Purge", () => purge(info), { kind: "risky" }),
@@ -60,7 +59,7 @@ export const queue = {
         panel(empty("This queue has no jobs", "To put one:", `conclave queue put ${quoted(id)} hello`)),
         changesView(id, changes),
       ];
-    const next = list.more && state !== "ready" ? changed({ after: list.jobs.at(-1)?.number }) : undefined;
+    const next = list.more && !OMISSIONS[state] ? changed({ state, after: list.jobs.at(-1)?.number }) : undefined;
     return [
       heading,
       findings(queueFindings(info)),
@@ -74,17 +73,6 @@ export const queue = {
   },
 };
 
-/** @type {(queue: string, state: string, after?: string) => Promise<Api<"ShowJobsResponse">>} */
-const loadJobs = (queue, state, after) => {
-  const request = { queue, after, limit: PAGE_SIZE, body_bytes_max: 200 };
-  if (state === "all" || state === "ready")
-    return call("queue/show", { ...request, which: state === "all" ? "ALL" : "NEXT" });
-  const status = /** @type {const} */ ({ running: "CLAIMED", delayed: "DELAYED", retrying: "RETRYING", dead: "DEAD" })[
-    state
-  ];
-  return call("inspect/jobs", { ...request, status });
-};
-
 /** @type {(id: string) => View} */
 const charts = (id) => {
   const samples = samplesOf(id);
@@ -93,6 +81,8 @@ const charts = (id) => {
       { label: "Ready", tone: "info", points: samples.levels((it) => it.ready) },
       { label: "Running", tone: "good", points: samples.levels((it) => it.claimed) },
       { label: "Retrying", tone: "warning", points: samples.levels((it) => it.retrying) },
+      { label: "Blocked", tone: "neutral", points: samples.levels((it) => it.blocked) },
+      { label: "Dead", tone: "danger", points: samples.levels((it) => it.dead) },
     ],
     rounded,
   );
@@ -108,14 +98,21 @@ const charts = (id) => {
 };
 
 /** @type {(info: Api<"QueueInfo">, current: string) => View} */
-const tabs = (info, current) => html`
-  <nav class="tabs" aria-label="Jobs by state">
-    ${TABS.map(([state, label, field]) => html`<a href=${changed({ state, after: undefined })} aria-current=${state === current ? "page" : nothing}>${label} ${field && html`<span>${count(info[field])}</span>`}</a>`)}
-  </nav>`;
+const tabs = (info, current) => {
+  /** @type {(state: string, label: string, jobs: number | string) => View} */
+  const tab = (state, label, jobs) =>
+    html`<a href=${changed({ state: state === "unfinished" ? undefined : state, after: undefined })} aria-current=${state === current ? "page" : nothing}>${label} <span>${count(jobs)}</span></a>`;
+  return html`
+    <nav class="tabs" aria-label="Jobs by state">
+      ${info.done !== "0" && tab("unfinished", "Unfinished", unfinishedCount(info))}
+      ${tab("all", "All", unfinishedCount(info) + Number(info.done))}
+      ${STATES.map(([state, label, field]) => tab(state, label, info[field]))}
+    </nav>`;
+};
 
-/** @type {(list: Api<"ShowJobsResponse">, state: string, batches: Batches) => View} */
+/** @type {(list: JobList, state: string, batches: Batches) => View} */
 const jobList = ({ jobs, more }, state, batches) => {
-  if (jobs.length === 0)
+  if (jobs.length === 0 && !more)
     return empty(state === "all" ? "No jobs" : `No ${state} jobs`, "A job is listed until it is done.");
   return [
     table(jobs, (it) => it.number, [
@@ -128,7 +125,7 @@ const jobList = ({ jobs, more }, state, batches) => {
       ["Age", (it) => duration(it.age_ms), "number"],
       ["Actions", jobButtons, "buttons"],
     ]),
-    more && state === "ready" && html`<p class="caption">These run next. The rest are under “All”.</p>`,
+    more && OMISSIONS[state] && html`<p class="caption">${OMISSIONS[state]}</p>`,
   ];
 };
 
