@@ -32,15 +32,10 @@ pub(crate) fn as_serve(args: &[OsString]) -> Option<Vec<OsString>> {
     }
     // Skip the translation for most commands.
     args.iter().find(|word| *word == "serve")?;
-    let at = subcommand_at(args)?;
+    let at = translate(args).subcommand_at?;
     let mut args = args.to_vec();
     args[1..=at].rotate_right(1);
     (args[1] == "serve").then_some(args)
-}
-
-/// The position of the first subcommand, which may follow flags.
-pub(super) fn subcommand_at(args: &[OsString]) -> Option<usize> {
-    translate(args).subcommand_at
 }
 
 struct Translated {

@@ -265,15 +265,16 @@ impl Transaction<'_> {
         }
         // Committed. If this cleanup fails, other transactions finish it when they find the locks.
         let (store, fence) = (self.store, &self.fence);
+        let mut is_clean = true;
         for (key, lock) in locks {
             let unlocked = store.unlock(key, &lock, Some(commit), fence).await;
-            if !unlocked.is_ok_and(|it| it.succeeded) {
-                // The lock may remain, so the commit record is left to the collector.
-                return Ok(());
-            }
+            is_clean &= unlocked.is_ok_and(|it| it.succeeded);
         }
-        let (home, record) = (store.cluster(primary), KeyRange::from(done(self.start)));
-        store.delete(home, record, fence).await.ok();
+        // If a lock may remain, the commit record is left to the collector.
+        if is_clean {
+            let (home, record) = (store.cluster(primary), KeyRange::from(done(self.start)));
+            store.delete(home, record, fence).await.ok();
+        }
         Ok(())
     }
 
