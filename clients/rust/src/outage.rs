@@ -106,6 +106,45 @@ impl Client {
         &self,
         options: SessionOptions,
         campaign: impl Fn(&Session) -> Campaign,
+        active: impl FnMut(Arc<Leadership>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = T>,
+    {
+        self.lead_in(&mut None, options, campaign, active).await
+    }
+
+    /// Like [`Client::lead`], but returns `None` once `stop` resolves. It then drops the function as
+    /// at a loss, and closes the session, so that no successor waits for the TTL of a process that
+    /// has exited.
+    pub async fn lead_until<T, F>(
+        &self,
+        options: SessionOptions,
+        stop: impl Future<Output = ()>,
+        campaign: impl Fn(&Session) -> Campaign,
+        active: impl FnMut(Arc<Leadership>) -> F,
+    ) -> Result<Option<T>, Error>
+    where
+        F: Future<Output = T>,
+    {
+        let mut latest = None;
+        tokio::select! {
+            biased;
+            () = stop => {}
+            done = self.lead_in(&mut latest, options, campaign, active) => return done.map(Some),
+        }
+        if let Some(session) = latest {
+            timeout(CLOSE_TIMEOUT, session.close()).await.ok();
+        }
+        Ok(None)
+    }
+
+    /// The loop of both. It keeps its current session in `latest`.
+    async fn lead_in<T, F>(
+        &self,
+        latest: &mut Option<Session>,
+        options: SessionOptions,
+        campaign: impl Fn(&Session) -> Campaign,
         mut active: impl FnMut(Arc<Leadership>) -> F,
     ) -> Result<T, Error>
     where
@@ -113,7 +152,9 @@ impl Client {
     {
         loop {
             let session = self.session_when_available(options.clone()).await?;
-            match stand_by(campaign(&session), &mut active).await {
+            let ended = stand_by(campaign(latest.insert(session.clone())), &mut active).await;
+            *latest = None;
+            match ended {
                 Err(
                     error @ (Error::SessionLost(_) | Error::PlaceLost { .. } | Error::Cancelled),
                 ) => {

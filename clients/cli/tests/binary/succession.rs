@@ -151,3 +151,26 @@ async fn a_request_to_step_down_reaches_a_leader_that_reconnects_or_is_resumed()
         Err(error) => assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error}"),
     }
 }
+
+#[tokio::test]
+async fn a_stopped_leader_or_standby_leaves_no_session() {
+    let cluster = Cluster::ready("lead-until", 1).await;
+    let client = cluster.client();
+    let campaign = |session: &conclave_client::Session| session.campaign("primary");
+    let options = conclave_client::SessionOptions::default;
+    let (elected, is_elected) = tokio::sync::watch::channel(());
+    let work = |_| {
+        elected.send_replace(());
+        std::future::pending::<()>()
+    };
+    let standby = async {
+        is_elected.clone().changed().await.unwrap();
+        let stop = cluster.waiters("primary", 1);
+        let stopped = client.lead_until(options(), stop, campaign, work);
+        assert_eq!(Box::pin(stopped).await.unwrap(), None);
+        assert_eq!(client.sessions().await.unwrap().len(), 1);
+    };
+    let stopped = client.lead_until(options(), standby, campaign, work);
+    assert_eq!(Box::pin(stopped).await.unwrap(), None);
+    assert_eq!(client.sessions().await.unwrap(), []);
+}
