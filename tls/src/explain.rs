@@ -50,6 +50,9 @@ fn describe(error: &RustlsError) -> String {
             Alert::CertificateRequired => "the remote side requires a certificate",
             Alert::UnknownCA => "the remote side does not trust the CA of the local certificate",
             Alert::CertificateExpired => "the local certificate has expired or is not valid yet",
+            Alert::NoApplicationProtocol => {
+                "the remote side speaks another protocol; it may be a web server, or a proxy without HTTP/2"
+            }
             Alert::CertificateRevoked => "the local certificate is revoked",
             Alert::BadCertificate | Alert::CertificateUnknown | Alert::AccessDenied => {
                 "the remote side rejected the local certificate; see its log for the reason"

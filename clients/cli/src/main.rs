@@ -35,9 +35,6 @@ use crate::{
 
 fn main() -> ExitCode {
     let args: Vec<OsString> = env::args_os().collect();
-    if let Some(hint) = hints::verb_as_name(&args) {
-        output::report_line(&hint);
-    }
     let serve = etcd_forms::as_serve(&args);
     let is_server = serve.is_some();
     let args = match serve {
@@ -60,6 +57,9 @@ fn main() -> ExitCode {
 
 fn dispatch(cli: Cli) -> Result<u8, Failure> {
     let Cli { command, global } = cli;
+    if let Some(hint) = hints::verb_as_name(&command) {
+        output::report_line(&hint);
+    }
     namespace::set(global.namespace.clone());
     let call = Call {
         limit: global.command_timeout.filter(|_| command.is_short()),

@@ -16,7 +16,7 @@ pub(crate) const TOO_LARGE: &str = "the request is too large";
 const OLDER_SERVER: &str = "the server is too old for this call; upgrade it";
 /// Follows the address of a server that knows nothing of a call's service.
 pub(crate) const WRONG_PORT: &str = "does not serve Conclave's client API; it may be a peer port, a \
-    metrics port or another server. The client port is 2379 by default";
+    metrics port or another server, such as etcd. The client port is 2379 by default";
 
 /// The error returned by a failed call.
 ///
@@ -241,7 +241,7 @@ impl Error {
 /// A wrong port rejects a newer service just as an old server does, so the message names both.
 fn older_server_message(cause: &str) -> String {
     match cause.ends_with(WRONG_PORT) {
-        true => format!("{OLDER_SERVER}. If it is current, {cause}"),
+        true => format!("{cause}. If the address is right, {OLDER_SERVER}"),
         false => OLDER_SERVER.to_owned(),
     }
 }

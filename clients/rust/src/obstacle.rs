@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     clock,
+    primitives::contention::Contended,
     session::window::LOG_AFTER,
     session_state::Micros,
     transport::{CALL_TIMEOUT, Transport, connections::Api},
@@ -54,17 +55,17 @@ pub(crate) fn log(obstacle: &str) {
     }
 }
 
-/// Looks for an obstacle to a wait for `first` and `others`, for as long as it lasts. Never resolves.
-pub(crate) async fn watch<T>(transport: &Transport, first: &String, others: &[String]) -> T {
+/// Looks for an obstacle to a wait for these locks, for as long as it lasts. Never resolves.
+pub(crate) async fn keep_asking<T>(transport: &Transport, wanted: &Contended) -> T {
     if !tracing::enabled!(tracing::Level::WARN) {
         return std::future::pending().await;
     }
     sleep(LOG_AFTER).await;
     loop {
-        for name in std::iter::once(first).chain(others) {
+        for name in Vec::from_iter(wanted.names()) {
             if ASKED.insert(name) {
                 // Boxed, since every waiting call would otherwise have room for it.
-                Box::pin(ask(transport, name.clone())).await;
+                Box::pin(ask(transport, name.to_owned())).await;
             }
         }
         sleep(INTERVAL).await;

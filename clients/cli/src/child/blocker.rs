@@ -20,7 +20,7 @@ pub(super) async fn describe(client: &Client, names: &[&str], own: i64) -> Optio
 
 /// What keeps a lock from being granted even without a holder, with a message that names it.
 pub(super) enum Obstacle {
-    /// A key without a session, which may never go away.
+    /// An ordinary key, which may never go away.
     Key(String),
     MinimumHold(String),
 }
@@ -37,7 +37,7 @@ pub(super) async fn obstacle(client: &Client, names: &[&str]) -> Option<Obstacle
     for name in names {
         let lock = client.lock_info(name).await.ok()?.unwrap_or_default();
         let mut line = lock.holder.iter().chain(&lock.waiters);
-        if let Some(plain) = line.find(|it| it.session_id == 0 && it.delay_left_ms.is_none()) {
+        if let Some(plain) = line.find(|it| is_ordinary_key(it)) {
             return Some(Obstacle::Key(blocking_key_message(name, &plain.key)));
         }
         if let Some(message) = minimum_hold_message(&lock) {
@@ -45,6 +45,15 @@ pub(super) async fn obstacle(client: &Client, names: &[&str]) -> Option<Obstacle
         }
     }
     None
+}
+
+/// The server's rule: a contender is named after its session. It is repeated here for older servers,
+/// and so that the advice has the key without its namespace.
+fn is_ordinary_key(listed: &Contender) -> bool {
+    let key = String::from_utf8_lossy(&listed.key);
+    let id = key.rsplit('/').next().and_then(|it| it.split(':').next());
+    let id = id.and_then(|it| i64::from_str_radix(it, 16).ok());
+    listed.delay_left_ms.is_none() && (listed.session_id == 0 || id != Some(listed.session_id))
 }
 
 fn role(first: &Contender) -> String {

@@ -3,52 +3,55 @@
 //! `conclave queue list` lists queues, so people also type `conclave lock list`. That acquires a
 //! lock named `list`, and holds it. It is a valid command line, so it still runs, after a hint.
 
-use std::ffi::OsString;
-
-use super::etcd_forms::subcommand_at;
-
-const VERBS: [&str; 4] = ["list", "ls", "show", "status"];
+use super::Command;
 
 /// The hint for such a command line. With a command to run, the name is surely meant.
-pub(crate) fn verb_as_name(args: &[OsString]) -> Option<String> {
-    let is_verb = |word: &OsString| VERBS.iter().any(|verb| word == verb);
-    let at = args.iter().position(is_verb)?;
-    if args.iter().any(|word| word == "--") {
-        return None;
-    }
-    let (lister, depth) = match args[..at].last()?.to_str()? {
-        "lock" | "locks" => ("locks", 1),
-        "elect" | "elections" => ("elections", 1),
-        "barrier" => ("barriers", 1),
-        "slots" => ("slots", 1),
-        "safe-point" => ("tso safe-point", 2),
+pub(crate) fn verb_as_name(command: &Command) -> Option<String> {
+    let (typed, lister, name) = match command {
+        Command::Lock(it) if it.command.is_empty() => ("lock", "locks", &it.name),
+        Command::Elect(it) if it.command.is_empty() && it.value.is_some() => {
+            ("elect", "elections", &it.name)
+        }
+        Command::Locks(it) => ("locks", "locks", it.name.as_ref()?),
+        Command::Elections(it) => ("elections", "elections", it.name.as_ref()?),
+        Command::Slots(it) if it.is_short() => ("slots", "slots", it.name.as_ref()?),
         _ => return None,
     };
-    let verb = args[at].display();
-    (subcommand_at(args)? + depth == at)
-        .then(|| format!("`{verb}` is taken as a name here; for a list, run `conclave {lister}`"))
+    let meant = match (typed, name.as_str()) {
+        (_, "list" | "ls") | ("lock" | "elect", "show" | "status") => lister.to_owned(),
+        (_, "help") => format!("{typed} --help"),
+        ("elect", "transfer" | "observe") => format!("elect NAME --{name}"),
+        _ => return None,
+    };
+    Some(format!(
+        "`{name}` is taken as a name here; did you mean `conclave {meant}`?"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser as _;
+
     use super::*;
+    use crate::cli::Cli;
 
     #[test]
     fn only_a_verb_in_the_place_of_a_name_gets_a_hint() {
-        let hint = |line: &str| verb_as_name(&Vec::from_iter(line.split(' ').map(OsString::from)));
-        for (line, lister) in [
-            ("c lock list", "locks`"),
-            ("c --endpoints a elect ls -o json", "elections`"),
-            ("c tso safe-point list", "safe-point`"),
+        let hint =
+            |line: &str| verb_as_name(&Cli::try_parse_from(line.split(' ')).unwrap().command);
+        for (line, meant) in [
+            ("c lock --ttl 5 list", "conclave locks"),
+            ("c lock help", "lock --help"),
+            ("c elect transfer primary", "NAME --transfer"),
+            ("c slots ls", "conclave slots"),
         ] {
-            assert!(hint(line).unwrap().ends_with(lister), "{line}");
+            assert!(hint(line).unwrap().contains(meant), "{line}");
         }
         for line in [
             "c lock list -- true",
             "c kv put lock list",
-            "c queue list",
-            "c status",
-            "list",
+            "c locks status",
+            "c elect status --observe",
         ] {
             assert_eq!(hint(line), None, "{line}");
         }

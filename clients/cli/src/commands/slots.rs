@@ -57,7 +57,7 @@ Exit codes:
 pub(crate) struct SlotsArgs {
     /// Name of the slots: 1 to 1,019 bytes.
     #[arg(value_parser = flags::text)]
-    name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Value to publish in each owned slot; at most 1 KiB.
     #[arg(value_parser = flags::text, requires_all = ["count", "command"])]
     value: Option<String>,

@@ -13,13 +13,13 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "expected a duration such as 500ms, 10s, 1h30m or 7d".to_owned())
 }
 
-/// Warns of a bare number such as 30000. People write round thousands for milliseconds, and numbers
-/// such as 1800 or 86400 for seconds.
+/// Warns of a bare number such as 1500 or 30000. People write such round numbers for milliseconds,
+/// and whole hours or days, such as 18000 or 432000, for seconds.
 fn warn_of_milliseconds(text: &str) {
     static WARNED: Once = Once::new();
     if let Ok(number) = text.trim().parse::<u32>()
-        && number % 1_000 == 0
-        && number % 3_600 != 0
+        && number % 500 == 0
+        && number % if number < 86_400 { 3_600 } else { 86_400 } != 0
     {
         let time = exact(u64::from(number) * 1_000);
         let line = format!(

@@ -9,6 +9,7 @@ use tokio::{
     io::{AsyncWriteExt as _, copy, sink},
     net::TcpListener,
 };
+use tonic::transport::Endpoint;
 
 use crate::support::{Cluster, eventually, reported};
 
@@ -55,7 +56,9 @@ async fn an_error_names_a_wrong_endpoint_and_its_likely_cause() {
     for (process, port, cause) in running {
         let said = process.ended().await.stderr;
         assert!(
-            said.contains(&port.to_string()) && said.contains(cause),
+            said.matches("(servers").count() < 2
+                && said.contains(&port.to_string())
+                && said.contains(cause),
             "{cause}: {said}"
         );
     }
@@ -67,7 +70,8 @@ async fn the_server_names_the_key_that_blocks_a_lock() {
     let client = cluster.client();
     let session = cluster.session(&client, TTL).await;
     let url = format!("http://{}", cluster.endpoints()[0]);
-    let mut locks = LockClient::connect(url.clone()).await.unwrap();
+    let channel = Endpoint::from_shared(url).unwrap().connect_lazy();
+    let mut locks = LockClient::new(channel.clone());
     let (name, session_id) = (|| "settings".to_owned(), session.id());
     let check = || v1::CheckRequest {
         name: name(),
@@ -117,7 +121,7 @@ async fn the_server_names_the_key_that_blocks_a_lock() {
         wait_ms: Some(0),
         ..v1::AcquireSetRequest::default()
     };
-    let mut elections = ElectionClient::connect(url).await.unwrap();
+    let mut elections = ElectionClient::new(channel);
     for error in [
         locks.acquire(acquire(0)).await.unwrap_err(),
         locks.acquire(acquire(10)).await.unwrap_err(),
@@ -160,7 +164,7 @@ async fn the_rust_client_logs_a_blocking_key_once() {
 async fn the_cli_notices_slips() {
     let cluster = Cluster::ready("slips", 1).await;
     let run = async |line: &str| cluster.run(line.split(' ')).await;
-    reported(&cluster.begin(["lock", "list"]), "run `conclave locks`").await;
+    reported(&cluster.begin(["lock", "list"]), "mean `conclave locks`").await;
     let ended = run("lock a --ttl 30000 --wait 5000 -- true").await;
     assert_eq!((ended.code, ended.stderr.lines().count()), (0, 1));
     assert!(ended.stderr.contains("30000 means 8h20m"));
@@ -170,6 +174,10 @@ async fn the_cli_notices_slips() {
     );
 
     let session = cluster.session(&cluster.client(), TTL).await;
+    let leased = Put::new("b/color", "blue").lease(session.id());
+    cluster.client().kv().put(leased).await.unwrap();
+    assert!(run("lock b --try").await.stderr.contains("key `b/color`"));
+
     let jobs = ["a", "b", "c"].map(|body| NewJob::new(body).group("g"));
     session.queue("q").put_all(jobs).await.unwrap();
     let listed = run("queue").await.stdout;

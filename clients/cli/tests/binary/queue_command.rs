@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, future::IntoFuture as _, time::Duration};
 
-use conclave_client::{Client, Error, KeyRange, NewJob, PutJob, Session, SessionOptions};
+use conclave_client::{Client, KeyRange, NewJob, PutJob, Session, SessionOptions};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::{

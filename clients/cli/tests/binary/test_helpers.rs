@@ -98,7 +98,7 @@ async fn a_drain_leaves_a_paused_queue_alone() {
 async fn an_endless_drain_fails() {
     let (_server, client, queue) = start().await;
     queue.put("a").await.unwrap();
-    drain(&client, "q", async |_| io::Result::Ok(NewJob::new("a")))
+    let _drained = drain(&client, "q", async |_| io::Result::Ok(NewJob::new("a")))
         .await
         .unwrap();
 }

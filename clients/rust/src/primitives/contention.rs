@@ -163,7 +163,7 @@ pub(crate) async fn contend(
         biased;
         held = session.core().window.wait(line, wait, request) => held,
         never = log_if_lasting(kind, &contended.name) => never,
-        never = obstacle::watch(session.core().transport(), &contended.name, &contended.others) => never,
+        never = obstacle::keep_asking(session.core().transport(), &contended) => never,
     }
 }
 

@@ -195,7 +195,7 @@ impl Timestamps {
         let result = transport.retry_call(CALL_TIMEOUT, request).await;
         let first = match result {
             // A lost response only wastes timestamps, so the call counts as having no effect.
-            Err(Error::OutcomeUnknown { message }) => return Err(transport.unreachable(message)),
+            Err(Error::OutcomeUnknown { message }) => return Err(Error::Unreachable { message }),
             result => result?.first,
         };
         if first <= before {

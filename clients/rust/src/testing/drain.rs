@@ -19,6 +19,7 @@ const READY_WAIT: Duration = Duration::from_secs(2);
 /// What [`drain`] has done.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[must_use = "a failed handler shows only in `errors`"]
 pub struct Drained {
     /// How many jobs were completed.
     pub completed: usize,
@@ -49,7 +50,7 @@ where
         attempts += 1;
         assert!(
             attempts <= ATTEMPTS_MAX,
-            "`{queue}` still has jobs after {ATTEMPTS_MAX} attempts; does one always snooze, or enqueue another?"
+            "`{queue}` still has jobs after {ATTEMPTS_MAX} attempts: there are too many, or one always snoozes or enqueues another"
         );
         let (number, attempt) = (claim.number(), claim.attempt());
         run_one(claim, &work).await?;

@@ -95,8 +95,8 @@ fn protocol_problem(bytes: &[u8]) -> Option<&'static str> {
         return Some("the server requires TLS: use https://");
     }
     (*bytes.get(FRAME_TYPE)? != SETTINGS).then_some(
-        "the server does not speak gRPC; it may be a web server or another program, or a proxy \
-         that needs https://. Conclave's client port is 2379 by default",
+        "the server does not speak gRPC; it may need https://, or be a web server or another \
+         program. Conclave's client port is 2379 by default",
     )
 }
 

@@ -77,10 +77,11 @@ const timeOf = (timestamp) => (timestamp === "0" ? muted("never advanced") : dat
 const ageOf = (timestamp) => timestamp !== "0" && duration(Math.max(now() - Number(unixMillis(timestamp)), 0));
 
 /** @type {(info: Api<"SafePointInfo">) => View} */
-const blocked = ({ blocked_ms }) => {
-  if (blocked_ms === "0") return muted("no");
+const blocked = ({ blocked_ms, holds }) => {
   const delay = `by ${duration(blocked_ms)}`;
-  return Number(blocked_ms) < BLOCKED_WARNING_MS ? delay : badge("warning", delay);
+  if (Number(blocked_ms) >= BLOCKED_WARNING_MS) return badge("warning", delay);
+  // A healthy pin lags by up to ten seconds, however short its transactions are.
+  return Number(blocked_ms) > 0 && Number(holds) > 0 ? delay : muted("no");
 };
 
 /** @type {(total: string, listed: unknown[]) => View} */

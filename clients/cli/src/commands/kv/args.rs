@@ -16,7 +16,7 @@ pub(crate) struct KvArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
     /// Write a key.
-    #[command(after_help = PUT_HELP)]
+    #[command(after_help = PUT_HELP, alias = "set")]
     Put(PutArgs),
     /// Read keys.
     #[command(after_help = GET_HELP)]

@@ -31,7 +31,7 @@ pub(crate) enum QueueCommand {
     #[command(after_help = help::LIST)]
     List,
     /// Enqueue jobs.
-    #[command(after_help = help::PUT, alias = "enqueue")]
+    #[command(after_help = help::PUT, aliases = ["enqueue", "add"])]
     Put(PutArgs),
     /// Run a command for each job.
     #[command(after_help = help::WORK)]

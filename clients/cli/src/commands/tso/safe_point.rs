@@ -20,8 +20,8 @@ never passes a pin or a hold.
 
 A pin covers the open transactions of a client's session. It moves every ten seconds, and ends
 with the session. A hold covers one timestamp, as for a backup, until it is released or its
-TTL has passed. BLOCKED is how far the oldest of them is behind what --advance has aimed at,
-if that is a minute or more.
+TTL has passed. BLOCKED is how far the oldest of them is behind what --advance has aimed at.
+Without a hold, less than a minute is normal, and is not shown.
 
 Examples:
   conclave tso safe-point                             list all
@@ -97,6 +97,10 @@ pub(super) async fn run(
     Ok(super::print(format, &value, &text)?)
 }
 
+fn is_blocked(info: &SafePointInfo) -> bool {
+    info.blocked_ms >= BLOCKED_MS_MIN || (info.blocked_ms > 0 && info.holds > 0)
+}
+
 fn list(all: &[SafePointInfo], format: Format) -> io::Result<()> {
     if format == Format::Json {
         return output::json(&json!({ "safe_points": Vec::from_iter(all.iter().map(summary)) }));
@@ -108,9 +112,9 @@ fn list(all: &[SafePointInfo], format: Format) -> io::Result<()> {
             timestamp::date(it.safe_point),
             it.pins.to_string(),
             it.holds.to_string(),
-            match it.blocked_ms {
-                ..BLOCKED_MS_MIN => "-".to_owned(),
-                ms => duration::show(ms),
+            match is_blocked(it) {
+                true => duration::show(it.blocked_ms),
+                false => "-".to_owned(),
             },
         ]
     };
@@ -136,7 +140,7 @@ fn show(details: &SafePointDetails, format: Format) -> io::Result<()> {
         let rows = Vec::from_iter(details.holds.iter().map(hold_row));
         output::table(&["HOLD", "AT", "TIME", "EXPIRES_IN"], &rows)?;
     }
-    if let Some(oldest) = oldest(details).filter(|_| details.info.blocked_ms >= BLOCKED_MS_MIN) {
+    if let Some(oldest) = oldest(details).filter(|_| is_blocked(&details.info)) {
         output::report_line(&format!("blocked by {oldest}"));
     }
     Ok(())
