@@ -67,13 +67,22 @@ func TestDrainSparesJobsThatEndedAfterItsSearch(t *testing.T) {
 	}, 2, 1, 0, 0)
 }
 
-func TestDrainDoesNotWaitForAPauseOrARateLimit(t *testing.T) {
+func TestDrainWaitsForAShortRateLimit(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	ok(t, q.Configure(ctx, nil, &pb.QueuePolicy{RateMax: new(uint32(5))}))
+	putMany(t, ctx, q, conclave.NewJob{}, conclave.NewJob{}, conclave.NewJob{Delay: time.Hour})
+	drains(t, ctx, q, succeed, 3, 0, 0, 0)
+}
+
+func TestDrainDoesNotWaitForAPauseOrALongRateLimit(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
 	drains(t, ctx, q, succeed, 0, 0, 0, 0)
 	putMany(t, ctx, q, conclave.NewJob{}, conclave.NewJob{Delay: time.Hour})
 	ok(t, q.Configure(ctx, &pb.QueueSettings{Paused: new(true)}, nil))
 	drains(t, ctx, q, succeed, 0, 0, 0, 2)
+	equal(t, must(q.Info(ctx))(t).Delayed, 1)
 	hourly := &pb.QueuePolicy{RateMax: new(uint32(1)), RatePeriodMs: new(uint64(3_600_000))}
 	ok(t, q.Configure(ctx, &pb.QueueSettings{Paused: new(false)}, hourly))
 	drains(t, ctx, q, succeed, 1, 0, 0, 1)

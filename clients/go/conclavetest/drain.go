@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -22,6 +23,15 @@ var (
 	workOnce = stepping.WorkOnce.(func(context.Context, conclave.Queue, conclave.Handler) (*stepping.Attempt, error))
 	connOf   = stepping.ConnOf.(func(conclave.Queue) grpc.ClientConnInterface)
 )
+
+const (
+	// limitWait is how long a queue's limits may hold ready jobs back. Any rate per second allows one by then.
+	limitWait = 2 * time.Second
+	limitPoll = 20 * time.Millisecond
+)
+
+// errHeldBack ends a drain without an error.
+var errHeldBack = errors.New("a pause or a limit holds the jobs back")
 
 // ErrTooManyAttempts means that [Drain] has reached [MaxAttempts] while jobs were still ready.
 var ErrTooManyAttempts = errors.New("conclavetest: too many attempts")
@@ -56,8 +66,9 @@ type drain struct {
 // handlers add to this queue. Groups keep their order, and dead jobs stay dead. No other worker should
 // serve the queue meanwhile.
 //
-// Drain returns once no job can be claimed. It does not wait for a paused queue, a rate limit or a blocked
-// job; see [Drained.Left]. Failed attempts are in the result, and are not an error of Drain.
+// Drain returns once no job can be claimed. It leaves blocked jobs, those of a paused queue, and those that
+// a rate limit holds back for two seconds; see [Drained.Left]. Failed attempts are in the result, and are
+// not an error of Drain.
 func Drain(ctx context.Context, queue conclave.Queue, handler conclave.Handler, options ...DrainOption) (Drained, error) {
 	d := &drain{queue: queue, handler: handler, attemptsMax: 1000}
 	for _, option := range options {
@@ -67,7 +78,9 @@ func Drain(ctx context.Context, queue conclave.Queue, handler conclave.Handler, 
 	}
 	for before := -1; d.attempts() > before; {
 		before = d.attempts()
-		if err := d.runRound(ctx); err != nil {
+		if err := d.runRound(ctx); err == errHeldBack {
+			break
+		} else if err != nil {
 			return d.Drained, err
 		}
 	}
@@ -123,19 +136,33 @@ func (d *drain) makeDue(ctx context.Context, number uint64) error {
 }
 
 func (d *drain) runReady(ctx context.Context) error {
-	for d.attempts() < d.attemptsMax {
-		attempt, err := workOnce(ctx, d.queue, d.handler)
-		if attempt == nil {
+	for {
+		info, err := d.queue.Info(ctx)
+		switch {
+		case info.GetSettings().GetPaused():
+			return errHeldBack
+		case info.GetReady() == 0:
+			return err
+		case d.attempts() >= d.attemptsMax:
+			return fmt.Errorf("%w: the queue %q still has jobs after %d; does a job always snooze or enqueue another? "+
+				"If not, raise MaxAttempts (the last was job %d, with the error %v)", ErrTooManyAttempts, info.Name, d.attempts(), d.last.Number, d.last.Err)
+		}
+		if err := d.runOne(ctx); err != nil {
 			return err
 		}
-		d.record(*attempt)
 	}
-	info, err := d.queue.Info(ctx)
-	if info.GetReady() == 0 {
-		return err
+}
+
+func (d *drain) runOne(ctx context.Context) error {
+	for start := time.Now(); ; time.Sleep(limitPoll) {
+		isLast := time.Since(start) >= limitWait
+		if attempt, err := workOnce(ctx, d.queue, d.handler); attempt != nil {
+			d.record(*attempt)
+			return nil
+		} else if err != nil || isLast {
+			return cmp.Or(err, errHeldBack)
+		}
 	}
-	return fmt.Errorf("%w: the queue %q still has jobs after %d; does a job always snooze or enqueue another? "+
-		"If not, raise MaxAttempts (the last was job %d, with the error %v)", ErrTooManyAttempts, info.Name, d.attempts(), d.last.Number, d.last.Err)
 }
 
 func (d *drain) record(attempt stepping.Attempt) {
