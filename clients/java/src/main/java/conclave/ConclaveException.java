@@ -23,7 +23,7 @@ public class ConclaveException extends RuntimeException {
   final HashMap<String, String> metadata = new HashMap<>();
   boolean mayHaveApplied;
 
-  /** The endpoint, if something other than Conclave has rejected the request there. */
+  /** The endpoint, if it has never served a call, and its rejection is not from Conclave. */
   transient Server wrongEndpoint;
 
   ConclaveException(String reason, String message) {

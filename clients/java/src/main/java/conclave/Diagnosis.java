@@ -46,9 +46,14 @@ final class Diagnosis {
       // A proxy may also have damaged the response of a member.
       return new UnavailableException("", lacksApi(server, detail), true);
     }
+    String reason = status == 404 ? "UNROUTED" : "";
+    if (server.hasServed()) {
+      // A failover would repeat all waits, which the proxy might then reject too.
+      return new ConclaveException(reason, server + ": " + detail);
+    }
     boolean needsTls = !server.isSecure && ASKS_FOR_TLS.matcher(response.body()).find();
     String message = needsTls ? expectsTls(server) : lacksApi(server, detail);
-    var error = new ConclaveException(status == 404 ? "UNROUTED" : "", message);
+    var error = new ConclaveException(reason, message);
     error.wrongEndpoint = server;
     return error;
   }
@@ -73,10 +78,13 @@ final class Diagnosis {
       message = expectsTls(server);
     } else if (cause instanceof ProtocolException || text.contains("status line")) {
       message = lacksApi(server, quote(cause.getMessage(), "the response is not HTTP/1.1"));
-    } else if (!server.hasResponded() && LACKS_TLS.matcher(text).find()) {
+    } else if (!server.hasServed() && LACKS_TLS.matcher(text).find()) {
       message = server + " does not seem to use TLS; use http://";
+      if (text.contains("terminated")) {
+        message += " (it closed the connection, as a proxy without a backend also does)";
+      }
     } else {
-      String advice = server.hasResponded() ? "" : advice(text, isUnsent);
+      String advice = server.hasServed() ? "" : advice(text, isUnsent);
       return server.noteFailure(Wire.printable(text) + advice, !isUnsent);
     }
     return new UnavailableException("", message, !isUnsent);
@@ -84,8 +92,7 @@ final class Diagnosis {
 
   /** The error for a request that has timed out. */
   static UnavailableException ofSilence(Server server) {
-    return server.noteFailure(
-        "no response" + (server.hasResponded() ? "" : advice("", false)), true);
+    return server.noteFailure("no response" + (server.hasServed() ? "" : advice("", false)), true);
   }
 
   private static String advice(String failure, boolean isUnsent) {

@@ -26,7 +26,7 @@ final class Server {
 
   final Addresses addresses;
   private volatile int failures;
-  private volatile boolean hasResponded;
+  private volatile boolean hasServed;
   private long failingSince;
   private boolean hasWarned;
 
@@ -50,14 +50,19 @@ final class Server {
     return !host.contains("_");
   }
 
-  /** If it ever has, its address and scheme are not the cause of a failed connection. */
-  boolean hasResponded() {
-    return hasResponded;
+  /** Whether a call has ever succeeded here, so that the address and the scheme are right. */
+  boolean hasServed() {
+    return hasServed;
+  }
+
+  void noteSuccess() {
+    if (!hasServed) {
+      hasServed = true;
+    }
   }
 
   void noteResponse() {
-    if (failures != 0 || !hasResponded) {
-      hasResponded = true;
+    if (failures != 0) {
       failures = 0;
     }
   }

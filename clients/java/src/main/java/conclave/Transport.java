@@ -311,6 +311,7 @@ final class Transport {
         if (Diagnosis.isForeign(path, read)) {
           throw Diagnosis.ofResponse(server, response);
         }
+        server.noteSuccess();
         return read;
       } catch (ConclaveException e) {
         if (!e.is("LOGIN_NEEDED", "LOGIN_OVER") || !credentials.replace(token) || isLast) {

@@ -82,6 +82,32 @@ class EndpointsTest {
   }
 
   @Test
+  void aWaitOutlastsABrief404OfItsProxies(Client holder, TestCluster cluster) throws Exception {
+    try (var a = new Relay(cluster);
+        var b = new Relay(cluster);
+        Client client =
+            a.settings().endpoints("127.0.0.1:" + a.port(), "127.0.0.1:" + b.port()).connect()) {
+      Grant held = holder.lock("deployed");
+      var waiting = call(() -> client.lock("deployed"));
+      contenders(holder, "deployed", 2);
+      List.of(a, b).forEach(it -> it.edit(request -> request.replace("/v1/", "/no/")));
+      var error = assertThrows(ConclaveException.class, client::timestamp);
+      // A wait follows a failover within this time.
+      Thread.sleep(1_000);
+      List.of(a, b).forEach(it -> it.edit(request -> request));
+      held.close();
+      waiting.get().close();
+      assertEquals("UNROUTED", error.reason());
+      assertFalse(error.getMessage().contains(NO_API), error.getMessage());
+    }
+  }
+
+  @Test
+  void aClosedHandshakeMayBeAProxyWithoutABackend(TestCluster cluster) throws Exception {
+    assertExplained(cluster, serve("").replace("http", "https"), "a proxy without a backend");
+  }
+
+  @Test
   void ifAllAreWrongCallsFailAndLoopsLog() throws Exception {
     try (Client client = new Settings(Map.of()).endpoints(web(404, ""), web(404, "")).connect()) {
       JobQueue queue = client.queue("a");
