@@ -15,7 +15,7 @@ import (
 func drains(t *testing.T, ctx context.Context, q conclave.Queue, handler conclave.Handler, want ...int) []error {
 	t.Helper()
 	d := must(conclavetest.Drain(ctx, q, handler))(t)
-	same(t, []int{d.Completed, d.Failed, d.Snoozed, d.Left}, want...)
+	same(t, []int{d.Completed, d.Failed, d.Snoozed, d.Remaining}, want...)
 	return d.Errors
 }
 
@@ -31,16 +31,16 @@ func TestDrainSkipsDelaysAndKeepsTheOrder(t *testing.T) {
 	)
 	failures := drains(t, ctx, q, func(_ context.Context, job *conclave.Job) error {
 		switch order += string(job.Body); order {
-		case "c":
-			return conclave.Snooze(10 * time.Minute)
-		case "ca":
+		case "c", "cc": // The second snooze ends after the delay of "a".
+			return conclave.Snooze(40 * time.Minute)
+		case "cca":
 			return conclave.RetryAfter(time.Hour, busy)
-		case "cacab":
+		case "ccacab":
 			job.Then(conclave.NewJob{Body: []byte("d"), Delay: time.Hour})
 		}
 		return nil
-	}, 4, 1, 1, 0)
-	equal(t, order, "cacabd")
+	}, 4, 1, 2, 0)
+	equal(t, order, "ccacabd")
 	is(t, failures[0], busy)
 }
 

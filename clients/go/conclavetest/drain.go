@@ -1,8 +1,8 @@
 package conclavetest
 
-// A test cannot wait for delays and backoffs. Drain works in rounds: each makes the postponed jobs due one
-// by one, earliest first, and runs what is then ready. So a job that keeps snoozing does not starve one
-// with a longer delay. A round without an attempt is the last.
+// A test cannot wait for delays and backoffs. So whenever no job is ready, Drain skips ahead to the one that
+// is due next. It counts the time that it has skipped, to keep the order of production: a job that snoozes
+// for an hour each time runs 24 times before one with a delay of a day.
 
 import (
 	"cmp"
@@ -43,8 +43,8 @@ type Drained struct {
 	// Errors has an error for each failed attempt, in order: the handler's own, its panic, the end of its
 	// claim, or why the cluster rejected its completion.
 	Errors []error
-	// Left counts the jobs that could not run, other than dead ones.
-	Left int
+	// Remaining counts the jobs that could not run, other than dead ones.
+	Remaining int
 }
 
 // DrainOption configures [Drain].
@@ -59,6 +59,9 @@ type drain struct {
 	handler     conclave.Handler
 	attemptsMax int
 	last        stepping.Attempt
+	// skippedMs is the time skipped so far, and postponedAt its value when each job's wait began.
+	skippedMs   uint64
+	postponedAt map[uint64]uint64
 }
 
 // Drain runs a queue's jobs now, one at a time, in a real worker with the client's middleware. For tasks,
@@ -67,62 +70,66 @@ type drain struct {
 // serve the queue meanwhile.
 //
 // Drain returns once no job can be claimed. It leaves blocked jobs, those of a paused queue, and those that
-// a rate limit holds back for two seconds; see [Drained.Left]. Failed attempts are in the result, and are
+// a rate limit holds back for two seconds; see [Drained.Remaining]. Failed attempts are in the result, and are
 // not an error of Drain.
 func Drain(ctx context.Context, queue conclave.Queue, handler conclave.Handler, options ...DrainOption) (Drained, error) {
-	d := &drain{queue: queue, handler: handler, attemptsMax: 1000}
+	d := &drain{queue: queue, handler: handler, attemptsMax: 1000, postponedAt: map[uint64]uint64{}}
 	for _, option := range options {
 		if option != nil {
 			option(d)
 		}
 	}
-	for before := -1; d.attempts() > before; {
-		before = d.attempts()
-		if err := d.runRound(ctx); err == errHeldBack {
-			break
-		} else if err != nil {
-			return d.Drained, err
-		}
+	if err := d.run(ctx); err != nil && err != errHeldBack {
+		return d.Drained, err
 	}
 	info, err := queue.Info(ctx)
-	d.Left = int(info.GetReady() + info.GetDelayed() + info.GetRetrying() + info.GetBlocked() + info.GetClaimed())
+	d.Remaining = int(info.GetReady() + info.GetDelayed() + info.GetRetrying() + info.GetBlocked() + info.GetClaimed())
 	return d.Drained, err
 }
 
 func (d *drain) attempts() int { return d.Completed + d.Failed + d.Snoozed }
 
-func (d *drain) runRound(ctx context.Context) error {
-	// Searching first cannot miss a job that becomes due by itself.
-	postponed, err := d.findPostponed(ctx)
-	if err != nil {
-		return err
-	} else if err := d.runReady(ctx); err != nil {
-		return err
-	}
-	for _, job := range postponed {
-		if err := d.makeDue(ctx, job.Number); err != nil {
-			return err
-		} else if err := d.runReady(ctx); err != nil {
+func (d *drain) run(ctx context.Context) error {
+	for {
+		if err := d.runReady(ctx); err != nil {
 			return err
 		}
+		next, err := d.findNext(ctx)
+		if next == nil {
+			return err
+		} else if isPostponed(next) {
+			d.skippedMs = max(d.skippedMs, d.dueMs(next))
+			if err := d.makeDue(ctx, next.Number); err != nil {
+				return err
+			}
+		}
 	}
-	return nil
 }
+
+func (d *drain) dueMs(job *pb.JobInfo) uint64 { return d.postponedAt[job.Number] + job.GetLeftMs() }
 
 func isPostponed(job *pb.JobInfo) bool {
 	return job.Status == pb.JobInfo_DELAYED || job.Status == pb.JobInfo_RETRYING
 }
 
-func (d *drain) findPostponed(ctx context.Context) (jobs []*pb.JobInfo, _ error) {
+// findNext returns a job that has become ready by itself, or else the one that is due next, or nil.
+func (d *drain) findNext(ctx context.Context) (next *pb.JobInfo, _ error) {
 	for job, err := range d.queue.Find(ctx) {
 		if err != nil {
 			return nil, err
-		} else if isPostponed(job) {
-			jobs = append(jobs, job)
+		} else if job.Status == pb.JobInfo_READY {
+			return job, nil
+		} else if !isPostponed(job) {
+			continue
+		}
+		if _, isKnown := d.postponedAt[job.Number]; !isKnown {
+			d.postponedAt[job.Number] = d.skippedMs
+		}
+		if next == nil || d.dueMs(job) < d.dueMs(next) {
+			next = job
 		}
 	}
-	slices.SortStableFunc(jobs, func(a, b *pb.JobInfo) int { return cmp.Compare(a.GetLeftMs(), b.GetLeftMs()) })
-	return jobs, nil
+	return next, nil
 }
 
 // makeDue looks again, since the job may have died after the search, and Reschedule would revive it.
@@ -166,6 +173,7 @@ func (d *drain) runOne(ctx context.Context) error {
 }
 
 func (d *drain) record(attempt stepping.Attempt) {
+	delete(d.postponedAt, attempt.Number)
 	switch d.last = attempt; {
 	case attempt.Err == nil:
 		d.Completed++

@@ -156,7 +156,7 @@ async fn a_request_to_step_down_reaches_a_leader_that_reconnects_or_is_resumed()
 async fn a_stopped_leader_or_standby_leaves_no_session() {
     let cluster = Cluster::ready("lead-until", 1).await;
     let client = cluster.client();
-    let campaign = |session: &conclave_client::Session| session.campaign("primary");
+    let campaign = |session: &Session| session.campaign("primary");
     let options = conclave_client::SessionOptions::default;
     let (elected, is_elected) = tokio::sync::watch::channel(());
     let work = |_| {

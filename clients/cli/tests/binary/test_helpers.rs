@@ -65,7 +65,7 @@ async fn a_drain_runs_jobs_in_the_order_of_their_times_and_groups() {
             io::Result::Ok(match &job.body()[..] {
                 b"panics" => panic!("wrong"),
                 b"snoozes" if is_first => Next::snooze(HOUR),
-                b"snoozes" => NewJob::new("next").into(),
+                b"snoozes" => NewJob::new("next").delay(8 * HOUR).into(),
                 _ => Next::default(),
             })
         }
@@ -75,7 +75,7 @@ async fn a_drain_runs_jobs_in_the_order_of_their_times_and_groups() {
     assert_eq!(drained.completed, 4);
     assert_eq!(drain(&client, "q", work).await.unwrap().completed, 0);
     let expected = [
-        "panics", "panics", "snoozes", "snoozes", "next", "late", "behind",
+        "panics", "panics", "snoozes", "snoozes", "late", "behind", "next",
     ];
     assert_eq!(*ran.lock().unwrap(), expected);
 }

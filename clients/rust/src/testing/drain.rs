@@ -2,9 +2,11 @@
 //!
 //! A test cannot wait an hour for a reminder, or minutes for five backoffs. So whenever no job is
 //! ready, the one that is due next is rescheduled to the present. The server still decides which
-//! job may run, so priorities, groups and batches work as in production.
+//! job may run, so priorities, groups and batches work as in production. So does the order of times,
+//! since the skipped time is counted: a job that always snoozes for an hour runs 24 times before one
+//! with a delay of a day.
 
-use std::{fmt, time::Duration};
+use std::{collections::HashMap, fmt, time::Duration};
 
 use crate::{
     Claim, Client, Error, Job, JobInfo, JobStatus, Next, Queue, QueueAdmin, SessionOptions,
@@ -31,7 +33,7 @@ pub struct Drained {
 
 /// Runs the queue's jobs one at a time, as [`Worker::run`](crate::Worker::run) would, but without
 /// waiting for delays, snoozes and backoffs. It includes jobs that are enqueued meanwhile, and
-/// returns when all that remain are dead, blocked, or held back for two seconds by a pause or a
+/// returns when all that remain are dead, blocked, paused, or held back for two seconds by a
 /// limit. For tasks, pass `|job| router.handle(job)`.
 ///
 /// # Panics
@@ -46,13 +48,15 @@ where
     let session = client.session(SessionOptions::default()).await?;
     let (source, admin) = (session.queue(queue), client.queues().with_short_bodies(1));
     let (mut drained, mut attempts) = (Drained::default(), 0);
-    while let Some(claim) = next_claim(&source, &admin, queue).await? {
+    let mut clock = Clock::default();
+    while let Some(claim) = next_claim(&source, &admin, queue, &mut clock).await? {
         attempts += 1;
         assert!(
             attempts <= ATTEMPTS_MAX,
             "`{queue}` still has jobs after {ATTEMPTS_MAX} attempts: there are too many, or one always snoozes or enqueues another"
         );
         let (number, attempt) = (claim.number(), claim.attempt());
+        clock.postponed_at.remove(&number);
         run_one(claim, &work).await?;
         match admin
             .job(number)
@@ -71,38 +75,64 @@ where
     Ok(drained)
 }
 
-async fn next_claim(queue: &Queue, admin: &QueueAdmin, name: &str) -> Result<Option<Claim>, Error> {
+async fn next_claim(
+    queue: &Queue,
+    admin: &QueueAdmin,
+    name: &str,
+    clock: &mut Clock,
+) -> Result<Option<Claim>, Error> {
     loop {
         if let Some(claim) = queue.take().try_now().await?.pop() {
             return Ok(Some(claim));
         }
-        let Some(job) = due_next(admin, name).await? else {
+        let settings = admin.queue(name).await?.and_then(|it| it.settings);
+        if settings.is_some_and(|it| it.paused()) {
             return Ok(None);
-        };
-        if job.status() == JobStatus::Ready {
+        }
+        let jobs = all_jobs(admin, name).await?;
+        if jobs.iter().any(|job| job.status() == JobStatus::Ready) {
             return Ok(queue.take().wait(READY_WAIT).await?.pop());
         }
-        admin
-            .reschedule(&[job.number], Duration::ZERO, false)
-            .await?;
+        let Some(number) = clock.skip_to_next(&jobs) else {
+            return Ok(None);
+        };
+        admin.reschedule(&[number], Duration::ZERO, false).await?;
     }
 }
 
-/// A ready job, or else the one whose delay ends first.
-async fn due_next(admin: &QueueAdmin, queue: &str) -> Result<Option<JobInfo>, Error> {
-    let due = |job: &JobInfo| match job.status() {
-        JobStatus::Ready => Some(0),
-        JobStatus::Delayed | JobStatus::Retrying => Some(job.left_ms()),
-        _ => None,
-    };
-    let (mut first, mut after) = (None, 0);
+async fn all_jobs(admin: &QueueAdmin, queue: &str) -> Result<Vec<JobInfo>, Error> {
+    let mut jobs: Vec<JobInfo> = Vec::new();
     loop {
-        let page = admin.jobs_after(queue, after, false).await?;
-        let Some(last) = page.last() else {
-            return Ok(first);
-        };
-        after = last.number;
-        let jobs = first.into_iter().chain(page);
-        first = jobs.filter(|job| due(job).is_some()).min_by_key(due);
+        let after = jobs.last().map_or(0, |job| job.number);
+        match admin.jobs_after(queue, after, false).await? {
+            page if page.is_empty() => return Ok(jobs),
+            page => jobs.extend(page),
+        }
+    }
+}
+
+/// The time that a drain has skipped.
+#[derive(Default)]
+struct Clock {
+    skipped_ms: u64,
+    /// For each waiting job's number, `skipped_ms` when its wait began.
+    postponed_at: HashMap<u64, u64>,
+}
+
+impl Clock {
+    /// Returns the number of the postponed job that is due next.
+    fn skip_to_next(&mut self, jobs: &[JobInfo]) -> Option<u64> {
+        let is_postponed =
+            |job: &&JobInfo| matches!(job.status(), JobStatus::Delayed | JobStatus::Retrying);
+        let due = jobs.iter().filter(is_postponed).map(|job| {
+            let since = self
+                .postponed_at
+                .entry(job.number)
+                .or_insert(self.skipped_ms);
+            (since.saturating_add(job.left_ms()), job.number)
+        });
+        let (due_ms, number) = due.min()?;
+        self.skipped_ms = self.skipped_ms.max(due_ms);
+        Some(number)
     }
 }

@@ -2,13 +2,16 @@ package conclave;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.Comparator;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 
 /**
- * A test cannot wait for delays and backoffs. So a drain works in rounds: it runs the ready jobs,
- * and then makes each postponed one due, earliest first. A job that is postponed during a round
- * waits for the next, so one that keeps snoozing cannot starve another that it waits for.
+ * A test cannot wait for delays and backoffs. So whenever no job is ready, a drain skips ahead to
+ * the one that is due next. It counts the time that it has skipped, to keep the order of
+ * production: a job that always snoozes for an hour runs 24 times before one with a delay of a day.
  */
 final class Drain {
   /** How long a queue's limits may hold ready jobs back. Any rate per second allows one by then. */
@@ -19,6 +22,10 @@ final class Drain {
   private final int maxAttempts;
   private final List<Throwable> errors = new ArrayList<>();
   private int attempts, completed;
+  private long skippedMillis;
+
+  /** For each waiting job's number, the time that had been skipped when its wait began. */
+  private final Map<Long, Long> postponedAt = new HashMap<>();
 
   Drain(JobQueue queue, int maxAttempts, Worker.Handler handler) {
     this.queue = queue;
@@ -27,27 +34,31 @@ final class Drain {
   }
 
   Drained run() throws InterruptedException {
-    boolean mayRunMore = runReady();
-    while (mayRunMore) {
-      mayRunMore = runRound();
+    while (runReady()) {
+      // A job may have become due by itself just before the search.
+      if (!skipToNext() && new QueueStats(queue.info()).ready() == 0) {
+        break;
+      }
     }
     return new Drained(completed, errors);
   }
 
-  /** Returns whether it has run a job, and the queue still delivers. */
-  private boolean runRound() throws InterruptedException {
-    int before = attempts;
-    for (FoundJob job : postponed()) {
-      makeDue(job.number());
-      if (!runReady()) {
-        return false;
-      }
+  /** Returns false if no job is postponed. */
+  private boolean skipToNext() throws InterruptedException {
+    var all = queue.find(new JobFilter(), Integer.MAX_VALUE);
+    var jobs = all.stream().filter(FoundJob::isPostponed).toList();
+    if (jobs.isEmpty()) {
+      return false;
     }
-    if (attempts > before) {
-      return true;
-    }
-    // A job may have become due by itself just before the search.
-    return runReady() && attempts > before;
+    jobs.forEach(job -> postponedAt.putIfAbsent(job.number(), skippedMillis));
+    FoundJob next = Collections.min(jobs, Comparator.comparingLong(this::dueMillis));
+    skippedMillis = Math.max(skippedMillis, dueMillis(next));
+    makeDue(next.number());
+    return true;
+  }
+
+  private long dueMillis(FoundJob job) {
+    return postponedAt.get(job.number()) + job.millisLeft();
   }
 
   /** Returns false if the queue has stopped delivering. */
@@ -67,13 +78,6 @@ final class Drain {
     }
   }
 
-  private List<FoundJob> postponed() throws InterruptedException {
-    return queue.find(new JobFilter(), Integer.MAX_VALUE).stream()
-        .filter(FoundJob::isPostponed)
-        .sorted(Comparator.comparingLong(FoundJob::millisLeft))
-        .toList();
-  }
-
   /** The job may have died since the search, and rescheduling would then revive it. */
   private void makeDue(long number) throws InterruptedException {
     Transport transport = queue.client.transport;
@@ -91,6 +95,7 @@ final class Drain {
               .formatted(queue.name, maxAttempts, completed, errors.size(), job.number()),
           errors.isEmpty() ? null : errors.get(errors.size() - 1));
     }
+    postponedAt.remove(job.number());
     worker.runOnly(job);
     if (job.failure != null) {
       errors.add(job.failure);
