@@ -45,11 +45,15 @@ pub(crate) fn bytes(bytes: &[u8]) -> io::Result<()> {
 /// Resolves when the stdout pipe has no reader left. Never resolves if stdout is not a pipe.
 pub(crate) async fn unread() {
     let at_once = Timespec::default();
+    // macOS ignores a descriptor without requested events, and reports a closed pipe as a hangup.
+    let (requested, closed) = match cfg!(target_os = "macos") {
+        true => (PollFlags::OUT, PollFlags::HUP),
+        false => (PollFlags::empty(), PollFlags::ERR),
+    };
     loop {
         let stdout = io::stdout();
-        let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
-        if poll(&mut polled, Some(&at_once)).is_ok() && polled[0].revents().contains(PollFlags::ERR)
-        {
+        let mut polled = [PollFd::new(&stdout, requested)];
+        if poll(&mut polled, Some(&at_once)).is_ok() && polled[0].revents().contains(closed) {
             return;
         }
         sleep(POLL_INTERVAL).await;
