@@ -39,3 +39,27 @@ jobs:
         with:
           path: ~/.cache/conclave/gate
           key: gate-${{ github.run_id }}-${{ github.run_attempt }}
+
+  # What a developer does on a Mac. The scripts in .ci need Linux.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: rustup toolchain install 1.95 --profile minimal --no-self-update && rustup default 1.95
+      - name: Run the README's first command
+        shell: bash
+        run: |
+          sh -c "$(grep -m1 '^cargo run' README.md)" | tee "$RUNNER_TEMP/output"
+          grep -q '^I hold demo with token [0-9]' "$RUNNER_TEMP/output"
+      - name: Test the Go client
+        env:
+          CONCLAVE_BINARY: ${{ github.workspace }}/target/debug/conclave
+        # Without CI, the tests that need a missing program, such as nginx, are skipped.
+        run: env -u CI go -C clients/go test -count=1 -timeout 15m ./...
