@@ -395,14 +395,8 @@ class Queue(Blocking[aio.Queue]):
         """
         _check_blocking(handler)
         engine, handlers = self._inner._engine, ThreadHandlers(lambda job: handler(Job(job)))
-        worker = Worker(
-            engine,
-            self._inner.take,
-            handlers,
-            concurrency,
-            stop,
-            seconds(stop_timeout, "work: stop_timeout"),
-        )
+        stop_timeout = seconds(stop_timeout, "work: stop_timeout")
+        worker = Worker(engine, self._inner.take, handlers, concurrency, stop, stop_timeout)
         with no_deadline():
             running = engine.start(worker.run())
         try:

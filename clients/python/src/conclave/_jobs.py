@@ -243,9 +243,8 @@ class Job(Resource, JobFields):
     async def fail(self, error: str, *, delay: Seconds | None = None, dead: bool = False) -> None:
         """Retries the job after `delay` or the queue's backoff; never, if it is `dead`."""
         self._failure = error = error[:1024].encode(errors="replace").decode()
-        nack = present(
-            claim=self._claim, error=error, delay_ms=millis(delay, "fail: delay"), dead=dead
-        )
+        delay_ms = millis(delay, "fail: delay")
+        nack = present(claim=self._claim, error=error, delay_ms=delay_ms, dead=dead)
         await self._finish({"nacks": [nack]})
 
     @remote
@@ -256,13 +255,8 @@ class Job(Resource, JobFields):
     @remote
     async def extend(self, timeout: Seconds) -> None:
         """A heartbeat: the claim now expires in `timeout` seconds, unless it is extended again."""
-        await self._report(
-            {
-                "extensions": [
-                    {"claim": self._claim, "timeout_ms": millis(timeout, "extend: timeout")}
-                ]
-            }
-        )
+        timeout_ms = millis(timeout, "extend: timeout")
+        await self._report({"extensions": [{"claim": self._claim, "timeout_ms": timeout_ms}]})
 
     def _abandon(self) -> None:
         self._engine.cleanups.spawn(self._release())

@@ -187,14 +187,8 @@ class Queue(Remote):
         engine = self._engine
         with no_deadline():
             handlers = TaskHandlers(handler)
-        worker = Worker(
-            engine,
-            self.take,
-            handlers,
-            concurrency,
-            stop,
-            seconds(stop_timeout, "work: stop_timeout"),
-        )
+        stop_timeout = seconds(stop_timeout, "work: stop_timeout")
+        worker = Worker(engine, self.take, handlers, concurrency, stop, stop_timeout)
         try:
             await worker.run_for_task(on_cancel=worker.interrupt)
         finally:

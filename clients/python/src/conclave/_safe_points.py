@@ -68,9 +68,8 @@ class SafePoint(Remote):
         if keep is None:
             # The cluster would take it for zero, and nothing can undo that.
             raise TypeError("`keep` must be a time, not None")
-        return int(
-            (await self._call("advance", {"keep_ms": millis(keep, "advance: keep")}))["safe_point"]
-        )
+        response = await self._call("advance", {"keep_ms": millis(keep, "advance: keep")})
+        return int(response["safe_point"])
 
     @remote
     async def get(self) -> int:
