@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
-from harness import WAIT, free_port, response, server, until
+from harness import WAIT, Proxy, free_port, response, server, until, working
 
 from conclave import Client, Error, Unavailable, connect
 from conclave.testing import Cluster
@@ -144,6 +144,37 @@ def test_a_rejection_by_all_endpoints_is_final(wrong: dict[str, str]) -> None:
     with connect([wrong["404"], wrong["405"]]) as client, pytest.raises(Error) as raised:
         client.queue("a").work(print)
     assert not isinstance(raised.value, Unavailable)
+
+
+@pytest.mark.parametrize("status", [403, 404])
+def test_a_proxy_that_has_served_may_have_forwarded_a_write(
+    proxy: Proxy, cluster: Cluster, name: str, status: int
+) -> None:
+    proxy.rejection, proxy.reject = response(status, PAGE), {b"/v3/kv/txn"}
+    with connect([proxy.endpoint, *cluster.endpoints]) as client:
+        client.keys.get(name)
+        with pytest.raises(Error, match=f"{proxy.endpoint}: HTTP {status}$"):
+            client.keys.put(name, "x")
+        assert client.keys.get(name) is None
+
+
+def test_a_worker_outlasts_a_404_beside_a_wrong_endpoint(
+    proxy: Proxy, wrong: dict[str, str], name: str
+) -> None:
+    proxy.rejection, proxy.reject = response(404, PAGE), {b"/v1/queue/take"}
+    with connect([proxy.endpoint, wrong["405"]]) as client:
+        queue = client.queue(name)
+        number = queue.put("", keep_result=600)
+        with working(queue, lambda job: "done"):
+            until(lambda: proxy.rejected > 1)
+            proxy.reject = set()
+            assert queue.result(number, wait=WAIT) == b"done"
+
+
+@pytest.mark.parametrize("reply", [response(421, "see host-whitelist"), response(200, " ")])
+def test_a_members_reply_suggests_no_other_port(reply: bytes) -> None:
+    with replying(reply) as endpoint, connect(endpoint) as client:
+        assert "peer port" not in failure(lambda: client.queue("a").cancel_matching(key="a"))
 
 
 def observe(client: Client, stop: threading.Event) -> None:

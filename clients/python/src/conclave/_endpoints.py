@@ -21,8 +21,8 @@ class Endpoint:
     def __init__(self, url: str) -> None:
         self.url = url
         self.has_served = False
-        # Whether something other than a member has rejected a request here.
-        self.has_rejected = False
+        # Whether something other than a member has rejected a request here, and none was served.
+        self.is_wrong = False
         self._suspicion = ""
 
     def explain(self, error: Exception) -> str:

@@ -7,7 +7,7 @@ from contextlib import suppress
 import aiohttp
 import msgspec
 
-from ._endpoints import expects_tls, not_conclave
+from ._endpoints import Endpoint, expects_tls, not_conclave
 from ._wire import Json, Rejected, Unrouted, decode_error, invalid
 from .errors import Error, Unavailable
 
@@ -28,15 +28,15 @@ def parse(url: str, text: bytes) -> Json:
         raise unexpected(url) from None
 
 
-async def read_error(url: str, response: aiohttp.ClientResponse) -> Error:
+async def read_error(endpoint: Endpoint, response: aiohttp.ClientResponse) -> Error:
     text = b""
     # A proxy may close the connection right after its status.
     with suppress(aiohttp.ClientError):
         text = await response.read()
-    return error_of(url, response.status, text)
+    return error_of(endpoint.url, response.status, text, endpoint.has_served)
 
 
-def error_of(url: str, status: int, text: bytes) -> Error:
+def error_of(url: str, status: int, text: bytes, has_served: bool = True) -> Error:
     with suppress(Unavailable):
         body = parse(url, text)
         body = body["error"] if isinstance(body.get("error"), dict) else body
@@ -49,6 +49,9 @@ def error_of(url: str, status: int, text: bytes) -> Error:
     is_transient = status in (408, 429) or status >= 500
     if is_transient and status not in (501, 505):
         return Unavailable(f"{url}: {detail}, probably from a proxy", "", True)
+    # A member itself responds with 421 to a host name outside its `host-whitelist`.
+    if has_served or status == 421:
+        return (Unrouted if status == 404 else Error)(f"{url}: {detail}")
     if status == 400 and url.startswith("http:") and _TLS_ONLY.search(text):
         return Rejected(expects_tls(url))
     return (Unrouted if status == 404 else Rejected)(not_conclave(url, detail))
@@ -69,5 +72,6 @@ async def lines(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
             *complete, pending = pending.split(b"\n")
             for line in filter(None, complete):
                 yield bytes(line)
-    if pending:
+    # A member sends spaces on a silent stream.
+    if pending.strip():
         yield bytes(pending)

@@ -228,7 +228,7 @@ class Transport:
         message = parse(endpoint.url, text)
         if not (endpoint.has_served or any(isinstance(message.get(it), dict) for it in ENVELOPE)):
             raise unexpected(endpoint.url)
-        endpoint.has_served = True
+        endpoint.has_served, endpoint.is_wrong = True, False
         return message
 
     def _parse_line(self, server: int, line: bytes) -> Json:
@@ -335,7 +335,8 @@ class Transport:
     def _failures(self, server: int) -> Iterator[None]:
         """Turns network failures into `Unavailable`, and fails over.
 
-        `Rejected` counts as such a failure until every endpoint has given one.
+        `Rejected` counts as such a failure, unless all endpoints are wrong. But one that has served
+        is not wrong: it is a proxy, which may have forwarded the request.
         """
         endpoint, moves = self._endpoints[server], self.moves
         try:
@@ -346,10 +347,12 @@ class Transport:
                 self._leave(server, moves)
             raise
         except Rejected as error:
-            endpoint.has_rejected = True
+            if endpoint.has_served:
+                raise
+            endpoint.is_wrong = True
             if len(self._endpoints) > 1:
                 self._leave(server, moves)
-            if all(it.has_rejected for it in self._endpoints):
+            if all(it.is_wrong for it in self._endpoints):
                 raise
             self._failure = str(error)
             raise Unavailable(str(error)) from None
@@ -387,7 +390,7 @@ class Transport:
                     self._failure = ""
                     yield response
                     return
-                error = await read_error(self.settings.urls[server], response)
+                error = await read_error(self._endpoints[server], response)
             if not isinstance(error, Unauthenticated) or is_last or not self._replace_token(token):
                 raise error
             await self._log_in(server)
@@ -463,7 +466,7 @@ class Transport:
                     self._send(server, path, body, None, pool, False) as response,
                 ):
                     if response.status != 200:
-                        raise await read_error(self.settings.urls[server], response)
+                        raise await read_error(self._endpoints[server], response)
                     self._token = self._parse(server, await response.read())["token"]
         except Error as error:
             if error.reason != "LOGIN_DISABLED":

@@ -68,7 +68,7 @@ _BY_ETCD_MESSAGE: dict[str, tuple[type[errors.Error], str]] = {
 
 
 class Rejected(errors.Error):
-    """A proxy or another server has rejected the request, so another endpoint may accept it."""
+    """Not a member, but a proxy or another server has rejected the request."""
 
 
 class Unrouted(Rejected):
