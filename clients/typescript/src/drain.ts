@@ -21,21 +21,21 @@ export interface Drained {
   /** Includes attempts that timed out or were cancelled. */
   failed: number;
   snoozed: number;
-  /** What the handler has thrown, other than `Snooze`, or else why its job was aborted; oldest first. */
+  /** What the handler has thrown, other than `Snooze`, or else why its attempt failed; oldest first. */
   errors: unknown[];
   /** The jobs that are left and not dead, such as blocked ones and those of a paused queue. */
   remaining: number;
 }
 
 // How long to wait for a ready job. Without that, even a high rate limit would end a drain at random.
-const TAKE_WAIT = 500;
+const TAKE_WAIT = 2000;
 
 /**
  * Runs a queue's jobs now, one at a time and as a worker does, until none is left that can run. For tasks, pass
  * their `router`. Delayed, snoozed and retrying jobs are made due, so one that always fails runs until it is dead.
  *
  * Dead jobs stay dead, and groups keep their order. It returns early if the queue is paused, or if its limits
- * hold a job back for half a second. No other worker may serve the queue meanwhile.
+ * hold a job back for two seconds. No other worker may serve the queue meanwhile.
  */
 export async function drain(queue: Queue, handler: Handler, options: DrainOptions = {}): Promise<Drained> {
   if (!queue?.engine) throw invalid("the first argument must be a queue, as from client.queue(name)");
@@ -65,13 +65,15 @@ class Drain {
     return { ...this.#counts, errors: [...this.#errors], remaining: ready + delayed + blocked + claimed + retrying };
   }
 
-  /** Returns false if the queue holds a ready job back. */
+  /** Returns false if the queue is paused, or holds a ready job back. */
   async #runReady(): Promise<boolean> {
-    while ((await this.queue.stats({ signal: this.signal })).ready > 0) {
+    const { queue, signal } = this;
+    while (!(await queue.settings({ signal }))?.paused) {
+      if ((await queue.stats({ signal })).ready === 0) return true;
       if (this.#attempts >= this.maxAttempts) throw this.#endless();
-      if (!(await this.#attempt())) return false;
+      if (!(await this.#attempt())) break;
     }
-    return true;
+    return false;
   }
 
   /** Gives each waiting job one turn, so that one that snoozes starves no other. Returns whether to continue. */
@@ -112,9 +114,12 @@ class Drain {
       }
     });
     if (!job) return false;
-    if (job.isCancelled && errors.length === 0) errors.push(job.signal.reason);
+    const outcome = job.reportedAs ?? "failed";
+    if (outcome === "failed" && errors.length === 0) {
+      errors.push(job.isCancelled ? job.signal.reason : new Error(`the outcome of ${job} was rejected; see the log`));
+    }
     this.#errors.push(...errors);
-    this.#counts[job.reportedAs ?? "failed"]++;
+    this.#counts[outcome]++;
     this.#attempts++;
     return true;
   }

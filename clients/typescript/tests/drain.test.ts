@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { ClaimLost, type Job, Permanent, router, Snooze, Task } from "conclave-client";
 import { drain } from "conclave-client/testing";
 import { Cluster, LONG } from "./harness.js";
+import { proxy } from "./http-proxy.js";
 
 const cluster = await Cluster.start();
 const NONE = { completed: 0, failed: 0, snoozed: 0, errors: [], remaining: 0 };
@@ -60,6 +61,25 @@ test("a drain returns from a paused or rate-limited queue", async (t) => {
   assert.deepEqual(await drain(queue, hang), { ...NONE, remaining: 2 });
   await queue.configure({ paused: false });
   assert.deepEqual(await drain(queue, () => {}), { ...NONE, completed: 1, remaining: 1 });
+});
+
+test("a drain leaves the delays of a paused queue, and waits for a rate of one a second", async (t) => {
+  const queue = cluster.connect(t).queue("slow");
+  await queue.configure({ paused: true, rate: 1, ratePeriodMs: 1000 });
+  for (const body of "ab") await queue.put(body, { delayMs: LONG });
+  await drain(queue, hang);
+  assert.equal((await queue.stats()).delayed, 2);
+  await queue.configure({ paused: false });
+  assert.deepEqual(await drain(queue, () => {}), { ...NONE, completed: 2 });
+});
+
+test("a drain has an error for a rejected completion", async (t) => {
+  const rejection = { code: 3, reason: "INVALID_ARGUMENT", message: "no" };
+  const endpoints = await proxy(t, cluster.endpoint, (_, body) => (body.includes('"results"') ? rejection : undefined));
+  const queue = cluster.connect(t, { endpoints }).queue("rejected");
+  await queue.put("", { attempts: 1 });
+  const { failed, errors } = await drain(queue, () => {});
+  assert.deepEqual([failed, errors.length], [1, 1]);
 });
 
 test("a drain fails on a job that never ends", async (t) => {
