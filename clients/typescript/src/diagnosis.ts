@@ -1,5 +1,6 @@
 // A wrong endpoint fails with a parser's error, binary data or a page of HTML, none of which explains the mistake.
 // So each failure that does not come from Conclave is described here, by its endpoint and its likely cause.
+// An outage looks much like a mistake, so an endpoint that `hasWorked` is never taken for a wrong one.
 
 import { ConclaveError, safely, Unavailable } from "./errors.js";
 import { decodeError, type WireError } from "./wire.js";
@@ -9,13 +10,8 @@ const TEMPORARY_STATUSES = [408, 429, 500, 502, 503, 504];
 const TLS_ALERT = 0x15;
 // How Conclave, nginx, Go and Apache reject a request without TLS.
 const NEEDS_TLS = /speaks TLS only|sent to HTTPS port|to an HTTPS server|SSL-enabled server/;
-/** For the calls with which a client begins, a field that tells Conclave's response from other JSON. */
-const EXPECTED_FIELDS: Record<string, string> = {
-  "/v1/session/open": "session_id",
-  "/v1/oracle/get": "first",
-  "/v1/lock/check": "held",
-  "/v3/auth/authenticate": "token",
-};
+// Every response of a member, and every line of its streams, has one of these objects.
+const ENVELOPE = ["header", "result", "error"];
 
 /** Another server has rejected the request, so it had no effect, and another endpoint may accept it. */
 export class WrongEndpoint extends ConclaveError {
@@ -23,28 +19,29 @@ export class WrongEndpoint extends ConclaveError {
 }
 
 /** The error for a status other than 200, which may be a proxy's. */
-export function decodeRejection(url: string, status: number, text: string): ConclaveError {
+export function decodeRejection(url: string, status: number, text: string, hasWorked: boolean): ConclaveError {
   const body = safely<WireError>(() => JSON.parse(text));
   // Some proxies also respond in JSON, but not with a gRPC code.
   if (typeof body?.message === "string" && body.code >= 1 && body.code <= 16) return decodeError(body);
   const detail = `HTTP ${status} ${excerpt(text)}`.trim();
   if (TEMPORARY_STATUSES.includes(status)) return new Unavailable(`${url}: ${detail}`, "", true);
   if (status === 413) return new ConclaveError(`${url}: ${detail}`, "REQUEST_TOO_LARGE");
+  const reason = status === 404 ? "UNROUTED" : "";
   // These come from `host-whitelist`, or from a proxy that may have forwarded the request.
-  if (status === 421 || status > 505) return new ConclaveError(`${url}: ${detail}`);
-  const message = NEEDS_TLS.test(text) ? expectsTls(url) : notConclave(url, detail);
-  return new WrongEndpoint(message, status === 404 ? "UNROUTED" : "");
+  if (hasWorked || status === 421 || status > 505) return new ConclaveError(`${url}: ${detail}`, reason);
+  return new WrongEndpoint(NEEDS_TLS.test(text) ? expectsTls(url) : notConclave(url, detail), reason);
 }
 
 /** Parses a response with the status 200, or a line of it. */
-export function decodeResponse<T>(url: string, path: string, text: string): T {
-  const [body, field] = [safely(() => JSON.parse(text)), EXPECTED_FIELDS[path]];
-  if (body && typeof body === "object" && (!field || field in body)) return body;
+export function decodeResponse<T>(url: string, text: string, hasWorked: boolean): T {
+  const body = safely(() => JSON.parse(text));
+  if (isObject(body) && (hasWorked || isFromMember(body))) return body;
   if (!body && /^\s*(\{|$)/.test(text)) throw new Error("the response is incomplete");
-  throw new Unavailable(notConclave(url, "HTTP 200 with other content"), "", true);
+  const detail = "HTTP 200 with other content";
+  throw new Unavailable(hasWorked ? `${url}: ${detail}` : notConclave(url, detail), "", true);
 }
 
-/** The error for a failed connection. An outage looks much like a mistake, so one that `hasWorked` gets no advice. */
+/** The error for a failed connection. */
 export function unreachable(url: string, thrown: unknown, hasWorked: boolean): Unavailable {
   const { code = "", message, rawPacket } = thrown as NodeJS.ErrnoException & { rawPacket?: Buffer };
   const [failure, isUnresolved] = [`${url}: ${message || code}`.trim(), UNRESOLVED.includes(code)];
@@ -69,6 +66,15 @@ function notConclave(url: string, detail: string): string {
 
 function expectsTls(url: string): string {
   return `${addressOf(url)} seems to expect TLS; use https://`;
+}
+
+/** Timestamps are also accepted without a header, as a test's stub may send them. */
+function isFromMember(body: Record<string, unknown>): boolean {
+  return ENVELOPE.some((it) => isObject(body[it])) || typeof body.first === "string";
+}
+
+function isObject(value: unknown): boolean {
+  return typeof value === "object" && value !== null;
 }
 
 function addressOf(url: string): string {

@@ -122,7 +122,7 @@ export class Transport {
         const open = (it: AbortSignal): Promise<Readable> => this.#open(server, this.#waits, path, body, it);
         const stream = await scoped([connected], 2 * ATTEMPT_TIMEOUT, open);
         for await (const line of lines(stream, STREAM_SILENCE_MAX, connected)) {
-          const message = this.#decode<Line<T>>(server, path, line);
+          const message = this.#decode<Line<T>>(server, line);
           if (!message.error) deliver(message.result);
           // If the login is over, the next attempt logs in again.
           else if (message.error.reason !== "LOGIN_OVER") throw decodeError(message.error);
@@ -152,7 +152,7 @@ export class Transport {
         PROGRESS_SILENCE_MAX,
         signal,
       )) {
-        const { result, error } = this.#decode<Line<T>>(server, path, line);
+        const { result, error } = this.#decode<Line<T>>(server, line);
         if (error) throw decodeError({ ...error, may_have_applied: hasBegun || error.may_have_applied });
         hasBegun = true;
         deliver(result);
@@ -175,7 +175,7 @@ export class Transport {
   /** Sends a request to one server. */
   attempt<T>(server: number, pool: Pool, path: string, body: Body, limit: number, signal: AbortSignal): Promise<T> {
     const exchange = async (it: AbortSignal): Promise<T> =>
-      this.#read(server, path, await this.#open(server, pool, path, body, it), it);
+      this.#read(server, await this.#open(server, pool, path, body, it), it);
     return this.#failingOver(server, signal, () => scoped([signal], limit, exchange));
   }
 
@@ -205,21 +205,21 @@ export class Transport {
     for (let isLast = false; ; isLast = true) {
       const token = this.credentials.token() ?? (await abortable(this.credentials.logIn(server), signal));
       try {
-        return await this.#post(pool, { url, path, token, body: text, signal });
+        return await this.#post(server, pool, { url, path, token, body: text, signal });
       } catch (error) {
         if (isLast || !hasReason(error, "LOGIN_NEEDED", "LOGIN_OVER") || !this.credentials.replace(token)) throw error;
       }
     }
   }
 
-  async #post(pool: Pool, request: Request): Promise<Readable> {
+  async #post(server: number, pool: Pool, request: Request): Promise<Readable> {
     const { status, body } = await pool.post(request).catch((error) => {
       request.signal.throwIfAborted();
       throw error;
     });
     if (request.url === this.settings.urls[this.current]) this.#heard = now();
     if (status === 200) return body;
-    const error = decodeRejection(request.url, status, await readText(body));
+    const error = decodeRejection(request.url, status, await readText(body), this.confirmed.has(server));
     throw error instanceof WrongEndpoint ? this.#passOver(request, error) : error;
   }
 
@@ -230,14 +230,14 @@ export class Transport {
     return this.settings.urls.every(isWrong) ? error : new Unavailable(error.message);
   }
 
-  async #read<T>(server: number, path: string, body: Readable, signal: AbortSignal): Promise<T> {
+  async #read<T>(server: number, body: Readable, signal: AbortSignal): Promise<T> {
     const text = await readText(body);
     signal.throwIfAborted();
-    return this.#decode(server, path, text);
+    return this.#decode(server, text);
   }
 
-  #decode<T>(server: number, path: string, text: string): T {
-    const response = decodeResponse<T>(this.settings.urls[server], path, text);
+  #decode<T>(server: number, text: string): T {
+    const response = decodeResponse<T>(this.settings.urls[server], text, this.confirmed.has(server));
     this.confirmed.add(server);
     this.#failure = "";
     return response;
@@ -251,7 +251,7 @@ export class Transport {
       body: serialize(body),
     };
     return scoped([], LOGIN_TIMEOUT, async (signal) => {
-      return this.#read(server, request.path, await this.#post(this.pool("fresh"), { ...request, signal }), signal);
+      return this.#read(server, await this.#post(server, this.pool("fresh"), { ...request, signal }), signal);
     });
   }
 

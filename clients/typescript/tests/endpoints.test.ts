@@ -5,6 +5,7 @@ import net from "node:net";
 import { type TestContext, test } from "node:test";
 import type { Client, ConclaveError, ConnectOptions } from "conclave-client";
 import { Cluster, eventually } from "./harness.js";
+import { proxy } from "./http-proxy.js";
 
 const PAGE = "<!DOCTYPE html><html><body>Welcome</body></html>";
 const FOREIGN = "does not serve Conclave's client API";
@@ -76,6 +77,8 @@ for (const [name, endpoints, cause, reason] of mistakes) {
       client.lock("a"),
       client.timestamp(),
       user.timestamp(),
+      client.election("a").leader(),
+      client.queue("a").configure({ attempts: 1 }),
       client.queue("a").cancelMatching({ group: "a" }),
     ];
     for (const error of await failures(cause, calls)) {
@@ -97,6 +100,19 @@ for (const [name, endpoints, cause, reason] of mistakes) {
 
 test("a call fails for good if every endpoint rejects it", async (t) => {
   await assert.rejects(plain.connect(t, { endpoints: [metrics, await web(404)] }).timestamp(), { reason: "UNROUTED" });
+});
+
+test("a proxy that has worked is not taken for a wrong endpoint", async (t) => {
+  let faults = 2;
+  const proxied = await proxy(t, plain.endpoint, (it) =>
+    it.endsWith("/take") && faults-- > 0 ? "unrouted" : undefined,
+  );
+  const client = plain.connect(t, { endpoints: [proxied, await web(405)] });
+  const queue = client.queue("deployment");
+  const number = await queue.put("", { keepResultMs: 600_000 });
+  await Promise.race([queue.work(() => {}).done, queue.result(number)]);
+  assert.match(client.log.join(), /HTTP 404/);
+  assert.doesNotMatch(client.log.join(), /peer port/);
 });
 
 test("workers and leader loops name a wrong endpoint", async (t) => {
