@@ -34,6 +34,19 @@ def test_jobs_run_by_due_time_and_in_the_order_of_groups(queue: Queue, name: str
     assert b"".join(ran) == b"abcde"
 
 
+def test_retries_run_before_a_job_that_is_due_later(queue: Queue) -> None:
+    ran: list[bytes] = []
+
+    def handle(job: Job) -> None:
+        ran.append(job.body)
+        assert job.body == b"expire" or job.attempt == 3
+
+    queue.put("charge")
+    queue.put("expire", delay=30 * DAY)
+    drain(queue, handle)
+    assert ran == [b"charge"] * 3 + [b"expire"]
+
+
 def test_a_failing_job_dies_and_stays_dead(queue: Queue, name: str) -> None:
     queue.configure(halt_on_dead=True)
     queue.put("", attempts=3, group="g", batch=name)
@@ -46,7 +59,7 @@ def test_a_failing_job_dies_and_stays_dead(queue: Queue, name: str) -> None:
     assert counts(drain(queue, print)) == (0, 0, 2)
 
 
-def test_jobs_that_end_during_a_round_are_left_alone(queue: Queue, cluster: Cluster) -> None:
+def test_jobs_that_end_meanwhile_are_left_alone(queue: Queue, cluster: Cluster) -> None:
     first, dying, cancelled = (queue.put("", delay=days * DAY) for days in (1, 2, 3))
 
     def handle(job: Job) -> None:
@@ -102,7 +115,7 @@ def test_an_async_handler_runs_on_the_tests_loop(cluster: Cluster, name: str) ->
     asyncio.run(main())
 
 
-def test_a_snoozing_task_lets_a_later_one_run(cluster: Cluster, name: str) -> None:
+def test_a_snoozing_task_lets_an_earlier_one_run(cluster: Cluster, name: str) -> None:
     app, paid = App(cluster.endpoints), []
 
     @app.task(queue=f"{name}-payments", delay=DAY)
@@ -112,7 +125,7 @@ def test_a_snoozing_task_lets_a_later_one_run(cluster: Cluster, name: str) -> No
     @app.task(queue=name)
     def ship() -> str:
         if not paid:
-            raise Snooze(60)
+            raise Snooze(2 * DAY)
         return "shipped"
 
     with app.client:

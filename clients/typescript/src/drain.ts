@@ -1,5 +1,5 @@
 // A test cannot wait for delays and backoffs, and a worker never says that it has run out of jobs.
-// So a drain runs the ready jobs, makes the waiting ones due in turn, and repeats that until no job runs.
+// So a drain runs the ready jobs, and whenever there is none, makes the job with the shortest remaining delay due.
 
 import { checkOptions, rejectUnknown, requireFunction } from "./arguments.js";
 import type { CallOptions } from "./engine.js";
@@ -59,8 +59,12 @@ class Drain {
   ) {}
 
   async run(): Promise<Drained> {
-    let isAgain = await this.#runReady();
-    while (isAgain) isAgain = await this.#runWaiting();
+    while (await this.#runReady()) {
+      const job = await this.#dueNext();
+      if (!job) break;
+      if (job.status === "READY") continue;
+      await this.queue.engine.call("/v1/queue/reschedule", { numbers: [job.number] }, this.signal);
+    }
     const { ready, delayed, blocked, claimed, retrying } = await this.queue.stats({ signal: this.signal });
     return { ...this.#counts, errors: [...this.#errors], remaining: ready + delayed + blocked + claimed + retrying };
   }
@@ -76,28 +80,14 @@ class Drain {
     return false;
   }
 
-  /** Gives each waiting job one turn, so that one that snoozes starves no other. Returns whether to continue. */
-  async #runWaiting(): Promise<boolean> {
-    const before = this.#attempts;
-    for (const { number } of await this.#waiting()) {
-      // It may have died while other jobs ran, and rescheduling would revive it.
-      const range = { after: String(BigInt(number) - 1n), up_to: number };
-      const isWaiting = this.#attempts === before || (await this.#waiting(range)).length > 0;
-      if (isWaiting) await this.queue.engine.call("/v1/queue/reschedule", { numbers: [number] }, this.signal);
-      if (!(await this.#runReady())) return false;
-    }
-    if (this.#attempts > before) return true;
-    // A job may have become due by itself just before the search.
-    return (await this.#runReady()) && this.#attempts > before;
-  }
-
-  /** The jobs that are not yet due, earliest first. */
-  async #waiting(range: object = {}): Promise<JobInfo[]> {
+  /** A job that has just become ready, or else the one whose delay ends first. */
+  async #dueNext(): Promise<JobInfo | undefined> {
     const [{ engine, name }, jobs] = [this.queue, [] as JobInfo[]];
-    for await (const job of scanJobs(engine, { queue: name, body_bytes_max: 1, ...range }, this.signal)) {
+    for await (const job of scanJobs(engine, { queue: name, body_bytes_max: 1 }, this.signal)) {
+      if (job.status === "READY") return job;
       if (job.status === "DELAYED" || job.status === "RETRYING") jobs.push(job);
     }
-    return jobs.sort((a, b) => Number(a.left_ms ?? 0) - Number(b.left_ms ?? 0));
+    return jobs.sort((a, b) => Number(a.left_ms ?? 0) - Number(b.left_ms ?? 0))[0];
   }
 
   /** Returns whether a job has run. */

@@ -34,16 +34,12 @@ test("a drain keeps the order of due times, groups and batches", async (t) => {
   assert.equal(order.join(""), "abbcde");
 });
 
-test("a job that snoozes starves no later one", async (t) => {
-  const queue = cluster.connect(t).queue("turns");
-  await queue.put("");
-  const later = await queue.put("", { delayMs: 2 * LONG });
-  let hasRun = false;
-  const { completed } = await drain(queue, (job) => {
-    hasRun ||= job.number === later;
-    if (!hasRun) throw new Snooze(LONG);
-  });
-  assert.equal(completed, 2);
+test("retries run before a job that is due later", async (t) => {
+  const [queue, order] = [cluster.connect(t).queue("turns"), [] as string[]];
+  await queue.put("charge");
+  await queue.put("expire", { delayMs: 30 * 86_400_000 });
+  await drain(queue, (job) => assert.ok(order.push(`${job.body}`) > 2));
+  assert.deepEqual(order, ["charge", "charge", "charge", "expire"]);
 });
 
 test("a drain leaves dead jobs, and those that they block", async (t) => {

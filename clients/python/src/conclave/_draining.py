@@ -1,11 +1,9 @@
 """Runs the jobs of queues now, for a test that cannot wait for delays and backoffs.
 
-An ordinary worker runs one job at a time. Whenever none is ready, a delayed or retrying job is
-made due. That happens in rounds, each in the order of the due times, so that a job that keeps
-snoozing does not starve the one that it waits for.
+An ordinary worker runs one job at a time. Whenever none is ready, the waiting job with the
+shortest remaining delay is made due.
 """
 
-from collections import deque
 from dataclasses import dataclass
 
 from ._handlers import Handlers
@@ -18,7 +16,6 @@ from .errors import Error
 
 # How long to wait for a ready job that a queue's rate or concurrency withholds.
 PATIENCE = 2.0
-_NOT_DUE = ("DELAYED", "RETRYING")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,7 +39,6 @@ class Drain:
         self._engine = queues[0]._engine
         self._attempts: list[Job] = []
         self._raised: dict[Job, BaseException] = {}
-        self._round: deque[str] = deque()
 
     async def run(self, handlers: Handlers) -> Drained:
         worker = Worker(self._engine, self._take, handlers, 1, stop=None, stop_timeout=None)
@@ -80,36 +76,20 @@ class Drain:
 
     async def _next_job(self) -> Job | None:
         while not (job := await _take_from(self._queues, wait=0)):
-            if not await self._make_one_due():
+            first = await self._due_next()
+            if not first or first["status"] == "READY":
                 return await _take_from(await self._queues_with("ready"), wait=PATIENCE)
+            body = {"numbers": [first["number"]]}
+            await self._engine.transport.call("/v1/queue/reschedule", body, idempotent=False)
         return job
 
-    async def _make_one_due(self) -> bool:
-        """Returns False once there is nothing to make due."""
-        self._round = self._round or await self._next_round()
-        if not self._round:
-            return False
-        number, call = self._round.popleft(), self._engine.transport.call
-        # It may have died since the round began, and rescheduling would then revive it.
-        if await self._is_not_due(number):
-            await call("/v1/queue/reschedule", {"numbers": [number]}, idempotent=False)
-        return True
-
-    async def _is_not_due(self, number: str) -> bool:
-        try:
-            shown = await self._engine.transport.call("/v1/queue/show", {"number": number})
-        except Error as error:
-            if error.reason == "NOT_FOUND":
-                return False
-            raise
-        return any(job["status"] in _NOT_DUE for job in shown["jobs"])
-
-    async def _next_round(self) -> deque[str]:
+    async def _due_next(self) -> Json | None:
+        """A ready job, or else the one whose delay ends first."""
         jobs: list[Json] = []
-        for queue in await self._queues_with("delayed", "retrying"):
+        for queue in await self._queues_with("ready", "delayed", "retrying"):
             jobs += await Search(self._engine.transport, queue.name, {}).scan(body_bytes_max=1)
-        jobs.sort(key=lambda job: int(job.get("left_ms", 0)))
-        return deque(job["number"] for job in jobs if job["status"] in _NOT_DUE)
+        waiting = [job for job in jobs if job["status"] in ("READY", "DELAYED", "RETRYING")]
+        return min(waiting, key=_due_in, default=None)
 
     async def _queues_with(self, *statuses: str) -> list[Queue]:
         """Leaves out the paused ones."""
@@ -127,6 +107,10 @@ async def _take_from(queues: list[Queue], wait: float) -> Job | None:
         if jobs := await queue.take(wait=wait):
             return jobs[0]
     return None
+
+
+def _due_in(job: Json) -> int:
+    return 0 if job["status"] == "READY" else int(job.get("left_ms", 0))
 
 
 def _has_failed(job: Job) -> bool:
