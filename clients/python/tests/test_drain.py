@@ -1,6 +1,10 @@
 """Running a queue's jobs at once in a test."""
 
 import asyncio
+import signal
+import sqlite3
+import threading
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -137,3 +141,48 @@ def test_a_snoozing_task_lets_an_earlier_one_run(cluster: Cluster, name: str) ->
 def test_a_queue_needs_a_handler(queue: Queue) -> None:
     with pytest.raises(TypeError, match="handler"):
         drain(queue)
+    with pytest.raises(TypeError, match="adrain"):
+        drain(queue, asyncio.sleep)
+
+
+def test_handlers_and_tasks_run_on_the_tests_thread(cluster: Cluster, queue: Queue) -> None:
+    app = App(cluster.endpoints)
+
+    @app.task(queue=queue._inner.name)
+    def query() -> None:
+        database.execute("select 1")
+
+    with app.client, closing(sqlite3.connect(":memory:")) as database:
+        query.enqueue()
+        assert counts(drain(app)) == (1, 0, 0)
+        queue.put("")
+        assert counts(drain(queue, lambda job: query())) == (1, 0, 0)
+
+
+def test_an_interrupt_in_a_handler_ends_the_drain(queue: Queue) -> None:
+    queue.put("", attempts=1)
+    # This is what pytest-timeout raises.
+    with pytest.raises(pytest.fail.Exception):
+        drain(queue, lambda job: pytest.fail("Timeout"))
+    with pytest.raises(KeyboardInterrupt):
+        drain(queue, lambda job: signal.default_int_handler(signal.SIGINT, None))
+    assert counts(drain(queue, print)) == (1, 0, 0)
+
+
+def test_a_cancelled_drain_leaves_a_stuck_thread(queue: Queue) -> None:
+    started, released = threading.Event(), threading.Event()
+
+    def handle(job: Job) -> None:
+        started.set()
+        released.wait(2 * WAIT)
+
+    async def main() -> None:
+        draining = asyncio.create_task(adrain(queue, handle))
+        await asyncio.to_thread(started.wait, WAIT)
+        draining.cancel()
+        await asyncio.wait([draining], timeout=WAIT)
+        released.set()
+        assert draining.cancelled()
+
+    queue.put("")
+    asyncio.run(main())

@@ -1,13 +1,15 @@
 """The entry points of a drain, which accept a queue of either API or an application of tasks."""
 
 import asyncio
+import inspect
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from . import _blocking
+from ._caller_thread import CallerThread
 from ._deadlines import no_deadline
 from ._draining import Drain, Drained
-from ._handlers import Handlers, TaskHandlers, ThreadHandlers, check_handler
+from ._handlers import BlockingHandlers, Handlers, TaskHandlers, ThreadHandlers, check_handler
 from ._queues import Queue
 from ._serving import Workload
 from ._wire import invalid
@@ -37,15 +39,16 @@ def drain(
     Django's backend, and optionally its `queues`. Follow-up jobs in these queues run too, and
     groups keep their order. A failing job is retried until it is dead, and dead jobs stay dead.
     The handlers' exceptions, including failed assertions, are returned instead of raised.
+    Handlers run on the calling thread. What is no `Exception` in a blocking one, such as Ctrl-C,
+    `pytest.fail` or pytest's timeout, ends the drain and is raised.
 
     Jobs remain if they are blocked, if their queue is paused, or if its rate or concurrency
     withholds them for 2 seconds. Raises `RuntimeError` rather than exceed `max_attempts` in all.
     """
     if asyncio._get_running_loop():
         raise RuntimeError("in an async test, use `await conclave.testing.adrain(...)`")
-    # Unlike `asyncio.run`, this leaves the thread's current loop to the test framework.
-    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-        return runner.run(adrain(source, handler, queues=queues, max_attempts=max_attempts))
+    caller = CallerThread()
+    return caller.run(_drain(source, handler, queues, max_attempts, caller.handlers))
 
 
 async def adrain(
@@ -55,14 +58,24 @@ async def adrain(
     queues: str | Sequence[str] | None = None,
     max_attempts: int = 1000,
 ) -> Drained:
-    """`drain` for an async test. Async handlers and tasks run on the current loop."""
+    """`drain` for an async test. Async handlers run on the current loop, and others in threads."""
+    return await _drain(source, handler, queues, max_attempts, ThreadHandlers)
+
+
+async def _drain(
+    source: Source,
+    handler: Handler | None,
+    queues: str | Sequence[str] | None,
+    max_attempts: int,
+    blocking: BlockingHandlers,
+) -> Drained:
     with no_deadline():
         if isinstance(source, _blocking.Queue | Queue) and handler is not None and queues is None:
-            served, handlers = _of_queue(source, handler)
+            served, handlers = _of_queue(source, handler, blocking)
         elif hasattr(source, "_workload") and handler is None:
             workload = source._workload([queues] if isinstance(queues, str) else queues)
             served = list(map(workload.client.queue, dict.fromkeys(workload.queues)))
-            handlers = workload.handlers()
+            handlers = workload.handlers(blocking)
         else:
             raise TypeError("give a queue and its handler, or an app and optionally its queues")
         if not served:
@@ -70,9 +83,12 @@ async def adrain(
         return await Drain(served, max_attempts).run(handlers)
 
 
-def _of_queue(queue: _blocking.Queue | Queue, handler: Handler) -> tuple[list[Queue], Handlers]:
+def _of_queue(
+    queue: _blocking.Queue | Queue, handler: Handler, blocking: BlockingHandlers
+) -> tuple[list[Queue], Handlers]:
+    check_handler(handler)
     if isinstance(queue, Queue):
-        check_handler(handler)
         return [queue], TaskHandlers(handler)
-    _blocking._check_blocking(handler)
-    return [queue._inner], ThreadHandlers(lambda job: handler(_blocking.Job(job)))
+    if inspect.iscoroutinefunction(handler):
+        raise TypeError("for an async handler, await `adrain` with a queue of conclave.aio")
+    return [queue._inner], blocking(lambda job: handler(_blocking.Job(job)))

@@ -11,7 +11,7 @@ from ._jobs import Job
 from ._queues import Queue
 from ._searches import Search
 from ._wire import Json
-from ._worker import Worker
+from ._worker import GRACE, Worker
 from .errors import Error
 
 # How long to wait for a ready job that a queue's rate or concurrency withholds.
@@ -41,7 +41,7 @@ class Drain:
         self._raised: dict[Job, BaseException] = {}
 
     async def run(self, handlers: Handlers) -> Drained:
-        worker = Worker(self._engine, self._take, handlers, 1, stop=None, stop_timeout=None)
+        worker = Worker(self._engine, self._take, handlers, 1, stop=None, stop_timeout=GRACE)
         worker.stops_when_idle = True
         await worker.run_for_task(on_cancel=worker.interrupt)
         stats = [await queue.stats() for queue in self._queues]

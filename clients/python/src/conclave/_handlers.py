@@ -50,6 +50,10 @@ class Handlers(Protocol):
         """No more handlers will start."""
 
 
+# Decides where a blocking handler runs. A worker uses `ThreadHandlers`.
+BlockingHandlers = Callable[[Callable[[Job], object]], Handlers]
+
+
 def check_handler(handler: object) -> None:
     if not callable(handler):
         raise TypeError("the handler must be a function")
@@ -151,7 +155,7 @@ class MixedHandlers:
     """Runs each job in a task if `is_async`, which runs on the engine's loop, or else a thread."""
 
     def __init__(
-        self, threads: ThreadHandlers, tasks: TaskHandlers, is_async: Callable[[Job], bool]
+        self, threads: Handlers, tasks: TaskHandlers, is_async: Callable[[Job], bool]
     ) -> None:
         self._threads, self._tasks, self._is_async = threads, tasks, is_async
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from ._client import Client
 from ._deadlines import no_deadline
-from ._handlers import Handlers
+from ._handlers import BlockingHandlers, Handlers, ThreadHandlers
 from ._jobs import Job
 from ._takes import Takes
 from ._tasks import Stop
@@ -21,7 +21,7 @@ class Workload:
 
     client: Client
     queues: Sequence[str]
-    handlers: Callable[[], Handlers]
+    handlers: Callable[[BlockingHandlers], Handlers]
     """Called on the loop on which asynchronous handlers run."""
     prepare: Callable[[], Awaitable[object]] | None = None
     """Runs on the engine's loop before the first job, and is retried during an outage. A drain
@@ -57,7 +57,7 @@ async def serve(
         worker.is_stopping = True
 
     with no_deadline():
-        handlers = workload.handlers()
+        handlers = workload.handlers(ThreadHandlers)
     worker = Worker(engine, take, handlers, concurrency, stop, stop_timeout, takes.close)
     worker.stops_when_idle, worker.is_hurried = drain, is_hurried
     await worker.run_for_task(on_cancel=stop_gracefully)

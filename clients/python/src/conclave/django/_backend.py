@@ -14,7 +14,7 @@ from django.utils import timezone
 
 from .._app_links import app_client
 from .._blocking import Client
-from .._handlers import ThreadHandlers
+from .._handlers import BlockingHandlers, Handlers, ThreadHandlers
 from .._serving import Workload
 from .._settings import resolve
 from .._task_format import KEEP_RESULT, check_size
@@ -23,7 +23,7 @@ from ..errors import Error, InvalidArgument
 from . import _records
 from ._framework import BaseTaskBackend, Task, TaskResultDoesNotExist, TaskResultStatus, signals
 from ._records import Result
-from ._running import run_job
+from ._running import run_job, run_task
 
 # How often a task runs again, beyond its attempts, because its worker was lost.
 LOST_ATTEMPTS = 2
@@ -98,8 +98,14 @@ class Backend(BaseTaskBackend):
 
     def _workload(self, queues: Sequence[str] | None, keeps_connections: bool = False) -> Workload:
         names = [self.queue_prefix + it for it in queues or sorted(self.queues)]
-        run = functools.partial(run_job, self, keeps_connections)
-        return Workload(self.client._inner, names, lambda: ThreadHandlers(run))
+
+        def handlers(blocking: BlockingHandlers) -> Handlers:
+            if blocking is ThreadHandlers:
+                return blocking(functools.partial(run_job, self, keeps_connections))
+            # Closing the connections of a test's own thread would end its transaction.
+            return blocking(functools.partial(run_task, self))
+
+        return Workload(self.client._inner, names, handlers)
 
     def _show(self, number: int) -> Json | None:
         engine = self.client._inner._engine

@@ -27,11 +27,15 @@ def run_job(backend: "Backend", keeps_connections: bool, job: Job) -> bytes:
     reset_queries()
     close_old_connections()
     try:
-        return _run(backend, job, _resolve(backend, job))
+        return run_task(backend, job)
     finally:
         translation.deactivate()
         timezone.deactivate()
         (close_old_connections if keeps_connections else connections.close_all)()
+
+
+def run_task(backend: "Backend", job: Job) -> bytes:
+    return _run(backend, job, _resolve(backend, job))
 
 
 def _resolve(backend: "Backend", job: Job) -> Result:

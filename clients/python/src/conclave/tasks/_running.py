@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any
 
 from .._clock import now
-from .._handlers import Handlers, MixedHandlers, Outcome, TaskHandlers, ThreadHandlers, check_ran
+from .._handlers import BlockingHandlers, Handlers, MixedHandlers, Outcome, TaskHandlers, check_ran
 from .._jobs import RESULT_BYTES_MAX, BatchOutcome, Job
 from .._task_format import decode_call, unknown_task
 from .._tasks import log
@@ -96,9 +96,8 @@ class Router:
     def __init__(self, functions: Mapping[str, Function]) -> None:
         self._functions = functions
 
-    def handlers(self) -> Handlers:
-        threads = ThreadHandlers(self._run)
-        return MixedHandlers(threads, TaskHandlers(self._arun), self._is_async)
+    def handlers(self, blocking: BlockingHandlers) -> Handlers:
+        return MixedHandlers(blocking(self._run), TaskHandlers(self._arun), self._is_async)
 
     def _is_async(self, job: Job) -> bool:
         try:
