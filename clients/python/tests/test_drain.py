@@ -186,3 +186,14 @@ def test_a_cancelled_drain_leaves_a_stuck_thread(queue: Queue) -> None:
 
     queue.put("")
     asyncio.run(main())
+
+
+def test_another_server_is_refused_while_a_test_cluster_is_the_default(
+    cluster: Cluster, proxied: Client, queue: Queue, name: str
+) -> None:
+    queue.put("", delay=DAY)
+    with cluster.as_default():
+        with pytest.raises(RuntimeError, match="not a running test cluster"):
+            drain(proxied.queue(name), print)
+        assert drain(queue, print).completed == 1
+    assert drain(proxied.queue(name), print).completed == 0

@@ -82,6 +82,25 @@ def test_only_the_fresh_fixtures_start_empty(tmp_path: Path) -> None:
     assert not list(tmp_path.glob("data/conclave-*"))
 
 
+LEFT_RUNNING = """
+import conclave, pytest, threading
+
+@pytest.mark.parametrize("fixture", ["conclave_fresh_cluster", "conclave_environment"])
+def test_it(request, fixture):
+    request.getfixturevalue(fixture)
+    client = conclave.connect()
+    threading.Thread(target=client.queue("q").work, args=[print]).start()
+    lead = client.election("e").lead
+    threading.Thread(target=lead, args=[lambda it: it.wait_stepping_down()]).start()
+    assert not client.timestamp()
+"""
+
+
+def test_pytest_exits_although_a_test_leaves_threads(tmp_path: Path) -> None:
+    with pytest_run(tmp_path, LEFT_RUNNING) as process:
+        assert process.wait(2 * WAIT) == 1
+
+
 def test_as_default_restores_the_environment(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

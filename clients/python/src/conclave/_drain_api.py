@@ -12,6 +12,7 @@ from ._draining import Drain, Drained
 from ._handlers import BlockingHandlers, Handlers, TaskHandlers, ThreadHandlers, check_handler
 from ._queues import Queue
 from ._serving import Workload
+from ._test_clusters import check_drainable
 from ._wire import invalid
 
 Handler = Callable[[Any], Any]
@@ -44,6 +45,7 @@ def drain(
 
     Jobs remain if they are blocked, if their queue is paused, or if its rate or concurrency
     withholds them for 2 seconds. Raises `RuntimeError` rather than exceed `max_attempts` in all.
+    While a test cluster is the default, it also does so for a client of no test cluster.
     """
     if asyncio._get_running_loop():
         raise RuntimeError("in an async test, use `await conclave.testing.adrain(...)`")
@@ -80,6 +82,7 @@ async def _drain(
             raise TypeError("give a queue and its handler, or an app and optionally its queues")
         if not served:
             raise invalid("a drain needs at least one queue")
+        check_drainable(served[0]._engine.settings.urls)
         return await Drain(served, max_attempts).run(handlers)
 
 

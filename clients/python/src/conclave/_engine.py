@@ -483,7 +483,11 @@ def _disown(engine: Engine) -> None:
 
 @atexit.register
 def close_all() -> None:
-    engines = list(_this_process().engines)
+    close_matching(lambda _: True)
+
+
+def close_matching(matches: Callable[[Settings], bool]) -> None:
+    engines = [it for it in list(_this_process().engines) if matches(it.settings)]
     for engine in engines:
         engine.post(engine.drop_callbacks)
         engine.close()

@@ -6,6 +6,8 @@ import pytest
 
 from . import Client
 from ._app_links import reread_environment
+from ._engine import close_matching
+from ._test_clusters import are_among
 from .testing import Cluster, _client_variables
 
 
@@ -14,6 +16,7 @@ def conclave_cluster() -> Iterator[Cluster]:
     """A one-member cluster that all tests share, along with its data."""
     with Cluster() as cluster:
         yield cluster
+        _close_clients(cluster)
 
 
 @pytest.fixture
@@ -52,6 +55,7 @@ def conclave_fresh_cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]
         _point_at(cluster, monkeypatch)
         yield cluster
         reread_environment()
+        _close_clients(cluster)
 
 
 @pytest.fixture
@@ -59,6 +63,11 @@ def conclave_fresh_client(conclave_fresh_cluster: Cluster) -> Iterator[Client]:
     """A client of `conclave_fresh_cluster`."""
     with conclave_fresh_cluster.connect() as client:
         yield client
+
+
+def _close_clients(cluster: Cluster) -> None:
+    """The thread of a worker that a failed test has left would keep pytest from exiting."""
+    close_matching(lambda settings: are_among(settings.urls, cluster.endpoints))
 
 
 def _point_at(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Self, Unpack
 
-from . import Client, Options, _test_server, connect
+from . import Client, Options, _test_clusters, _test_server, connect
 from ._app_links import reread_environment
 from ._clock import now
 from ._drain_api import adrain as adrain
@@ -76,6 +76,7 @@ class Cluster:
         self.environment: dict[str, str] = dict(re.findall(r"export (\w+)=(.*)", output))
         self.endpoints = self.environment["CONCLAVE_ENDPOINTS"].split(",")
         self.pids = [int(pid) for pid in re.findall(r"kill -9 (\d+)", output)]
+        _test_clusters.running[self] = self.endpoints
 
     def options(self) -> Options:
         """The options that a client needs besides `endpoints`."""
@@ -107,6 +108,7 @@ class Cluster:
         """Stops the servers, including paused ones."""
         if self._pid != os.getpid():
             return
+        _test_clusters.running.pop(self, None)
         if self._process and self._process.poll() is None:
             for pid in self.pids:
                 with suppress(ProcessLookupError):
