@@ -137,7 +137,17 @@ def test_a_key_write_fails_over_only_if_it_cannot_have_applied(
     with connect([wrong[kind], *cluster.endpoints]) as client:
         with suppress(Unavailable):
             client.keys.put(name, "x")
-        assert (client.keys.get(name) is None) == (kind in ("502", "page", "hang-up"))
+        assert (client.keys.get(name) is None) == (kind not in ("ssh", "tls"))
+
+
+def test_a_rejected_write_says_why_and_the_next_one_succeeds(
+    wrong: dict[str, str], cluster: Cluster, name: str
+) -> None:
+    with connect([wrong["405"], *cluster.endpoints]) as client:
+        with pytest.raises(Unavailable, match=f"{wrong['405']} .*HTTP 405") as raised:
+            client.keys.put(name, "x")
+        assert raised.value.may_have_applied
+        client.keys.put(name, "x")
 
 
 def test_a_rejection_by_all_endpoints_is_final(wrong: dict[str, str]) -> None:

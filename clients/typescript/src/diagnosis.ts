@@ -13,7 +13,7 @@ const NEEDS_TLS = /speaks TLS only|sent to HTTPS port|to an HTTPS server|SSL-ena
 // Every response of a member, and every line of its streams, has one of these objects.
 const ENVELOPE = ["header", "result", "error"];
 
-/** Another server has rejected the request, so it had no effect, and another endpoint may accept it. */
+/** Another server has rejected the request. It may be a proxy that has forwarded it first. */
 export class WrongEndpoint extends ConclaveError {
   override name = "ConclaveError";
 }

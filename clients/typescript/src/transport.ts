@@ -227,7 +227,7 @@ export class Transport {
   #passOver({ url, path }: Request, error: WrongEndpoint): ConclaveError {
     this.#wrongAt.set(url + path, now());
     const isWrong = (it: string): boolean => now() - (this.#wrongAt.get(it + path) ?? -Infinity) < WRONG_FOR;
-    return this.settings.urls.every(isWrong) ? error : new Unavailable(error.message);
+    return this.settings.urls.every(isWrong) ? error : new Unavailable(error.message, "", true);
   }
 
   async #read<T>(server: number, body: Readable, signal: AbortSignal): Promise<T> {

@@ -115,6 +115,13 @@ test("a proxy that has worked is not taken for a wrong endpoint", async (t) => {
   assert.doesNotMatch(client.log.join(), /peer port/);
 });
 
+test("a write that a proxy may have forwarded is not repeated", async (t) => {
+  const denial = { code: 7, reason: "PERMISSION_DENIED", message: "no" };
+  const proxied = await proxy(t, plain.endpoint, (it) => (it.endsWith("/check") ? denial : "unrouted"));
+  const queue = plain.connect(t, { endpoints: [proxied, plain.endpoint] }).queue("once");
+  await assert.rejects(queue.cancelMatching({ group: "a" }), { message: /HTTP 404/, mayHaveApplied: true });
+});
+
 test("workers and leader loops name a wrong endpoint", async (t) => {
   const loops = (it: Client): Promise<void>[] => [it.queue("a").work(() => {}).done, it.election("a").lead(() => {})];
   await failures(FOREIGN, () => loops(plain.connect(t, { endpoints: metrics })));

@@ -8,7 +8,7 @@ import aiohttp
 import msgspec
 
 from ._endpoints import Endpoint, expects_tls, not_conclave
-from ._wire import Json, Rejected, Unrouted, decode_error, invalid
+from ._wire import Json, NeedsTls, Rejected, Unrouted, decode_error, invalid
 from .errors import Error, Unavailable
 
 _decoder = msgspec.json.Decoder(Json)
@@ -53,7 +53,7 @@ def error_of(url: str, status: int, text: bytes, has_served: bool = True) -> Err
     if has_served or status == 421:
         return (Unrouted if status == 404 else Error)(f"{url}: {detail}")
     if status == 400 and url.startswith("http:") and _TLS_ONLY.search(text):
-        return Rejected(expects_tls(url))
+        return NeedsTls(expects_tls(url))
     return (Unrouted if status == 404 else Rejected)(not_conclave(url, detail))
 
 

@@ -20,7 +20,7 @@ from ._pools import Pool
 from ._responses import lines, parse, read_error, unexpected
 from ._settings import Settings
 from ._tasks import Backoff, Interrupted, Scopes, Tasks, acquire, log
-from ._wire import Json, Rejected, Unrouted, decode_error
+from ._wire import Json, NeedsTls, Rejected, Unrouted, decode_error
 from .errors import DeadlineExceeded, Error, Unauthenticated, Unavailable
 
 ATTEMPT_TIMEOUT = 3.0
@@ -336,7 +336,7 @@ class Transport:
         """Turns network failures into `Unavailable`, and fails over.
 
         `Rejected` counts as such a failure, unless all endpoints are wrong. But one that has served
-        is not wrong: it is a proxy, which may have forwarded the request.
+        is not wrong: it is a proxy. Any other may be one too, and may have forwarded the request.
         """
         endpoint, moves = self._endpoints[server], self.moves
         try:
@@ -355,7 +355,7 @@ class Transport:
             if all(it.is_wrong for it in self._endpoints):
                 raise
             self._failure = str(error)
-            raise Unavailable(str(error)) from None
+            raise Unavailable(str(error), "", not isinstance(error, NeedsTls)) from None
         except Error:
             raise
         except (aiohttp.ClientError, OSError) as error:

@@ -71,6 +71,10 @@ class Rejected(errors.Error):
     """Not a member, but a proxy or another server has rejected the request."""
 
 
+class NeedsTls(Rejected):
+    """A TLS port has rejected a plain request, and so has not forwarded it."""
+
+
 class Unrouted(Rejected):
     """A 404 that is not Conclave's: a proxy may have no route, as during a deployment."""
 
