@@ -56,3 +56,15 @@ def test_each_option_has_its_own_warning(
 def test_a_servers_rejection_gives_the_unit(client: Client, name: str) -> None:
     with pytest.raises(InvalidArgument, match="takes seconds"):
         client.lock(name, lock_delay=500).acquire()
+
+
+def test_a_unix_time_is_suspected(caplog: pytest.LogCaptureFixture) -> None:
+    for _ in range(2):
+        NewJob("q", "", delay=1_798_948_050.5)
+    [message] = caplog.messages
+    assert "not a Unix time" in message
+
+
+def test_text_is_rejected_with_the_unit() -> None:
+    with pytest.raises(TypeError, match="delay takes seconds or a timedelta, not '5s'"):
+        NewJob("q", "", delay="5s")  # type: ignore[arg-type]

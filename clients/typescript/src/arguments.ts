@@ -1,6 +1,7 @@
 // Checks for callers without a type checker. JSON would drop many wrong values, or turn them into null.
 
 import { types } from "node:util";
+import { isDuration } from "./durations.js";
 import { invalid, safely } from "./errors.js";
 
 /** Such as `Object`, `Map` or `Promise`. Unlike `instanceof`, it works in Jest's sandbox, which has its own classes. */
@@ -67,6 +68,6 @@ export function onlySignal(options: { signal?: AbortSignal }): AbortSignal | und
 
 /** A misspelled guard must not write unguarded. */
 export function rejectUnknown(options: object): void {
-  const names = Object.keys(options);
+  const names = Object.keys(options).map((it) => (isDuration(`${it}Ms`) ? `${it} (did you mean ${it}Ms?)` : it));
   if (names.length > 0) throw invalid(`unknown options: ${names.join(", ")}`);
 }

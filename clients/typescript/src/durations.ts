@@ -1,5 +1,6 @@
 // Other clients count in seconds, and `atLeastMs: 300` is valid, but holds a lock for almost no time.
 // So a duration that is more plausible in seconds is logged, once per process and option. It is used as given.
+// The same goes for a delay that looks like `Date.now()`.
 
 import type { Logger } from "./settings.js";
 
@@ -43,10 +44,15 @@ export function warnOfSeconds(logger: Logger, call: string, options: object): vo
     if (typeof value !== "number" || !(value > 0) || !SUSPECT_MAX.has(name)) continue;
     const option = `${call} ${name}`;
     const max = SUSPECT_MAX.get(option) ?? SUSPECT_MAX.get(name) ?? 0;
-    if ((value > max && !COMMON_SECONDS.includes(value)) || warned.has(option)) continue;
+    // From 2017 to 2065, whatever a test has done to the clock.
+    const isDate = name === "delayMs" && value > 1.5e12 && value < 3e12;
+    if (!(isDate || value <= max || COMMON_SECONDS.includes(value)) || warned.has(option)) continue;
     warned.add(option);
-    logger.warn(
-      `${name} of ${call} is read as ${value} milliseconds; for ${value} seconds, pass ${Math.round(value * 1000)}`,
-    );
+    const advice = isDate ? "it is not a Unix time" : `for ${value} seconds, pass ${Math.round(value * 1000)}`;
+    logger.warn(`${name} of ${call} is read as ${value} milliseconds; ${advice}`);
   }
+}
+
+export function isDuration(option: string): boolean {
+  return SUSPECT_MAX.has(option);
 }

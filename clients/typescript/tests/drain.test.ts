@@ -107,3 +107,10 @@ test("a drain runs tasks", async (t) => {
   assert.ok(errors[0] instanceof Permanent);
   assert.equal(await task.result(client, number), "pong");
 });
+
+// The tests of durations use up this option's one warning in their process.
+test("a delay that looks like a Unix time is logged once", async (t) => {
+  const client = cluster.connect(t);
+  await Promise.allSettled(["a", "b"].map((it) => client.queue("dated").put(it, { delayMs: Date.now() })));
+  assert.equal(client.log.filter((it) => it.includes("not a Unix time")).length, 1);
+});

@@ -57,3 +57,7 @@ test("each call examines its durations", async (t) => {
 test("a rejected TTL is named with its unit", () => {
   assert.throws(() => connect({ ttlMs: 30 }), /is 30 ms/);
 });
+
+test("a duration without its unit gets a suggestion", () => {
+  assert.throws(() => connect({ ttl: 30 } as never), { message: "unknown options: ttl (did you mean ttlMs?)" });
+});

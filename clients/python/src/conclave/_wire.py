@@ -139,6 +139,8 @@ def millis(time: Seconds | None, option: str = "") -> int | None:
     """Rounds up, since zero often means "none" or "do not wait"."""
     if time is None:
         return None
+    if isinstance(time, str | datetime):
+        raise TypeError(f"{option or 'a duration'} takes seconds or a timedelta, not {time!r}")
     time = seconds(time, option)
     if not 0 <= time < math.inf:
         raise invalid(f"a time must be finite and not negative, but is {time}")
