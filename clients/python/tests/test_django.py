@@ -136,6 +136,12 @@ def test_the_guides_test(project: Project, client: Client) -> None:
     assert client.queue(project.queue).stats().ready == 1
 
 
+def test_a_drain_keeps_the_transaction_of_a_test_case(project: Project) -> None:
+    # Django never closes a database that is in memory.
+    project.configure("DATABASES['default']['TEST'] = {'NAME': 'test.sqlite3'}")
+    project.run_tests(TEST.replace("TransactionTestCase", "TestCase"))
+
+
 def test_the_guide(project: Project, client: Client) -> None:
     project.migrate()
     project.shell('User.objects.create(username="ann")\nuser = User.objects.get()\n' + USE)
