@@ -119,7 +119,7 @@ def test_an_async_handler_runs_on_the_tests_loop(cluster: Cluster, name: str) ->
     asyncio.run(main())
 
 
-def test_a_snoozing_task_lets_an_earlier_one_run(cluster: Cluster, name: str) -> None:
+def test_a_snoozing_task_lets_a_later_one_run(cluster: Cluster, name: str) -> None:
     app, paid = App(cluster.endpoints), []
 
     @app.task(queue=f"{name}-payments", delay=DAY)
@@ -129,7 +129,7 @@ def test_a_snoozing_task_lets_an_earlier_one_run(cluster: Cluster, name: str) ->
     @app.task(queue=name)
     def ship() -> str:
         if not paid:
-            raise Snooze(2 * DAY)
+            raise Snooze(0.4 * DAY)
         return "shipped"
 
     with app.client:

@@ -1,5 +1,7 @@
 // A test cannot wait for delays and backoffs, and a worker never says that it has run out of jobs.
-// So a drain runs the ready jobs, and whenever there is none, makes the job with the shortest remaining delay due.
+// So a drain runs the ready jobs, and whenever there is none, skips ahead to the one that is due next.
+// It counts the time that it has skipped, to keep the order of production: a job that always snoozes for an hour
+// runs 24 times before one with a delay of a day.
 
 import { checkOptions, rejectUnknown, requireFunction } from "./arguments.js";
 import type { CallOptions } from "./engine.js";
@@ -50,6 +52,9 @@ class Drain {
   readonly #counts = { completed: 0, failed: 0, snoozed: 0 };
   readonly #errors: unknown[] = [];
   #attempts = 0;
+  #skippedMs = 0;
+  /** For each waiting job's number, the time that had been skipped when its wait began. */
+  readonly #postponedAt = new Map<string, number>();
 
   constructor(
     private readonly queue: Queue,
@@ -63,6 +68,7 @@ class Drain {
       const job = await this.#dueNext();
       if (!job) break;
       if (job.status === "READY") continue;
+      this.#skippedMs = Math.max(this.#skippedMs, this.#dueMs(job));
       await this.queue.engine.call("/v1/queue/reschedule", { numbers: [job.number] }, this.signal);
     }
     const { ready, delayed, blocked, claimed, retrying } = await this.queue.stats({ signal: this.signal });
@@ -87,7 +93,13 @@ class Drain {
       if (job.status === "READY") return job;
       if (job.status === "DELAYED" || job.status === "RETRYING") jobs.push(job);
     }
-    return jobs.sort((a, b) => Number(a.left_ms ?? 0) - Number(b.left_ms ?? 0))[0];
+    return jobs.sort((a, b) => this.#dueMs(a) - this.#dueMs(b))[0];
+  }
+
+  #dueMs(job: JobInfo): number {
+    const since = this.#postponedAt.get(String(job.number)) ?? this.#skippedMs;
+    this.#postponedAt.set(String(job.number), since);
+    return since + Number(job.left_ms ?? 0);
   }
 
   /** Returns whether a job has run. */
@@ -104,6 +116,7 @@ class Drain {
       }
     });
     if (!job) return false;
+    this.#postponedAt.delete(String(job.number));
     const outcome = job.reportedAs ?? "failed";
     if (outcome === "failed" && errors.length === 0) {
       errors.push(job.isCancelled ? job.signal.reason : new Error(`the outcome of ${job} was rejected; see the log`));

@@ -34,6 +34,18 @@ test("a drain keeps the order of due times, groups and batches", async (t) => {
   assert.equal(order.join(""), "abbcde");
 });
 
+test("a job that snoozes starves no later one", async (t) => {
+  const queue = cluster.connect(t).queue("snoozes");
+  await queue.put("");
+  const later = await queue.put("", { delayMs: 25 * LONG });
+  let hasRun = false;
+  const { completed, snoozed } = await drain(queue, (job) => {
+    hasRun ||= job.number === later;
+    if (!hasRun) throw new Snooze(10 * LONG);
+  });
+  assert.deepEqual([completed, snoozed], [2, 3]);
+});
+
 test("retries run before a job that is due later", async (t) => {
   const [queue, order] = [cluster.connect(t).queue("turns"), [] as string[]];
   await queue.put("charge");

@@ -1,7 +1,8 @@
 """Runs the jobs of queues now, for a test that cannot wait for delays and backoffs.
 
-An ordinary worker runs one job at a time. Whenever none is ready, the waiting job with the
-shortest remaining delay is made due.
+An ordinary worker runs one job at a time. Whenever none is ready, the drain skips ahead to the one
+that is due next. It counts the time that it has skipped, to keep the order of production: a job
+that always snoozes for an hour runs 24 times before one with a delay of a day.
 """
 
 from dataclasses import dataclass
@@ -39,6 +40,9 @@ class Drain:
         self._engine = queues[0]._engine
         self._attempts: list[Job] = []
         self._raised: dict[Job, BaseException] = {}
+        self._skipped_ms = 0
+        # For each waiting job's number, `_skipped_ms` when its wait began.
+        self._postponed_at: dict[int, int] = {}
 
     async def run(self, handlers: Handlers) -> Drained:
         worker = Worker(self._engine, self._take, handlers, 1, stop=None, stop_timeout=GRACE)
@@ -71,6 +75,7 @@ class Drain:
                 "may always snooze, fail or enqueue another; otherwise raise max_attempts"
             ) from next(reversed(self._errors()), None)
         self._attempts.append(job)
+        self._postponed_at.pop(job.number, None)
         job._on_raised = self._raised.__setitem__
         return [job]
 
@@ -79,6 +84,7 @@ class Drain:
             first = await self._due_next()
             if not first or first["status"] == "READY":
                 return await _take_from(await self._queues_with("ready"), wait=PATIENCE)
+            self._skipped_ms = max(self._skipped_ms, self._due_ms(first))
             body = {"numbers": [first["number"]]}
             await self._engine.transport.call("/v1/queue/reschedule", body, idempotent=False)
         return job
@@ -89,7 +95,11 @@ class Drain:
         for queue in await self._queues_with("ready", "delayed", "retrying"):
             jobs += await Search(self._engine.transport, queue.name, {}).scan(body_bytes_max=1)
         waiting = [job for job in jobs if job["status"] in ("READY", "DELAYED", "RETRYING")]
-        return min(waiting, key=_due_in, default=None)
+        return min(waiting, key=self._due_ms, default=None)
+
+    def _due_ms(self, job: Json) -> int:
+        since = self._postponed_at.setdefault(int(job["number"]), self._skipped_ms)
+        return 0 if job["status"] == "READY" else since + int(job.get("left_ms", 0))
 
     async def _queues_with(self, *statuses: str) -> list[Queue]:
         """Leaves out the paused ones."""
@@ -107,10 +117,6 @@ async def _take_from(queues: list[Queue], wait: float) -> Job | None:
         if jobs := await queue.take(wait=wait):
             return jobs[0]
     return None
-
-
-def _due_in(job: Json) -> int:
-    return 0 if job["status"] == "READY" else int(job.get("left_ms", 0))
 
 
 def _has_failed(job: Job) -> bool:
