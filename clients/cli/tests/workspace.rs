@@ -84,8 +84,8 @@ const LAYERS: [(&str, &str); 7] = [
     ("clients/cli/src", "cli > commands > child > common"),
     (
         "clients/rust/src",
-        "config discovery tasks > admin builder cache client kv outage primitives queue session \
-         > namespace transport > error > clock > session_state",
+        "config discovery tasks testing > admin builder cache client kv outage primitives queue session \
+         > namespace transport > error > throttle > clock > session_state",
     ),
 ];
 

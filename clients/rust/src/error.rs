@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use tonic::{Code, Status, metadata::MetadataValue};
 use tonic_types::StatusExt as _;
 
-use crate::{obstacle, session_state::LossReason};
+use crate::{session_state::LossReason, throttle};
 
 /// The domain of the error details that Conclave servers send.
 pub(crate) const ERROR_DOMAIN: &str = "conclave.dev";
@@ -350,7 +350,7 @@ impl From<Status> for Failure {
 fn rejection(reason: &str, message: String, details: &HashMap<String, String>) -> Error {
     let detail = |name: &str| details.get(name).map_or("", String::as_str);
     let value = || detail("value").parse().unwrap_or_default();
-    obstacle::log(detail("obstacle"));
+    throttle::warn(detail("obstacle"));
     match reason {
         "OUT_OF_BOUNDS" => Error::OutOfBounds { value: value() },
         "NOT_EXPECTED" => Error::NotExpected { value: value() },

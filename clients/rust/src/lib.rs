@@ -49,7 +49,7 @@
 //! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`QueueAdmin`] for operators;
 //! - `tasks` (a cargo feature): typed jobs that are routed by name;
 //! - [`testing`]: a local server for your tests, and a way to run a queue's jobs at once;
-//! - `obstacle`: the warning about an ordinary key that blocks a lock;
+//! - `throttle`: warnings that would otherwise repeat;
 //! - `outage`: deadlines, and the worker and leader loop that replace a lost session;
 //! - `kv`: [`Kv`], [`WatchStream`] and [`Lease`];
 //! - [`config`]: history, rollback, import and export of keys;
@@ -84,7 +84,6 @@ mod discovery;
 mod error;
 mod kv;
 mod namespace;
-mod obstacle;
 mod outage;
 mod primitives;
 mod queue;
@@ -92,6 +91,7 @@ mod session;
 #[cfg(feature = "tasks")]
 pub mod tasks;
 pub mod testing;
+mod throttle;
 mod transport;
 
 pub use admin::history::{Callers, History, HistoryQuery};

@@ -6,6 +6,7 @@ pub(crate) mod counter;
 pub(crate) mod election;
 pub(crate) mod lock;
 pub(crate) mod observe;
+mod obstacle;
 pub(crate) mod safe_point;
 pub(crate) mod sequence;
 pub(crate) mod slots;

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::{
     error::Error,
-    obstacle,
+    primitives::obstacle,
     session::{
         Core, Session,
         idempotent::{execute_now, long_poll, retry_until_response, split, wait_ms},

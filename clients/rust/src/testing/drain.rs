@@ -8,9 +8,18 @@
 
 use std::{collections::HashMap, fmt, time::Duration};
 
+use conclave_proto::v1::{JobInfo, job_info::Status as JobStatus};
+
 use crate::{
-    Claim, Client, Error, Job, JobInfo, JobStatus, Next, Queue, QueueAdmin, SessionOptions,
-    queue::work::run_one,
+    client::Client,
+    error::Error,
+    queue::{
+        Queue,
+        admin::QueueAdmin,
+        job::{Claim, Job},
+        work::{Next, run_one},
+    },
+    session::SessionOptions,
 };
 
 /// Ends a test whose job always snoozes, or enqueues itself.

@@ -5,55 +5,17 @@
 //! message, and a wait without a timeout gets no error at all. So the client logs the server's
 //! sentence as a warning, and a long wait asks for it. Each happens once a minute at most.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
-
 use conclave_proto::v1::{CheckRequest, lock_client::LockClient};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    clock,
     primitives::contention::Contended,
     session::window::LOG_AFTER,
-    session_state::Micros,
+    throttle::{self, INTERVAL, Recent},
     transport::{CALL_TIMEOUT, Transport, connections::Api},
 };
 
-const INTERVAL: Duration = Duration::from_secs(60);
-/// The most questions, and the most warnings, of a process in one interval.
-const SUBJECTS_MAX: usize = 256;
-
 static ASKED: Recent = Recent::new();
-static LOGGED: Recent = Recent::new();
-
-/// The end of the current interval, and the subjects that came up in it.
-struct Recent(Mutex<(Micros, BTreeSet<String>)>);
-
-impl Recent {
-    const fn new() -> Recent {
-        Recent(Mutex::new((0, BTreeSet::new())))
-    }
-
-    /// Returns whether the subject is new in this interval.
-    fn insert(&self, subject: &str) -> bool {
-        let (until, subjects) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if clock::now() >= *until {
-            *until = clock::now() + INTERVAL.as_secs() * 1_000_000;
-            subjects.clear();
-        }
-        subjects.len() < SUBJECTS_MAX && subjects.insert(subject.to_owned())
-    }
-}
-
-/// Logs the server's sentence, unless it is empty or was logged recently.
-pub(crate) fn log(obstacle: &str) {
-    if !obstacle.is_empty() && LOGGED.insert(obstacle) {
-        tracing::warn!("{obstacle}");
-    }
-}
 
 /// Looks for an obstacle to a wait for these locks, for as long as it lasts. Never resolves.
 pub(crate) async fn keep_asking<T>(transport: &Transport, wanted: &Contended) -> T {
@@ -77,6 +39,6 @@ async fn ask(transport: &Transport, name: String) {
     let mut locks = LockClient::new(transport.server(Api::Native).1);
     let checked = timeout(CALL_TIMEOUT, locks.check(CheckRequest { name, token: 0 })).await;
     if let Ok(Ok(response)) = checked {
-        log(&response.get_ref().obstacle);
+        throttle::warn(&response.get_ref().obstacle);
     }
 }
