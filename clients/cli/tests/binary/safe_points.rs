@@ -48,6 +48,8 @@ async fn pins_and_holds_survive_a_crash_and_are_named_as_what_blocks() {
         let ended = ok(&cluster, "safe-point db --release backup -o json").await;
         assert_eq!(ended.json()["released"], existed);
     }
+    // This makes the pin an hour old.
+    ok(&cluster, &format!("raise {}", pin.timestamp() + HOUR)).await;
     assert!(number(&cluster, ADVANCE).await <= pin.timestamp());
     fails(&cluster, &hold(at, "1h"), 1, "TIMESTAMP_TOO_OLD").await;
     let remedy = format!("lease revoke {id}");
