@@ -1,4 +1,4 @@
-//! Helpers for the tests of your own program: a real local [`Server`], and [`drain`], which runs a
+//! Helpers for the tests of your own program: a real local [`Server`], and [`drain()`], which runs a
 //! queue's jobs without waiting for their delays.
 //!
 //! ```no_run
