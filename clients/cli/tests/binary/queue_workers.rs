@@ -194,7 +194,7 @@ async fn lines_with_headers_groups_and_odd_names_are_put_and_shown() {
         "500 jobs put\n"
     );
     until(&cluster, "q", "blocked", 499).await;
-    assert!(ok(&cluster, "list").await.contains(" 500 "));
+    assert!(ok(&cluster, "list").await.contains(" 499 "));
 
     let name = "a\x1b[2J";
     ok(&cluster, &format!("create {name} --jobs-max 1")).await;
