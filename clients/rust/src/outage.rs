@@ -153,7 +153,6 @@ impl Client {
         loop {
             let session = self.session_when_available(options.clone()).await?;
             let ended = stand_by(campaign(latest.insert(session.clone())), &mut active).await;
-            *latest = None;
             match ended {
                 Err(
                     error @ (Error::SessionLost(_) | Error::PlaceLost { .. } | Error::Cancelled),
@@ -170,6 +169,7 @@ impl Client {
                     return done;
                 }
             }
+            *latest = None;
         }
     }
 }

@@ -15,6 +15,7 @@ pub(crate) fn verb_as_name(command: &Command) -> Option<String> {
         Command::Locks(it) => ("locks", "locks", it.name.as_ref()?),
         Command::Elections(it) => ("elections", "elections", it.name.as_ref()?),
         Command::Slots(it) if it.is_short() => ("slots", "slots", it.name.as_ref()?),
+        Command::Tso(it) => ("tso safe-point", "tso safe-point", it.safe_point()?),
         _ => return None,
     };
     let meant = match (typed, name.as_str()) {
@@ -43,6 +44,7 @@ mod tests {
             ("c lock --ttl 5 list", "conclave locks"),
             ("c lock help", "lock --help"),
             ("c elect transfer primary", "NAME --transfer"),
+            ("c tso safe-point list", "conclave tso safe-point`"),
             ("c slots ls", "conclave slots"),
         ] {
             assert!(hint(line).unwrap().contains(meant), "{line}");

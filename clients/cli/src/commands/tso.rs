@@ -63,6 +63,16 @@ pub(crate) struct TsoArgs {
     number: u32,
 }
 
+impl TsoArgs {
+    /// The safe point that the command names, if any.
+    pub(crate) fn safe_point(&self) -> Option<&String> {
+        match &self.command {
+            Some(TsoCommand::SafePoint(args)) => args.name.as_ref(),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Debug, Subcommand)]
 enum TsoCommand {
     /// Set cluster time from the majority of member clocks, even if it moves back.

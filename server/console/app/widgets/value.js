@@ -2,7 +2,7 @@ import { html } from "../html.js";
 import { decode, escaped, fromBase64, hexDump, toBase64, unescaped, utf8, visible } from "../text/bytes.js";
 import { diffLines } from "../text/diff.js";
 import { clipped, counted, size } from "../text/format.js";
-import { button, excerpt, mono, muted } from "./basics.js";
+import { button, mono, muted, name } from "./basics.js";
 import { choice } from "./dialog.js";
 
 /** More text would slow the page down; the download has all of it. */
@@ -17,7 +17,7 @@ const LINES = "\n\t";
 export const preview = (base64) => {
   if (!base64) return muted("empty");
   const bytes = fromBase64(base64.slice(0, 400));
-  return mono(excerpt(decode(bytes) ?? escaped(bytes, LINES)));
+  return mono(name((decode(bytes) ?? escaped(bytes, LINES)).replace(/[\n\t]+/g, " ").trim()));
 };
 
 /** A value as text, or else as a hex dump. @type {(base64: string | undefined, label: string) => View} */

@@ -38,7 +38,7 @@ const BLOCKED_MS_MIN: u64 = 60_000;
 pub(super) struct SafePointArgs {
     /// The safe point; without it, all are listed.
     #[arg(value_parser = NonEmptyStringValueParser::new())]
-    name: Option<String>,
+    pub(super) name: Option<String>,
     /// Raise it to now minus --keep, or to the oldest pin or hold if that is lower.
     #[arg(long, group = "change", requires = "keep")]
     advance: bool,
