@@ -24,8 +24,7 @@ class Batches:
 
     async def submit(self, queue: str, item: Json) -> tuple[Json, int]:
         """Returns the response and the index of the item. Cancelling drops an unsent item."""
-        # With escapes, since the limit is on bytes and a character may have several.
-        if len(ascii(item)) <= ITEM_BYTES_MAX:
+        if is_small(item):
             if queue not in self._open or len(self._open[queue][0]) == ITEMS_MAX:
                 items: list[Json] = []
                 self._open[queue] = items, self._tasks.spawn(self._send(queue, items))
@@ -39,7 +38,7 @@ class Batches:
                     del items[_index(items, item)]
                 raise
             except Exception as error:
-                if len(items) == 1 or not _may_split(error):
+                if len(items) == 1 or not may_split(error):
                     raise
         # The item is large, or its batch failed, perhaps because of another item.
         return await self._execute([item]), 0
@@ -52,12 +51,18 @@ class Batches:
             return await self._execute(items) if items else {}
 
 
+def is_small(item: Json) -> bool:
+    """Whether an item may share a request."""
+    # With escapes, since the limit is on bytes and a character may have several.
+    return len(ascii(item)) <= ITEM_BYTES_MAX
+
+
 def _index(items: list[Json], item: Json) -> int:
     """By identity, since jobs may be equal."""
     return list(map(id, items)).index(id(item))
 
 
-def _may_split(error: Exception) -> bool:
+def may_split(error: Exception) -> bool:
     """Whether the items of a failed batch can be sent again, each under a new request ID."""
     if not isinstance(error, Error):
         return True

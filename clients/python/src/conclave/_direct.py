@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 # How long the attempt may take. Meanwhile, the caller notices no loss and no closing.
 PATIENCE = 0.25
-# After calls have overlapped, all go through the engine for this long, where they can be merged.
+# After calls have overlapped, none is sent alone for this long, so that they can be merged.
 CROWDED_FOR = 0.1
 # A connection is opened once two calls are this close, and closed when it has been idle too long.
 FREQUENT, IDLE_MAX = 1.0, 10.0
@@ -45,10 +45,14 @@ class Direct:
 
     def __init__(self, engine: "Engine") -> None:
         self._engine = engine
-        self._line: _Line | None = None
+        self._line: Line | None = None
         self._is_keeping = False
         self._latest_call: object = None
         self._crowded_until = self._last_end = -math.inf
+
+    @property
+    def is_crowded(self) -> bool:
+        return now() < self._crowded_until
 
     @contextmanager
     def calling(self) -> Iterator[None]:
@@ -79,9 +83,14 @@ class Direct:
         finally:
             session.requests.unfinished.pop(request, None)
 
-    def _usable_line(self) -> "_Line | None":
+    def _usable_line(self) -> "Line | None":
+        """For a call that is sent alone."""
+        return None if self.is_crowded else self.line()
+
+    def line(self) -> "Line | None":
+        """The connection, if this thread may wait for two attempts on it."""
         engine, line, time = self._engine, self._line, now()
-        if time < self._crowded_until or not engine.settings.direct_calls or _is_patched():
+        if not engine.settings.direct_calls or _is_patched():
             return None
         if current_deadline.get() < time + 2 * PATIENCE:
             return None
@@ -95,9 +104,9 @@ class Direct:
         session = self._engine.opened_session()
         if session and not session.loss and not self._is_keeping:
             self._is_keeping = True
-            self._engine.background.spawn(self._keep(_Line(session)))
+            self._engine.background.spawn(self._keep(Line(session)))
 
-    async def _keep(self, line: "_Line") -> None:
+    async def _keep(self, line: "Line") -> None:
         began = now()
         try:
             await self._offer(line, self._engine.transport)
@@ -110,7 +119,7 @@ class Direct:
             await sleep(began + FUTILE_PAUSE - now())
         self._is_keeping = False
 
-    async def _offer(self, line: "_Line", transport: Transport) -> None:
+    async def _offer(self, line: "Line", transport: Transport) -> None:
         """Opens the line, and returns when it should be replaced."""
         credentials, moves = transport.credentials(), transport.moves
         await self._engine.loop.run_in_executor(
@@ -123,7 +132,7 @@ class Direct:
                 return
 
 
-class _Line:
+class Line:
     """A connection that threads take in turn. Whoever has it last closes it.
 
     If a Ctrl-C keeps a thread from giving it back, it is idle from then on, and so is replaced.

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Unpack
 
 from . import _spans
+from ._batches import is_small
 from ._claims import claim_of, encode_claim
 from ._clock import now
 from ._deadlines import no_deadline
@@ -107,7 +108,7 @@ class Queue(Remote):
     ) -> Submitted:
         engine = self._engine
         with _spans.tracing.put([job]) as put, engine.direct.calling():
-            directly = _put_directly(engine, put, guard)
+            directly = _put_directly(engine, put, guard, key_is_unique)
             return directly or engine.block(self._put(put, guard, key_is_unique=key_is_unique))
 
     @remote
@@ -120,9 +121,7 @@ class Queue(Remote):
                 response, index = await session.puts.submit(self.name, jobs[0])
             return [submitted(response, index)]
 
-        job = put.jobs[0]
-        has_shared_key = job.get("key") and not key_is_unique
-        if guard is not None or has_shared_key or any(map(job.get, UNMERGED)):
+        if not _may_merge(put.jobs[0], guard, key_is_unique):
             return (await put_jobs(self._engine, put, guard))[0]
         put.submitted = await send_traced(put.trace, put.jobs, merge)
         return put.submitted[0]
@@ -396,13 +395,24 @@ async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list
     return put.submitted
 
 
-def _put_directly(engine: Engine, put: _spans.Put, guard: Fence | None) -> Submitted | None:
-    """Puts a single job from the caller's thread. Returns None if that is left to the engine."""
+def _may_merge(job: Json, guard: Fence | None, key_is_unique: bool) -> bool:
+    has_shared_key = job.get("key") and not key_is_unique
+    return guard is None and not has_shared_key and not any(map(job.get, UNMERGED))
+
+
+def _put_directly(
+    engine: Engine, put: _spans.Put, guard: Fence | None, key_is_unique: bool
+) -> Submitted | None:
+    """Puts a single job by a direct call. Returns None if that is left to the engine."""
     if len(put.jobs[0]["body"]) > LARGE_BODY:
         return None
-    body = present(jobs=traced(put.trace, put.jobs), guard=encode_guard(guard))
+    [job] = traced(put.trace, put.jobs)
     try:
-        response = engine.direct.execute("/v1/queue/submit", body)
+        if engine.direct.is_crowded and _may_merge(job, guard, key_is_unique) and is_small(job):
+            response, index = engine.couriers.submit(job) or (None, 0)
+        else:
+            body = present(jobs=[job], guard=encode_guard(guard))
+            response, index = engine.direct.execute("/v1/queue/submit", body), 0
     except Error as error:
         if put.trace and may_fit_untraced(error):
             return None
@@ -410,7 +420,7 @@ def _put_directly(engine: Engine, put: _spans.Put, guard: Fence | None) -> Submi
             raise
     if response is None:
         return None
-    put.submitted = [submitted(response, 0)]
+    put.submitted = [submitted(response, index)]
     return put.submitted[0]
 
 
