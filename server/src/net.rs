@@ -2,6 +2,7 @@
 
 pub(crate) mod acceptor;
 pub(crate) mod authority;
+pub(crate) mod batched;
 pub(crate) mod client_stream;
 pub(crate) mod keepalive;
 

@@ -20,7 +20,10 @@ use tonic::body::Body;
 use crate::{
     api::routes::Routes,
     config::keepalive::Keepalive,
-    net::{self, Connection, ConnectionReceiver, acceptor, client_stream::ClientStream},
+    net::{
+        self, Connection, ConnectionReceiver, acceptor, batched::Batched,
+        client_stream::ClientStream,
+    },
     node::caller,
     pacer::{self, paced},
     worker,
@@ -148,14 +151,16 @@ async fn serve_one(
         routes.handle(request)
     };
     let from = Arc::<str>::from(from);
+    let batched = Batched::new(stream);
     let stream = TokioIo::new(ClientStream::new(
-        stream,
+        batched.clone(),
         keepalive,
         Arc::clone(&acceptor),
         Arc::clone(&from),
     ));
     let served = builder.serve_connection(stream, service_fn(handle));
-    if let Err(error) = caller::at(from, watcher.watch(served.into_owned())).await {
+    let served = batched.drive(watcher.watch(served.into_owned()));
+    if let Err(error) = caller::at(from, served).await {
         tracing::debug!(error, "client connection failed");
     }
     drop(place);

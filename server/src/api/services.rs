@@ -181,8 +181,7 @@ impl Services {
 
     /// Fails if the service is unknown.
     fn work(&self, request: Request<Body>) -> Work {
-        let name = service(request.uri().path()).to_owned();
-        let name = name.as_str();
+        let name = service(request.uri().path());
         match self.by_name.get(name) {
             Some(forms) if request.headers().contains_key(ENCODING) => (forms.compressing)(request),
             Some(forms) => (forms.plain)(request),
