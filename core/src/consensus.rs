@@ -447,6 +447,7 @@ impl Consensus {
     /// whenever an entry may have been proposed or committed.
     pub(crate) fn expedite_if_late(&mut self, now_us: u64) {
         let (last, committed) = (self.last_index(), self.committed());
+        self.deferral.follow_log(last, committed, now_us);
         if self.leads() && self.deferral.becomes_late(last, committed, now_us) {
             self.raw.raft.bcast_append();
         }

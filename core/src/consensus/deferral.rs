@@ -8,6 +8,10 @@
 //! A follower that serves clients receives appends immediately, since it responds from its applied
 //! state, but it syncs lazily ([`SYNC_LAZILY`]).
 //!
+//! Waiting saves something only if more entries follow soon, and it delays that follower's watchers.
+//! So a leader that was *idle*, with nothing to commit for [`IDLE_US`], sends its next entry to all
+//! followers at once, and tells them as soon as it is committed.
+//!
 //! If a commit is late, all followers receive and sync appends immediately until it completes.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry as Slot};
@@ -19,6 +23,10 @@ use crate::ids::Index;
 
 /// The maximum deferral. Watchers on such a follower see events that much later.
 const DEFER_US: u64 = 2_000;
+
+/// A leader that had nothing to commit for this long is idle. Entries that are this far apart would
+/// not share a deferred append anyway.
+const IDLE_US: u64 = DEFER_US;
 
 /// A commit is late once it takes longer than both this multiple of the usual latency and
 /// `LATE_US`, which exceeds the sync time of most disks.
@@ -49,6 +57,10 @@ pub(super) struct Deferral {
     /// The entry whose commit is being timed.
     awaited: Option<TimedCommit>,
     is_late: bool,
+    /// The last entry, and when it was committed, if it was.
+    newest: (Index, Option<u64>),
+    /// Whether that entry came after a pause.
+    is_idle: bool,
     /// The smoothed commit latency, excluding late commits.
     typical_us: u64,
 }
@@ -77,6 +89,23 @@ impl Deferral {
 
     pub(super) fn holds(&self, follower: u64) -> bool {
         self.held.contains_key(&follower)
+    }
+
+    /// Records the last and committed indexes, to notice pauses between entries.
+    pub(super) fn follow_log(&mut self, last: Index, committed: Index, now_us: u64) {
+        let (newest, committed_us) = &mut self.newest;
+        if *newest != last {
+            self.is_idle = committed_us.is_some_and(|it| now_us >= it + IDLE_US);
+            (*newest, *committed_us) = (last, None);
+        }
+        if committed >= last {
+            committed_us.get_or_insert(now_us);
+        }
+    }
+
+    /// Whether the last entry came after a pause, so that no other is likely to follow it soon.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_idle
     }
 
     /// When a deferred append is due or a commit becomes late.
@@ -167,7 +196,7 @@ impl Deferral {
 
     fn pass_append(&mut self, append: Message, now_us: u64, leaving: &mut Vec<Message>) {
         let is_eager = self.is_late || self.eager.contains(&append.to);
-        let waits = !is_eager && !self.serves_until_us.contains_key(&append.to);
+        let waits = !is_eager && !self.is_idle && !self.serves_until_us.contains_key(&append.to);
         let due_us = now_us + DEFER_US;
         match self.held.entry(append.to) {
             Slot::Vacant(slot) if waits && !append.entries.is_empty() => {
@@ -272,6 +301,23 @@ mod tests {
         assert_eq!(late[0].commit, 6, "the newest word on what is committed");
         assert_eq!(late[0].context, SYNC_LAZILY);
         assert_eq!(deferral.next_due_us(), None);
+    }
+
+    #[test]
+    fn only_an_entry_after_a_pause_goes_to_all_followers_at_once() {
+        let mut deferral = with_eager(&[(2, 5), (3, 4)]);
+        deferral.follow_log(5, 5, 0);
+        deferral.follow_log(6, 5, IDLE_US);
+        let sent = deferral.pass(vec![append(3, 5, 1)], IDLE_US);
+        assert_eq!(seen(&sent), [(3, 5, 1)]);
+        assert_eq!(sent[0].context, SYNC_LAZILY);
+        // The pause begins with the commit, however long that has taken.
+        deferral.follow_log(6, 6, 5 * IDLE_US);
+        assert!(deferral.is_idle());
+        deferral.follow_log(7, 6, 6 * IDLE_US - 1);
+        assert_eq!(deferral.pass(vec![append(3, 6, 1)], 6 * IDLE_US - 1), []);
+        deferral.follow_log(8, 6, 9 * IDLE_US);
+        assert!(!deferral.is_idle(), "entry 7 is not committed");
     }
 
     #[test]

@@ -137,6 +137,13 @@ impl Consensus {
         }
     }
 
+    /// Notifies followers of the latest commit if no append is likely to follow soon.
+    pub(crate) fn broadcast_commit_if_idle(&mut self) {
+        if self.deferral.is_idle() {
+            self.broadcast_commit();
+        }
+    }
+
     /// Notifies one follower of a commit unless already done, merging with other appends in this
     /// iteration. A follower whose appends are paused learns of it from the next one.
     pub(crate) fn send_commit(&mut self, follower: NodeId, entry: Index) {

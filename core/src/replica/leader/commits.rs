@@ -8,10 +8,10 @@ use crate::{
     machine::Machine,
 };
 
-/// How long the leader waits for an append to carry a commit before sending it separately. On an
-/// idle cluster, watchers on followers see events that much later. Clients awaiting a response or
-/// lock do not, unless another member forwarded their request earlier. (Deferred appends can also
-/// delay them; see `consensus/deferral.rs`.)
+/// How long a busy leader waits for an append to carry a commit before sending it separately. The
+/// runtime's timers add up to a millisecond. If no append comes, watchers on followers see events that
+/// much later. Clients awaiting a response or lock do not, unless another member forwarded their
+/// request earlier. An idle leader does not wait; see `consensus/deferral.rs`.
 const BROADCAST_COMMIT_WITHIN_US: u64 = 1_000;
 
 /// How long the leader delays applying a slow entry, so that all followers learn of its commit.
@@ -50,8 +50,10 @@ impl Leadership {
 
 impl<M: Machine> Leader<'_, M> {
     /// Notifies followers of commits that their clients await, before applying those entries here.
+    /// An idle leader notifies all, since they may have watchers.
     pub(crate) fn send_awaited_commits(&mut self) {
         let (awaited, consensus) = (&mut self.own.commits.awaited, &mut self.base.consensus);
+        consensus.broadcast_commit_if_idle();
         let committed = consensus.committed();
         while let Some((entry, follower)) = awaited.front().copied()
             && entry <= committed

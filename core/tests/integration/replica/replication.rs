@@ -101,6 +101,24 @@ fn a_follower_syncs_immediately_only_if_the_leader_needs_it_for_a_quorum() {
 }
 
 #[test]
+fn followers_hear_of_a_commit_at_once_only_after_a_pause() {
+    let mut cluster = Cluster::ready(3);
+    let leader = cluster.leader();
+    let members_with_entry = |cluster: &mut Cluster| {
+        cluster.append(leader, "a");
+        cluster.settle();
+        let last = cluster.nodes[&leader].replica.status().last;
+        let nodes = cluster.nodes.values();
+        nodes
+            .filter(|it| it.replica.state().applied() == last)
+            .count()
+    };
+    cluster.run_ms(200);
+    assert_eq!(members_with_entry(&mut cluster), 3);
+    assert_eq!(members_with_entry(&mut cluster), 1);
+}
+
+#[test]
 fn a_command_that_is_not_urgent_shares_the_entry_of_the_next_command() {
     let mut cluster = Cluster::ready(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
