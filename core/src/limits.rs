@@ -212,7 +212,7 @@ pub const LOG_READ_BYTES: u64 = 4 << 20;
 /// Bytes of entries after which an iteration stops applying, so that heartbeats continue.
 pub const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
 
-/// The default number of entries between checkpoints.
+/// The default number of entries between checkpoints. More for a large state.
 pub const CHECKPOINT_ENTRIES: u64 = 100_000;
 /// Log bytes after which a checkpoint is due, since startup must read them. More for a large state.
 pub const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;

@@ -596,6 +596,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.replica.set_leader_priority(priority);
     }
 
+    /// Makes [`Stores::checkpoint_every`] a minimum, which a large state raises.
+    #[doc(hidden)]
+    pub fn scale_checkpoint_interval(&mut self) {
+        self.schedule.follow_state();
+    }
+
     fn publish_status(&self) {
         let (shared, replica) = (&self.shared, &self.replica);
         (shared.log_cache_bytes).store(replica.log_cache_bytes(), Ordering::Relaxed);

@@ -172,6 +172,7 @@ impl Server {
         let _lock = storage::lock_if_exists(&options.data_dir())?;
         let mut settings = startup::settings(options)?;
         settings.extra = extra.clone();
+        settings.extra.scales_snapshot_count = options.snapshot_count == 0;
         let jwt = settings.jwt.as_ref().map(Jwt::open).transpose()?;
         let logins = Logins::new(settings.bcrypt_cost, jwt).with_ttl(extra.auth_token_ttl);
         let control = runtime()?;

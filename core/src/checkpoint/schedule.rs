@@ -4,12 +4,18 @@ use crate::{ids::Index, limits, planted};
 
 /// See [`Schedule::is_overdue`].
 const OVERDUE_INTERVALS: u64 = 4;
+/// By default, each of these in the state allows one more entry between checkpoints. A million small
+/// keys then get a checkpoint every 480,000 entries, which adds about 3 µs to each write. Replaying
+/// that many takes about as long as loading the checkpoint, so a restart still takes seconds.
+const STATE_BYTES_PER_ENTRY: u64 = 1 << 10;
 
 /// The checkpoint schedule. Only one checkpoint is written at a time.
 #[derive(Debug)]
 pub struct Schedule {
     /// Entries between two checkpoints.
     every: Index,
+    /// Whether a large state gets more entries than that.
+    follows_state: bool,
     /// Above this size, the log is not retained for lagging members.
     log_bytes_max: u64,
     /// The newest durable checkpoint; 0 for none.
@@ -31,6 +37,7 @@ impl Schedule {
     pub fn new(every: Index, log_bytes_max: u64, newest: Index) -> Self {
         Self {
             every: every.max(1),
+            follows_state: false,
             log_bytes_max,
             newest,
             older: 0,
@@ -39,6 +46,12 @@ impl Schedule {
             wanted: 0,
             abandoned_below: 0,
         }
+    }
+
+    /// Lets the number of entries between checkpoints grow with the state, so that their cost per
+    /// entry does not.
+    pub(crate) fn follow_state(&mut self) {
+        self.follows_state = true;
     }
 
     /// Requests a checkpoint that includes this entry, for another member.
@@ -52,9 +65,17 @@ impl Schedule {
         let entries = applied.saturating_sub(self.newest);
         let bytes = written_bytes.saturating_sub(self.begun_bytes);
         let is_wanted = self.newest < self.wanted && self.wanted <= applied;
-        let is_enough =
-            entries >= self.every || bytes >= self.threshold_bytes(state_bytes) || is_wanted;
+        let is_enough = entries >= self.threshold_entries(state_bytes)
+            || bytes >= self.threshold_bytes(state_bytes)
+            || is_wanted;
         is_enough && entries > 0 && !self.is_writing
+    }
+
+    fn threshold_entries(&self, state_bytes: u64) -> Index {
+        match self.follows_state {
+            true => self.every.max(state_bytes / STATE_BYTES_PER_ENTRY),
+            false => self.every,
+        }
     }
 
     /// The log bytes that justify a checkpoint: as many as it writes and reads back, or about a
@@ -200,6 +221,16 @@ mod tests {
         assert!(schedule.is_due(51, large / 3, large));
         // At any state size, the log has room for the entries of two checkpoint intervals.
         assert!(schedule.is_due(51, limits::LOG_BYTES_MAX / 4, u64::MAX));
+    }
+
+    #[test]
+    fn only_the_default_number_of_entries_follows_the_state() {
+        let mut schedule = Schedule::new(100, limits::LOG_BYTES_MAX, 0);
+        let large = 500 * STATE_BYTES_PER_ENTRY;
+        assert!(schedule.is_due(100, 0, large));
+        schedule.follow_state();
+        assert!(!schedule.is_due(499, 0, large) && schedule.is_due(500, 0, large));
+        assert!(!schedule.is_due(99, 0, 0) && schedule.is_due(100, 0, 0));
     }
 
     #[test]

@@ -119,7 +119,7 @@ pub struct Options {
     /// State size in bytes above which commands that grow it are rejected. 0 means 2 GiB; a
     /// negative number means unlimited.
     pub quota_backend_bytes: i64,
-    /// Log entries between checkpoints; 0 means the default.
+    /// Log entries between checkpoints. 0 means 100,000, or one per KiB of the state if that is more.
     pub snapshot_count: u64,
     /// Bytes of log retained for offline members. A member that needs older entries gets a
     /// checkpoint instead. 0 means 1 GiB.
@@ -176,7 +176,7 @@ impl Default for Options {
             auto_compaction_mode: CompactionMode::default(),
             auto_compaction_retention: None,
             quota_backend_bytes: 0,
-            snapshot_count: limits::CHECKPOINT_ENTRIES,
+            snapshot_count: 0,
             log_retention_bytes: limits::LOG_BYTES_MAX,
             watch_progress_notify_interval_ms: 0,
             keepalive: Keepalive::default(),
@@ -233,7 +233,7 @@ pub struct Settings {
     pub retention: Option<Retention>,
     /// State size in bytes above which commands that grow it are rejected.
     pub quota_bytes: u64,
-    /// Entries between checkpoints, at least 1.
+    /// Entries between checkpoints, at least 1. See [`Options::snapshot_count`] for a large state.
     pub snapshot_count: u64,
     /// Bytes of log retained for offline members, at least 1.
     pub log_retention_bytes: u64,

@@ -68,6 +68,9 @@ pub(crate) fn open_node(
     let on_disk = (storage.evicted, storage.log_reader);
     let opened = node::open_bounded(config, settings.allowance(), on_disk, stores, outlets);
     let (handle, mut node) = opened.map_err(ServerError::Thread)?;
+    if settings.extra.scales_snapshot_count {
+        node.scale_checkpoint_interval();
+    }
     let (store, directory) = (
         Arc::clone(&storage.payloads),
         settings.data_dir.join(PAYLOADS),

@@ -171,8 +171,8 @@ pub(crate) struct ServeArgs {
     /// Disk space for the bodies of all jobs; by default 8 times the quota. With 0 they stay in memory.
     #[arg(long, value_parser = disk_bytes, value_name = "BYTES", allow_negative_numbers = true)]
     pub(crate) queue_disk_bytes: Option<u64>,
-    /// Number of log entries between checkpoints.
-    #[arg(long, default_value_t = 100_000, value_name = "ENTRIES")]
+    /// Number of log entries between checkpoints; 0 for 100000, or one per KiB of state if that is more.
+    #[arg(long, default_value_t = 0, value_name = "ENTRIES")]
     pub(crate) snapshot_count: u64,
     /// Bytes of log kept for members that are down; a member that needs more gets a checkpoint.
     #[arg(long, default_value_t = 1 << 30, value_name = "BYTES")]

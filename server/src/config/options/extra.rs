@@ -40,6 +40,8 @@ pub struct ExtraOptions {
     pub(crate) voters_needed: usize,
     /// The entries of `--members`, if any.
     pub(crate) list: Vec<Listed>,
+    /// Whether `snapshot_count` was left to its default, which a large state raises.
+    pub(crate) scales_snapshot_count: bool,
 }
 
 /// When metrics show queue names. Otherwise the queues are aggregated into one.
