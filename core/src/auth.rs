@@ -69,7 +69,8 @@ pub enum Denied {
 }
 
 /// Users and roles.
-#[derive(Clone, Debug, PartialEq)]
+// With `Eq`, an `Arc` of it equals its clones at once. The node compares its status in each iteration.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Auth {
     pub(crate) is_enabled: bool,
     pub(crate) revision: u64,
@@ -80,7 +81,7 @@ pub struct Auth {
 }
 
 /// A user.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     /// The bcrypt hash of the password. If empty, password login is disabled.
     pub password_hash: String,
@@ -93,7 +94,7 @@ pub struct User {
 }
 
 /// A set of permissions.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     /// Keyed by range in wire format; see [`KeyRange::new`].
     pub permissions: BTreeMap<(Bytes, Bytes), Kind>,
@@ -109,7 +110,7 @@ pub enum Kind {
 }
 
 /// The union of the permissions of a user's roles.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EffectivePermissions {
     is_root: bool,
     reads: Spans,

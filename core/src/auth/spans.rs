@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 /// Sorted ranges. An end of `None` is unbounded.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Spans(Vec<(Bytes, Option<Bytes>)>);
 
 impl Spans {
