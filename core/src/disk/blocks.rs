@@ -1,11 +1,14 @@
 //! Turns writes of any offset and length into writes of whole blocks.
 
-use std::{io, ops::Range, path::PathBuf};
+use std::{io, mem, ops::Range, path::PathBuf};
 
 use super::direct::{BLOCK, BLOCK_U64, DirectFile};
 
 /// How many bytes of an existing file are loaded at a time.
 const READ_AHEAD_BYTES: u64 = 1 << 20;
+/// A buffer up to this size serves the next blocks too, since a new one costs a page fault for each
+/// block. The log grows in steps of a megabyte.
+const REUSED_BYTES_MAX: usize = 2 << 20;
 
 /// A file that buffers writes until [`BlockFile::sync`], or until another region must be loaded.
 #[derive(Debug)]
@@ -129,10 +132,13 @@ impl BlockFile {
             0 => end,
             _ => self.length.min(offset + READ_AHEAD_BYTES),
         };
-        let mut part = Blocks::zeros(offset, end.max(ahead))?;
-        let (start, part_end) = (part.start, part.start + part.bytes.len() as u64);
-        match self.part.range(start, offset) {
-            Some(head) => part.bytes[..head.len()].copy_from_slice(&self.part.bytes[head]),
+        let start = offset / BLOCK_U64 * BLOCK_U64;
+        let head = self.part.range(start, offset);
+        let head = head.map(|head| self.part.bytes[head].to_vec());
+        let mut part = mem::take(&mut self.part).into_zeros(start, end.max(ahead))?;
+        let part_end = start + part.bytes.len() as u64;
+        match head {
+            Some(head) => part.bytes[..head.len()].copy_from_slice(&head),
             None => self.load(&mut part, start..offset)?,
         }
         self.load(&mut part, end..part_end)?;
@@ -148,15 +154,17 @@ impl BlockFile {
 }
 
 impl Blocks {
-    /// The blocks that cover a region of the file.
-    fn zeros(offset: u64, end: u64) -> io::Result<Self> {
-        let start = offset / BLOCK_U64 * BLOCK_U64;
+    /// The blocks that cover another region of the file, which starts with a block.
+    fn into_zeros(self, start: u64, end: u64) -> io::Result<Self> {
         let length = end.next_multiple_of(BLOCK_U64) - start;
         let length = usize::try_from(length).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        Ok(Self {
-            start,
-            bytes: vec![0; length],
-        })
+        let mut bytes = self.bytes;
+        if bytes.capacity() < length || bytes.capacity() > REUSED_BYTES_MAX {
+            bytes = Vec::with_capacity(length);
+        }
+        bytes.clear();
+        bytes.resize(length, 0);
+        Ok(Self { start, bytes })
     }
 
     /// Maps a file range into the buffer, if fully contained.
