@@ -62,20 +62,21 @@ pub(crate) fn stage(
         keeps_revisions,
         ..Continuation::default()
     };
-    restore::stage(path, &topology, continuation, |sink, importer| {
+    let staged = restore::stage(path, continuation, |sink, importer| {
         let Seed::Snapshot(snapshot) = seed else {
             sink(Record::System(CheckpointSystem {
                 apply_version: APPLY_VERSION_LATEST - u32::from(settings.hold_upgrade),
                 ..CheckpointSystem::default()
             }))?;
-            return Ok((1, ()));
+            return Ok((1, topology, ()));
         };
         if !snapshot.is_verified() {
             return Err(io::Error::other("its hash is missing or wrong"));
         }
         let contents = snapshot.read_all(sink, &mut |payload| importer.push(payload))?;
-        Ok((contents.revision, ()))
-    })
+        Ok((contents.revision, topology, ()))
+    });
+    staged.map(drop)
 }
 
 /// Makes the staged cluster the directory's own.

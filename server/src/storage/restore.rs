@@ -7,6 +7,8 @@
 //! finishes moving the files into place. The cluster gets a new ID, so no old member can connect.
 //! Two restores of one file get the same ID; `peers::lineage` keeps them apart.
 
+mod unhashed;
+
 use std::{
     fs::{self, File},
     io, iter, mem, panic,
@@ -30,6 +32,8 @@ use conclave_core::{
 use conclave_primitives::Coordinator;
 use conclave_proto::internal::checkpoint_record::Record;
 
+#[doc(hidden)]
+pub use self::unhashed::from_file_while_hashing;
 use crate::{
     config::{
         error::OptionsError,
@@ -56,8 +60,11 @@ const BATCH_BYTES: usize = 256 << 10;
 /// Batches buffered for the disk.
 const QUEUED_MAX: usize = 16;
 
-/// Records for the writing thread. The last batch also has their newest revision.
-type RecordBatch = (Vec<Record>, Option<Revision>);
+/// Records for the writing thread. The last batch also has the new cluster's ID, and their newest revision.
+type RecordBatch = (Vec<Record>, Option<(u64, Revision)>);
+/// What the source of a new cluster's records returns: their newest revision, that cluster, and a result
+/// for its caller.
+type Source<T> = io::Result<(Revision, Topology, T)>;
 
 /// Where the revisions of a restored cluster continue. Must be the same on all its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -149,7 +156,20 @@ pub fn from_snapshot_numbered(
     options: &Options,
     numbering: Numbering,
 ) -> Result<(Topology, Contents), RestoreError> {
-    let (mut options, continuation) = (options.clone(), numbering.continuation());
+    if !snapshot.is_verified() {
+        snapshot.contents().map_err(RestoreError::Snapshot)?;
+    }
+    restore_hashed_by(snapshot, options, numbering, || Ok(snapshot.hash.clone()))
+}
+
+/// Asks for the snapshot's hash only once it has read all records.
+fn restore_hashed_by(
+    snapshot: &Snapshot,
+    options: &Options,
+    numbering: Numbering,
+    hash: impl FnOnce() -> io::Result<String>,
+) -> Result<(Topology, Contents), RestoreError> {
+    let continuation = numbering.continuation();
     let (floor, skipped) = match numbering.revisions {
         Revisions::Short => (0, 0),
         Revisions::Large => (LARGE_REVISIONS_FROM, 0),
@@ -157,29 +177,29 @@ pub fn from_snapshot_numbered(
     };
     let saved = snapshot.apply_version().map_err(RestoreError::Snapshot)?;
     let version = continuation.apply_version(saved.unwrap_or(0));
-    // Add every input of the first checkpoint: members that differ in one must not form a cluster.
-    options.initial_cluster_token += &format!("{} {version} {floor}", snapshot.hash);
+    // With the hash, every input of the first checkpoint: members that differ in one must not form a cluster.
+    let mut inputs = format!("{version} {floor}");
     if continuation != Continuation::default() {
         let Continuation {
             keeps_revisions,
             timestamps_floor,
         } = continuation;
-        options.initial_cluster_token +=
-            &format!(" {keeps_revisions} {skipped} {timestamps_floor}");
+        inputs += &format!(" {keeps_revisions} {skipped} {timestamps_floor}");
     }
-    let (topology, path) = (options.founders()?, options.data_dir());
-    if !snapshot.is_verified() {
-        snapshot.contents().map_err(RestoreError::Snapshot)?;
-    }
+    options.founders()?;
+    let path = options.data_dir();
     storage::make_durable(&path).map_err(failed(&path))?;
     let _lock = storage::lock_if_exists(&path)?;
-    check(&options)?;
-    let contents = stage(&path, &topology, continuation, |sink, importer| {
+    check(options)?;
+    let restored = stage(&path, continuation, |sink, importer| {
         let contents = snapshot.read_all(sink, &mut |payload| importer.push(payload))?;
-        Ok((contents.revision.max(floor) + skipped, contents))
+        let mut options = options.clone();
+        options.initial_cluster_token += &format!("{} {inputs}", hash()?);
+        let topology = options.founders().map_err(io::Error::other)?;
+        Ok((contents.revision.max(floor) + skipped, topology, contents))
     })?;
     commit(&path, UNSTARTED).map_err(failed(&path))?;
-    Ok((topology, contents))
+    Ok(restored)
 }
 
 /// [`Numbering::upgrades`] for the default numbering.
@@ -230,15 +250,10 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
     }
     let alone = vec![(name.clone(), peer_url)];
     let topology = Topology::new(name, alone, &random::random().to_string())?;
-    stage(
-        path,
-        &topology,
-        Continuation::default(),
-        |sink, importer| {
-            payloads::copy_fresh(&state, &old.payloads, importer)?;
-            Ok((read_state(&mut state, sink)?, ()))
-        },
-    )?;
+    let (topology, ()) = stage(path, Continuation::default(), |sink, importer| {
+        payloads::copy_fresh(&state, &old.payloads, importer)?;
+        Ok((read_state(&mut state, sink)?, topology, ()))
+    })?;
     keep_earlier_files(path)
         .and_then(|()| commit(path, FORCED))
         .map_err(failed(path))?;
@@ -301,15 +316,14 @@ fn read_state(state: &mut State<Coordinator>, sink: Sink<'_>) -> io::Result<Revi
     Ok(state.keyspace().revision())
 }
 
-/// Writes all of a member's files to [`UNFINISHED`]. `read` yields the old records and their newest
-/// revision, and the payloads that the packs of the data directory lack. A failure leaves that
+/// Writes all of a member's files to [`UNFINISHED`]. `read` yields the old records,
+/// and the payloads that the packs of the data directory lack. A failure leaves that
 /// directory in place but empty, so that no server starts without the data.
 pub(super) fn stage<T>(
     data_dir: &Path,
-    topology: &Topology,
     continuation: Continuation,
-    read: impl FnOnce(Sink<'_>, &mut Importer) -> io::Result<(Revision, T)>,
-) -> Result<T, RestoreError> {
+    read: impl FnOnce(Sink<'_>, &mut Importer) -> Source<T>,
+) -> Result<(Topology, T), RestoreError> {
     let path = data_dir.join(UNFINISHED);
     // Staging takes long enough for a volume to be mounted.
     let directory = OpenDirectory::new(data_dir).map_err(failed(data_dir))?;
@@ -320,26 +334,23 @@ pub(super) fn stage<T>(
         remove(&payloads::staged(data_dir))
     };
     empty().map_err(failed(data_dir))?;
-    let staged = write_state(data_dir, topology.cluster, continuation, read).and_then(|result| {
+    let staged = write_state(data_dir, continuation, read).and_then(|(topology, result)| {
         directory.checked_path().map_err(failed(data_dir))?;
-        write_log(&path, topology)?;
-        members::write(&path, topology).map_err(failed(data_dir))?;
-        Ok(result)
+        write_log(&path, &topology)?;
+        members::write(&path, &topology).map_err(failed(data_dir))?;
+        Ok((topology, result))
     });
     staged.inspect_err(|_| drop(empty()))
 }
 
 fn write_state<T>(
     data_dir: &Path,
-    cluster: u64,
     continuation: Continuation,
-    read: impl FnOnce(Sink<'_>, &mut Importer) -> io::Result<(Revision, T)>,
-) -> Result<T, RestoreError> {
+    read: impl FnOnce(Sink<'_>, &mut Importer) -> Source<T>,
+) -> Result<(Topology, T), RestoreError> {
     let path = &data_dir.join(UNFINISHED);
     let mut importer = Importer::new(payloads::open_staged(data_dir)?);
-    let written = write_checkpoint(path, cluster, continuation, |sink| {
-        read(sink, &mut importer)
-    });
+    let written = write_checkpoint(path, continuation, |sink| read(sink, &mut importer));
     let result = written.map_err(|error| match error {
         // Reading never fails this way.
         RestoreError::Snapshot(error) if is_full(&error) => failed(path)(error).into(),
@@ -351,17 +362,16 @@ fn write_state<T>(
 
 fn write_checkpoint<T>(
     path: &Path,
-    cluster: u64,
     continuation: Continuation,
-    read: impl FnOnce(Sink<'_>) -> io::Result<(Revision, T)>,
-) -> Result<T, RestoreError> {
+    read: impl FnOnce(Sink<'_>) -> Source<T>,
+) -> Result<(Topology, T), RestoreError> {
     let (at, _) = FirstCheckpoint::AT;
     let mut store = storage::open_checkpoints(path)?;
     let (sender, batches) = mpsc::sync_channel(QUEUED_MAX);
     let mut first = FirstCheckpoint::new(continuation);
-    let mut encode = move |(batch, last_revision): RecordBatch| {
+    let mut encode = move |(batch, last): RecordBatch| {
         let mut encoded = Vec::from_iter(batch.into_iter().filter_map(|old| first.record(old)));
-        if let Some(revision) = last_revision {
+        if let Some((cluster, revision)) = last {
             encoded.extend(mem::take(&mut first).finish(cluster, revision));
         }
         encoded
@@ -381,12 +391,12 @@ fn write_checkpoint<T>(
 }
 
 fn send_batches<T>(
-    read: impl FnOnce(Sink<'_>) -> io::Result<(Revision, T)>,
+    read: impl FnOnce(Sink<'_>) -> Source<T>,
     sender: mpsc::SyncSender<RecordBatch>,
-) -> io::Result<T> {
+) -> io::Result<(Topology, T)> {
     let send = |batch| sender.send(batch).map_err(io::Error::other);
     let (mut batch, mut bytes) = (Vec::new(), 0);
-    let (revision, result) = read(&mut |record| {
+    let (revision, topology, result) = read(&mut |record| {
         bytes += size_of::<Record>() + record.encoded_len();
         batch.push(record);
         if bytes < BATCH_BYTES {
@@ -395,8 +405,8 @@ fn send_batches<T>(
         bytes = 0;
         send((mem::take(&mut batch), None))
     })?;
-    send((batch, Some(revision)))?;
-    Ok(result)
+    send((batch, Some((topology.cluster, revision))))?;
+    Ok((topology, result))
 }
 
 /// Writes an empty log that continues from the first checkpoint.

@@ -80,6 +80,13 @@ pub struct Snapshot {
     pub is_possibly_stale: bool,
 }
 
+/// The fields `hash` and `is_intact` of a [`Snapshot`].
+#[derive(Clone, Debug)]
+pub(crate) struct Hash {
+    pub(crate) hex: String,
+    pub(crate) is_intact: Option<bool>,
+}
+
 /// The software that wrote a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
@@ -127,11 +134,36 @@ impl Snapshot {
     }
 
     fn of_medium(file: Box<dyn Medium>, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
+        let snapshot = Self::unhashed(file, read_bytes)?;
+        let hash = snapshot.compute_hash(&snapshot.read_bytes)?;
+        Ok(snapshot.with_hash(hash))
+    }
+
+    /// Opens a file, which counts as unverified until [`Self::with_hash`].
+    pub(crate) fn unhashed(file: Box<dyn Medium>, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
         let bytes = file.size()?;
         // This also rejects other file types before reading them in full.
         let marks = Marks::of(&*file)?;
-        let has_hash = bytes % BLOCK_BYTES == HASH_BYTES;
-        let covered = bytes - if has_hash { HASH_BYTES } else { 0 };
+        Ok(Self {
+            file,
+            read_bytes,
+            lost_bodies: marks.lost_bodies,
+            bytes,
+            hash: String::new(),
+            is_intact: None,
+            is_possibly_stale: marks.is_possibly_stale,
+        })
+    }
+
+    /// Whether its size leaves room for a trailing hash.
+    pub(crate) fn has_hash(&self) -> bool {
+        self.bytes % BLOCK_BYTES == HASH_BYTES
+    }
+
+    /// Reads the whole file, and adds to `read_bytes` meanwhile.
+    pub(crate) fn compute_hash(&self, read_bytes: &AtomicU64) -> io::Result<Hash> {
+        let (file, has_hash) = (&*self.file, self.has_hash());
+        let covered = self.bytes - if has_hash { HASH_BYTES } else { 0 };
         let mut sum = Context::new(&SHA256);
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, file.starting_at(0).take(covered));
         while let chunk @ [_, ..] = reader.fill_buf()? {
@@ -144,15 +176,18 @@ impl Snapshot {
         if has_hash {
             file.read_exact_at(&mut given, covered)?;
         }
-        Ok(Self {
-            file,
-            read_bytes,
-            lost_bodies: marks.lost_bodies,
-            bytes,
-            hash: hex(sum.as_ref()),
+        Ok(Hash {
+            hex: hex(sum.as_ref()),
             is_intact: has_hash.then(|| sum.as_ref() == given),
-            is_possibly_stale: marks.is_possibly_stale,
         })
+    }
+
+    pub(crate) fn with_hash(self, hash: Hash) -> Self {
+        Self {
+            hash: hash.hex,
+            is_intact: hash.is_intact,
+            ..self
+        }
     }
 
     /// Whether the file ends with its hash.

@@ -388,10 +388,20 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
         }
         checked => checked.map_err(failed)?,
     }
-    let (snapshot, progress) = args.source.open(&nearest_directory(&options.data_dir())?)?;
+    let mut restored = None;
+    let scratch = nearest_directory(&options.data_dir())?;
+    let (snapshot, progress) = args.source.open_with(&scratch, |input, read_bytes| {
+        let Input::File(file) = input else {
+            return input.snapshot(read_bytes);
+        };
+        let snapshot;
+        (snapshot, restored) =
+            restore::from_file_while_hashing(file, read_bytes, &options, numbering)?;
+        Ok(snapshot)
+    })?;
     let version = (snapshot.apply_version()).map_err(about(&args.source.name()))?;
-    let (topology, contents) =
-        restore::from_snapshot_numbered(&snapshot, &options, numbering).map_err(failed)?;
+    let restore = || restore::from_snapshot_numbered(&snapshot, &options, numbering);
+    let (topology, contents) = restored.unwrap_or_else(restore).map_err(failed)?;
     drop(progress);
     warn_of_losses(&snapshot, &contents);
     args.numbering.warn(contents.revision);
@@ -448,6 +458,15 @@ impl Source {
     /// Checks the hash. Also returns the progress report for reading the records. A stream is copied
     /// to `scratch`.
     fn open(&self, scratch: &Path) -> Result<(Snapshot, Progress), Failure> {
+        self.open_with(scratch, |input, read_bytes| input.snapshot(read_bytes))
+    }
+
+    /// Like [`Self::open`], with this function in place of [`Input::snapshot`].
+    fn open_with(
+        &self,
+        scratch: &Path,
+        hash: impl FnOnce(Input<'_>, Arc<AtomicU64>) -> io::Result<Snapshot>,
+    ) -> Result<(Snapshot, Progress), Failure> {
         let name = self.name();
         let input = Input::open(&self.file, scratch).map_err(about(&name))?;
         let total = input.size().map_err(about(&name))?;
@@ -456,10 +475,8 @@ impl Source {
             read_bytes.store(0, Ordering::Relaxed);
             show_bytes(what, &read_bytes, total)
         };
-        let progress = step("checking the hash:");
-        let snapshot = input
-            .snapshot(Arc::clone(&read_bytes))
-            .map_err(about(&name))?;
+        let progress = step("reading the file:");
+        let snapshot = hash(input, Arc::clone(&read_bytes)).map_err(about(&name))?;
         drop(progress);
         let problem = match snapshot.is_intact {
             Some(false) if !self.skip_hash_check => "the file is corrupt: hash mismatch",
