@@ -11,6 +11,8 @@ pub(super) mod candidates;
 mod fronts;
 mod holders;
 mod lines;
+mod ordinary;
+mod rest;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -150,7 +152,7 @@ impl Contenders {
         }
         contenders.lines = tickets.into();
         contenders.rebuild_holders();
-        let ends = contenders.lines.all();
+        let ends = contenders.lines.of_locks();
         let ends = ends.filter_map(|(ticket, kind)| Some((kind.end()?, ticket)));
         let mut timers = Vec::new();
         for (end, ticket) in ends.chain(deadlines.iter().map(|(end, ticket)| (*end, ticket))) {

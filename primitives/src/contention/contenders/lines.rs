@@ -1,7 +1,7 @@
 //! The queues of all names, in the order of their tickets.
 //!
 //! Each name has one entry, with the head of its queue, so that an uncontended lock takes no other
-//! lookup. The rest of all queues share one map, which costs a short queue no allocation.
+//! lookup. The [rest](super::rest) of all queues is stored together, which costs a short queue no allocation.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -12,6 +12,7 @@ use std::{
 use bytes::Bytes;
 use conclave_core::ids::Revision;
 
+use super::rest::Rest;
 use crate::contention::{ticket::Ticket, value::ContenderKind};
 
 #[derive(Debug, Default, PartialEq)]
@@ -21,7 +22,7 @@ pub(super) struct Lines {
     /// All other names. Any key with a `/` has a ticket, so there may be millions.
     directories: BTreeMap<Bytes, Head>,
     /// The tickets behind the heads.
-    rest: BTreeMap<Ticket, ContenderKind>,
+    rest: Rest,
 }
 
 #[derive(Debug, PartialEq)]
@@ -72,8 +73,7 @@ impl Lines {
 
     /// The tickets of the same name that follow this one.
     pub(super) fn behind<'a>(&'a self, ticket: &'a Ticket) -> impl Iterator<Item = &'a Ticket> {
-        let later = self.rest.range((Excluded(ticket), Unbounded));
-        let later = later.map(|(later, _)| later);
+        let later = self.rest.starting_at(Excluded(ticket));
         later.take_while(|later| later.name() == ticket.name())
     }
 
@@ -83,8 +83,7 @@ impl Lines {
         name: &Bytes,
     ) -> impl Iterator<Item = &'a Ticket> + use<'a> {
         let behind = self.head(name).map_or(0, |head| head.behind as usize);
-        let tickets = self.rest.range(..Ticket::behind(name)).rev();
-        tickets.map(|(ticket, _)| ticket).take(behind)
+        self.rest.before(Ticket::behind(name)).take(behind)
     }
 
     /// The first ticket of a name that has this token.
@@ -93,7 +92,7 @@ impl Lines {
             (first, _) if first.waiter.revision >= token => first,
             _ => {
                 let from = Ticket::new(name.clone(), name, token);
-                self.rest.range((Included(from), Unbounded)).next()?.0
+                self.rest.starting_at(Included(&from)).next()?
             }
         };
         (found.name() == name && found.waiter.revision == token).then_some(found)
@@ -102,7 +101,7 @@ impl Lines {
     pub(super) fn kind(&self, ticket: &Ticket) -> Option<ContenderKind> {
         match self.first(ticket.name())? {
             (first, kind) if first == ticket => Some(kind),
-            _ => self.rest.get(ticket).copied(),
+            _ => self.rest.kind(ticket),
         }
     }
 
@@ -112,12 +111,10 @@ impl Lines {
         later.map(|(_, head)| &head.ticket)
     }
 
-    /// All tickets, in no particular order.
-    pub(super) fn all(&self) -> impl Iterator<Item = (&Ticket, &ContenderKind)> {
-        let heads = self.locks.values().chain(self.directories.values());
-        heads
-            .map(|head| (&head.ticket, &head.kind))
-            .chain(&self.rest)
+    /// The tickets that may have a timer, in no particular order.
+    pub(super) fn of_locks(&self) -> impl Iterator<Item = (&Ticket, &ContenderKind)> {
+        let heads = self.locks.values().map(|head| (&head.ticket, &head.kind));
+        heads.chain(self.rest.lock_keys())
     }
 
     /// Adds a ticket that is not present.
@@ -132,7 +129,7 @@ impl Lines {
         };
         match entry {
             Entry::Vacant(entry) => drop(entry.insert(Head::new(ticket, kind))),
-            Entry::Occupied(head) => self.rest.extend([head.into_mut().add(ticket, kind)]),
+            Entry::Occupied(head) => self.rest.insert(head.into_mut().add(ticket, kind)),
         }
     }
 
@@ -150,7 +147,7 @@ impl Lines {
         } else if head.behind == 0 {
             return Some(entry.remove().kind);
         } else {
-            let next = self.rest.extract_if(ticket.., |_, _| true).next();
+            let next = self.rest.take_next(ticket);
             let (next, next_kind) = next.expect("the head counts the tickets behind it");
             head.ticket = next;
             mem::replace(&mut head.kind, next_kind)
