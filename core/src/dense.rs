@@ -10,8 +10,9 @@ use std::{
     ops::Bound::{self, Excluded, Included, Unbounded},
 };
 
-/// Longer chunks save little more memory, and make insertions slower.
-const CHUNK_MAX: usize = 32;
+/// Longer chunks save little more memory, and make insertions slower. Keys that are written in order
+/// leave chunks of half this size, and 17 records almost fill one of the allocator's size classes.
+const CHUNK_MAX: usize = 34;
 /// A chunk grows by this many items at a time.
 const GROWTH: usize = 4;
 

@@ -14,12 +14,15 @@
 mod bound;
 mod changes;
 mod chunks;
+mod cold;
 mod copy;
+mod counts;
 mod events;
 mod frozen;
 mod hash;
 mod history;
 mod key_map;
+mod live;
 mod order;
 mod overlay;
 mod range;
@@ -31,14 +34,14 @@ use std::{cmp::Ordering, collections::BTreeMap, fmt};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use self::{
     bound::Bound,
-    changes::{Changes, Kind},
+    changes::{Changes, Entry, Kind},
     frozen::KeysCursor,
     history::{History, Past},
-    key_map::KeyMap,
+    live::Live,
 };
 use crate::{
     dense::Keyed,
@@ -48,6 +51,7 @@ use crate::{
 };
 
 pub use copy::with_encoding;
+pub(crate) use counts::Counts;
 pub use events::{Event, Excerpt, Interest};
 pub(crate) use frozen::FrozenKeys;
 pub use frozen::Versions;
@@ -153,7 +157,7 @@ pub struct Keyspace {
     /// See [`Self::reset_to_revision`]; 0 if the cluster was never restored.
     restored_at: Revision,
     /// The latest version of every existing key.
-    live: KeyMap<Record>,
+    live: Live,
     live_bytes: u64,
     /// Replaced and deleted versions, except those created and ended in the same revision.
     past: History,
@@ -171,7 +175,7 @@ impl Keyspace {
         Self {
             revision: REVISION_FRESH,
             restored_at: 0,
-            live: KeyMap::default(),
+            live: Live::default(),
             live_bytes: 0,
             past: History::default(),
             changes: Changes::default(),
@@ -396,7 +400,7 @@ impl Keyspace {
         match has_repeats {
             true => self.index_net(&changes),
             false => changes.iter().for_each(|change| {
-                self.index(change, change.after.is_some());
+                self.index(change, change.after.as_ref());
             }),
         }
         changes
@@ -411,8 +415,15 @@ impl Keyspace {
             if let (Some(cursor), Some(ended)) = (&mut self.cursor.0, ended) {
                 cursor.rescue(change.revision, &ended);
             }
+            self.live.cool_behind(&change.key);
         }
+        self.live.drop_views();
         changes
+    }
+
+    /// Stores numbered records in less memory; see [`cold`].
+    pub(crate) fn cool_all(&mut self) {
+        self.live.cool_all();
     }
 
     /// Jumps to a higher revision after a restore and compacts there, since clients may have seen
@@ -451,6 +462,7 @@ impl Keyspace {
     /// Reads `max` more versions of the frozen view. Returns the view when it is complete.
     pub(crate) fn read_frozen(&mut self, max: usize) -> Option<FrozenKeys> {
         let cursor = self.cursor.0.as_mut()?;
+        self.live.drop_views();
         if !cursor.note_orders(&self.changes, max) || !cursor.walk(&self.live, &self.past, max) {
             return None;
         }
@@ -473,7 +485,7 @@ impl Keyspace {
             orders,
         } = frozen;
         let live_bytes = live.iter().map(Record::bytes).sum();
-        let live = KeyMap::from(live);
+        let live = Live::from(live);
         let past = History::restore(compacted, past);
         Self {
             revision,
@@ -506,9 +518,10 @@ impl Keyspace {
         replaced.filter(|replaced| replaced.mod_revision < change.revision)
     }
 
-    fn index(&mut self, change: &Change, is_put: bool) {
-        let kind = if is_put { Kind::Put } else { Kind::Delete };
-        self.changes.add(change.revision, kind, change.key.clone());
+    /// Adds the event for a change: the put of this version, or else a deletion.
+    fn index(&mut self, change: &Change, put: Option<&Record>) {
+        let deletion = || Entry::new(change.revision, Kind::Delete, change.key.clone());
+        self.changes.push(put.map_or_else(deletion, Entry::put));
     }
 
     /// Indexes a command that wrote a key more than once. Readers see only each key's net change.
@@ -523,10 +536,10 @@ impl Keyspace {
             let made = change.after.as_ref();
             let is_new = made.is_none_or(|made| made.create_revision == change.revision);
             if was_there && is_new {
-                self.index(change, false);
+                self.index(change, None);
             }
             if made.is_some() {
-                self.index(change, true);
+                self.index(change, made);
             }
         }
     }
@@ -606,7 +619,7 @@ impl fmt::Debug for Keyspace {
 
 /// All versions by key, then oldest first. Past versions include their end revision.
 fn versions<'a>(
-    live: &'a KeyMap<Record>,
+    live: &'a Live,
     past: &'a History,
 ) -> impl Iterator<Item = (Option<Revision>, &'a Record)> {
     let mut live = live.iter().peekable();
@@ -677,7 +690,7 @@ fn hash_of(parts: [&[u8]; 3]) -> u64 {
     let mut buffer = [0; 256];
     let len = parts.iter().map(|part| part.len()).sum();
     let Some(mut rest) = buffer.get_mut(..len) else {
-        let mut hasher = Xxh3::new();
+        let mut hasher = Xxh3Default::new();
         parts.iter().for_each(|part| hasher.update(part));
         return hasher.digest();
     };
@@ -846,7 +859,7 @@ mod tests {
     fn the_hash_of_parts_does_not_depend_on_how_it_is_computed() {
         let bytes = Vec::from_iter((0..600_u32).map(|it| it as u8));
         for len in 40..bytes.len() {
-            let mut hasher = Xxh3::new();
+            let mut hasher = xxhash_rust::xxh3::Xxh3::new();
             hasher.update(&bytes[..len]);
             let parts = [&bytes[..32], &bytes[32..40], &bytes[40..len]];
             assert_eq!(hash_of(parts), hasher.digest());

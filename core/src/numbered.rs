@@ -9,7 +9,8 @@ use std::{
     ops::RangeInclusive,
 };
 
-const BLOCK: u64 = u64::BITS as u64;
+/// The numbers in a block.
+pub(crate) const BLOCK: u64 = u64::BITS as u64;
 
 /// A number, alone or within a series.
 pub trait Number: Ord + Copy {

@@ -295,13 +295,16 @@ impl<M: Machine> State<M> {
             system,
         } = frozen;
         let keyspace = Keyspace::restore(keyspace);
-        let records = Records::restore(records);
+        let mut records = Records::restore(records);
+        let machine = M::rebuild(&keyspace, &records);
+        // Not earlier, since rebuilding reads them all.
+        records.cool_all();
         Self {
             cluster,
             applied,
             term,
             digest,
-            machine: M::rebuild(&keyspace, &records),
+            machine,
             keyspace,
             records,
             sessions,
@@ -687,7 +690,8 @@ impl<M: Machine> State<M> {
         applied: &mut Applied<M>,
         work: impl FnOnce(&mut Overlay<'_>, &Sessions) -> Result<R, TxnError>,
     ) -> Option<Result<R, TxnError>> {
-        let mut overlay = self.keyspace.overlay();
+        let mut changes = self.spare.0.take().unwrap_or_default();
+        let mut overlay = self.keyspace.overlay().reusing(changes.keys);
         let reply = match work(&mut overlay, &self.sessions) {
             Ok(reply) => reply,
             Err(error) => return Some(Err(error)),
@@ -698,12 +702,11 @@ impl<M: Machine> State<M> {
         if space::rejects_writes(self.usage(), Tier::Keys, &[&writes]) {
             return None;
         }
-        let changes = Changes {
-            keys: self.keyspace.keep(writes),
-            records: Vec::new(),
-        };
+        changes.keys = self.keyspace.keep(writes);
         self.record_deletes(&ranges);
         self.settle(&changes, Cause::Txn, applied);
+        changes.clear();
+        self.spare.0 = Some(changes);
         Some(Ok(reply))
     }
 

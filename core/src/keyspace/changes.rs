@@ -18,9 +18,11 @@ pub(super) enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) revision: Revision,
-    /// Counts the revisions that changed keys.
-    nth: u64,
+    /// Counts the revisions that changed keys. It may wrap around, since far fewer events fit in memory.
+    nth: u32,
     pub(super) kind: Kind,
+    /// Whether it is a put that created the key.
+    pub(super) is_creation: bool,
     pub(super) key: Bytes,
 }
 
@@ -30,7 +32,16 @@ impl Entry {
             revision,
             nth: 0,
             kind,
+            is_creation: false,
             key,
+        }
+    }
+
+    /// The event that wrote this version.
+    pub(super) fn put(record: &Record) -> Self {
+        Self {
+            is_creation: record.create_revision == record.mod_revision,
+            ..Self::new(record.mod_revision, Kind::Put, record.key.clone())
         }
     }
 
@@ -59,24 +70,21 @@ impl Changes {
     ) -> Self {
         let complete_from = if compacted == 0 { 0 } else { compacted + 1 };
         let mut entries = Vec::new();
-        let mut add = |revision, kind, key: &Bytes| {
-            if revision >= complete_from {
-                entries.push(Entry::new(revision, kind, key.clone()));
-            }
-        };
         let mut versions = versions.peekable();
         while let Some((ended, record)) = versions.next() {
-            add(record.mod_revision, Kind::Put, &record.key);
+            if record.mod_revision >= complete_from {
+                entries.push(Entry::put(record));
+            }
             let next = versions.peek().map(|(_, next)| *next);
             let is_replaced = |next: &Record, ended| {
                 next.key == record.key
                     && next.mod_revision == ended
                     && next.create_revision != ended
             };
-            if let Some(ended) = ended
+            if let Some(ended) = ended.filter(|ended| *ended >= complete_from)
                 && !next.is_some_and(|next| is_replaced(next, ended))
             {
-                add(ended, Kind::Delete, &record.key);
+                entries.push(Entry::new(ended, Kind::Delete, record.key.clone()));
             }
         }
         entries.sort_unstable_by(|a, b| {
@@ -130,22 +138,19 @@ impl Changes {
         self.complete_from
     }
 
-    pub(super) fn add(&mut self, revision: Revision, kind: Kind, key: Bytes) {
-        self.push(Entry::new(revision, kind, key));
-    }
-
-    fn push(&mut self, entry: Entry) {
+    pub(super) fn push(&mut self, entry: Entry) {
         let nth = self.entries.last().map_or(0, |last| {
-            last.nth + u64::from(last.revision < entry.revision)
+            (last.nth).wrapping_add(u32::from(last.revision < entry.revision))
         });
         self.entries.push(Entry { nth, ..entry });
     }
 
     /// The last revision that changed keys before the `count` latest ones, if still known.
     pub(super) fn before_newest(&self, count: u64) -> Option<Revision> {
-        let nth = self.entries.last()?.nth.checked_sub(count)?;
-        let first = self.entries.since(|entry| entry.nth < nth).next()?;
-        (first.nth == nth).then_some(first.revision)
+        let newest = self.entries.last()?.nth;
+        let age = |entry: &Entry| u64::from(newest.wrapping_sub(entry.nth));
+        let first = self.entries.since(|entry| age(entry) > count).next()?;
+        (age(first) == count).then_some(first.revision)
     }
 
     /// Marks events below `at` as obsolete.
@@ -183,7 +188,7 @@ mod tests {
         let mut changes = Changes::default();
         for revision in 2..2 + revisions {
             for key in ["b", "a"] {
-                changes.add(revision, Kind::Put, key.into());
+                changes.push(Entry::new(revision, Kind::Put, key.into()));
             }
         }
         changes
@@ -207,7 +212,7 @@ mod tests {
     #[test]
     fn only_revisions_that_changed_keys_are_counted() {
         let mut changes = filled(10);
-        changes.add(1_000, Kind::Put, "a".into());
+        changes.push(Entry::new(1_000, Kind::Put, "a".into()));
         let before = [0, 1, 10].map(|count| changes.before_newest(count));
         assert_eq!(before, [Some(1_000), Some(11), Some(2)]);
         assert_eq!(changes.before_newest(11), None);
@@ -215,6 +220,19 @@ mod tests {
         changes.sweep(usize::MAX);
         assert_eq!(changes.before_newest(7), Some(5));
         assert_eq!(changes.before_newest(8), None);
+    }
+
+    #[test]
+    fn revisions_are_counted_across_the_end_of_their_numbers() {
+        let mut changes = Changes::default();
+        let nth = u32::MAX - 1;
+        (changes.entries).push(Entry {
+            nth,
+            ..Entry::new(2, Kind::Put, "a".into())
+        });
+        (3..7).for_each(|revision| changes.push(Entry::new(revision, Kind::Put, "a".into())));
+        let before = [0, 3, 4, 5].map(|count| changes.before_newest(count));
+        assert_eq!(before, [Some(6), Some(3), Some(2), None]);
     }
 
     #[test]

@@ -14,12 +14,16 @@ pub(super) fn joined(first: &[u8], second: &[u8]) -> Bytes {
     match first.len() + second.len() {
         0 => Bytes::new(),
         1..=24 => in_array::<24>(first, second),
-        25..=56 => in_array::<56>(first, second),
-        57..=88 => in_array::<88>(first, second),
-        89..=120 => in_array::<120>(first, second),
+        25..=40 => in_array::<40>(first, second),
+        41..=56 => in_array::<56>(first, second),
+        57..=72 => in_array::<72>(first, second),
+        73..=88 => in_array::<88>(first, second),
+        89..=104 => in_array::<104>(first, second),
+        105..=120 => in_array::<120>(first, second),
         121..=152 => in_array::<152>(first, second),
         153..=184 => in_array::<184>(first, second),
-        185..=SMALL_BYTES_MAX => in_array::<SMALL_BYTES_MAX>(first, second),
+        185..=216 => in_array::<216>(first, second),
+        217..=SMALL_BYTES_MAX => in_array::<SMALL_BYTES_MAX>(first, second),
         _ => [first, second].concat().into(),
     }
 }

@@ -13,7 +13,7 @@ use super::{
     Keyspace, Record,
     changes::Changes,
     history::{History, Past},
-    key_map::KeyMap,
+    live::Live,
     order::WriteOrder,
 };
 use crate::ids::Revision;
@@ -59,7 +59,7 @@ impl Walk {
     /// with its end revision or `STILL_LIVE`. Returns whether the walk has finished.
     pub(super) fn advance(
         &mut self,
-        live: &KeyMap<Record>,
+        live: &Live,
         past: &History,
         max: usize,
         mut meet: impl FnMut(Revision, &Record) -> bool,
@@ -137,7 +137,7 @@ impl KeysCursor {
     }
 
     /// Visits up to `max` versions. Returns whether it has finished.
-    pub(super) fn walk(&mut self, live: &KeyMap<Record>, past: &History, max: usize) -> bool {
+    pub(super) fn walk(&mut self, live: &Live, past: &History, max: usize) -> bool {
         let frozen = &mut self.frozen;
         self.walk.advance(live, past, max, |ended, record| {
             frozen.take(ended, record);

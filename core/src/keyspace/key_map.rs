@@ -17,12 +17,12 @@ use crate::{
 const PREFIX_BYTES_MAX: usize = size_of::<u128>();
 
 /// A numbered key: its prefix, padded with zeros, and its number.
-type Address = (u128, u64);
+pub(super) type Address = (u128, u64);
 
 /// Items with distinct keys, in key order.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct KeyMap<T: Keyed<Key = Bytes>> {
-    numbered: NumberMap<T, Address>,
+    pub(super) numbered: NumberMap<T, Address>,
     others: DenseMap<T>,
 }
 
@@ -60,17 +60,26 @@ impl<T: Keyed<Key = Bytes>> KeyMap<T> {
 
     /// The items between two bounds, in order.
     pub(super) fn range(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> impl Iterator<Item = &T> {
-        let start = match from {
-            Bound::Included(key) | Bound::Excluded(key) => address_near(key),
-            Bound::Unbounded => (0, 0),
-        };
-        let numbered = self.numbered.starting_at(start);
-        let numbered = numbered
-            .skip_while(move |item| !contains((from, Bound::Unbounded), item.key()))
-            .take_while(move |item| contains((Bound::Unbounded, to), item.key()));
+        let numbered = within(from, to, |start| self.numbered.starting_at(start));
         let others = self.others.range(from, to);
         merge_by(others, numbered, |item| T::key(item), |item, _| item)
     }
+}
+
+/// The items with numbered keys between two bounds. `starting_at` lists them in order, from an address
+/// or a little before it.
+pub(super) fn within<'a, T: Keyed<Key = Bytes> + 'a, I: Iterator<Item = &'a T>>(
+    from: Bound<&[u8]>,
+    to: Bound<&[u8]>,
+    starting_at: impl FnOnce(Address) -> I,
+) -> impl Iterator<Item = &'a T> {
+    let start = match from {
+        Bound::Included(key) | Bound::Excluded(key) => address_near(key),
+        Bound::Unbounded => (0, 0),
+    };
+    starting_at(start)
+        .skip_while(move |item| !contains((from, Bound::Unbounded), item.key()))
+        .take_while(move |item| contains((Bound::Unbounded, to), item.key()))
 }
 
 fn contains(bounds: (Bound<&[u8]>, Bound<&[u8]>), key: &[u8]) -> bool {
@@ -79,7 +88,7 @@ fn contains(bounds: (Bound<&[u8]>, Bound<&[u8]>), key: &[u8]) -> bool {
 
 /// Inlined, since callers often know the prefix at compile time.
 #[inline(always)]
-fn address(key: &[u8]) -> Option<Address> {
+pub(super) fn address(key: &[u8]) -> Option<Address> {
     let (prefix, number @ [0, ..]) = key.split_last_chunk::<8>()? else {
         return None;
     };

@@ -83,6 +83,20 @@ impl KeyRange {
         Self { start, end, ..self }
     }
 
+    /// The same range without `key` and the keys after it. `key` must be within its bounds.
+    pub(super) fn until(&self, key: Bytes) -> Self {
+        Self {
+            start: self.start.clone(),
+            end: Bound::Excluded(key),
+            ..*self
+        }
+    }
+
+    /// Whether it is a range of several keys that excludes the internal ones.
+    pub(super) fn is_of_clients(&self) -> bool {
+        self.of_clients
+    }
+
     /// Whether the range contains a key.
     pub fn contains(&self, key: &[u8]) -> bool {
         RangeBounds::<[u8]>::contains(&self.bounds(), key) && !self.excludes(key)

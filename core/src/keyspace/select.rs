@@ -140,8 +140,8 @@ impl Selection {
         self.count += piece.count;
         self.passed += piece.records.len();
         self.records.extend(piece.records);
-        if self.sorts_all && self.records.len() > self.limit {
-            // Keeps memory near the limit.
+        // Keeps memory near the limit. Sorting after every chunk would take quadratic time.
+        if self.sorts_all && self.records.len() > self.limit.saturating_add(self.limit / 4) {
             self.sort();
             self.records.truncate(self.limit);
         }

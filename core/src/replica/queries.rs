@@ -6,7 +6,7 @@ use super::{AnswerBody, Failure, Query, base::Base, requests::Read};
 use crate::{
     auth::{Auth, Caller, Denied, Permit},
     ids::{RequestNumber, Revision, SessionId},
-    keyspace::{reach, txn},
+    keyspace::{Counts, reach, txn},
     limits,
     machine::{Machine, View},
     page::Page,
@@ -22,6 +22,7 @@ pub(super) struct Queries<M: Machine> {
     readable: [VecDeque<(Read<M>, u64)>; 2],
     turn: usize,
     sweeps: Vec<Sweep>,
+    counts: Counts,
 }
 
 /// A client that waits for a compaction's versions to be dropped.
@@ -51,6 +52,7 @@ impl<M: Machine> Default for Queries<M> {
             readable: Default::default(),
             turn: 0,
             sweeps: Vec::new(),
+            counts: Counts::default(),
         }
     }
 }
@@ -96,7 +98,7 @@ impl<M: Machine> Queries<M> {
                     deadline_us: base.request_deadline_us(),
                 }),
                 (Ok(permit), query) => {
-                    let (body, steps) = evaluate(base, permit, query, steps_left);
+                    let (body, steps) = evaluate(base, &mut self.counts, permit, query, steps_left);
                     steps_left = steps_left.saturating_sub(steps);
                     base.respond(number, body);
                 }
@@ -152,6 +154,7 @@ fn permit<'a, M: Machine>(
 /// The result of a query, and its cost in steps.
 fn evaluate<M: Machine>(
     base: &Base<M>,
+    counts: &mut Counts,
     reader: Permit<'_>,
     query: Query<M>,
     steps_left: usize,
@@ -170,7 +173,8 @@ fn evaluate<M: Machine>(
             let at = revision.unwrap_or_else(|| keyspace.revision());
             let steps = steps_left.clamp(limits::READ_STEPS_MIN, limits::READ_STEPS_MAX);
             let readable = keyspace.check_readable(at);
-            let piece = readable.map(|()| keyspace.piece(&range, at, &filter, limit, steps));
+            let piece =
+                readable.map(|()| counts.piece(keyspace, &range, at, &filter, limit, steps));
             let steps = piece.as_ref().map_or(0, |piece| piece.steps);
             (AnswerBody::Range(piece), steps)
         }

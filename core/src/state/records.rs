@@ -82,6 +82,11 @@ impl Records {
         self.0.keep_newest(writes)
     }
 
+    /// Stores the records of jobs in less memory, until they are read.
+    pub(crate) fn cool_all(&mut self) {
+        self.0.cool_all();
+    }
+
     pub(crate) fn freeze(&mut self) {
         self.0.freeze(false);
     }

@@ -332,6 +332,55 @@ async fn a_range_of_ten_thousand_keys_is_returned_completely() {
 }
 
 #[tokio::test]
+async fn pages_in_both_directions_have_exact_counts_while_keys_are_deleted() {
+    let (_node, client) = Node::with_client().await;
+    let name = |number: usize| format!("k{number:05}");
+    let all = Vec::from_iter((0..30_000).map(name));
+    for some in all.chunks(125) {
+        let puts = some.iter().map(|key| Op::RequestPut(put(key, "v")));
+        kv(&client).txn(success(puts.collect())).await.unwrap();
+    }
+    let first = kv(&client).range(from("k", "")).await.unwrap().into_inner();
+    let (pinned, mut left) = (first.header.unwrap().revision, all.clone());
+    // Chunks have 4,096 keys, and a response with more than 256 is read in another way.
+    let pages = [
+        (0, 30_000, 3),
+        (9, 29_990, 500),
+        (4_096, 24_576, 1),
+        (700, 28_700, 5_000),
+        (13_000, 22_000, 9_500),
+    ];
+    for (start, end, limit) in pages {
+        for (revision, existing) in [(pinned, &all), (0, &left)] {
+            let bounds = name(start)..name(end);
+            let existing = existing.iter().filter(|key| bounds.contains(*key));
+            let mut expected = Vec::from_iter(existing.map(String::as_str));
+            for sort_order in [0, 2] {
+                let request = RangeRequest {
+                    limit: limit as i64,
+                    revision,
+                    sort_order,
+                    ..from(&bounds.start, &bounds.end)
+                };
+                let found = kv(&client).range(request).await.unwrap().into_inner();
+                assert_eq!(
+                    (found.count as usize, found.more),
+                    (expected.len(), expected.len() > limit)
+                );
+                assert!(keys(&found) == expected[..limit.min(expected.len())]);
+                expected.reverse();
+            }
+        }
+        let deleted = name(end - 600)..name(end - 300);
+        kv(&client)
+            .delete_range(delete(&deleted.start, &deleted.end))
+            .await
+            .unwrap();
+        left.retain(|key| !deleted.contains(key));
+    }
+}
+
+#[tokio::test]
 async fn a_range_stream_returns_all_keys_in_order() {
     let (_node, client) = Node::with_client().await;
     let ask = async |request| kv(&client).range_stream(request).await;

@@ -1,5 +1,9 @@
 //! Reads a range in chunks, over many event loop iterations. The first chunk pins the revision; the
 //! rest are read locally at that revision.
+//!
+//! Chunks come in key order. A request for the *last* keys, such as the newest of a sequence, would get
+//! a million records only to drop them. So after its first chunk, the rest is only counted, which is
+//! quick once the member has done it before, and reading goes on shortly before the end.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -8,7 +12,13 @@ use conclave_core::{
     replica::{AnswerBody, Query},
 };
 use conclave_primitives::Coordinator;
-use conclave_proto::{etcd::etcdserverpb::RangeRequest, internal};
+use conclave_proto::{
+    etcd::etcdserverpb::RangeRequest,
+    internal::{
+        self,
+        range::{By, Order},
+    },
+};
 
 use super::{
     super::{Etcd, status::Error},
@@ -52,6 +62,7 @@ pub(super) struct Seen {
     pub(super) term: Term,
 }
 
+#[derive(Clone)]
 pub(super) struct ChunkReader {
     /// The range from the start of the last chunk.
     range: KeyRange,
@@ -61,6 +72,8 @@ pub(super) struct ChunkReader {
     pub(super) at: Option<Revision>,
     consistency: Consistency,
     pub(super) seen: Seen,
+    /// How many keys at the end of the range are enough, until the others have been skipped.
+    last_keys: Option<u64>,
 }
 
 impl ChunkReader {
@@ -71,6 +84,7 @@ impl ChunkReader {
             at: u64::try_from(range.revision).ok().filter(|at| *at > 0),
             consistency,
             seen: Seen::default(),
+            last_keys: last_keys(range),
         }
     }
 
@@ -81,6 +95,38 @@ impl ChunkReader {
 
     /// Returns the next chunk, with at most `limit` records that match `filter`.
     pub(super) async fn next(
+        &mut self,
+        etcd: &Etcd,
+        filter: Filter,
+        limit: usize,
+    ) -> Result<Option<Piece>, Error> {
+        let has_begun = self.seen.revision != 0;
+        match self.last_keys.take_if(|_| has_begun && self.next.is_some()) {
+            Some(keys) if filter == Filter::default() => {
+                Box::pin(self.skip_to_last(etcd, keys)).await.map(Some)
+            }
+            _ => self.read(etcd, filter, limit).await,
+        }
+    }
+
+    /// Goes on at the latest chunk after whose start there are this many keys. Returns a chunk without
+    /// records for those before it.
+    async fn skip_to_last(&mut self, etcd: &Etcd, keys: u64) -> Result<Piece, Error> {
+        let (mut counting, mut starts, mut count) = (self.clone(), Vec::new(), 0);
+        while let Some(start) = counting.next.clone()
+            && let Some(piece) = counting.read(etcd, Filter::default(), 0).await?
+        {
+            starts.push((start, count));
+            count += piece.count;
+        }
+        let mut skipped = Piece::default();
+        if let Some((start, before)) = starts.into_iter().rfind(|it| it.1 + keys <= count) {
+            (self.next, skipped.count) = (Some(start), before);
+        }
+        Ok(skipped)
+    }
+
+    async fn read(
         &mut self,
         etcd: &Etcd,
         filter: Filter,
@@ -113,6 +159,23 @@ impl ChunkReader {
         self.next = piece.next.take();
         Ok(Some(piece))
     }
+}
+
+/// Whether the request needs an order other than ascending by key.
+pub(super) fn is_sorted(range: &internal::Range) -> bool {
+    range.by() != By::Key || range.order() == Order::Descend
+}
+
+/// For a request in descending key order: its limit, and one key more to show that there are more.
+fn last_keys(range: &internal::Range) -> Option<u64> {
+    let is_descending = (range.by(), range.order()) == (By::Key, Order::Descend);
+    (is_descending && range.limit > 0 && !range.count_only).then(|| range.limit.unsigned_abs() + 1)
+}
+
+/// The records to ask for if the limit leaves room for `left`. One more shows that there are more,
+/// unless that is known or does not matter.
+pub(super) fn wanted(range: &internal::Range, left: usize, has_more: bool) -> usize {
+    left.saturating_add(usize::from(!has_more && !range.count_only))
 }
 
 /// The most keys that a request returns.

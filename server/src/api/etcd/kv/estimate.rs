@@ -63,7 +63,14 @@ async fn measure_one(etcd: &Etcd, range: &internal::Range) -> Result<Size, Error
         .filter();
     let mut chunks = ChunkReader::new(range, Consistency::Local);
     let (mut all, mut largest) = (Size::default(), 0);
-    while let Some(piece) = chunks.next(etcd, filter, usize::MAX).await? {
+    // In key order, the first keys are the ones that it returns.
+    let enough = match chunks::is_sorted(range) {
+        true => usize::MAX,
+        false => chunks::limit(range),
+    };
+    while all.keys < enough
+        && let Some(piece) = chunks.next(etcd, filter, usize::MAX).await?
+    {
         for record in &piece.records {
             let value = if range.keys_only {
                 0

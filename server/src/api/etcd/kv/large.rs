@@ -14,17 +14,14 @@ use conclave_core::{
 };
 use conclave_proto::{
     etcd::{etcdserverpb::RangeResponse, mvccpb::KeyValue},
-    internal::{
-        self,
-        range::{By, Order},
-    },
+    internal,
 };
 use futures_util::FutureExt as _;
 use tonic::Status;
 
 use super::{
     super::{Etcd, signed, status::Error},
-    chunks::{self, ChunkReader, Consistency, Seen},
+    chunks::{self, ChunkReader, Consistency, Seen, is_sorted},
     convert, encode,
     estimate::{self, FEW_KEYS},
 };
@@ -115,7 +112,7 @@ impl<'a> LargeRead<'a> {
         let (mut totals, mut kvs) = (RangeResponse::default(), Encoding::default());
         let (mut left, mut source) = (chunks::limit(range), None);
         while let Some(piece) = chunks
-            .next(self.etcd, filter, left.saturating_add(1))
+            .next(self.etcd, filter, chunks::wanted(range, left, totals.more))
             .await?
         {
             let source = source.get_or_insert_with(|| {
@@ -127,7 +124,7 @@ impl<'a> LargeRead<'a> {
                 })
             });
             totals.count += signed(piece.count);
-            totals.more |= piece.records.len() > left && !range.count_only;
+            totals.more |= piece.records.len() > left;
             let records = piece.records.into_iter().take(left);
             left -= records.len();
             let mut rest = records.map(|record| convert::selected(record, range.keys_only));
@@ -149,10 +146,6 @@ impl<'a> LargeRead<'a> {
             false => kvs.deferred(move || segment.load().boxed()),
         }
     }
-}
-
-fn is_sorted(range: &internal::Range) -> bool {
-    range.by() != By::Key || range.order() == Order::Descend
 }
 
 /// The read that some segments belong to.

@@ -106,10 +106,14 @@ impl Batches {
     async fn read(&mut self, mut last: RangeResponse) -> Result<RangeResponse, Error> {
         let (etcd, mut kvs, mut bytes) = (&self.etcd, Vec::new(), 0);
         while let Some(piece) = (self.chunks)
-            .next(etcd, Filter::default(), self.left.saturating_add(1))
+            .next(
+                etcd,
+                Filter::default(),
+                chunks::wanted(&self.range, self.left, last.more),
+            )
             .await?
         {
-            last.more |= piece.records.len() > self.left && !self.range.count_only;
+            last.more |= piece.records.len() > self.left;
             for (counted, record) in (0..).zip(piece.records.into_iter().take(self.left)) {
                 let kv = convert::selected(record, self.range.keys_only);
                 bytes += kv.encoded_len();
