@@ -38,6 +38,15 @@ func main() {
 	if os.Args[1] == "bench-fill" {
 		benchFill(os.Args[2:])
 	}
+	if os.Args[1] == "bench-keys" {
+		benchKeys(os.Args[2:])
+	}
+	if os.Args[1] == "bench-pages" {
+		benchPages(os.Args[2:])
+	}
+	if os.Args[1] == "bench-watchers" {
+		benchWatchers(os.Args[2:])
+	}
 	if os.Args[1] == "bench-latency" {
 		benchLatency(os.Args[2:])
 	}
