@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from weakref import WeakSet
 
 from ._clock import sleep
-from ._courier import Couriers
+from ._combiner import Combiners
 from ._deadlines import current_deadline, no_deadline
 from ._direct import Direct
 from ._loop import Loop
@@ -85,7 +85,7 @@ class Engine:
         self._has_opened = False
         self._closing = asyncio.Event()
         self.direct = Direct(self)
-        self.couriers = Couriers(self)
+        self.combiners = Combiners(self)
         self.loop = Loop()
         # Queued first, so that the transport exists before any call starts.
         self._main = self.loop.create_task(self._serve(), context=Context())

@@ -409,7 +409,7 @@ def _put_directly(
     [job] = traced(put.trace, put.jobs)
     try:
         if engine.direct.is_crowded and _may_merge(job, guard, key_is_unique) and is_small(job):
-            response, index = engine.couriers.submit(job) or (None, 0)
+            response, index = engine.combiners.submit(job) or (None, 0)
         else:
             body = present(jobs=[job], guard=encode_guard(guard))
             response, index = engine.direct.execute("/v1/queue/submit", body), 0

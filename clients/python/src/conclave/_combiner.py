@@ -32,27 +32,27 @@ IDLE_MAX = 0.1
 RESUME_MAX = 0.02
 
 
-class Couriers:
+class Combiners:
     """Serves one queue at a time, since queues would wait for each other on the one connection."""
 
     def __init__(self, engine: "Engine") -> None:
         self._engine = engine
-        self._current: _Courier | None = None
+        self._current: _Combiner | None = None
 
     def submit(self, job: Json) -> tuple[Json, int] | None:
         """`Batches.submit` for a caller's thread. None if the job is left to the engine."""
         if self._engine.direct.line() is None:
             return None
-        courier = self._current
-        if courier is None or courier.has_ended:
-            # If two threads get here, the courier that is replaced ends as idle.
-            courier = _Courier(self._engine, job["queue"])
+        combiner = self._current
+        if combiner is None or combiner.has_ended:
+            # If two threads get here, the combiner that is replaced ends as idle.
+            combiner = _Combiner(self._engine, job["queue"])
             try:
-                NativeThread("conclave-courier", courier.run).start()
+                NativeThread("conclave-combiner", combiner.run).start()
             except RuntimeError:
                 return None
-            self._current = courier
-        return courier.submit(job) if courier.queue == job["queue"] else None
+            self._current = combiner
+        return combiner.submit(job) if combiner.queue == job["queue"] else None
 
 
 class _Put:
@@ -67,7 +67,7 @@ class _Put:
         self._claim = _thread.allocate_lock()
 
     def claim(self) -> bool:
-        """Succeeds once: for the courier that sends the job, or the caller that withdraws it."""
+        """Succeeds once: for the combiner that sends the job, or the caller that withdraws it."""
         return self._claim.acquire(blocking=False)
 
 
@@ -80,7 +80,7 @@ class _Batch:
         self._response: Json | None = None
 
     def send(self, line: _direct.Line) -> bool:
-        """Makes the first attempt, on the courier's thread. Returns False if nothing was sent."""
+        """Makes the first attempt, on the combiner's thread. Returns False if nothing was sent."""
         session, request, is_sent = self._session, self._request, False
         session.requests.begin(request)
         try:
@@ -119,7 +119,7 @@ class _Batch:
             return None
 
 
-class _Courier:
+class _Combiner:
     """Has its own thread, so that no caller's deadline or interrupt affects the jobs of others."""
 
     def __init__(self, engine: "Engine", queue: str) -> None:

@@ -16,7 +16,7 @@ from test_direct import SUBMIT, TIMES, WARM, bodies, line_of, stalled
 
 import conclave
 from conclave import Client
-from conclave._courier import _Courier
+from conclave._combiner import _Combiner
 from conclave.testing import Cluster
 
 
@@ -28,20 +28,20 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Crowd:
-    """A client whose puts all count as concurrent. Its courier waits for `depart`."""
+    """A client whose puts all count as concurrent. Its combiner waits for `depart`."""
 
     def __init__(self, client: Client, name: str, threads: ThreadPoolExecutor) -> None:
         line_of(client)
         self.client, self.queue, self._threads = client, client.queue(name), threads
         self.engine = client._inner._engine
         self.engine.direct._crowded_until = math.inf
-        self.courier = self.engine.couriers._current = _Courier(self.engine, name)
+        self.combiner = self.engine.combiners._current = _Combiner(self.engine, name)
         self.requests = client.session()._inner._state.requests
 
     def board(self, *calls: Callable[[], int]) -> list[Future[int]]:
         futures = []
         for call in calls:
-            waiting = self.courier._puts.qsize() + 1
+            waiting = self.combiner._puts.qsize() + 1
             futures.append(self._threads.submit(call))
             until(partial(self._has, waiting))
         return futures
@@ -50,13 +50,13 @@ class Crowd:
         return self.board(*(partial(self.queue.put, it) for it in texts))
 
     def depart(self) -> Future[None]:
-        return self._threads.submit(self.courier.run)
+        return self._threads.submit(self.combiner.run)
 
     def bodies(self) -> list[bytes]:
         return bodies(self.client, self.queue._inner.name)
 
     def _has(self, count: int) -> bool:
-        return self.courier._puts.qsize() == count
+        return self.combiner._puts.qsize() == count
 
 
 @pytest.fixture
@@ -150,7 +150,7 @@ def test_a_deadline_ends_only_its_own_put(proxy: Proxy, crowd: Crowd) -> None:
     assert crowd.bodies().count(b"a") == 1
 
 
-def test_a_late_courier_loses_its_job_to_the_clients_thread(
+def test_a_late_combiner_loses_its_job_to_the_clients_thread(
     crowd: Crowd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("conclave._direct.PATIENCE", 0.01)
@@ -161,7 +161,7 @@ def test_a_late_courier_loses_its_job_to_the_clients_thread(
 
 def test_an_interrupted_put_that_was_not_sent_is_dropped(crowd: Crowd) -> None:
     def interrupt() -> None:
-        until(lambda: crowd.courier._puts.qsize() == 2)
+        until(lambda: crowd.combiner._puts.qsize() == 2)
         os.kill(os.getpid(), signal.SIGUSR1)
 
     [other] = crowd.puts("a")
@@ -177,24 +177,24 @@ def test_an_interrupted_put_that_was_not_sent_is_dropped(crowd: Crowd) -> None:
     assert crowd.bodies() == [b"a"]
 
 
-def test_other_jobs_do_not_wait_for_the_courier(crowd: Crowd, name: str) -> None:
+def test_other_jobs_do_not_wait_for_the_combiner(crowd: Crowd, name: str) -> None:
     crowd.client.queue(f"{name}-other").put("x")
     crowd.queue.put("x", key="shared")
     crowd.queue.put("x", group="ordered")
     crowd.queue.put("x", guard=crowd.client.lock(name).acquire())
     crowd.queue.put(bytes(9000))
-    assert crowd.courier._puts.empty()
+    assert crowd.combiner._puts.empty()
 
 
-def test_an_idle_courier_makes_way_for_another_queue(crowd: Crowd, name: str) -> None:
+def test_an_idle_combiner_makes_way_for_another_queue(crowd: Crowd, name: str) -> None:
     crowd.depart().result(WAIT)
     crowd.client.queue(f"{name}-other").put("x")
-    assert cast(_Courier, crowd.engine.couriers._current).queue == f"{name}-other"
+    assert cast(_Combiner, crowd.engine.combiners._current).queue == f"{name}-other"
 
 
 def test_a_put_needs_no_new_thread(crowd: Crowd) -> None:
     crowd.depart().result(WAIT)
-    with mock.patch("conclave._courier.NativeThread.start", side_effect=RuntimeError):
+    with mock.patch("conclave._combiner.NativeThread.start", side_effect=RuntimeError):
         crowd.queue.put("a")
     assert crowd.bodies() == [b"a"]
 
@@ -208,7 +208,7 @@ def test_each_of_many_threads_gets_its_own_number(client: Client, name: str) -> 
 
 
 FORK = """
-conclave._courier.IDLE_MAX, direct._crowded_until = 600, float("inf")
+conclave._combiner.IDLE_MAX, direct._crowded_until = 600, float("inf")
 queue.put("parent")
 if child := os.fork():
     print(os.waitpid(child, 0)[1], len(queue.find()))
@@ -217,5 +217,5 @@ else:
 """
 
 
-def test_a_courier_hinders_neither_a_fork_nor_an_exit(cluster: Cluster, name: str) -> None:
+def test_a_combiner_hinders_neither_a_fork_nor_an_exit(cluster: Cluster, name: str) -> None:
     assert run(cluster, WARM + FORK, name) == "0 2"
