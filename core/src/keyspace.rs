@@ -421,6 +421,11 @@ impl Keyspace {
         changes
     }
 
+    /// Frees the memory that reading [`cold`] records has taken.
+    pub(crate) fn drop_views(&mut self) {
+        self.live.drop_views();
+    }
+
     /// Stores numbered records in less memory; see [`cold`].
     pub(crate) fn cool_all(&mut self) {
         self.live.cool_all();

@@ -157,8 +157,8 @@ pub const COMPACTION_SAMPLES: u64 = 600;
 /// Compacted versions that one entry drops: a few milliseconds of work.
 pub const SWEPT_PER_ENTRY_MAX: usize = 4_096;
 /// A key version's contribution to the state size, excluding its key and value. It approximates
-/// memory use (see `primitives/tests/size.rs`): 200 bytes for an additional past version, 340 for a
-/// plain key, 460 for a lock. Members compare the sum, so changing it needs a new apply version.
+/// memory use (see `primitives/tests/size.rs`): 180 bytes for an additional past version, 210 for a
+/// plain key, 400 for a lock. Members compare the sum, so changing it needs a new apply version.
 pub const RECORD_OVERHEAD_BYTES: u64 = 380;
 /// A session's contribution to the state size, including leader-only data but excluding its name,
 /// metadata and requests.

@@ -313,6 +313,7 @@ impl<M: Machine> Replica<M> {
         self.if_leading(|leader| leader.issue_timestamps());
         self.queries.serve(&mut self.base);
         self.hashings.serve(&mut self.base);
+        self.base.state.drop_views();
     }
 
     /// When the next iteration is due if nothing arrives, in CLOCK_BOOTTIME microseconds.

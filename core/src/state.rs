@@ -353,6 +353,11 @@ impl<M: Machine> State<M> {
         &self.records
     }
 
+    /// Frees the memory that reading a backlog has taken. Writing a record does that too.
+    pub(crate) fn drop_views(&mut self) {
+        self.records.drop_views();
+    }
+
     /// The number of keys and records bound to a session, all of which change when it ends.
     pub fn bound_to(&self, session: SessionId) -> usize {
         self.keyspace.keys_bound(session) + self.records.bound_to(session)

@@ -28,11 +28,11 @@ static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
 /// How far the reported size may be below the allocated memory.
 const OVER_PERCENT_MAX: u64 = 25;
-/// How far it may be above. Overestimating only fills the quota early. The worst case is many
-/// versions of few keys, which use little more than half their reported size.
-const UNDER_PERCENT_MAX: u64 = 65;
+/// How far it may be above. Overestimating only fills the quota early. The worst case is a
+/// backlog, which uses about half its reported size: released versions fix what a job counts.
+const UNDER_PERCENT_MAX: u64 = 105;
 /// The memory of a waiting job with a body of 100 bytes.
-const WAITING_JOB_BYTES_MAX: usize = 350;
+const WAITING_JOB_BYTES_MAX: usize = 240;
 /// Commands per entry.
 const BATCH_SIZE: usize = 256;
 

@@ -3,7 +3,7 @@
 //! etcd's response to a page of 500 keys says how many keys the whole rest of the range has. Counting
 //! them for every page makes a list of a million keys visit a billion.
 //!
-//! A long range is read in chunks anyway, so each chunk's count is kept as a *span*. After the first
+//! A long range is read in chunks anyway, so each chunk's count is kept as an *interval*. After the first
 //! page of `a` to `z`, a member may know these:
 //!
 //! ```text
@@ -12,12 +12,12 @@
 //!      ^ the next page starts at c
 //! ```
 //!
-//! The next page reads its keys, counts from there to `f`, adds two spans, and counts from `t` to the
+//! The next page reads its keys, counts from there to `f`, adds two intervals, and counts from `t` to the
 //! end. It may start anywhere, which matters because a client takes turns among the members.
 //!
-//! Spans are exact for one revision. A read at a later revision starts from a copy of them, corrected
+//! Intervals are exact for one revision. A read at a later revision starts from a copy of them, corrected
 //! by the keys that were created and deleted in between. Nothing here is replicated state: forgetting
-//! a span only costs time.
+//! an interval only costs time.
 
 use std::{collections::VecDeque, ops::Bound};
 
@@ -28,31 +28,31 @@ use crate::{ids::Revision, limits};
 
 /// Every list in progress needs its own revision. The one that was used longest ago is dropped first.
 const REVISIONS_MAX: usize = 32;
-/// For the spans of all revisions. A million keys need about 40 KiB.
+/// For the intervals of all revisions. A million keys need about 40 KiB.
 const BYTES_MAX: usize = 2 << 20;
-/// The most events by which spans are corrected, which takes about as long as reading a chunk.
+/// The most events by which intervals are corrected, which takes about as long as reading a chunk.
 const EVENTS_MAX: usize = 2 * limits::READ_STEPS_MAX;
-/// A span that has grown beyond this is dropped, since a page within it counts up to its end.
-const SPAN_KEYS_MAX: u64 = 2 * limits::READ_STEPS_MAX as u64;
+/// An interval that has grown beyond this is dropped, since a page within it counts up to its end.
+const INTERVAL_KEYS_MAX: u64 = 2 * limits::READ_STEPS_MAX as u64;
 
-/// The spans of the revisions that were read last.
+/// The intervals of the revisions that were read last.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     /// The one that was used last is at the back.
-    revisions: VecDeque<Spans>,
+    revisions: VecDeque<Intervals>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Spans {
+struct Intervals {
     revision: Revision,
     /// In key order, and without overlaps.
-    spans: Vec<Span>,
+    intervals: Vec<Interval>,
     bytes: usize,
 }
 
 /// There are `count` keys of clients from `start` up to, but not including, `end`.
 #[derive(Clone, Debug)]
-struct Span {
+struct Interval {
     start: Bytes,
     end: Bytes,
     count: u64,
@@ -75,7 +75,7 @@ impl Counts {
         if limit >= steps || !range.is_of_clients() {
             return read(range);
         }
-        let Some(mut spans) = self.take(at) else {
+        let Some(mut intervals) = self.take(at) else {
             let piece = read(range);
             // Only a range of several chunks is worth remembering.
             if piece.next.is_some() && piece.records.len() == limit {
@@ -84,24 +84,26 @@ impl Counts {
             return piece;
         };
         let (start, mut piece) = (range.start(), Piece::default());
-        match spans.within(range, start).first() {
-            Some(span) if limit == 0 && span.start == start => piece.next = Some(start.clone()),
-            _ => piece = spans.read_up_to_next(range, read),
+        match intervals.within(range, start).first() {
+            Some(interval) if limit == 0 && interval.start == start => {
+                piece.next = Some(start.clone())
+            }
+            _ => piece = intervals.read_up_to_next(range, read),
         }
         if piece.records.len() == limit {
-            spans.skip(range, &mut piece);
+            intervals.skip(range, &mut piece);
         }
-        self.keep(spans);
+        self.keep(intervals);
         piece
     }
 
-    fn take(&mut self, at: Revision) -> Option<Spans> {
+    fn take(&mut self, at: Revision) -> Option<Intervals> {
         let position = self.revisions.iter().rposition(|it| it.revision == at)?;
         self.revisions.remove(position)
     }
 
-    fn keep(&mut self, spans: Spans) {
-        self.revisions.push_back(spans);
+    fn keep(&mut self, intervals: Intervals) {
+        self.revisions.push_back(intervals);
         while self.revisions.len() > REVISIONS_MAX || self.bytes() > BYTES_MAX {
             self.revisions.pop_front();
         }
@@ -111,34 +113,37 @@ impl Counts {
         self.revisions.iter().map(|it| it.bytes).sum()
     }
 
-    /// The spans of a new revision, as far as they follow from those of the nearest earlier one.
-    fn derive(&self, keyspace: &Keyspace, at: Revision) -> Spans {
+    /// The intervals of a new revision, as far as they follow from those of the nearest earlier one.
+    fn derive(&self, keyspace: &Keyspace, at: Revision) -> Intervals {
         let earlier = self.revisions.iter().filter(|it| it.revision < at);
         let nearest = earlier.max_by_key(|it| it.revision);
         let derived = nearest.and_then(|it| it.corrected(keyspace, at));
-        Spans {
+        Intervals {
             revision: at,
             ..derived.unwrap_or_default()
         }
     }
 }
 
-impl Spans {
-    /// How many spans start at or before this key.
+impl Intervals {
+    /// How many intervals start at or before this key.
     fn position_after(&self, key: &Bytes) -> usize {
-        self.spans.partition_point(|span| span.start <= key)
+        self.intervals
+            .partition_point(|interval| interval.start <= key)
     }
 
-    /// The spans from this key on that end within the range.
-    fn within(&self, range: &KeyRange, from: &Bytes) -> &[Span] {
-        let later = &self.spans[self.spans.partition_point(|span| span.start < from)..];
-        &later[..later.partition_point(|span| ends_after(range, &span.end))]
+    /// The intervals from this key on that end within the range.
+    fn within(&self, range: &KeyRange, from: &Bytes) -> &[Interval] {
+        let later = &self.intervals[self
+            .intervals
+            .partition_point(|interval| interval.start < from)..];
+        &later[..later.partition_point(|interval| ends_after(range, &interval.end))]
     }
 
-    /// Reads a chunk that ends before the next span, and keeps its count.
+    /// Reads a chunk that ends before the next interval, and keeps its count.
     fn read_up_to_next(&mut self, range: &KeyRange, read: impl Fn(&KeyRange) -> Piece) -> Piece {
-        let next = self.spans.get(self.position_after(range.start()));
-        let end = next.map(|span| span.start.clone());
+        let next = self.intervals.get(self.position_after(range.start()));
+        let end = next.map(|interval| interval.start.clone());
         let end = end.filter(|end| ends_after(range, end));
         let mut piece = match &end {
             Some(end) => read(&range.until(end.clone())),
@@ -149,25 +154,25 @@ impl Spans {
         piece
     }
 
-    /// Keeps the count of a chunk, which must end before the next span, unless it starts within one.
+    /// Keeps the count of a chunk, which must end before the next interval, unless it starts within one.
     fn note(&mut self, start: &Bytes, piece: &Piece) {
         let position = self.position_after(start);
-        let is_within = self.spans[..position]
+        let is_within = self.intervals[..position]
             .last()
             .is_some_and(|it| it.end > start);
         if let Some(end) = piece.next.as_ref().filter(|_| !is_within) {
             // Copied, since a key may share its buffer with a whole request.
-            let span = Span {
+            let interval = Interval {
                 start: Bytes::copy_from_slice(start),
                 end: Bytes::copy_from_slice(end),
                 count: piece.count,
             };
-            self.bytes += span.bytes();
-            self.spans.insert(position, span);
+            self.bytes += interval.bytes();
+            self.intervals.insert(position, interval);
         }
     }
 
-    /// Extends a chunk by the spans that follow it without a gap.
+    /// Extends a chunk by the intervals that follow it without a gap.
     ///
     /// It takes only half of those that are left in the range. The chunks of a count then get shorter
     /// towards its end, which shows a reader where to begin for the range's last keys.
@@ -177,18 +182,18 @@ impl Spans {
         };
         let later = self.within(range, next);
         let mut end = &*next;
-        for span in &later[..later.len().div_ceil(2)] {
-            if span.start != end {
+        for interval in &later[..later.len().div_ceil(2)] {
+            if interval.start != end {
                 break;
             }
-            piece.count += span.count;
+            piece.count += interval.count;
             piece.steps += 1;
-            end = &span.end;
+            end = &interval.end;
         }
         *next = end.clone();
     }
 
-    /// The same spans with their counts at a later revision. `None` if the events in between are
+    /// The same intervals with their counts at a later revision. `None` if the events in between are
     /// compacted, or too many.
     fn corrected(&self, keyspace: &Keyspace, at: Revision) -> Option<Self> {
         let from = self.revision + 1;
@@ -205,24 +210,26 @@ impl Spans {
                 Kind::Delete => corrected.add(&event.key, -1),
             }
         }
-        corrected.spans.retain(|span| span.count <= SPAN_KEYS_MAX);
-        corrected.bytes = corrected.spans.iter().map(Span::bytes).sum();
+        corrected
+            .intervals
+            .retain(|interval| interval.count <= INTERVAL_KEYS_MAX);
+        corrected.bytes = corrected.intervals.iter().map(Interval::bytes).sum();
         events.next().is_none().then_some(corrected)
     }
 
-    /// Changes the count of the span that contains a key, if there is one.
+    /// Changes the count of the interval that contains a key, if there is one.
     fn add(&mut self, key: &Bytes, keys: i64) {
         let position = self.position_after(key);
-        if let Some(span) = self.spans[..position].last_mut()
-            && span.end > key
+        if let Some(interval) = self.intervals[..position].last_mut()
+            && interval.end > key
             && !key.starts_with(RESERVED_PREFIX)
         {
-            span.count = span.count.saturating_add_signed(keys);
+            interval.count = interval.count.saturating_add_signed(keys);
         }
     }
 }
 
-impl Span {
+impl Interval {
     fn bytes(&self) -> usize {
         size_of::<Self>() + self.start.len() + self.end.len()
     }
@@ -312,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_are_not_corrected_by_only_some_of_the_events() {
+    fn intervals_are_not_corrected_by_only_some_of_the_events() {
         let (mut keyspace, mut counts) = (Keyspace::new(), Counts::default());
         let all = KeyRange::new("k/".into(), "k0".into());
         for (keys, is_put, expected) in [(20_000, true, 20_000), (EVENTS_MAX + 1, false, 11_807)] {
@@ -368,7 +375,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pages_are_as_without_spans(steps in vec(step(), 0..120)) {
+        fn pages_are_as_without_intervals(steps in vec(step(), 0..120)) {
             let (mut keyspace, mut counts) = (Keyspace::new(), Counts::default());
             for step in steps {
                 let before = |age| keyspace.revision().saturating_sub(age).max(keyspace.compacted());
@@ -378,7 +385,7 @@ mod tests {
                         keyspace.compact(before(age)).ok();
                         keyspace.sweep(usize::MAX);
                     }
-                    // A member keeps its spans when it installs a checkpoint.
+                    // A member keeps its intervals when it installs a checkpoint.
                     Step::Restart => {
                         keyspace.freeze(true);
                         keyspace = Keyspace::restore(keyspace.read_frozen(usize::MAX).unwrap());

@@ -81,7 +81,7 @@ impl Live {
         merge_by(hot, cold, |record| &record.key, |record, _| record)
     }
 
-    /// Notes that this key was written. If it begins a block, an older block becomes cold.
+    /// Notes that this key has changed. If it begins a block, an older block becomes cold.
     #[inline]
     pub(super) fn cool_behind(&mut self, key: &[u8]) {
         if key.last().is_some_and(|it| u64::from(*it) % BLOCK == 0)

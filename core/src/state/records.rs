@@ -87,6 +87,10 @@ impl Records {
         self.0.cool_all();
     }
 
+    pub(crate) fn drop_views(&mut self) {
+        self.0.drop_views();
+    }
+
     pub(crate) fn freeze(&mut self) {
         self.0.freeze(false);
     }

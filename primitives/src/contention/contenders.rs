@@ -313,6 +313,11 @@ impl Contenders {
         self.lines.of(lock)
     }
 
+    /// The length of [`Self::queue`], without iterating over it.
+    pub(crate) fn queue_len(&self, lock: &Bytes) -> usize {
+        self.lines.len_of(lock)
+    }
+
     /// The head of the queue of every later lock or election, sorted by name.
     pub(crate) fn firsts_after(&self, lock: Bytes) -> impl Iterator<Item = &Ticket> {
         self.lines.firsts_after(lock)

@@ -354,7 +354,8 @@ fn election_info(
     room: &mut ListBudget,
 ) -> ElectionInfo {
     let queue = contenders.queue(lock).enumerate();
-    let (candidates, candidates_total) = room.list(contenders, view, queue);
+    let (candidates, candidates_total) =
+        room.list(contenders, view, queue, contenders.queue_len(lock));
     ElectionInfo {
         name: String::from_utf8_lossy(lock).into_owned(),
         leader: leader_of(contenders, view, lock),

@@ -81,19 +81,25 @@ impl ListBudget {
         }
     }
 
-    /// Lists a queue and returns its length, both capped by the remaining budget.
+    /// The longest queue whose length [`Self::list`] would return in full.
+    fn len_max(&self) -> usize {
+        self.shown + self.counted
+    }
+
+    /// Lists a queue of this length and returns the length, both capped by the remaining budget.
     pub(crate) fn list<'a>(
         &mut self,
         contenders: &Contenders,
         view: View<'_>,
-        mut queue: impl Iterator<Item = (usize, &'a Ticket)>,
+        queue: impl Iterator<Item = (usize, &'a Ticket)>,
+        len: usize,
     ) -> (Vec<Contender>, usize) {
-        let shown = queue.by_ref().take(self.shown);
+        let shown = queue.take(self.shown);
         let shown: Vec<Contender> = shown
             .map(|(place, ticket)| listed(contenders, view, ticket, place))
             .collect();
         self.shown -= shown.len();
-        let others = queue.take(self.counted).count();
+        let others = len.saturating_sub(shown.len()).min(self.counted);
         self.counted -= others;
         let total = shown.len() + others;
         (shown, total)
@@ -200,11 +206,15 @@ fn lock_info(
     room: &mut ListBudget,
 ) -> LockInfo {
     let lock = first.lock();
-    let others = contenders.admitted(&lock).skip(1).map(|ticket| (0, ticket));
-    let (other_holders, other_holders_total) = room.list(contenders, view, others);
+    let others = || contenders.admitted(&lock).skip(1).map(|ticket| (0, ticket));
+    // If there are more, no budget is left for the waiters.
+    let sharing = others().take(room.len_max()).count();
+    let (other_holders, other_holders_total) = room.list(contenders, view, others(), sharing);
     let hold = contenders.minimum_hold(&lock);
     let queue = (1..).zip(contenders.waiters(&lock).filter(|it| Some(*it) != hold));
-    let (waiters, waiters_total) = room.list(contenders, view, queue);
+    let hidden = hold.is_some_and(|it| !contenders.is_admitted(it));
+    let waiting = contenders.queue_len(&lock) - 1 - sharing - usize::from(hidden);
+    let (waiters, waiters_total) = room.list(contenders, view, queue, waiting);
     LockInfo {
         name: first.lock_name(),
         holder: listed(contenders, view, first, 0),

@@ -179,7 +179,8 @@ impl<F: Future<Output: Send> + Send + 'static> Executor<F> for PacedExecutor {
 fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<PacedExecutor> {
     let mut builder = auto::Builder::new(PacedExecutor);
     builder.http1().max_buf_size(HTTP_1_BUFFER_BYTES);
-    // This timeout would also close idle connections that clients keep for reuse.
+    // This timeout would also close idle connections that clients keep for reuse, and those whose
+    // last response is still in its batch.
     builder.http1().header_read_timeout(None);
     builder
         .http2()

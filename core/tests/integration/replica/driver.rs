@@ -230,6 +230,9 @@ fn a_waiter_on_an_idle_follower_wakes_before_the_next_heartbeat() {
     while said(&cluster) == before {
         cluster.run_ms(10);
     }
+    // Only a busy leader defers.
+    cluster.append(leader, "a");
+    cluster.settle();
     cluster.append(leader, ".");
     cluster.iterate(leader);
     let is_told = |cluster: &Cluster, id: &NodeId| !cluster.nodes[id].inbox.is_empty();

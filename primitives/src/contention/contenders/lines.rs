@@ -71,6 +71,11 @@ impl Lines {
         })
     }
 
+    /// How many tickets a name has.
+    pub(super) fn len_of(&self, name: &[u8]) -> usize {
+        self.head(name).map_or(0, |head| 1 + head.behind as usize)
+    }
+
     /// The tickets of the same name that follow this one.
     pub(super) fn behind<'a>(&'a self, ticket: &'a Ticket) -> impl Iterator<Item = &'a Ticket> {
         let later = self.rest.starting_at(Excluded(ticket));
@@ -240,6 +245,7 @@ mod tests {
                 let of = |name: &'static str| model.keys().filter(move |it| it.name() == name.as_bytes());
                 for name in NAMES {
                     assert!(lines.of(name.as_bytes()).eq(of(name)));
+                    assert_eq!(lines.len_of(name.as_bytes()), of(name).count());
                     let waiters = Vec::from_iter(of(name).skip(1));
                     assert!(lines.backwards(&name.into()).eq(waiters.into_iter().rev()));
                     let found = of(name).find(|it| it.waiter.revision == token);

@@ -31,16 +31,18 @@ use crate::contention::ticket::Ticket;
 
 /// Longer runs save little more memory, and take longer to search.
 const RUN_BYTES_MAX: usize = 512;
-/// A longer key begins a run, where it shares its memory with the keyspace rather than being copied.
-const KEY_BYTES_MAX: usize = 128;
+/// A key with more than this after its name begins a run, since a `Ticket` would be smaller than a copy.
+const AFTER_NAME_BYTES_MAX: usize = 64;
+/// So does a key that is longer than this in all, since decoding copies it whole.
+const KEY_BYTES_MAX: usize = 256;
 /// A length byte and a revision.
 const HEADER_BYTES: usize = 1 + size_of::<Revision>();
 
 /// A set of tickets.
 #[derive(Debug, Default)]
 pub(super) struct Ordinary {
-    /// By the first ticket of each.
-    runs: BTreeMap<Ticket, Followers>,
+    /// By the first ticket of each. `None` if that is the only one.
+    runs: BTreeMap<Ticket, Option<Box<Followers>>>,
 }
 
 /// The tickets of a run after its first, in order.
@@ -68,7 +70,9 @@ impl Ordinary {
     pub(super) fn contains(&self, ticket: &Ticket) -> bool {
         let run = self.runs.range(..=ticket).next_back();
         run.is_some_and(|(first, followers)| {
-            first == ticket || first.name() == ticket.name() && followers.search(ticket).is_ok()
+            let is_follower = |it: &Followers| it.search(ticket).is_ok();
+            first == ticket
+                || first.name() == ticket.name() && followers.as_deref().is_some_and(is_follower)
         })
     }
 
@@ -98,48 +102,56 @@ impl Ordinary {
     /// Adds a ticket that is not present.
     pub(super) fn insert(&mut self, ticket: Ticket) {
         let run = self.runs.range_mut(..&ticket).next_back();
-        let Some((_, followers)) = run.filter(|(first, _)| first.name() == ticket.name()) else {
-            self.runs.insert(ticket, Followers::default());
+        let Some((_, run)) = run.filter(|(first, _)| first.name() == ticket.name()) else {
+            self.runs.insert(ticket, None);
             return;
         };
+        let mut followers = run.take().unwrap_or_default();
         let (Ok(at) | Err(at)) = followers.search(&ticket);
         if followers.has_room_for(&ticket) {
             followers.insert(at, short(&ticket));
+            *run = Some(followers);
         } else {
             let later = followers.split_off(at);
-            self.runs.insert(ticket, later);
+            *run = unless_empty(followers);
+            self.runs.insert(ticket, unless_empty(later));
         }
     }
 
     /// Returns whether it was present.
     pub(super) fn remove(&mut self, ticket: &Ticket) -> bool {
         let run = self.runs.range_mut(..=ticket).next_back();
-        let Some((first, followers)) = run.filter(|(first, _)| first.name() == ticket.name())
-        else {
+        let Some((first, run)) = run.filter(|(first, _)| first.name() == ticket.name()) else {
             return false;
         };
+        let mut followers = run.take().unwrap_or_default();
         if first != ticket {
-            return followers
-                .search(ticket)
-                .map(|at| followers.remove(at))
-                .is_ok();
+            let found = followers.search(ticket).map(|at| followers.remove(at));
+            *run = unless_empty(followers);
+            return found.is_ok();
         }
-        let mut followers = self.runs.remove(ticket).unwrap_or_default();
+        self.runs.remove(ticket);
         let next = followers.iter().next().map(|(_, it)| expand(ticket, it));
         if let Some(next) = next {
             followers.remove(0);
-            self.runs.insert(next, followers);
+            self.runs.insert(next, unless_empty(followers));
         }
         true
     }
 }
 
+fn unless_empty(followers: Box<Followers>) -> Option<Box<Followers>> {
+    (!followers.encoded.is_empty()).then_some(followers)
+}
+
 fn tickets_of<'a>(
-    (first, followers): (&'a Ticket, &'a Followers),
+    (first, followers): (&'a Ticket, &'a Option<Box<Followers>>),
 ) -> impl DoubleEndedIterator<Item = &'a Ticket> {
-    let decode = || followers.iter().map(|(_, it)| expand(first, it)).collect();
-    let decoded = iter::once_with(move || followers.decoded.get_or_init(decode));
-    iter::once(first).chain(decoded.flatten())
+    let decoded = followers.iter().flat_map(|followers| {
+        let decode = || followers.iter().map(|(_, it)| expand(first, it)).collect();
+        followers.decoded.get_or_init(decode)
+    });
+    iter::once(first).chain(decoded)
 }
 
 impl PartialEq for Ordinary {
@@ -173,8 +185,10 @@ impl Followers {
     }
 
     fn has_room_for(&self, ticket: &Ticket) -> bool {
-        ticket.waiter.key.len() <= KEY_BYTES_MAX
-            && self.encoded.len() + HEADER_BYTES + short(ticket).1.len() <= RUN_BYTES_MAX
+        let (_, after_name) = short(ticket);
+        after_name.len() <= AFTER_NAME_BYTES_MAX
+            && ticket.waiter.key.len() <= KEY_BYTES_MAX
+            && self.encoded.len() + HEADER_BYTES + after_name.len() <= RUN_BYTES_MAX
     }
 
     fn insert(&mut self, at: usize, (revision, after_name): Short<'_>) {
@@ -193,11 +207,11 @@ impl Followers {
         self.release_capacity();
     }
 
-    fn split_off(&mut self, at: usize) -> Self {
+    fn split_off(&mut self, at: usize) -> Box<Self> {
         let encoded = self.edit().split_off(at);
         self.release_capacity();
         let decoded = OnceLock::new();
-        Self { encoded, decoded }
+        Box::new(Self { encoded, decoded })
     }
 
     fn edit(&mut self) -> &mut Vec<u8> {
@@ -226,7 +240,7 @@ mod tests {
         let parts = (
             select(vec!["a", "a/b"]),
             1..8_u64,
-            select(vec![0, 1, 60, 120, 200]),
+            select(vec![0, 1, 55, 60, 63, 64]),
         );
         parts.prop_map(|(name, revision, len)| {
             let key = format!("{name}/{}", "k".repeat(len));
