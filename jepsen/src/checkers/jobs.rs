@@ -253,11 +253,21 @@ impl Jobs {
             );
             return broken(NEXT, what);
         }
-        if !is_put && !goes_on && before.acked.is_none() && before.may_be_acked == 1 {
+        let is_missing = !is_put && !self.has_finished_unseen(after.number, left);
+        if is_missing && !goes_on && before.acked.is_none() && before.may_be_acked == 1 {
             let what = format!("job {} is gone, but its follow-up is missing", after.number);
             return broken(NEXT, what);
         }
         Ok(())
+    }
+
+    /// Whether a newer job than this one was claimed and is gone, although no client saw its body. The
+    /// response to a repeated claim omits it, so that job may have been any put without a response.
+    fn has_finished_unseen(&self, after: u64, left: &BTreeMap<u64, u64>) -> bool {
+        let mut newer = self.jobs.range(after + 1..);
+        newer.any(|(number, job)| {
+            job.body.is_none() && !job.claims.is_empty() && !left.contains_key(number)
+        })
     }
 
     /// All jobs whose specification is known, in order of number.
@@ -474,5 +484,17 @@ mod tests {
         assert_eq!(checker(jobs.check_final(&BTreeMap::new())), NEXT);
         jobs.rejected(2);
         assert_eq!(checker(jobs.check_final(&[(2, 2)].into())), NEXT);
+    }
+
+    #[test]
+    fn a_follow_up_job_may_be_finished_without_anybody_seeing_its_body() {
+        let mut jobs = put(&[PLAIN]);
+        take(&mut jobs, 1, 20, 1).unwrap();
+        jobs.begins(0, 2, PLAIN, Some(claim(1, 20)));
+        jobs.begins_to_ack(claim(1, 20));
+        jobs.taken(0, claim(2, 22), None).unwrap();
+        jobs.begins_to_ack(claim(2, 22));
+        jobs.acked(claim(2, 22)).unwrap();
+        assert_eq!(jobs.check_final(&BTreeMap::new()), Ok(()));
     }
 }
