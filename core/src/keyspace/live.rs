@@ -1,7 +1,7 @@
 //! The latest version of each key or record.
 //!
 //! Most are in a [`KeyMap`]. But when job 10,048 begins a block of 64 numbers, and jobs 5,952 to 6,015
-//! are still there, those belong to a backlog. Their records then move to the [cold](super::cold) ones,
+//! are still there, those belong to a backlog. Their records then move to the [`cold`] ones,
 //! which take half the memory. Readers and writers see no difference.
 
 use std::ops::Bound;
