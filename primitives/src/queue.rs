@@ -25,55 +25,31 @@
 //!
 //! **Invariants.** A job has at most one claim and is never claimed before it is due. No worker
 //! waits while the limits allow a job to be claimed. A job stays until it is completed or deleted.
+//!
+//! **Layout.** The records in `stored` are the only state. `index` derives from them what can be
+//! claimed next, `commands` change them, and `queries` read them. `space` decides whether a queue may
+//! grow. The other modules hold rules and types that several of these share.
 
 mod access;
 mod announcements;
-mod batch_index;
-mod batches;
 mod calendar;
-mod claim_order;
-mod claims;
 mod commands;
 mod conflict;
 mod cost;
-mod deletion;
-mod entry;
 mod error;
-mod find;
-mod firing;
-mod group;
 mod history;
 mod index;
 mod legacy;
-mod losses;
-mod operator;
-mod parking;
 #[doc(hidden)]
 pub mod payload;
 mod per_queue;
-mod progress;
 mod queries;
-mod queue_index;
-mod queue_indexes;
 mod rate;
-mod ready;
-mod replace;
-mod reports;
-mod result_index;
-mod results;
-mod retries;
-mod schedules;
-mod settings;
 mod space;
 mod status;
 mod stored;
-mod stuck;
 mod suspects;
-mod text;
-mod timers;
 mod totals;
-mod turns;
-mod waiters;
 
 use conclave_core::{
     apply_version::{
@@ -109,20 +85,24 @@ pub use self::{
 };
 pub use self::{
     calendar::{Calendar, Interval, more_dates, upcoming},
-    commands::Numbers,
+    commands::{
+        Numbers,
+        retries::TIMED_OUT,
+        schedules::{cron_as_written, has_same_rule},
+    },
     conflict::Conflict,
     error::{Error, Shortage},
-    find::{Found, Search, SearchStep},
     index::JobNumber,
-    progress::{BatchInfo, BatchQuery},
-    queries::{JobInfo, Query, QueryResult, QueueInfo, Which},
-    retries::TIMED_OUT,
-    schedules::{cron_as_written, has_same_rule},
+    queries::{
+        JobInfo, Query, QueryResult, QueueInfo, Which,
+        find::{Found, Search, SearchStep},
+        progress::{BatchInfo, BatchQuery},
+    },
     status::{Counts, Stage, Status},
     totals::Totals,
 };
 use self::{
-    commands::Commands,
+    commands::{Commands, parking, reports},
     index::{Effect, Index},
 };
 use crate::{

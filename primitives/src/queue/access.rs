@@ -12,7 +12,12 @@ use conclave_proto::internal::{
     JobClaim, NewJob, QueueCommand, job_state::State, queue_command::Command,
 };
 
-use super::{JobNumber, Queues, progress::batch_of, queries::Query, reports::reported, stored};
+use super::{
+    JobNumber, Queues,
+    commands::reports::reported,
+    queries::{Query, progress::batch_of},
+    stored,
+};
 use crate::permissions::Kind;
 
 impl Queues {

@@ -1,4 +1,22 @@
-//! The context in which commands run, and the command that enqueues jobs.
+//! The commands and timers that change queues.
+//!
+//! They all run as methods of [`Commands`], which reads the index and collects writes to records.
+//! This file has that type and the command that enqueues jobs, and each submodule adds others. A
+//! command never changes the index, which follows once the writes are committed.
+
+pub(super) mod batches;
+pub(super) mod claims;
+pub(super) mod firing;
+pub(super) mod losses;
+pub(super) mod operator;
+pub(super) mod parking;
+pub(super) mod replace;
+pub(super) mod reports;
+pub(super) mod results;
+pub(super) mod retries;
+pub(super) mod schedules;
+pub(super) mod settings;
+pub(super) mod turns;
 
 use conclave_core::{
     apply_version::{ORDERED_DELETES_SINCE, QUEUE_POLICIES_SINCE},
@@ -11,18 +29,17 @@ use conclave_proto::internal::{
     Job, JobNumber as Newest, JobState, NewJob, QueuePut, job_state::State,
 };
 
-use super::{
-    Error, Shortage,
+use self::{
     batches::BatchChanges,
-    conflict::check_job,
-    entry::Entry,
-    group::Group,
-    index::{Index, JobNumber},
-    payload,
-    queue_index::QueueIndex,
     results::ResultChanges,
     retries::{Retries, TIMED_OUT},
     settings::with_defaults,
+};
+use super::{
+    Error, Shortage,
+    conflict::check_job,
+    index::{Index, JobNumber, entry::Entry, group::Group, jobs_of_queue::QueueIndex},
+    payload,
     space::{Gain, Growth},
     status::Status,
     stored, suspects,

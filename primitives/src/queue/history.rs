@@ -13,11 +13,9 @@ use conclave_core::{
 use conclave_proto::internal::{Job, JobSchedule, JobState, Queue, QueuePurge, job_state::State};
 
 use super::{
-    commands::{Commands, Numbers},
+    commands::{Commands, Numbers, settings::effective_settings},
     cron_as_written,
-    index::JobNumber,
-    queue_index::QueueIndex,
-    settings::effective_settings,
+    index::{JobNumber, jobs_of_queue::QueueIndex},
     status::Stage,
     stored,
 };

@@ -1,7 +1,22 @@
-//! The index over queue records: the status of each job, and the waiting requests.
+//! The index over the records of all queues, which spares a claim from reading every job.
+//!
+//! [`Index`] has an `entry` for each job, by its number. `queues_by_name` finds the index of a queue,
+//! and that, `jobs_of_queue`, sorts the numbers of its jobs by what can happen to them next. The
+//! `batches`, the retained `results` and the `timers` span all queues.
 //!
 //! Only the next job of a group is indexed as ready. So a claim costs O(log n) however many
 //! jobs are queued, and a stalled group does not block others.
+
+pub(super) mod batches;
+pub(super) mod claim_order;
+pub(super) mod entry;
+pub(super) mod group;
+pub(super) mod jobs_of_queue;
+pub(super) mod queues_by_name;
+pub(super) mod ready;
+pub(super) mod results;
+pub(super) mod timers;
+pub(super) mod waiters;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,24 +36,25 @@ use conclave_core::{
 };
 use conclave_proto::internal::{Horizon, JobSchedule, JobWaiter, Queue, QueuePolicy};
 
-use super::{
-    batch_index::Batches,
-    cost,
+use self::{
+    batches::Batches,
     entry::Entry,
     group::Group,
-    payload,
+    jobs_of_queue::QueueIndex,
+    queues_by_name::QueuesByName,
+    results::Results,
+    timers::{Timer, Timers},
+    waiters::Accepts,
+};
+use super::{
+    cost, payload,
     per_queue::QueueHash,
-    queue_index::QueueIndex,
-    queue_indexes::QueueIndexes,
-    result_index::Results,
     status::Status,
     stored::{
         self, BATCH_ENDS, BATCHES, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS,
         WAITS,
     },
     suspects::{Held, Holders},
-    timers::{Timer, Timers},
-    waiters::Accepts,
 };
 
 /// A job's number, never reused within the cluster.
@@ -55,7 +71,7 @@ pub(super) struct Index {
     /// The jobs that have a payload.
     pub(super) payloads: NumberSet,
     pub(super) batches: Batches,
-    pub(super) queues: QueueIndexes,
+    pub(super) queues: QueuesByName,
     /// The waits of all queues.
     waits: u64,
     pub(super) timers: Timers,

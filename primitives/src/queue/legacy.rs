@@ -9,7 +9,9 @@ use conclave_core::ids::{LogTime, SessionId};
 use conclave_proto::internal::{Job, JobSchedule, JobState, NewJob};
 
 use super::{
-    claim_order::Pick, commands::Commands, index::JobNumber, retries::WORKER_LOST, space::Growth,
+    commands::{Commands, retries::WORKER_LOST},
+    index::{JobNumber, claim_order::Pick},
+    space::Growth,
 };
 
 impl Commands<'_, '_> {

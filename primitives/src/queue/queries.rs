@@ -1,4 +1,11 @@
-//! Queries about queues, and their results.
+//! The queries about queues, and their results. They read the index and the records, and change
+//! nothing. This file lists queues, jobs and schedules, and the submodules have the other queries.
+
+pub(super) mod deletion;
+pub(super) mod find;
+pub(super) mod progress;
+pub(super) mod stuck;
+pub(super) mod text;
 
 use bytes::Bytes;
 use conclave_core::{
@@ -11,16 +18,16 @@ use conclave_core::{
 use conclave_proto::internal::{FinishedJob, Job, JobSchedule, Queue, job_state::State};
 use prost::Message as _;
 
+use self::progress::{batch_as_queue, batch_of, obstacles};
 use super::{
     access::see_jobs,
-    claim_order::picks,
-    commands::or,
-    index::{Index, JobNumber},
+    commands::{
+        or,
+        settings::{effective_settings, with_defaults},
+    },
+    index::{Index, JobNumber, claim_order::picks, jobs_of_queue::QueueIndex},
     payload,
-    progress::{batch_as_queue, batch_of, obstacles},
-    queue_index::QueueIndex,
     rate::Bucket,
-    settings::{effective_settings, with_defaults},
     status::{Counts, Stage, Status},
     stored,
     suspects::{self, describe_attempt},

@@ -19,13 +19,10 @@ use conclave_proto::internal::{FinishedJob, Job, NewJob};
 pub(super) use self::growth::{Gain, Growth};
 use super::{
     Error, Numbers,
-    commands::{Commands, or},
+    commands::{Commands, or, settings::JOBS_MAX},
     cost,
-    entry::Entry,
-    index::JobNumber,
+    index::{JobNumber, entry::Entry, jobs_of_queue::QueueIndex},
     payload,
-    queue_index::QueueIndex,
-    settings::JOBS_MAX,
 };
 
 /// Waits may always take 1/n of the quota, so that idle workers outlast a shortage.

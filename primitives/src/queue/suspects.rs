@@ -16,7 +16,7 @@
 //!   started. Any other report clears it, and so does an operator or a replacement.
 //!
 //! A worker is a session, across all queues. Without one, each take says what its caller holds.
-//! [`super::losses`] decides which jobs were lost together.
+//! [`super::commands::losses`] decides which jobs were lost together.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -28,7 +28,11 @@ use conclave_core::{
 };
 use conclave_proto::internal::{HeldJobs, Job, JobState, Queue, job_state::Losses};
 
-use super::{commands::after, index::JobNumber, legacy, settings::attempts_max, stored};
+use super::{
+    commands::{after, settings::attempts_max},
+    index::JobNumber,
+    legacy, stored,
+};
 
 /// A job's limit; 0 if it is not a suspect. A mark of apply version 8 means 1.
 #[inline]

@@ -7,7 +7,7 @@
 use conclave_core::{limits, machine::View};
 use conclave_proto::internal::QueueTotals;
 
-use super::{commands::Commands, per_queue::PerQueue, queue_index::QueueIndex, stored};
+use super::{commands::Commands, index::jobs_of_queue::QueueIndex, per_queue::PerQueue, stored};
 
 /// The cumulative counters of a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

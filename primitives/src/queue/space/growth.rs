@@ -11,7 +11,10 @@ use conclave_core::{
 };
 
 use super::follow_ups::Finished;
-use crate::queue::{index::JobNumber, per_queue::PerQueue, queue_index::QueueIndex};
+use crate::queue::{
+    index::{JobNumber, jobs_of_queue::QueueIndex},
+    per_queue::PerQueue,
+};
 
 /// How a command changes the sizes of queues.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use conclave_core::space::{Room, Shares};
 use conclave_proto::internal::Job;
 
 use super::{Gain, Growth, exceeds_limits, growth::Resource};
-use crate::queue::{Error, Shortage, commands::Commands, cost, queue_index::QueueIndex};
+use crate::queue::{Error, Shortage, commands::Commands, cost, index::jobs_of_queue::QueueIndex};
 
 impl Commands<'_, '_> {
     /// Like [`Commands::admit`], for a new job. The first job of a batch also pays for that.

@@ -5,7 +5,7 @@
 use conclave_core::machine::Context;
 
 use super::{Gain, Growth, exceeds_limits};
-use crate::queue::{Error, Rejection, queue_index::QueueIndex};
+use crate::queue::{Error, Rejection, index::jobs_of_queue::QueueIndex};
 
 pub(super) fn admit(
     (queue, index): (&str, Option<&QueueIndex>),

@@ -11,9 +11,11 @@ use prost::Message as _;
 use super::{Gain, Growth, exceeds_limits};
 use crate::queue::{
     Error, Shortage,
-    commands::Commands,
-    queue_index::QueueIndex,
-    results::{self, ResultChanges},
+    commands::{
+        Commands,
+        results::{self, ResultChanges},
+    },
+    index::jobs_of_queue::QueueIndex,
     stored,
 };
 

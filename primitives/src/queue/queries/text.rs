@@ -8,14 +8,14 @@ use memchr::{memchr, memmem};
 const ESCAPE_LEVELS: usize = 2;
 
 /// Text to search for, ignoring ASCII case.
-pub(super) struct Needle(Vec<u8>);
+pub(in crate::queue) struct Needle(Vec<u8>);
 
 impl Needle {
-    pub(super) fn new(text: &[u8]) -> Self {
+    pub(in crate::queue) fn new(text: &[u8]) -> Self {
         Self(text.to_ascii_lowercase())
     }
 
-    pub(super) fn is_in(&self, text: &[u8]) -> bool {
+    pub(in crate::queue) fn is_in(&self, text: &[u8]) -> bool {
         let mut text = Cow::Borrowed(text);
         for _ in 0..ESCAPE_LEVELS {
             if self.is_literally_in(&text) {

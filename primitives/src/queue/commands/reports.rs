@@ -7,12 +7,10 @@ use conclave_proto::internal::{
     job_state::State,
 };
 
-use super::{
+use super::{Commands, after, batches::Exit, replace::restarted};
+use crate::queue::{
     Error, Rejection, Reply,
-    batches::Exit,
-    commands::{Commands, after},
     index::JobNumber,
-    replace::restarted,
     space::{Gain, Growth},
     stored, suspects,
 };
@@ -23,7 +21,7 @@ type Reported = Result<(), JobClaim>;
 impl Commands<'_, '_> {
     /// Ends and extends claims, and enqueues new jobs. If there are new jobs and any claim is
     /// stale, nothing is applied.
-    pub(super) fn finish(&mut self, finish: QueueFinish) -> Result<Reply, Error> {
+    pub(in crate::queue) fn finish(&mut self, finish: QueueFinish) -> Result<Reply, Error> {
         let QueueFinish {
             acks,
             nacks,
@@ -196,7 +194,7 @@ impl Commands<'_, '_> {
     }
 
     /// The job's state and the claim's session, if the claim is still valid.
-    pub(super) fn claimed(
+    pub(in crate::queue) fn claimed(
         &self,
         claim: Option<JobClaim>,
     ) -> Result<(JobNumber, JobState, Option<SessionId>), JobClaim> {
@@ -218,7 +216,7 @@ impl Commands<'_, '_> {
 
 /// The flow of a report with results, error texts or jobs. It is not that of a queue, so that
 /// workers do not wait behind producers.
-pub(super) fn flow(finish: &QueueFinish) -> Option<Flow> {
+pub(in crate::queue) fn flow(finish: &QueueFinish) -> Option<Flow> {
     let has_data = !finish.jobs.is_empty()
         || finish.results.iter().any(|it| !it.result.is_empty())
         || finish.nacks.iter().any(|it| !it.error.is_empty());
@@ -229,7 +227,7 @@ pub(super) fn flow(finish: &QueueFinish) -> Option<Flow> {
 }
 
 /// Every claim that a command reports on.
-pub(super) fn reported(finish: &QueueFinish) -> impl Iterator<Item = &JobClaim> {
+pub(in crate::queue) fn reported(finish: &QueueFinish) -> impl Iterator<Item = &JobClaim> {
     let nacks = finish.nacks.iter().map(|it| &it.claim);
     let extensions = finish.extensions.iter().map(|it| &it.claim);
     let results = finish.results.iter().map(|it| &it.claim);

@@ -5,20 +5,21 @@ use std::{cmp::Reverse, sync::Arc};
 use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::{Job, JobState, job_state::Turn};
 
-use super::{cost, index::JobNumber, payload, status::Status, suspects};
+use super::JobNumber;
+use crate::queue::{cost, payload, status::Status, suspects};
 
 #[derive(Debug, PartialEq)]
-pub(super) struct Entry {
-    pub(super) queue: Arc<str>,
-    pub(super) priority: i32,
-    pub(super) status: Status,
+pub(in crate::queue) struct Entry {
+    pub(in crate::queue) queue: Arc<str>,
+    pub(in crate::queue) priority: i32,
+    pub(in crate::queue) status: Status,
     /// Whether the job has a key or keeps its result, so that something may outlast its completion.
-    pub(super) has_key_or_result: bool,
-    pub(super) is_scheduled: bool,
+    pub(in crate::queue) has_key_or_result: bool,
+    pub(in crate::queue) is_scheduled: bool,
     /// The size of its state record; 0 if it has none.
     state_bytes: u16,
     /// The size of its payload; 0 if it has none.
-    pub(super) payload_bytes: u32,
+    pub(in crate::queue) payload_bytes: u32,
     /// `None` for most jobs.
     extras: Option<Box<Extras>>,
 }
@@ -52,15 +53,15 @@ struct Extras {
 
 /// A ready job's position in the claim order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    pub(super) priority: Reverse<i32>,
+pub(in crate::queue) struct Rank {
+    pub(in crate::queue) priority: Reverse<i32>,
     since: Moment,
-    pub(super) number: JobNumber,
+    pub(in crate::queue) number: JobNumber,
 }
 
 /// When a job was enqueued or a turn was taken, in a form that orders both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Moment {
+pub(in crate::queue) struct Moment {
     /// The newest job number at the time.
     newest: JobNumber,
     /// 0 for an enqueued job.
@@ -69,7 +70,7 @@ pub(super) struct Moment {
 }
 
 impl Moment {
-    pub(super) fn of(turn: Turn) -> Self {
+    pub(in crate::queue) fn of(turn: Turn) -> Self {
         Self {
             newest: turn.newest,
             token: turn.token,
@@ -88,7 +89,7 @@ impl Moment {
 
 impl Rank {
     /// The rank of a job that no turn has moved.
-    pub(super) fn unmoved(priority: Reverse<i32>, number: JobNumber) -> Self {
+    pub(in crate::queue) fn unmoved(priority: Reverse<i32>, number: JobNumber) -> Self {
         Self {
             priority,
             since: Moment::of_job(number),
@@ -97,13 +98,13 @@ impl Rank {
     }
 
     /// The same rank, but no earlier than this turn.
-    pub(super) fn after(self, turn: Option<Turn>) -> Self {
+    pub(in crate::queue) fn after(self, turn: Option<Turn>) -> Self {
         let since = turn.map_or(self.since, |turn| self.since.max(Moment::of(turn)));
         Self { since, ..self }
     }
 
     /// Whether a turn has moved the job behind newer ones.
-    pub(super) fn is_moved(self) -> bool {
+    pub(in crate::queue) fn is_moved(self) -> bool {
         self.since != Moment::of_job(self.number)
     }
 }
@@ -137,7 +138,7 @@ impl Extras {
 }
 
 impl Entry {
-    pub(super) fn new(queue: Arc<str>, job: &Job, state: Option<&JobState>) -> Self {
+    pub(in crate::queue) fn new(queue: Arc<str>, job: &Job, state: Option<&JobState>) -> Self {
         let mut entry = Self {
             queue,
             priority: job.priority,
@@ -154,7 +155,7 @@ impl Entry {
         entry
     }
 
-    pub(super) fn set_state(&mut self, state: &JobState) {
+    pub(in crate::queue) fn set_state(&mut self, state: &JobState) {
         self.status = Status::of(state);
         if state.expires_ms != 0 || state.failures != 0 || state.deaths != 0 {
             self.extras.get_or_insert_default();
@@ -177,23 +178,23 @@ impl Entry {
         }
     }
 
-    pub(super) fn set_state_bytes(&mut self, bytes: u64) {
+    pub(in crate::queue) fn set_state_bytes(&mut self, bytes: u64) {
         self.state_bytes = u16::try_from(bytes).unwrap_or(u16::MAX);
     }
 
     /// The size of the job's two records, apart from the value of the first.
-    pub(super) fn record_bytes(&self) -> u64 {
+    pub(in crate::queue) fn record_bytes(&self) -> u64 {
         cost::JOB_BYTES + u64::from(self.state_bytes)
     }
 
     /// What the job adds to the projected size beyond its records.
-    pub(super) fn uncounted_bytes(&self) -> u64 {
+    pub(in crate::queue) fn uncounted_bytes(&self) -> u64 {
         let labels = |it: &Extras| cost::of_labels(&it.group, &it.key, &it.batch, &it.after);
         cost::reserved(self.state_bytes.into()) + self.extras.as_deref().map_or(0, labels)
     }
 
     /// Only a job with a key is ever rewritten, so it has extras.
-    pub(super) fn rewrite(&mut self, job: &Job) {
+    pub(in crate::queue) fn rewrite(&mut self, job: &Job) {
         self.is_scheduled = !job.schedule.is_empty();
         self.payload_bytes = payload::bytes(job);
         if let Some(extras) = &mut self.extras {
@@ -202,20 +203,20 @@ impl Entry {
         }
     }
 
-    pub(super) fn key(&self) -> &str {
+    pub(in crate::queue) fn key(&self) -> &str {
         self.extras.as_ref().map_or("", |extras| &extras.key)
     }
 
-    pub(super) fn group(&self) -> &str {
+    pub(in crate::queue) fn group(&self) -> &str {
         self.extras.as_ref().map_or("", |extras| &extras.group)
     }
 
-    pub(super) fn batch(&self) -> &str {
+    pub(in crate::queue) fn batch(&self) -> &str {
         self.extras.as_ref().map_or("", |extras| &extras.batch)
     }
 
     /// The batches that the job still waits for, each with its bit in `JobState::released`.
-    pub(super) fn held_for(&self) -> impl Iterator<Item = (u32, &str)> {
+    pub(in crate::queue) fn held_for(&self) -> impl Iterator<Item = (u32, &str)> {
         self.extras.iter().flat_map(|extras| {
             let all = extras.after.iter().enumerate();
             let all = all.map(|(at, name)| (1 << at, name.as_str()));
@@ -223,78 +224,78 @@ impl Entry {
         })
     }
 
-    pub(super) fn is_held(&self) -> bool {
+    pub(in crate::queue) fn is_held(&self) -> bool {
         self.held_for().next().is_some()
     }
 
     /// The job's own limit; 0 means its queue's.
-    pub(super) fn attempts_max(&self) -> u32 {
+    pub(in crate::queue) fn attempts_max(&self) -> u32 {
         self.extras.as_ref().map_or(0, |extras| extras.attempts_max)
     }
 
     /// The job starts only while its group has fewer claims.
-    pub(super) fn group_concurrency(&self) -> u32 {
+    pub(in crate::queue) fn group_concurrency(&self) -> u32 {
         let stored = self.extras.as_ref().map_or(0, |it| it.group_concurrency);
         stored.max(1)
     }
 
     /// Whether the job blocks its group when it is dead.
-    pub(super) fn halts(&self) -> bool {
+    pub(in crate::queue) fn halts(&self) -> bool {
         self.extras.as_ref().is_some_and(|extras| extras.halts) && !planted!(OvertakeADeadJob)
     }
 
     /// Whether the job keeps its key when it is dead. A replaceable one does, since a redrive would
     /// otherwise run its body after a newer one.
-    pub(super) fn keeps_key(&self) -> bool {
+    pub(in crate::queue) fn keeps_key(&self) -> bool {
         self.halts() || self.extras.as_ref().is_some_and(|it| it.is_replaceable)
     }
 
-    pub(super) fn is_halting(&self) -> bool {
+    pub(in crate::queue) fn is_halting(&self) -> bool {
         self.status.is_dead() && self.halts()
     }
 
-    pub(super) fn is_unordered(&self) -> bool {
+    pub(in crate::queue) fn is_unordered(&self) -> bool {
         self.extras.as_ref().is_some_and(|it| it.is_unordered) && !planted!(KeepAGroupInOrder)
     }
 
-    pub(super) fn even_if_failed(&self) -> bool {
+    pub(in crate::queue) fn even_if_failed(&self) -> bool {
         self.extras.as_ref().is_some_and(|it| it.even_if_failed)
     }
 
-    /// See [`super::deletion`].
-    pub(super) fn joined_late(&self) -> bool {
+    /// See [`crate::queue::queries::deletion`].
+    pub(in crate::queue) fn joined_late(&self) -> bool {
         self.extras.as_ref().is_some_and(|it| it.joined_late)
     }
 
     /// The job's own rank, without its group's turn.
-    pub(super) fn rank(&self, number: JobNumber) -> Rank {
+    pub(in crate::queue) fn rank(&self, number: JobNumber) -> Rank {
         let turn = self.extras.as_ref().and_then(|it| it.turn.as_deref());
         Rank::unmoved(Reverse(self.priority), number).after(turn.copied())
     }
 
-    pub(super) fn group_turn(&self) -> Option<Turn> {
+    pub(in crate::queue) fn group_turn(&self) -> Option<Turn> {
         self.extras.as_ref()?.group_turn.as_deref().copied()
     }
 
     /// When the job dies if it is still waiting; 0 means never. A batch may take any time, and its
     /// waiters must outlast it.
-    pub(super) fn expires(&self) -> LogTime {
+    pub(in crate::queue) fn expires(&self) -> LogTime {
         let extras = self.extras.as_ref().filter(|it| it.after.is_empty());
         extras.map_or(0, |extras| extras.expires)
     }
 
     /// 0 unless the job is a [suspect](suspects).
-    pub(super) fn suspect_limit(&self) -> u32 {
+    pub(in crate::queue) fn suspect_limit(&self) -> u32 {
         self.extras.as_ref().map_or(0, |it| it.suspect_limit)
     }
 
-    pub(super) fn failures_and_deaths(&self) -> (u64, u64) {
+    pub(in crate::queue) fn failures_and_deaths(&self) -> (u64, u64) {
         let extras = self.extras.as_ref();
         extras.map_or((0, 0), |it| (it.failures.into(), it.deaths.into()))
     }
 
     /// When the job's state next changes by timer.
-    pub(super) fn due(&self) -> Option<LogTime> {
+    pub(in crate::queue) fn due(&self) -> Option<LogTime> {
         let Some(extras) = self.extras.as_ref() else {
             return self.status.end();
         };

@@ -9,18 +9,17 @@ use conclave_proto::internal::{
     FinishedJob, JobState, QueueDelete, QueuePurge, QueueRedrive, QueueReschedule, job_state::State,
 };
 
-use super::{
-    Error, Rejection, Reply,
-    batches::Exit,
-    commands::{Commands, after, or},
-    index::JobNumber,
-    queue_index::QueueIndex,
-    replace::restarted,
-    space::Growth,
-    status::{Stage, Status},
-    stored, suspects,
+use super::{Commands, after, batches::Exit, or, replace::restarted};
+use crate::{
+    name::validate_name,
+    queue::{
+        Error, Rejection, Reply,
+        index::{JobNumber, jobs_of_queue::QueueIndex},
+        space::Growth,
+        status::{Stage, Status},
+        stored, suspects,
+    },
 };
-use crate::name::validate_name;
 
 /// The order in which a step visits a queue's jobs.
 #[derive(Clone, Copy)]
@@ -31,7 +30,7 @@ enum Order {
 
 impl Commands<'_, '_> {
     /// Returns the rescheduled jobs. A dead job stays dead if another job has taken its key.
-    pub(super) fn reschedule(&mut self, reschedule: QueueReschedule) -> Vec<JobNumber> {
+    pub(in crate::queue) fn reschedule(&mut self, reschedule: QueueReschedule) -> Vec<JobNumber> {
         let QueueReschedule {
             numbers,
             delay_ms,
@@ -107,7 +106,7 @@ impl Commands<'_, '_> {
     }
 
     /// Requeues some dead jobs of a queue, in one bounded step.
-    pub(super) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Error> {
+    pub(in crate::queue) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Error> {
         if redrive.up_to == 0 {
             self.record_redrive(&redrive.queue);
         }
@@ -119,7 +118,7 @@ impl Commands<'_, '_> {
     }
 
     /// Returns the deleted jobs.
-    pub(super) fn delete(&mut self, delete: QueueDelete) -> Vec<JobNumber> {
+    pub(in crate::queue) fn delete(&mut self, delete: QueueDelete) -> Vec<JobNumber> {
         let mut deleted = distinct(delete.numbers);
         if self.has_version(ORDERED_DELETES_SINCE) {
             let is_meant = |status: Status| match status {
@@ -178,7 +177,7 @@ impl Commands<'_, '_> {
 
     /// Deletes some unclaimed jobs of a queue, in one bounded step. `with_settings` also deletes
     /// claimed jobs and, after the last step, the queue itself.
-    pub(super) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Error> {
+    pub(in crate::queue) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Error> {
         if purge.up_to == 0 {
             self.record_purge(purge);
         }
@@ -219,7 +218,7 @@ impl Commands<'_, '_> {
         Ok(reply)
     }
 
-    /// One step's worth of the jobs that must [go before](super::deletion) those of the others that
+    /// One step's worth of the jobs that must [go before](crate::queue::queries::deletion) those of the others that
     /// hold them back: held jobs, and then all unclaimed ones if claimed ones are purged too.
     fn purged_first(
         &self,

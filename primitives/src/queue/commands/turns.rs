@@ -9,13 +9,16 @@ use std::mem;
 use conclave_core::{apply_version::GROUP_TURNS_SINCE, ids::SessionId, planted};
 use conclave_proto::internal::{JobState, job_state::Turn};
 
-use super::{
-    claim_order::Pick, commands::Commands, entry::Entry, index::JobNumber, status::Status, stored,
+use super::Commands;
+use crate::queue::{
+    index::{JobNumber, claim_order::Pick, entry::Entry},
+    status::Status,
+    stored,
 };
 
 impl<'a> Commands<'a, '_> {
     /// Writes the state of a new claim, with its turn.
-    pub(super) fn write_claim(
+    pub(in crate::queue) fn write_claim(
         &mut self,
         pick: &Pick,
         state: &mut JobState,
@@ -29,7 +32,7 @@ impl<'a> Commands<'a, '_> {
     }
 
     /// The turn that puts a job behind all current ones, if this apply version moves jobs.
-    pub(super) fn turn_at_the_back(&self) -> Option<Turn> {
+    pub(in crate::queue) fn turn_at_the_back(&self) -> Option<Turn> {
         self.has_version(GROUP_TURNS_SINCE).then(|| Turn {
             newest: self.newest(),
             token: self.context.records.revision(),
@@ -38,7 +41,7 @@ impl<'a> Commands<'a, '_> {
     }
 
     /// Notes a job that leaves its group for good.
-    pub(super) fn leave_group(&mut self, entry: &'a Entry) {
+    pub(in crate::queue) fn leave_group(&mut self, entry: &'a Entry) {
         if let Some(turn) = entry.group_turn() {
             let group = self.index.group_of(entry);
             let group = group.filter(|group| group.turn() == Some(turn));
@@ -47,7 +50,7 @@ impl<'a> Commands<'a, '_> {
     }
 
     /// Stamps the groups that this command has deprived of their turn.
-    pub(super) fn pass_on_turns(&mut self) {
+    pub(in crate::queue) fn pass_on_turns(&mut self) {
         for group in mem::take(&mut self.unstamped) {
             let stays = |number: &JobNumber| {
                 let job = self.context.records.get(&stored::job_key(*number));

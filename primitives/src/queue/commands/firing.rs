@@ -1,9 +1,9 @@
 //! Chooses the timer that fires next, and runs it.
 
-use super::{
-    commands::Commands,
+use super::Commands;
+use crate::queue::{
+    index::timers::{TURNS_MAX, Timer},
     stored,
-    timers::{TURNS_MAX, Timer},
 };
 
 /// Each contender is offered as many turns in a row as there are primitives with timers, since the
@@ -12,7 +12,7 @@ const TURNS_IN_A_ROW: usize = 4;
 
 impl Commands<'_, '_> {
     /// Runs a due timer or the chore of a batch. There must be one.
-    pub(super) fn fire_next(&mut self) {
+    pub(in crate::queue) fn fire_next(&mut self) {
         let (timers, batches) = (&self.index.timers, &self.index.batches);
         let (now, wall_ms) = (self.context.now(), self.context.date_ms());
         let (timer, chore) = match self.context.timer_turn() {

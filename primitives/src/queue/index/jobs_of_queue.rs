@@ -6,21 +6,23 @@ use conclave_core::{ids::Revision, limits, numbered::NumberSet, planted, space::
 use conclave_proto::internal::{Queue, QueueObstacles, QueueOrdering, QueuePolicy};
 
 use super::{
-    cost,
+    Entries, JobNumber,
     entry::Entry,
     group::{Group, Started},
-    index::{Entries, JobNumber},
     ready::Ready,
-    status::{Counts, Stage, Status},
     waiters::Waiters,
+};
+use crate::queue::{
+    cost,
+    status::{Counts, Stage, Status},
 };
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct QueueIndex {
+pub(in crate::queue) struct QueueIndex {
     /// Shared with the entries of its jobs.
-    pub(super) name: Arc<str>,
+    pub(in crate::queue) name: Arc<str>,
     /// `None` if the queue was never configured.
-    pub(super) settings: Option<Queue>,
+    pub(in crate::queue) settings: Option<Queue>,
     jobs: NumberSet,
     /// The jobs that can be claimed, of each group only the next.
     ready: Ready,
@@ -33,26 +35,26 @@ pub(super) struct QueueIndex {
     keys: BTreeMap<String, JobNumber>,
     /// The jobs of each [`Stage`].
     stages: [NumberSet; 4],
-    pub(super) waits: Waiters,
+    pub(in crate::queue) waits: Waiters,
     counts: Counts,
     /// The total size of the job records.
-    pub(super) bytes: u64,
+    pub(in crate::queue) bytes: u64,
     /// The total size of their payloads.
-    pub(super) payload_bytes: u64,
+    pub(in crate::queue) payload_bytes: u64,
     /// The sums of [`Entry::record_bytes`] and [`Entry::uncounted_bytes`].
     record_bytes: u64,
     uncounted_bytes: u64,
     /// Whether the queue is throttled until a later entry.
-    pub(super) is_throttled: bool,
+    pub(in crate::queue) is_throttled: bool,
     /// Sums over the current jobs.
-    pub(super) failures: u64,
-    pub(super) deaths: u64,
+    pub(in crate::queue) failures: u64,
+    pub(in crate::queue) deaths: u64,
     /// When the totals record last changed, if there is one.
-    pub(super) totals_revision: Option<Revision>,
+    pub(in crate::queue) totals_revision: Option<Revision>,
 }
 
 impl QueueIndex {
-    pub(super) fn new(name: &str) -> Self {
+    pub(in crate::queue) fn new(name: &str) -> Self {
         Self {
             name: name.into(),
             ..Self::default()
@@ -60,20 +62,20 @@ impl QueueIndex {
     }
 
     /// Counts a job whose record and payload have these sizes, whatever its state.
-    pub(super) fn admit(&mut self, number: JobNumber, bytes: u64, payload_bytes: u32) {
+    pub(in crate::queue) fn admit(&mut self, number: JobNumber, bytes: u64, payload_bytes: u32) {
         self.jobs.insert(number);
         self.bytes += bytes;
         self.payload_bytes += u64::from(payload_bytes);
     }
 
-    pub(super) fn dismiss(&mut self, number: JobNumber, bytes: u64, payload_bytes: u32) {
+    pub(in crate::queue) fn dismiss(&mut self, number: JobNumber, bytes: u64, payload_bytes: u32) {
         self.jobs.remove(number);
         self.bytes -= bytes;
         self.payload_bytes -= u64::from(payload_bytes);
     }
 
     /// Indexes the state of a job, which `entries` must contain.
-    pub(super) fn insert(&mut self, number: JobNumber, entries: &Entries) {
+    pub(in crate::queue) fn insert(&mut self, number: JobNumber, entries: &Entries) {
         let entry = entries.get(number).expect("the job is indexed");
         *self.counts.of(entry.status) += 1;
         self.record_bytes += entry.record_bytes();
@@ -98,7 +100,7 @@ impl QueueIndex {
         }
     }
 
-    pub(super) fn remove(&mut self, number: JobNumber, entry: &Entry, entries: &Entries) {
+    pub(in crate::queue) fn remove(&mut self, number: JobNumber, entry: &Entry, entries: &Entries) {
         *self.counts.of(entry.status) -= 1;
         self.record_bytes -= entry.record_bytes();
         self.uncounted_bytes -= entry.uncounted_bytes();
@@ -142,17 +144,17 @@ impl QueueIndex {
         }
     }
 
-    pub(super) fn group(&self, name: &str) -> Option<&Group> {
+    pub(in crate::queue) fn group(&self, name: &str) -> Option<&Group> {
         self.groups.get(name).map(Box::as_ref)
     }
 
     /// Whether it has jobs or settings. The index of any other queue is not counted: idle ones are
     /// few, and one with only waits is a cost of their open calls.
-    pub(super) fn is_stored(&self) -> bool {
+    pub(in crate::queue) fn is_stored(&self) -> bool {
         self.settings.is_some() || !self.jobs.is_empty()
     }
 
-    pub(super) fn footprint(&self) -> Footprint {
+    pub(in crate::queue) fn footprint(&self) -> Footprint {
         let own = u64::from(self.is_stored()) * cost::QUEUE_BYTES;
         let groups = self.groups.len() as u64 * cost::GROUP_BYTES;
         Footprint {
@@ -164,30 +166,30 @@ impl QueueIndex {
     }
 
     /// The size of its jobs as users see it, in memory or on disk.
-    pub(super) fn total_bytes(&self) -> u64 {
+    pub(in crate::queue) fn total_bytes(&self) -> u64 {
         self.bytes + self.payload_bytes
     }
 
     /// The queue's part of the projected size.
-    pub(super) fn size(&self) -> u64 {
+    pub(in crate::queue) fn size(&self) -> u64 {
         let footprint = self.footprint();
         footprint.uncounted_bytes + footprint.job_bytes
     }
 
-    pub(super) fn ordering(&self) -> QueueOrdering {
+    pub(in crate::queue) fn ordering(&self) -> QueueOrdering {
         let ordering = self.settings.as_ref().and_then(|it| it.ordering);
         ordering.unwrap_or_default()
     }
 
-    pub(super) fn has_groups(&self) -> bool {
+    pub(in crate::queue) fn has_groups(&self) -> bool {
         !self.groups.is_empty()
     }
 
-    pub(super) fn has_halted_groups(&self) -> bool {
+    pub(in crate::queue) fn has_halted_groups(&self) -> bool {
         self.halted_groups > 0
     }
 
-    pub(super) fn obstacles(&self) -> QueueObstacles {
+    pub(in crate::queue) fn obstacles(&self) -> QueueObstacles {
         QueueObstacles {
             held: self.held.iter().map(|it| it.len() as u64).sum(),
             halted_groups: self.halted_groups,
@@ -197,22 +199,22 @@ impl QueueIndex {
     }
 
     /// Whether the queue must hand out jobs now.
-    pub(super) fn is_matched(&self) -> bool {
+    pub(in crate::queue) fn is_matched(&self) -> bool {
         !self.is_throttled && self.has_deliverable_jobs()
     }
 
     /// Whether there are ready jobs for waiting requests.
-    pub(super) fn has_deliverable_jobs(&self) -> bool {
+    pub(in crate::queue) fn has_deliverable_jobs(&self) -> bool {
         self.waits.want(&self.ready) && !self.is_paused() && self.free_claims() > 0
     }
 
     /// The wait that gets those next.
-    pub(super) fn next_wait(&self) -> Option<Revision> {
+    pub(in crate::queue) fn next_wait(&self) -> Option<Revision> {
         self.waits.first_for(&self.ready)
     }
 
     /// How many more claims the concurrency limit allows.
-    pub(super) fn free_claims(&self) -> usize {
+    pub(in crate::queue) fn free_claims(&self) -> usize {
         let max = self.policy().concurrency_max() as usize;
         let max = max * (1 + usize::from(planted!(DoubleTheConcurrency)));
         match max {
@@ -221,37 +223,37 @@ impl QueueIndex {
         }
     }
 
-    pub(super) fn policy(&self) -> QueuePolicy {
+    pub(in crate::queue) fn policy(&self) -> QueuePolicy {
         let policy = self.settings.as_ref().and_then(|settings| settings.policy);
         policy.unwrap_or_default()
     }
 
     /// When the totals last changed, if nothing else is left of the queue.
-    pub(super) fn idle_since(&self) -> Option<Revision> {
+    pub(in crate::queue) fn idle_since(&self) -> Option<Revision> {
         self.totals_revision.filter(|_| self.is_unused())
     }
 
-    pub(super) fn is_unused(&self) -> bool {
+    pub(in crate::queue) fn is_unused(&self) -> bool {
         self.settings.is_none()
             && self.jobs.is_empty()
             && self.waits.len() == 0
             && !self.is_throttled
     }
 
-    pub(super) fn is_paused(&self) -> bool {
+    pub(in crate::queue) fn is_paused(&self) -> bool {
         self.settings.is_some_and(|settings| settings.paused())
     }
 
     /// The jobs that can be claimed now. Of each group it has only the next.
-    pub(super) fn ready(&self) -> &Ready {
+    pub(in crate::queue) fn ready(&self) -> &Ready {
         &self.ready
     }
 
-    pub(super) fn with_key(&self, key: &str) -> Option<JobNumber> {
+    pub(in crate::queue) fn with_key(&self, key: &str) -> Option<JobNumber> {
         self.keys.get(key).copied()
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub(in crate::queue) fn counts(&self) -> Counts {
         let ready = self.ready.len();
         Counts {
             ready,
@@ -261,7 +263,7 @@ impl QueueIndex {
     }
 
     /// Whether a ready job can be claimed, rather than being blocked by its group or held.
-    pub(super) fn is_next(&self, number: JobNumber, entry: &Entry) -> bool {
+    pub(in crate::queue) fn is_next(&self, number: JobNumber, entry: &Entry) -> bool {
         match self.group(entry.group()) {
             Some(group) => group.listed.is_some_and(|rank| rank.number == number),
             None => !entry.is_held(),
@@ -269,17 +271,17 @@ impl QueueIndex {
     }
 
     /// The number of jobs of any status.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::queue) fn len(&self) -> usize {
         self.jobs.len()
     }
 
     /// Whether the queue has the maximum number of waiting requests.
-    pub(super) fn is_at_waiter_limit(&self) -> bool {
+    pub(in crate::queue) fn is_at_waiter_limit(&self) -> bool {
         self.waits.len() >= limits::QUEUE_WAITS_MAX
     }
 
     /// All jobs, or only those of one stage, after a number and in order.
-    pub(super) fn jobs_after(
+    pub(in crate::queue) fn jobs_after(
         &self,
         number: JobNumber,
         stage: Option<Stage>,
@@ -288,7 +290,7 @@ impl QueueIndex {
     }
 
     /// The same for the numbers in `(after, up_to]`.
-    pub(super) fn jobs_between(
+    pub(in crate::queue) fn jobs_between(
         &self,
         after: JobNumber,
         up_to: JobNumber,
@@ -298,9 +300,9 @@ impl QueueIndex {
         between(jobs, after, up_to)
     }
 
-    /// The held jobs with numbers in `(after, up_to]`, in the [order](super::deletion) in which to
+    /// The held jobs with numbers in `(after, up_to]`, in the [order](crate::queue::queries::deletion) in which to
     /// delete them.
-    pub(super) fn held_between(
+    pub(in crate::queue) fn held_between(
         &self,
         after: JobNumber,
         up_to: JobNumber,
@@ -310,7 +312,7 @@ impl QueueIndex {
         early.chain(between(late, after, up_to))
     }
 
-    pub(super) fn oldest_ready(&self) -> Option<JobNumber> {
+    pub(in crate::queue) fn oldest_ready(&self) -> Option<JobNumber> {
         self.ready.oldest()
     }
 }

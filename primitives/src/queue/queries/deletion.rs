@@ -13,7 +13,7 @@
 
 use conclave_core::planted;
 
-use super::JobInfo;
+use crate::queue::JobInfo;
 
 /// The ranks of one kind of jobs.
 const SPAN: u64 = 1 << 60;

@@ -1,6 +1,6 @@
 //! Ends the claims of a lost worker, and counts which jobs were lost together.
 //!
-//! [Suspects](super::suspects) depend on that count: a job that crashed alone is at fault, and one of
+//! [Suspects](crate::queue::suspects) depend on that count: a job that crashed alone is at fault, and one of
 //! eight probably is not. It is easy when a session ends. But a claim can also expire by itself,
 //! because one handler hangs, or because the worker has died and its session has yet to expire.
 //!
@@ -25,10 +25,12 @@ use conclave_proto::internal::{JobState, job_state::State};
 use prost::Message as _;
 
 use super::{
-    Queues,
-    commands::Commands,
-    index::{Index, JobNumber},
+    Commands,
     retries::{Retries, WORKER_LOST},
+};
+use crate::queue::{
+    Queues,
+    index::{Index, JobNumber},
     stored,
     suspects::Loss,
 };
@@ -61,7 +63,12 @@ impl Queues {
 
 impl Commands<'_, '_> {
     /// Ends a claim that has expired at `end`, and those that are lost together with it.
-    pub(super) fn expire_claim(&mut self, number: JobNumber, state: JobState, end: LogTime) {
+    pub(in crate::queue) fn expire_claim(
+        &mut self,
+        number: JobNumber,
+        state: JobState,
+        end: LogTime,
+    ) {
         let records = self.context.view().records;
         let claim_of = |number| records.get(&stored::state_key(number));
         let own = claim_of(number)

@@ -12,9 +12,9 @@ use conclave_proto::internal::{
 };
 use prost::Message as _;
 
-use super::{
+use super::{Commands, or};
+use crate::queue::{
     Error,
-    commands::{Commands, or},
     index::JobNumber,
     payload,
     space::{Gain, Growth},
@@ -24,12 +24,12 @@ use super::{
 
 impl Commands<'_, '_> {
     /// Whether `new` takes the key of this job, which has finished and only retains it.
-    pub(super) fn is_superseded(&self, number: JobNumber, new: &NewJob) -> bool {
+    pub(in crate::queue) fn is_superseded(&self, number: JobNumber, new: &NewJob) -> bool {
         new.replace && matches!(Status::of(&self.state(number)), Status::Done(_))
     }
 
     /// Gives an unfinished job the contents of `new`. Fails before it writes.
-    pub(super) fn replace(
+    pub(in crate::queue) fn replace(
         &mut self,
         number: JobNumber,
         new: Job,
@@ -84,7 +84,7 @@ impl Commands<'_, '_> {
 }
 
 /// The state in which a replaced job starts anew. Other states are unchanged.
-pub(super) fn restarted(state: JobState) -> JobState {
+pub(in crate::queue) fn restarted(state: JobState) -> JobState {
     let Some(restart) = state.restart else {
         return state;
     };

@@ -7,19 +7,19 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use conclave_core::ids::{LogTime, Revision};
 
-use super::{entry::Entry, index::JobNumber, per_queue::QueueHash};
-use crate::primitive::earlier;
+use super::{JobNumber, entry::Entry};
+use crate::{primitive::earlier, queue::per_queue::QueueHash};
 
 /// This many queues take turns, or batches. Further ones wait until one of those is done.
-pub(super) const TURNS_MAX: usize = 32;
+pub(in crate::queue) const TURNS_MAX: usize = 32;
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Timers {
+pub(in crate::queue) struct Timers {
     /// Those of waits and throttled queues.
-    pub(super) of_workers: BTreeSet<(LogTime, Timer)>,
-    pub(super) results: BTreeSet<(LogTime, JobNumber)>,
+    pub(in crate::queue) of_workers: BTreeSet<(LogTime, Timer)>,
+    pub(in crate::queue) results: BTreeSet<(LogTime, JobNumber)>,
     /// By the wall clock.
-    pub(super) schedules: BTreeSet<(u64, String)>,
+    pub(in crate::queue) schedules: BTreeSet<(u64, String)>,
     /// Jobs by log time, and by the wall clock.
     delayed: ByQueue,
     dated: ByQueue,
@@ -27,7 +27,7 @@ pub(super) struct Timers {
 
 /// A timer. Of those with the same time, the lowest fires first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Timer {
+pub(in crate::queue) enum Timer {
     /// A job's current status expires.
     Job(JobNumber),
     /// A wait times out.
@@ -71,7 +71,7 @@ impl ByQueue {
 
 impl Timers {
     #[inline]
-    pub(super) fn set_job(&mut self, number: JobNumber, entry: &Entry, is_set: bool) {
+    pub(in crate::queue) fn set_job(&mut self, number: JobNumber, entry: &Entry, is_set: bool) {
         if let Some(due) = entry.due() {
             self.delayed.set(&entry.queue, (due, number), is_set);
         }
@@ -81,7 +81,7 @@ impl Timers {
     }
 
     /// The later jobs of a queue whose timers are due at the same log time as this one.
-    pub(super) fn due_with(
+    pub(in crate::queue) fn due_with(
         &self,
         queue: &str,
         timer: (LogTime, JobNumber),
@@ -95,29 +95,33 @@ impl Timers {
             .filter(move |it| *it != timer.1)
     }
 
-    pub(super) fn set_result(&mut self, number: JobNumber, until: LogTime, is_set: bool) {
+    pub(in crate::queue) fn set_result(&mut self, number: JobNumber, until: LogTime, is_set: bool) {
         set(&mut self.results, (until, number), is_set);
     }
 
     #[inline]
-    pub(super) fn next_due(&self) -> Option<LogTime> {
+    pub(in crate::queue) fn next_due(&self) -> Option<LogTime> {
         let of_jobs = earlier(time_of(&self.delayed.heads), time_of(&self.results));
         earlier(time_of(&self.of_workers), of_jobs)
     }
 
     #[inline]
-    pub(super) fn next_date(&self) -> Option<u64> {
+    pub(in crate::queue) fn next_date(&self) -> Option<u64> {
         earlier(time_of(&self.dated.heads), time_of(&self.schedules))
     }
 
     /// The earliest due timer. Those by log time come first.
-    pub(super) fn first_due(&self, now: LogTime, wall_ms: u64) -> Option<Timer> {
+    pub(in crate::queue) fn first_due(&self, now: LogTime, wall_ms: u64) -> Option<Timer> {
         let first = self.by_log_time(now, 1).min();
         Some(first.or_else(|| self.by_wall_clock(wall_ms, 1).min())?.1)
     }
 
     /// The due timers that take turns: the earliest of each kind and queue.
-    pub(super) fn contending(&self, now: LogTime, wall_ms: u64) -> impl Iterator<Item = Timer> {
+    pub(in crate::queue) fn contending(
+        &self,
+        now: LogTime,
+        wall_ms: u64,
+    ) -> impl Iterator<Item = Timer> {
         let all = (self.by_log_time(now, TURNS_MAX)).chain(self.by_wall_clock(wall_ms, TURNS_MAX));
         all.map(|(_, timer)| timer)
     }

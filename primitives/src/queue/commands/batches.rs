@@ -14,18 +14,20 @@ use conclave_core::{apply_version::BATCH_OUTCOMES_SINCE, planted};
 use conclave_proto::internal::{AwaitedBatch, BatchCounts, BatchEnd, JobBatch, NewJob};
 use prost::Message as _;
 
-use super::{
+use super::Commands;
+use crate::queue::{
     Error,
-    batch_index::{Batch, Chore},
-    commands::Commands,
     conflict::Conflict,
-    index::JobNumber,
+    index::{
+        JobNumber,
+        batches::{Batch, Chore},
+    },
     stored,
 };
 
 /// How the current command has changed batches so far.
 #[derive(Debug, Default)]
-pub(super) struct BatchChanges {
+pub(in crate::queue) struct BatchChanges {
     records: BTreeMap<String, JobBatch>,
     /// The batches that have gained waiters.
     awaited: BTreeSet<String>,
@@ -35,20 +37,20 @@ pub(super) struct BatchChanges {
 
 /// How a member leaves its batch.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Exit {
+pub(in crate::queue) enum Exit {
     Done,
     Cancelled,
 }
 
 impl Commands<'_, '_> {
     /// Counts new members before any job is enqueued, so that a waiter may precede them.
-    pub(super) fn join_batches(&mut self, jobs: &[NewJob], newest: JobNumber) {
+    pub(in crate::queue) fn join_batches(&mut self, jobs: &[NewJob], newest: JobNumber) {
         for job in jobs.iter().filter(|job| !job.batch.is_empty()) {
             self.batch_mut(&job.batch, newest).added += 1;
         }
     }
 
-    pub(super) fn leave_batch(&mut self, number: JobNumber, exit: Exit) {
+    pub(in crate::queue) fn leave_batch(&mut self, number: JobNumber, exit: Exit) {
         let name = self.index.entry(number).map_or("", |entry| entry.batch());
         if !name.is_empty() {
             let batch = self.batch_mut(name, 0);
@@ -64,7 +66,7 @@ impl Commands<'_, '_> {
     /// The last job of any cycle joins an awaited batch and awaits one that has a held member. That
     /// takes no search to test, at the price of rejecting some jobs that would close no cycle.
     /// Returns whether the job is held and joins an awaited batch.
-    pub(super) fn hold(&mut self, job: &mut NewJob) -> Result<bool, Error> {
+    pub(in crate::queue) fn hold(&mut self, job: &mut NewJob) -> Result<bool, Error> {
         job.after.sort_unstable();
         job.after.dedup();
         job.after.retain(|name| self.is_unfinished(name));
@@ -88,7 +90,7 @@ impl Commands<'_, '_> {
         Ok(is_awaited)
     }
 
-    pub(super) fn do_chore(&mut self, name: &str, chore: Chore) {
+    pub(in crate::queue) fn do_chore(&mut self, name: &str, chore: Chore) {
         match chore {
             Chore::Release(number) => self.release(number),
             Chore::Forget(revision) => {
@@ -124,14 +126,14 @@ impl Commands<'_, '_> {
     }
 
     /// Ends a batch of which only dead jobs are left, for the waiters that accept that.
-    pub(super) fn end_failed_batch(&mut self, name: &str) {
+    pub(in crate::queue) fn end_failed_batch(&mut self, name: &str) {
         let record = self.context.records.get(&stored::batch_key(name));
         let batch = stored::batch(record.expect("a batch with jobs has a record"));
         let dead = self.index.batches.get(name).map_or(0, |it| it.counts.dead);
         self.write_end(name, &batch, dead as u64);
     }
 
-    pub(super) fn write_batches(&mut self) {
+    pub(in crate::queue) fn write_batches(&mut self) {
         while let Some((name, batch)) = self.batches.records.pop_first() {
             let key = stored::batch_key(&name);
             if has_unfinished(&batch) {
@@ -161,7 +163,7 @@ impl Commands<'_, '_> {
         (self.context.records).put(key, end.encode_to_vec().into(), None);
     }
 
-    pub(super) fn is_unfinished(&self, name: &str) -> bool {
+    pub(in crate::queue) fn is_unfinished(&self, name: &str) -> bool {
         match self.batches.records.get(name) {
             Some(batch) => has_unfinished(batch),
             None => self.context.records.get(&stored::batch_key(name)).is_some(),

@@ -13,19 +13,19 @@ use conclave_core::{
 use conclave_proto::internal::{JobWaiter, QueuePark};
 use prost::Message as _;
 
-use super::stored;
+use crate::queue::stored;
 
 /// Beyond this, a wait forgets its calls and is never parked, since any of them may be open.
 const CALLS_MAX: usize = 8;
 
 /// The open calls of a new wait. Without any, it is never parked.
-pub(super) fn first_calls(context: &Context<'_>, request: u64, tag: u64) -> Vec<u64> {
+pub(in crate::queue) fn first_calls(context: &Context<'_>, request: u64, tag: u64) -> Vec<u64> {
     let can_park = context.view().system.apply_version() >= PARKED_WAITS_SINCE;
     Vec::from_iter((can_park && request != 0 && tag != 0).then_some(tag))
 }
 
 /// Adds the call of a retry, which ends parking.
-pub(super) fn call_began(context: &mut Context<'_>, place: &WaiterId, tag: u64) {
+pub(in crate::queue) fn call_began(context: &mut Context<'_>, place: &WaiterId, tag: u64) {
     change(context, place, |wait| {
         if (wait.is_parked || !wait.calls.is_empty()) && !wait.calls.contains(&tag) {
             match wait.calls.len() {
@@ -38,7 +38,7 @@ pub(super) fn call_began(context: &mut Context<'_>, place: &WaiterId, tag: u64) 
 }
 
 /// Removes a call, and parks its wait if that was the last.
-pub(super) fn call_ended(context: &mut Context<'_>, park: QueuePark) {
+pub(in crate::queue) fn call_ended(context: &mut Context<'_>, park: QueuePark) {
     let status = context.status(SessionId(park.session_id), park.request);
     let Some(RequestStatus::Waiting(place)) = status else {
         return;

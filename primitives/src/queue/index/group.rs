@@ -12,13 +12,13 @@ use conclave_core::planted;
 use conclave_proto::internal::job_state::Turn;
 
 use super::{
+    Entries, JobNumber,
     entry::{Entry, Moment, Rank},
-    index::{Entries, JobNumber},
-    status::Status,
 };
+use crate::queue::status::Status;
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Group {
+pub(in crate::queue) struct Group {
     /// The ordered jobs that have yet to start, with their group concurrency if they are ready.
     waiting: BTreeMap<JobNumber, Option<u32>>,
     /// The unordered jobs that are ready, with their group concurrency.
@@ -30,15 +30,15 @@ pub(super) struct Group {
     halting: BTreeSet<JobNumber>,
     /// The other dead jobs, and the unordered ones that are not due. They may carry the turn.
     aside: BTreeSet<JobNumber>,
-    /// The latest turn in the states of its jobs; see [`super::turns`].
+    /// The latest turn in the states of its jobs; see [`crate::queue::commands::turns`].
     turn: Option<Turn>,
     /// The rank under which the next job is among its queue's ready jobs.
-    pub(super) listed: Option<Rank>,
+    pub(in crate::queue) listed: Option<Rank>,
 }
 
 /// The jobs of a group that one request has started. The index does not have those claims yet.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Started {
+pub(in crate::queue) struct Started {
     jobs: usize,
     /// The last ordered one, and the last unordered one.
     in_order: JobNumber,
@@ -67,7 +67,7 @@ impl Place {
 
 impl Started {
     /// Adds the job that [`Group::startable`] has returned.
-    pub(super) fn and(mut self, number: JobNumber, entry: &Entry) -> Self {
+    pub(in crate::queue) fn and(mut self, number: JobNumber, entry: &Entry) -> Self {
         self.jobs += 1;
         match entry.is_unordered() {
             true => self.in_line = Some(entry.rank(number)),
@@ -79,17 +79,17 @@ impl Started {
 
 impl Group {
     /// Whether a group includes this job of its name.
-    pub(super) fn includes(entry: &Entry) -> bool {
+    pub(in crate::queue) fn includes(entry: &Entry) -> bool {
         let is_ignored = entry.status.is_claimed() && planted!(PassOverAClaimedJob);
         !entry.group().is_empty() && !matches!(entry.status, Status::Done(_)) && !is_ignored
     }
 
     /// The number of its jobs.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::queue) fn len(&self) -> usize {
         self.waiting.len() + self.line.len() + self.claimed.len() + self.aside.len()
     }
 
-    pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry) {
+    pub(in crate::queue) fn insert(&mut self, number: JobNumber, entry: &Entry) {
         if let Some(turn) = entry.group_turn()
             && self.turn.map(Moment::of) < Some(Moment::of(turn))
         {
@@ -111,7 +111,7 @@ impl Group {
         }
     }
 
-    pub(super) fn remove(&mut self, number: JobNumber, entry: &Entry) {
+    pub(in crate::queue) fn remove(&mut self, number: JobNumber, entry: &Entry) {
         match Place::of(entry) {
             Place::Claimed => {
                 self.claimed.remove(&number);
@@ -126,26 +126,26 @@ impl Group {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::queue) fn is_empty(&self) -> bool {
         self.waiting.len() + self.line.len() + self.claimed.len() + self.aside.len() == 0
     }
 
-    pub(super) fn members(&self) -> impl Iterator<Item = JobNumber> {
+    pub(in crate::queue) fn members(&self) -> impl Iterator<Item = JobNumber> {
         let others = self.waiting.keys().chain(&self.claimed).chain(&self.aside);
         let line = self.line.keys().map(|rank| rank.number);
         line.chain(others.copied())
     }
 
-    pub(super) fn claims(&self) -> usize {
+    pub(in crate::queue) fn claims(&self) -> usize {
         self.claimed.len()
     }
 
-    pub(super) fn turn(&self) -> Option<Turn> {
+    pub(in crate::queue) fn turn(&self) -> Option<Turn> {
         self.turn
     }
 
     /// The own rank of the job that can start once these have, if any.
-    pub(super) fn startable(&self, started: Started, entries: &Entries) -> Option<Rank> {
+    pub(in crate::queue) fn startable(&self, started: Started, entries: &Entries) -> Option<Rank> {
         let (rank, concurrency) = self.next(started, entries)?;
         let is_exceeded = concurrency > 1 && planted!(ExceedTheGroupConcurrency);
         let concurrency = concurrency as usize + usize::from(is_exceeded);
@@ -171,14 +171,21 @@ impl Group {
     }
 
     /// The next entry of `waiting`.
-    pub(super) fn waiting_after(&self, number: JobNumber) -> Option<(JobNumber, Option<u32>)> {
+    pub(in crate::queue) fn waiting_after(
+        &self,
+        number: JobNumber,
+    ) -> Option<(JobNumber, Option<u32>)> {
         let later = (Bound::Excluded(number), Bound::Unbounded);
         let first = self.waiting.range(later).next();
         first.map(|(number, ready)| (*number, *ready))
     }
 
     /// The job that must start or end before this ready one can start.
-    pub(super) fn ahead_of(&self, number: JobNumber, entries: &Entries) -> Option<JobNumber> {
+    pub(in crate::queue) fn ahead_of(
+        &self,
+        number: JobNumber,
+        entries: &Entries,
+    ) -> Option<JobNumber> {
         let is_ordered = self.waiting.contains_key(&number);
         let first = self.waiting.keys().next().copied().filter(|_| is_ordered);
         let next = self.next(Started::default(), entries);
@@ -188,7 +195,7 @@ impl Group {
     }
 
     /// The first dead job that blocks the group's ordered jobs.
-    pub(super) fn halted_by(&self) -> Option<JobNumber> {
+    pub(in crate::queue) fn halted_by(&self) -> Option<JobNumber> {
         self.halting.first().copied()
     }
 }

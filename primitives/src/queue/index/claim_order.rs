@@ -8,24 +8,19 @@ use std::{collections::BTreeMap, iter};
 
 use conclave_proto::internal::job_state::Turn;
 
-use super::{
-    entry::Rank,
-    group::Started,
-    index::{Index, JobNumber},
-    queue_index::QueueIndex,
-    suspects::Held,
-};
+use super::{Index, JobNumber, entry::Rank, group::Started, jobs_of_queue::QueueIndex};
+use crate::queue::suspects::Held;
 
 /// A job to claim.
-pub(super) struct Pick {
-    pub(super) number: JobNumber,
+pub(in crate::queue) struct Pick {
+    pub(in crate::queue) number: JobNumber,
     /// Its group's new turn, in a fair queue.
-    pub(super) turn: Option<Turn>,
+    pub(in crate::queue) turn: Option<Turn>,
 }
 
 /// The jobs that a request with this token can claim, in order. `newest` is the newest job number.
 /// `held` are its worker's suspects; `None` lists all suspects.
-pub(super) fn picks<'a>(
+pub(in crate::queue) fn picks<'a>(
     index: &'a Index,
     queue: &'a QueueIndex,
     (newest, token): (JobNumber, u64),

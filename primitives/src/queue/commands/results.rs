@@ -10,22 +10,24 @@ use conclave_core::{limits, planted, space::Room};
 use conclave_proto::internal::{FinishedJob, Job};
 use prost::Message as _;
 
-use super::{
-    commands::{Commands, after},
-    index::JobNumber,
+use super::{Commands, after};
+use crate::queue::{
+    index::{
+        JobNumber,
+        results::{Holding, Place, Rank, Results},
+    },
     per_queue::QueueHash,
-    result_index::{Holding, Place, Rank, Results},
     stored,
 };
 
 /// How the current command has changed the retained jobs so far.
 #[derive(Debug, Default)]
-pub(super) struct ResultChanges {
-    pub(super) added_bytes: u64,
-    pub(super) freed_bytes: u64,
+pub(in crate::queue) struct ResultChanges {
+    pub(in crate::queue) added_bytes: u64,
+    pub(in crate::queue) freed_bytes: u64,
     /// The number of evictions and the last one, up to apply version 7.
-    pub(super) evicted: usize,
-    pub(super) last_evicted: Place,
+    pub(in crate::queue) evicted: usize,
+    pub(in crate::queue) last_evicted: Place,
     /// Boxed, since most commands have none.
     holdings: Option<Box<Holdings>>,
 }
@@ -73,7 +75,12 @@ impl Holdings {
 impl Commands<'_, '_> {
     /// Retains a finishing job if it requests that. When space is short, only the result is
     /// dropped: the remainder is smaller than the job that it replaces.
-    pub(super) fn keep_finished(&mut self, number: JobNumber, job: &Job, end: FinishedJob) {
+    pub(in crate::queue) fn keep_finished(
+        &mut self,
+        number: JobNumber,
+        job: &Job,
+        end: FinishedJob,
+    ) {
         if job.result_kept_ms == 0 {
             return;
         }
@@ -96,7 +103,12 @@ impl Commands<'_, '_> {
     }
 
     /// Evicts other results for this one, or else drops it. The rest of the job is kept in any case.
-    pub(super) fn fit_result_into(&mut self, room: Room, key: &[u8], finished: &mut FinishedJob) {
+    pub(in crate::queue) fn fit_result_into(
+        &mut self,
+        room: Room,
+        key: &[u8],
+        finished: &mut FinishedJob,
+    ) {
         let queue = QueueHash::of(&finished.queue);
         if self.make_room_for_result(room, queue, size(key, finished.encoded_len())) {
             return;
@@ -153,11 +165,11 @@ fn fits((room, share): (Room, u64), size: u64, added: u64, freed: u64) -> bool {
     room.admits(size, gain, gain) || room.is_small(after) && room.admits_follow_ups(gain)
 }
 
-pub(super) fn drop_result(finished: &mut FinishedJob) {
+pub(in crate::queue) fn drop_result(finished: &mut FinishedJob) {
     finished.result_dropped |= !finished.result.is_empty();
     finished.result.clear();
 }
 
-pub(super) fn size(key: &[u8], value_bytes: usize) -> u64 {
+pub(in crate::queue) fn size(key: &[u8], value_bytes: usize) -> u64 {
     (key.len() + value_bytes) as u64 + limits::RECORD_OVERHEAD_BYTES
 }

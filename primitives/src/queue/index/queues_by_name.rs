@@ -8,10 +8,10 @@ use std::{
 
 use conclave_core::{ids::Revision, space::Footprint};
 
-use super::queue_index::QueueIndex;
+use super::jobs_of_queue::QueueIndex;
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct QueueIndexes {
+pub(in crate::queue) struct QueuesByName {
     /// Boxed, since the nodes of a map are often half empty.
     by_name: BTreeMap<Arc<str>, Box<QueueIndex>>,
     /// The sum over all queues.
@@ -23,33 +23,33 @@ pub(super) struct QueueIndexes {
     idle: BTreeSet<(Revision, Arc<str>)>,
 }
 
-impl QueueIndexes {
-    pub(super) fn get(&self, name: &str) -> Option<&QueueIndex> {
+impl QueuesByName {
+    pub(in crate::queue) fn get(&self, name: &str) -> Option<&QueueIndex> {
         self.by_name.get(name).map(Box::as_ref)
     }
 
     /// All queues after this name, sorted by name.
-    pub(super) fn after(&self, name: &str) -> impl Iterator<Item = (&str, &QueueIndex)> {
+    pub(in crate::queue) fn after(&self, name: &str) -> impl Iterator<Item = (&str, &QueueIndex)> {
         let behind = (Bound::Excluded(name), Bound::Unbounded);
         let behind = self.by_name.range::<str, _>(behind);
         behind.map(|(name, queue)| (&**name, &**queue))
     }
 
-    pub(super) fn first_matched(&self) -> Option<&QueueIndex> {
+    pub(in crate::queue) fn first_matched(&self) -> Option<&QueueIndex> {
         self.get(self.matched.first()?)
     }
 
     /// The queues with only their totals left, least recently used first.
-    pub(super) fn idle(&self) -> impl ExactSizeIterator<Item = &str> {
+    pub(in crate::queue) fn idle(&self) -> impl ExactSizeIterator<Item = &str> {
         self.idle.iter().map(|(_, name)| &**name)
     }
 
-    pub(super) fn footprint(&self) -> Footprint {
+    pub(in crate::queue) fn footprint(&self) -> Footprint {
         self.footprint
     }
 
     /// Modifies a queue. Creates it if needed, and removes it if nothing is left of it.
-    pub(super) fn change(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex)) {
+    pub(in crate::queue) fn change(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex)) {
         let queue = match self.by_name.get_mut(name) {
             Some(queue) => queue,
             None => {

@@ -7,12 +7,16 @@ use conclave_core::{
 };
 use conclave_proto::internal::{JobObstacles, JobState, Queue, QueueObstacles};
 
-use super::{
-    Counts, Query, QueueInfo, Queues, Totals,
-    index::{Index, JobNumber},
-    stored, stuck,
+use super::stuck;
+use crate::{
+    permissions::Kind,
+    primitive::Read,
+    queue::{
+        Counts, Query, QueueInfo, Queues, Totals,
+        index::{Index, JobNumber},
+        stored,
+    },
 };
-use crate::{permissions::Kind, primitive::Read};
 
 /// [`Query`] is exhaustive, so it names a batch as a queue with this reserved prefix.
 const PREFIX: &str = "_conclave/batch/";
@@ -82,7 +86,7 @@ impl Query {
 }
 
 /// The batch that a [`Query::Queue`] stands for, if any.
-pub(super) fn batch_of(queue: &str) -> Option<&str> {
+pub(in crate::queue) fn batch_of(queue: &str) -> Option<&str> {
     queue.strip_prefix(PREFIX)
 }
 
@@ -104,7 +108,11 @@ fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<BatchInfo> {
 }
 
 /// The result of [`Query::batch`].
-pub(super) fn batch_as_queue(index: &Index, view: View<'_>, name: &str) -> Option<QueueInfo> {
+pub(in crate::queue) fn batch_as_queue(
+    index: &Index,
+    view: View<'_>,
+    name: &str,
+) -> Option<QueueInfo> {
     let batch = batch_info(index, view, name)?;
     Some(QueueInfo {
         name: name.to_owned(),
@@ -134,7 +142,7 @@ pub(super) fn batch_as_queue(index: &Index, view: View<'_>, name: &str) -> Optio
 }
 
 /// `None` if there are none.
-pub(super) fn obstacles(
+pub(in crate::queue) fn obstacles(
     index: &Index,
     number: JobNumber,
     state: &JobState,

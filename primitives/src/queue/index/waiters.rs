@@ -4,21 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use conclave_core::{ids::Revision, planted};
 
-use super::{ready::Ready, suspects::Held};
+use super::ready::Ready;
+use crate::queue::suspects::Held;
 
 /// The jobs that a wait can get.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Accepts {
+pub(in crate::queue) enum Accepts {
     All,
-    /// Its worker holds these [suspects](super::suspects), so it may not get every other one.
+    /// Its worker holds these [suspects](crate::queue::suspects), so it may not get every other one.
     Beside(Held),
-    /// It is [parked](super::parking).
+    /// It is [parked](crate::queue::commands::parking).
     Nothing,
 }
 
 /// Each wait by the revision at which it began, and by what it [`Accepts`].
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Waiters {
+pub(in crate::queue) struct Waiters {
     all: BTreeSet<Revision>,
     /// With the number of suspects that their workers hold.
     holders: BTreeMap<Revision, u32>,
@@ -28,7 +29,7 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
-    pub(super) fn set(&mut self, wait: Revision, accepts: Accepts) {
+    pub(in crate::queue) fn set(&mut self, wait: Revision, accepts: Accepts) {
         self.remove(wait);
         match accepts {
             Accepts::All => drop(self.all.insert(wait)),
@@ -42,7 +43,7 @@ impl Waiters {
         }
     }
 
-    pub(super) fn remove(&mut self, wait: Revision) {
+    pub(in crate::queue) fn remove(&mut self, wait: Revision) {
         if !self.all.remove(&wait)
             && !self.parked.remove(&wait)
             && let Some(count) = self.holders.remove(&wait)
@@ -51,24 +52,24 @@ impl Waiters {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::queue) fn len(&self) -> usize {
         self.open() + self.parked.len()
     }
 
     /// How many are not parked.
-    pub(super) fn open(&self) -> usize {
+    pub(in crate::queue) fn open(&self) -> usize {
         self.all.len() + self.holders.len()
     }
 
     /// Whether any wait accepts one of these jobs.
     #[inline]
-    pub(super) fn want(&self, ready: &Ready) -> bool {
+    pub(in crate::queue) fn want(&self, ready: &Ready) -> bool {
         !self.all.is_empty() && !ready.is_empty()
             || !self.holders.is_empty() && self.first_for(ready).is_some()
     }
 
     /// The oldest of those. If only suspects are ready, those with the fewest suspects come first.
-    pub(super) fn first_for(&self, ready: &Ready) -> Option<Revision> {
+    pub(in crate::queue) fn first_for(&self, ready: &Ready) -> Option<Revision> {
         if ready.len() > ready.suspects().len() {
             let holder = self
                 .holders

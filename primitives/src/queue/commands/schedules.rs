@@ -8,23 +8,25 @@ use conclave_core::{limits, space::Consumer};
 use conclave_proto::internal::{Horizon, JobSchedule, NewJob, QueueDates, QueueSchedule};
 use prost::Message as _;
 
-use super::{
-    Error, Rejection,
-    commands::{Commands, Numbers, or},
-    conflict::{Conflict, check_job},
-    cost,
-    history::Run,
-    legacy,
-    space::Growth,
-    stored,
+use super::{Commands, Numbers, or};
+use crate::{
+    name::validate_name,
+    queue::{
+        Error, Rejection,
+        conflict::{Conflict, check_job},
+        cost,
+        history::Run,
+        legacy,
+        space::Growth,
+        stored,
+    },
 };
-use crate::name::validate_name;
 
 /// How many future run times a schedule can hold.
 const RUN_TIMES_MAX: usize = 64;
 
 impl Commands<'_, '_> {
-    pub(super) fn schedule(&mut self, schedule: QueueSchedule) -> Result<(), Error> {
+    pub(in crate::queue) fn schedule(&mut self, schedule: QueueSchedule) -> Result<(), Error> {
         validate_name(&schedule.name).map_err(Rejection::Invalid)?;
         let key = stored::schedule_key(&schedule.name);
         let name = schedule.name;
@@ -75,7 +77,7 @@ impl Commands<'_, '_> {
 
     /// Adds run times to a schedule, unless it has changed since they were computed. If the
     /// cluster's wall clock was set back, rewinds the schedule instead.
-    pub(super) fn add_run_times(&mut self, runs: QueueDates) {
+    pub(in crate::queue) fn add_run_times(&mut self, runs: QueueDates) {
         let key = stored::schedule_key(&runs.name);
         let Some(record) = self.context.records.get(&key) else {
             return;
@@ -107,7 +109,7 @@ impl Commands<'_, '_> {
         self.write_schedule(key, &schedule);
     }
 
-    pub(super) fn reach_run_time(&mut self, name: &str) {
+    pub(in crate::queue) fn reach_run_time(&mut self, name: &str) {
         let key = stored::schedule_key(name);
         let record = self
             .context
@@ -152,7 +154,7 @@ impl Commands<'_, '_> {
     }
 
     /// Enqueues a schedule's job now. Returns no number if there is no such schedule.
-    pub(super) fn run_schedule(&mut self, name: &str) -> Result<Numbers, Error> {
+    pub(in crate::queue) fn run_schedule(&mut self, name: &str) -> Result<Numbers, Error> {
         let Some(record) = self.context.records.get(&stored::schedule_key(name)) else {
             return Ok(Numbers::default());
         };

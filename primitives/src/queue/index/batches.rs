@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use conclave_core::{ids::Revision, numbered::NumberSet, planted};
 use conclave_proto::internal::BatchEnd;
 
-use super::{cost, entry::Entry, index::JobNumber, status::Counts};
+use super::{JobNumber, entry::Entry};
+use crate::queue::{cost, status::Counts};
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Batches {
+pub(in crate::queue) struct Batches {
     by_name: BTreeMap<String, Batch>,
     /// About the size of their records.
-    pub(super) record_bytes: u64,
+    pub(in crate::queue) record_bytes: u64,
     with_chores: BTreeSet<String>,
     /// The batches that [have failed](Batch::has_failed). A timer records that right after the
     /// command, so this is empty between commands.
@@ -20,16 +21,16 @@ pub(super) struct Batches {
 
 /// Everything under one name, which may span several batches in succession.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Batch {
+pub(in crate::queue) struct Batch {
     /// As in the record of the current batch; `None` if there is none.
     since: Option<JobNumber>,
     /// The unfinished members.
-    pub(super) counts: Counts,
-    pub(super) dead: BTreeSet<JobNumber>,
+    pub(in crate::queue) counts: Counts,
+    pub(in crate::queue) dead: BTreeSet<JobNumber>,
     /// The members that wait for other batches.
-    pub(super) held_members: usize,
+    pub(in crate::queue) held_members: usize,
     /// The waiting members that another job's death can stop: held ones, and those of halting groups.
-    pub(super) dependent: NumberSet,
+    pub(in crate::queue) dependent: NumberSet,
     /// By [`Entry::even_if_failed`]. Each kind is released oldest first.
     waiters: [BTreeSet<JobNumber>; 2],
     ends: BTreeMap<Revision, BatchEnd>,
@@ -37,7 +38,7 @@ pub(super) struct Batch {
 
 /// What is left to do after a batch has ended.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Chore {
+pub(in crate::queue) enum Chore {
     Release(JobNumber),
     /// All of its waiters have copied this end.
     Forget(Revision),
@@ -48,7 +49,7 @@ const KINDS: [bool; 2] = [false, true];
 
 impl Batch {
     /// Whether the batch that this job awaited under the name has ended for it.
-    pub(super) fn releases(&self, waiter: JobNumber, even_if_failed: bool) -> bool {
+    pub(in crate::queue) fn releases(&self, waiter: JobNumber, even_if_failed: bool) -> bool {
         let is_early = planted!(ReleaseAHeldJobEarly) && self.counts.sum() == 1;
         self.since.is_none_or(|since| waiter <= since)
             || self.end_for(waiter, even_if_failed).is_some()
@@ -56,19 +57,23 @@ impl Batch {
     }
 
     /// `None` also if the batch ended before such records existed.
-    pub(super) fn end_for(&self, waiter: JobNumber, even_if_failed: bool) -> Option<&BatchEnd> {
+    pub(in crate::queue) fn end_for(
+        &self,
+        waiter: JobNumber,
+        even_if_failed: bool,
+    ) -> Option<&BatchEnd> {
         self.ends.values().find(|end| {
             let has_dead = end.counts.is_some_and(|counts| counts.dead > 0);
             end.since < waiter && waiter <= end.up_to && (even_if_failed || !has_dead)
         })
     }
 
-    pub(super) fn waiter_count(&self) -> usize {
+    pub(in crate::queue) fn waiter_count(&self) -> usize {
         self.waiters.iter().map(BTreeSet::len).sum()
     }
 
     /// Whether any job waits for the current batch.
-    pub(super) fn is_awaited(&self) -> bool {
+    pub(in crate::queue) fn is_awaited(&self) -> bool {
         KINDS.into_iter().any(|kind| self.is_awaited_by(kind))
     }
 
@@ -106,26 +111,31 @@ impl Batch {
 }
 
 impl Batches {
-    pub(super) fn get(&self, name: &str) -> Option<&Batch> {
+    pub(in crate::queue) fn get(&self, name: &str) -> Option<&Batch> {
         self.by_name.get(name)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::queue) fn len(&self) -> usize {
         self.by_name.len()
     }
 
-    pub(super) fn set_since(&mut self, name: &str, since: Option<JobNumber>) {
+    pub(in crate::queue) fn set_since(&mut self, name: &str, since: Option<JobNumber>) {
         self.change(name, |batch| batch.since = since);
     }
 
-    pub(super) fn set_end(&mut self, name: &str, revision: Revision, end: Option<BatchEnd>) {
+    pub(in crate::queue) fn set_end(
+        &mut self,
+        name: &str,
+        revision: Revision,
+        end: Option<BatchEnd>,
+    ) {
         self.change(name, |batch| match end {
             Some(end) => batch.ends.insert(revision, end),
             None => batch.ends.remove(&revision),
         });
     }
 
-    pub(super) fn insert(&mut self, number: JobNumber, entry: &Entry) {
+    pub(in crate::queue) fn insert(&mut self, number: JobNumber, entry: &Entry) {
         if !entry.batch().is_empty() {
             self.change(entry.batch(), |batch| {
                 *batch.counts.of(entry.status) += 1;
@@ -142,7 +152,7 @@ impl Batches {
         }
     }
 
-    pub(super) fn remove(&mut self, number: JobNumber, entry: &Entry) {
+    pub(in crate::queue) fn remove(&mut self, number: JobNumber, entry: &Entry) {
         if !entry.batch().is_empty() {
             self.change(entry.batch(), |batch| {
                 *batch.counts.of(entry.status) -= 1;
@@ -157,17 +167,17 @@ impl Batches {
         }
     }
 
-    pub(super) fn has_chores(&self) -> bool {
+    pub(in crate::queue) fn has_chores(&self) -> bool {
         !self.with_chores.is_empty()
     }
 
     /// The next chore of each batch that has any.
-    pub(super) fn chores(&self) -> impl Iterator<Item = (&str, Chore)> {
+    pub(in crate::queue) fn chores(&self) -> impl Iterator<Item = (&str, Chore)> {
         let names = self.with_chores.iter();
         names.filter_map(|name| Some((name.as_str(), self.by_name.get(name)?.chore()?)))
     }
 
-    pub(super) fn first_failed(&self) -> Option<&str> {
+    pub(in crate::queue) fn first_failed(&self) -> Option<&str> {
         self.failed.first().map(String::as_str)
     }
 

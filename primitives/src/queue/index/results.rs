@@ -8,20 +8,21 @@ use std::{
 
 use conclave_core::{ids::Revision, keyspace::Record};
 
-use super::{index::JobNumber, per_queue::QueueHash, stored};
+use super::JobNumber;
+use crate::queue::{per_queue::QueueHash, stored};
 
 /// Queues whose results differ by less may rank by age instead.
 const RANK_BYTES: u64 = 4 << 10;
 
 /// Orders results by age.
-pub(super) type Place = (Revision, JobNumber);
+pub(in crate::queue) type Place = (Revision, JobNumber);
 /// The queue with the highest loses its oldest result first.
-pub(super) type Rank = (u64, Option<Reverse<Place>>, QueueHash);
+pub(in crate::queue) type Rank = (u64, Option<Reverse<Place>>, QueueHash);
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Results {
+pub(in crate::queue) struct Results {
     /// For the evictions up to apply version 7.
-    pub(super) oldest_first: BTreeSet<Place>,
+    pub(in crate::queue) oldest_first: BTreeSet<Place>,
     by_queue: BTreeSet<(QueueHash, Place)>,
     sizes: BTreeMap<QueueHash, u64>,
     ranks: BTreeSet<Rank>,
@@ -30,15 +31,15 @@ pub(super) struct Results {
 
 /// The results of one queue.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Holding {
-    pub(super) queue: QueueHash,
-    pub(super) bytes: u64,
+pub(in crate::queue) struct Holding {
+    pub(in crate::queue) queue: QueueHash,
+    pub(in crate::queue) bytes: u64,
     /// The oldest that is indexed.
-    pub(super) oldest: Option<Place>,
+    pub(in crate::queue) oldest: Option<Place>,
 }
 
 impl Holding {
-    pub(super) fn rank(self) -> Rank {
+    pub(in crate::queue) fn rank(self) -> Rank {
         (
             self.bytes / RANK_BYTES,
             self.oldest.map(Reverse),
@@ -48,18 +49,18 @@ impl Holding {
 }
 
 impl Results {
-    pub(super) fn bytes(&self) -> u64 {
+    pub(in crate::queue) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(super) fn insert(&mut self, queue: QueueHash, record: &Record) {
+    pub(in crate::queue) fn insert(&mut self, queue: QueueHash, record: &Record) {
         self.change(queue, record.bytes().cast_signed(), |it| {
             it.oldest_first.insert(place(record));
             it.by_queue.insert((queue, place(record)));
         });
     }
 
-    pub(super) fn remove(&mut self, queue: QueueHash, record: &Record) {
+    pub(in crate::queue) fn remove(&mut self, queue: QueueHash, record: &Record) {
         self.change(queue, -record.bytes().cast_signed(), |it| {
             it.oldest_first.remove(&place(record));
             it.by_queue.remove(&(queue, place(record)));
@@ -80,7 +81,7 @@ impl Results {
         }
     }
 
-    pub(super) fn of(&self, queue: QueueHash) -> Holding {
+    pub(in crate::queue) fn of(&self, queue: QueueHash) -> Holding {
         Holding {
             queue,
             bytes: self.sizes.get(&queue).copied().unwrap_or(0),
@@ -89,14 +90,14 @@ impl Results {
     }
 
     /// A queue's next newer result.
-    pub(super) fn after(&self, queue: QueueHash, place: Place) -> Option<Place> {
+    pub(in crate::queue) fn after(&self, queue: QueueHash, place: Place) -> Option<Place> {
         let newer = (Bound::Excluded((queue, place)), Bound::Unbounded);
         let (of, place) = self.by_queue.range(newer).next()?;
         (*of == queue).then_some(*place)
     }
 
     /// The highest rank below this one, or of all.
-    pub(super) fn rank_below(&self, rank: Option<Rank>) -> Option<Rank> {
+    pub(in crate::queue) fn rank_below(&self, rank: Option<Rank>) -> Option<Rank> {
         let lower = (
             Bound::Unbounded,
             rank.map_or(Bound::Unbounded, Bound::Excluded),

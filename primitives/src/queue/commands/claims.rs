@@ -13,21 +13,25 @@ use conclave_proto::internal::{
     job_state::{Claimed, State},
 };
 
-use super::{
-    Error, Rejection, Reply, Taken,
-    claim_order::{Pick, picks},
-    commands::{Commands, after},
-    group::Group,
-    index::JobNumber,
-    parking, payload,
-    queue_index::QueueIndex,
-    rate::Bucket,
-    settings::with_defaults,
-    status::Status,
-    stored,
-    suspects::{self, Held, Loss, describe_attempt},
+use super::{Commands, after, parking, settings::with_defaults};
+use crate::{
+    invariant::check,
+    name::validate_name,
+    queue::{
+        Error, Rejection, Reply, Taken,
+        index::{
+            JobNumber,
+            claim_order::{Pick, picks},
+            group::Group,
+            jobs_of_queue::QueueIndex,
+        },
+        payload,
+        rate::Bucket,
+        status::Status,
+        stored,
+        suspects::{self, Held, Loss, describe_attempt},
+    },
 };
-use crate::{invariant::check, name::validate_name};
 
 /// How long a queue pauses when its next job is withheld, so that workers do not spin.
 const WITHHELD_PAUSE_MS: u64 = 1_000;
@@ -44,7 +48,7 @@ struct Taker {
 
 impl Commands<'_, '_> {
     /// Claims ready jobs, or starts waiting for some.
-    pub(super) fn take(
+    pub(in crate::queue) fn take(
         &mut self,
         session: SessionId,
         request: u64,
@@ -95,7 +99,7 @@ impl Commands<'_, '_> {
     }
 
     /// Ends the wait of a disconnected client.
-    pub(super) fn end_disconnected_wait(&mut self, tag: u64) {
+    pub(in crate::queue) fn end_disconnected_wait(&mut self, tag: u64) {
         if let Some(revision) = self.index.tagged(tag) {
             self.context.records.delete(&stored::wait_key(revision));
         }
@@ -103,7 +107,11 @@ impl Commands<'_, '_> {
 
     /// Hands ready jobs to the longest-waiting request and ends its wait. If this entry has used up
     /// its work budget or the rate limit is reached, throttles the queue and returns `None`.
-    pub(super) fn hand_over(&mut self, queue: &str, wait: Revision) -> Option<Vec<Taken>> {
+    pub(in crate::queue) fn hand_over(
+        &mut self,
+        queue: &str,
+        wait: Revision,
+    ) -> Option<Vec<Taken>> {
         if let Some(until) = self.throttle_deadline(queue) {
             self.throttle(queue, until);
             return None;
@@ -311,7 +319,7 @@ mod tests {
     use conclave_proto::internal::job_state::Dead;
 
     use super::*;
-    use crate::queue::entry::Entry;
+    use crate::queue::index::entry::Entry;
 
     fn in_state(state: State) -> JobState {
         JobState {

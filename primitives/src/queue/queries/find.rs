@@ -9,16 +9,14 @@ use conclave_core::{
 use conclave_proto::internal::{Job, JobHeader};
 use prost::Message as _;
 
-use super::{
-    JobInfo, JobNumber, Queues, Stage,
-    commands::or,
-    entry::Entry,
-    payload,
-    queries::{at_most, job_info},
-    stored,
-    text::Needle,
+use super::{at_most, job_info, text::Needle};
+use crate::{
+    permissions::Kind,
+    primitive::Read,
+    queue::{
+        JobInfo, JobNumber, Queues, Stage, commands::or, index::entry::Entry, payload, stored,
+    },
 };
-use crate::{permissions::Kind, primitive::Read};
 
 /// The work of one step, which takes about a millisecond.
 const STEP_JOBS_MAX: usize = 1_024;

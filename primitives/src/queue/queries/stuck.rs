@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::index::{Index, JobNumber};
+use crate::queue::index::{Index, JobNumber};
 
 /// The most members to examine in each batch, and in all. Once a batch has come to a halt, each of
 /// its members leads to a dead job.
@@ -10,7 +10,7 @@ const MEMBERS_MAX: usize = 16;
 const STEPS_MAX: usize = 256;
 
 /// A member of the batch that cannot start, and the dead job that is the cause.
-pub(super) fn in_batch(index: &Index, name: &str) -> Option<(JobNumber, JobNumber)> {
+pub(in crate::queue) fn in_batch(index: &Index, name: &str) -> Option<(JobNumber, JobNumber)> {
     let mut seen = BTreeSet::from([name]);
     // Each job comes with the member that waits for it.
     let mut open = Vec::from_iter(members(index, name).map(|it| (it, it)));

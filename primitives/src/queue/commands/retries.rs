@@ -10,12 +10,10 @@ use conclave_proto::internal::{
     job_state::{Dead, State},
 };
 
-use super::{
-    commands::after,
+use super::{after, replace::restarted, settings::effective_settings};
+use crate::queue::{
     index::{Index, JobNumber},
     legacy,
-    replace::restarted,
-    settings::effective_settings,
     suspects::{self, Loss},
 };
 
@@ -23,19 +21,19 @@ use super::{
 pub const TIMED_OUT: &str = "the attempt timed out";
 
 /// The error of a job whose claim ended with its session.
-pub(super) const WORKER_LOST: &str = "its worker was lost";
+pub(in crate::queue) const WORKER_LOST: &str = "its worker was lost";
 
 const SPREAD: u64 = 1 << 10;
 
 /// The retry rules for one job, as of the entry being applied.
-pub(super) struct Retries<'a> {
+pub(in crate::queue) struct Retries<'a> {
     number: JobNumber,
     settings: Queue,
     system: &'a System,
 }
 
 impl<'a> Retries<'a> {
-    pub(super) fn of(index: &Index, number: JobNumber, system: &'a System) -> Self {
+    pub(in crate::queue) fn of(index: &Index, number: JobNumber, system: &'a System) -> Self {
         let entry = index.entry(number);
         let queue = entry.map_or("", |entry| &entry.queue);
         let mut settings = effective_settings(index.settings(queue), system.apply_version());
@@ -56,7 +54,12 @@ impl<'a> Retries<'a> {
     }
 
     /// The state after a failed attempt. Without `delay_ms`, the queue's backoff applies.
-    pub(super) fn failed(&self, state: JobState, error: &str, delay_ms: Option<u64>) -> JobState {
+    pub(in crate::queue) fn failed(
+        &self,
+        state: JobState,
+        error: &str,
+        delay_ms: Option<u64>,
+    ) -> JobState {
         let max = self.settings.attempts_max();
         let max = max.saturating_add(planted!(RunAJobOnceMore).into());
         if state.attempts >= max || state.restart.is_some() {
@@ -77,7 +80,7 @@ impl<'a> Retries<'a> {
     }
 
     /// The state after a claim ended without a report. The job may become a [suspect](suspects).
-    pub(super) fn lost(&self, mut state: JobState, error: &str, loss: Loss) -> JobState {
+    pub(in crate::queue) fn lost(&self, mut state: JobState, error: &str, loss: Loss) -> JobState {
         let (version, max) = (self.system.apply_version(), self.settings.attempts_max());
         let (delay_ms, limit) = (self.after_loss_ms(state.attempts), loss.next_limit(&state));
         let is_replaced = state.restart.is_some();
@@ -117,7 +120,7 @@ impl<'a> Retries<'a> {
     }
 
     /// The state after the final failed attempt of a body: dead, unless it was replaced.
-    pub(super) fn failed_permanently(&self, state: JobState, error: &str) -> JobState {
+    pub(in crate::queue) fn failed_permanently(&self, state: JobState, error: &str) -> JobState {
         let failures = self.counted(state.failures);
         let state = JobState { failures, ..state };
         match state.restart {
@@ -127,7 +130,7 @@ impl<'a> Retries<'a> {
     }
 
     /// The state of a job that is dead-lettered now.
-    pub(super) fn dead(&self, state: JobState, error: &str) -> JobState {
+    pub(in crate::queue) fn dead(&self, state: JobState, error: &str) -> JobState {
         let since_ms = self.system.log_time();
         let until_ms = match self.settings.dead_ms_max() {
             0 => 0,

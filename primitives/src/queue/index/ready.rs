@@ -8,16 +8,16 @@ use std::{
 
 use conclave_core::numbered::NumberSet;
 
-use super::{entry::Rank, index::JobNumber};
+use super::{JobNumber, entry::Rank};
 
 /// How many priorities are examined to find the oldest job.
 const PRIORITIES_SCANNED_MAX: usize = 64;
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Ready {
+pub(in crate::queue) struct Ready {
     /// The jobs whose rank is their priority and their number.
     unmoved: NumberSet<(Reverse<i32>, JobNumber)>,
-    /// The other jobs, apart from [suspects](super::suspects).
+    /// The other jobs, apart from [suspects](crate::queue::suspects).
     moved: BTreeSet<Rank>,
     /// With their limits.
     suspects: BTreeMap<Rank, u32>,
@@ -26,7 +26,7 @@ pub(super) struct Ready {
 }
 
 impl Ready {
-    pub(super) fn insert(&mut self, rank: Rank, suspect_limit: u32) {
+    pub(in crate::queue) fn insert(&mut self, rank: Rank, suspect_limit: u32) {
         match (suspect_limit, rank.is_moved()) {
             (0, false) => return self.unmoved.insert((rank.priority, rank.number)),
             (0, true) => drop(self.moved.insert(rank)),
@@ -35,7 +35,7 @@ impl Ready {
         self.other_numbers.insert(rank.number);
     }
 
-    pub(super) fn remove(&mut self, rank: Rank) {
+    pub(in crate::queue) fn remove(&mut self, rank: Rank) {
         let was_suspect = !self.suspects.is_empty() && self.suspects.remove(&rank).is_some();
         if was_suspect || rank.is_moved() {
             self.moved.remove(&rank);
@@ -45,27 +45,27 @@ impl Ready {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::queue) fn len(&self) -> usize {
         self.unmoved.len() + self.other_numbers.len()
     }
 
-    pub(super) fn suspects(&self) -> &BTreeMap<Rank, u32> {
+    pub(in crate::queue) fn suspects(&self) -> &BTreeMap<Rank, u32> {
         &self.suspects
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::queue) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The jobs that are not suspects, in claim order.
-    pub(super) fn unsuspected(&self) -> impl Iterator<Item = Rank> {
+    pub(in crate::queue) fn unsuspected(&self) -> impl Iterator<Item = Rank> {
         let unmoved = self.unmoved.iter();
         let unmoved = unmoved.map(|(priority, number)| Rank::unmoved(priority, number));
         merged(unmoved, self.moved.iter().copied())
     }
 
     /// The oldest job, unless that has a very low priority among many.
-    pub(super) fn oldest(&self) -> Option<JobNumber> {
+    pub(in crate::queue) fn oldest(&self) -> Option<JobNumber> {
         let last = (Reverse(i32::MIN), JobNumber::MAX);
         let firsts = iter::successors(self.unmoved.iter().next(), |(priority, _)| {
             let lower = (*priority, JobNumber::MAX)..=last;

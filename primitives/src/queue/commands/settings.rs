@@ -4,26 +4,28 @@ use conclave_core::{apply_version::QUEUE_POLICIES_SINCE, limits};
 use conclave_proto::internal::{Job, Queue, QueueConfigure, QueueOrdering, QueuePolicy};
 use prost::Message as _;
 
-use super::{
-    Error, Rejection,
-    commands::{Commands, or},
-    conflict::check_settings,
-    cost,
-    queue_index::QueueIndex,
-    rate::Bucket,
-    space::{Gain, Growth},
-    stored,
+use super::{Commands, or};
+use crate::{
+    name::validate_name,
+    queue::{
+        Error, Rejection,
+        conflict::check_settings,
+        cost,
+        index::jobs_of_queue::QueueIndex,
+        rate::Bucket,
+        space::{Gain, Growth},
+        stored,
+    },
 };
-use crate::name::validate_name;
 
 /// The default job limit of a queue.
-pub(super) const JOBS_MAX: u64 = 1_000_000;
+pub(in crate::queue) const JOBS_MAX: u64 = 1_000_000;
 const ATTEMPTS_MAX: u32 = 25;
 const BACKOFF_MS: u64 = 1_000;
 const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;
 
 /// The effective settings, with defaults for unset ones.
-pub(super) fn effective_settings(settings: Queue, apply_version: u32) -> Queue {
+pub(in crate::queue) fn effective_settings(settings: Queue, apply_version: u32) -> Queue {
     let backoff_ms = or(settings.backoff_ms(), BACKOFF_MS);
     let longest_ms = match apply_version >= QUEUE_POLICIES_SINCE {
         true => backoff_ms.max(BACKOFF_MS_MAX),
@@ -62,13 +64,13 @@ pub(super) fn effective_settings(settings: Queue, apply_version: u32) -> Queue {
 }
 
 /// How many attempts a job has in a queue with these settings.
-pub(super) fn attempts_max(job: &Job, settings: Option<&Queue>) -> u32 {
+pub(in crate::queue) fn attempts_max(job: &Job, settings: Option<&Queue>) -> u32 {
     let of_queue = settings.map_or(0, Queue::attempts_max);
     or(job.attempts_max, or(of_queue, ATTEMPTS_MAX))
 }
 
 /// Applies a queue's defaults to a job.
-pub(super) fn with_defaults(job: Job, policy: QueuePolicy) -> Job {
+pub(in crate::queue) fn with_defaults(job: Job, policy: QueuePolicy) -> Job {
     Job {
         attempt_timeout_ms: or(job.attempt_timeout_ms, policy.attempt_timeout_ms()),
         result_kept_ms: or(job.result_kept_ms, policy.result_kept_ms()),
@@ -77,7 +79,7 @@ pub(super) fn with_defaults(job: Job, policy: QueuePolicy) -> Job {
 }
 
 impl Commands<'_, '_> {
-    pub(super) fn configure(&mut self, configure: QueueConfigure) -> Result<(), Error> {
+    pub(in crate::queue) fn configure(&mut self, configure: QueueConfigure) -> Result<(), Error> {
         let queue = &configure.queue;
         validate_name(queue).map_err(Rejection::Invalid)?;
         let before = self.index.settings(queue);
