@@ -13,7 +13,8 @@ use std::{
 /// Longer chunks save little more memory, and make insertions slower. Keys that are written in order
 /// leave chunks of half this size, and 17 records almost fill one of the allocator's size classes.
 const CHUNK_MAX: usize = 34;
-/// A chunk grows by this many items at a time.
+/// A chunk grows by this many items at a time. Doubling would leave the spare capacity that this
+/// collection exists to avoid, and growing by one would reallocate at every insertion.
 const GROWTH: usize = 4;
 
 /// An item that contains its key.

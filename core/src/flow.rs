@@ -19,7 +19,8 @@ pub use self::{
     window::{Admission, Window},
 };
 
-/// Other commands up to this size are limited only by their number.
+/// Commands without jobs up to this size bypass the window, so that uploads do not delay a typical
+/// lock request. Only their number is limited, so a higher value would let them congest a link.
 const SMALL_BYTES: usize = 1 << 10;
 
 /// Commands that enter the log in order. When they have to wait, flows take turns.

@@ -42,8 +42,11 @@ use crate::{apply_version::BUSY_SOURCES_SINCE, ids::Revision, limits};
 /// The `tracing` target of the audit log.
 #[doc(hidden)]
 pub const AUDIT_TARGET: &str = "conclave::audit";
+/// Start times of grants per checkpoint record. A record is transferred whole, so a single one for
+/// all held locks could be far larger than `limits::CHECKPOINT_CHUNK_BYTES`.
 const STARTS_PER_RECORD: usize = 4_096;
-/// Beyond this many restores, the oldest two count as one.
+/// Restores whose lost intervals are kept apart. Beyond this, the oldest two are merged, which
+/// bounds the list and only makes more old events uncertain. Changing it needs a new apply version.
 const RESTORES_MAX: usize = 64;
 /// The action of the event that ends a restore.
 pub(crate) const RESTORED: &str = "restored";

@@ -130,7 +130,8 @@ use crate::{
     ids::{Index, NodeId, Term},
 };
 
-/// The capacity that the encoding buffer retains between batches.
+/// The capacity that the encoding buffer retains between batches. It fits a command of the default
+/// maximum size, while a rare larger batch does not keep its memory.
 const BUFFER_BYTES_KEPT: usize = 2 << 20;
 
 /// Identifies a data directory. Immutable.

@@ -33,6 +33,8 @@ use crate::{
 
 pub use crate::ids::WaiterId;
 
+/// The capacity that a list of changes retains for the next command. Most commands then allocate
+/// nothing, while a huge delete does not keep its memory.
 const CHANGES_REUSED_MAX: usize = 1_024;
 
 /// The replicated state machine. See the module for the contract.

@@ -67,9 +67,11 @@ use crate::{
     watch,
 };
 
-/// How often a waiting node checks whether the checkpoint writer has room.
+/// How often a waiting node checks whether the checkpoint writer has room. Short, since the writer
+/// idles once it has emptied its queue.
 const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The idle time after which the log gets a mark; see [`Log::mark`].
+/// The idle time after which the log gets a mark; see [`Log::mark`]. Until then, corruption of the
+/// newest batch looks like a torn write. A shorter time would cost extra syncs between requests.
 const MARK_AFTER_US: u64 = 50_000;
 
 /// Called once, on the node's thread, with the outcome of a request. Must not block.

@@ -13,16 +13,20 @@ use crate::planted;
 
 /// Bits of the counter, as in TiDB.
 pub const COUNTER_BITS: u32 = 18;
-/// How far ahead of the wall clock timestamps are reserved. A leader change skips up to this many.
+/// How far ahead of the wall clock timestamps are reserved: 3 s. Less would need more log entries,
+/// and a leader change skips up to this many.
 const AHEAD: u64 = 3_000 << COUNTER_BITS;
 /// The reservation size while timestamps are ahead of the wall clock, as for a new leader. With a
 /// full [`AHEAD`], each leader change would push them further ahead.
 const STEP: u64 = 16 << COUNTER_BITS;
-/// Bounds how far timestamps lead the wall clock, even with seconds of skew. Restores rely on it.
+/// Bounds how far timestamps lead the wall clock: `AHEAD`, plus seconds of clock skew. A restore
+/// continues this far ahead of the clock, so changing it needs a new apply version.
 pub const LEAD_MS_MAX: u64 = 10_000;
-/// The pace of issuing: just under 2^17 per millisecond.
+/// Timestamps issued per microsecond at most: just under 2^17 per millisecond, which is half of the
+/// counter's range. No load can therefore take them far ahead of the clock.
 const PER_US: u64 = 131;
-/// A second's worth. No more than this is saved up, or may be awaited.
+/// The most timestamps that an idle leader saves up, and the most that may be awaited. It is a
+/// second's worth, so the pace delays no request for longer than that.
 pub(crate) const BURST: u64 = PER_US * 1_000_000;
 /// The highest that an operator may raise timestamps above. It leaves room for 500 years of them
 /// in the signed integers of Java and SQL.

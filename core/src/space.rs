@@ -91,9 +91,12 @@ use crate::{limits, machine::View};
 
 /// The number of checkpoints while a new one is written.
 const CHECKPOINTS: u64 = 3;
-/// The share of locks beyond a small quota.
+/// The least by which locks may exceed the quota. The usual fraction of a tiny quota would fit too
+/// few of them. Changing it needs a new apply version.
 const LOCKS_BYTES_MIN: u64 = 4 << 20;
-/// What a key or record takes in a checkpoint, beyond its name and value.
+/// An estimate of what a key or record takes in a checkpoint, beyond its name and value. Using
+/// `limits::RECORD_OVERHEAD_BYTES`, which stands for memory, would overstate the need for disk
+/// space.
 const ENCODED_OVERHEAD_BYTES: u64 = 48;
 
 /// What a machine's index knows about its size.

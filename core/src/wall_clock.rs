@@ -13,13 +13,17 @@ use conclave_proto::internal::ClockReading;
 
 use crate::{clock::Now, ids::NodeId, planted};
 
-/// The interval between clock polls, once a peer has responded.
+/// The interval between clock polls, once a peer has responded. Clocks drift slowly, so it mainly
+/// bounds how late a jump is noticed.
 const POLL_INTERVAL_US: u64 = 1_000_000;
-/// The interval before the first response.
+/// The interval before the first response. Short, since a new cluster has no wall-clock time until
+/// a majority of clocks is known.
 const INITIAL_POLL_INTERVAL_US: u64 = 100_000;
-/// Slower responses are too imprecise to use.
+/// Slower responses are ignored. A reading can be off by half of its round trip, which must stay
+/// below `limits::CLOCK_DIFFERENCE_MS`.
 const ROUND_TRIP_US_MAX: u64 = 1_000_000;
-/// How long a reading stays valid.
+/// How long a reading stays valid. It outlasts many lost polls, but the clock of a member that is
+/// gone eventually stops counting.
 const READING_TTL_US: u64 = 60_000_000;
 
 /// A jump of at least this much is logged, since it makes jobs due.

@@ -30,6 +30,8 @@ const RECORDS: &str = "records";
 const UNFINISHED: &str = "unfinished";
 /// A small cache suffices, since a scan reads each record once.
 const CACHE_BYTES: u64 = 1 << 20;
+/// The size of a table's data blocks. Large blocks save system calls in a scan, and would slow down
+/// only point reads, which checkpoints do not need.
 const BLOCK_BYTES: u32 = 64 << 10;
 /// The directory of [`Slot::Incoming`].
 const INCOMING: &str = "incoming";

@@ -2,7 +2,8 @@
 
 use crate::{ids::Index, limits, planted};
 
-/// See [`Schedule::is_overdue`].
+/// A checkpoint is reported as overdue once the log has grown by this many checkpoint intervals
+/// while it is written. With just one, a burst of writes would cause a warning.
 const OVERDUE_INTERVALS: u64 = 4;
 /// By default, each of these in the state allows one more entry between checkpoints. A million small
 /// keys then get a checkpoint every 480,000 entries, which adds about 3 µs to each write. Replaying

@@ -21,7 +21,8 @@ use super::{
 };
 use crate::{disk::is_full, ids::Index, limits, machine::Machine, state::State};
 
-/// How often the thread checks for shutdown while waiting for records.
+/// How often the thread checks for shutdown while waiting for records. It bounds the delay of a
+/// shutdown, at the cost of a wakeup each time.
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Accepts another member's checkpoint records, in order and in batches. Dropping it ends the

@@ -21,7 +21,8 @@ use raft::eraftpb::{Message, MessageType};
 
 use crate::ids::Index;
 
-/// The maximum deferral. Watchers on such a follower see events that much later.
+/// The maximum deferral. A longer one would merge more appends, but watchers on such a follower see
+/// events that much later.
 const DEFER_US: u64 = 2_000;
 
 /// A leader that had nothing to commit for this long is idle. Entries that are this far apart would
@@ -29,8 +30,9 @@ const DEFER_US: u64 = 2_000;
 const IDLE_US: u64 = DEFER_US;
 
 /// A commit is late once it takes longer than both this multiple of the usual latency and
-/// `LATE_US`, which exceeds the sync time of most disks.
+/// `LATE_US`. Ordinary jitter must stay below that, since a late commit suspends all deferral.
 const LATE_TIMES: u64 = 8;
+/// The least time after which a commit is late. It exceeds the sync time of most disks.
 const LATE_US: u64 = 2_000;
 
 /// How long a follower must stay ahead to replace an eager one. Any follower can be briefly ahead

@@ -13,10 +13,12 @@ use raft::{
 use super::Consensus;
 use crate::ids::{NodeId, Term};
 
-/// Voters start their pre-votes this part of an election timeout apart, so that they do not split
-/// the vote.
+/// Voters start their pre-votes 1/n of an election timeout apart: about 30 ms by default. That
+/// leaves time for a round trip, so they do not split the vote, and all start well before the
+/// timeout.
 const SLOTS_PER_ELECTION: u64 = 16;
-/// Slots that a member leaves to a pre-vote, its own or one that it supports.
+/// Slots that a member leaves to a pre-vote, its own or one that it supports. The pre-vote and the
+/// vote each take a round trip, and an earlier attempt would compete with them.
 const SLOTS_PER_ATTEMPT: u64 = 3;
 
 /// The pre-votes that a member plans after a hint.

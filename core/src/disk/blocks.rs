@@ -4,7 +4,8 @@ use std::{io, mem, ops::Range, path::PathBuf};
 
 use super::direct::{BLOCK, BLOCK_U64, DirectFile};
 
-/// How many bytes of an existing file are loaded at a time.
+/// How many bytes of an existing file are loaded at a time, so that sequential writes do not each
+/// read their last block first. It matches the step in which the log grows.
 const READ_AHEAD_BYTES: u64 = 1 << 20;
 /// A buffer up to this size serves the next blocks too, since a new one costs a page fault for each
 /// block. The log grows in steps of a megabyte.

@@ -12,10 +12,14 @@ use prost::Message as _;
 
 use crate::{consensus::carries_log, limits, planted};
 
-/// Messages in each lane.
+/// Messages in each lane. It absorbs a burst, and bounds the memory that tiny messages for a
+/// stalled peer take beyond their encoded size.
 const MESSAGES_MAX: usize = 8_192;
-/// The size at which the urgent lane is full.
+/// The size at which the urgent lane is full. Its messages are small and leave first, so it fills
+/// only if the peer has stopped reading.
 const URGENT_BYTES_MAX: u64 = 4 << 20;
+/// Messages per frame: enough to amortize a write, while decoding a frame of tiny messages stays
+/// brief.
 const FRAME_MESSAGES_MAX: usize = 256;
 
 /// A bounded queue of messages, of which the small and urgent ones leave first.

@@ -2,19 +2,25 @@
 
 use crate::planted;
 
-/// Two followers receive this in 26 ms at 20 Mbit/s.
+/// The smallest window. Two followers receive this in 26 ms at 20 Mbit/s, so even such a link stays
+/// within `DELAY_US_MAX`.
 const BYTES_MIN: u64 = 32 << 10;
+/// The window before any latency is known. It starts near the minimum, since growing on a fast link
+/// takes only round trips, while too large a window delays locks on a slow one.
 const BYTES_INITIAL: u64 = 64 << 10;
-/// The queueing delay from which the window shrinks.
+/// The queueing delay from which the window shrinks, and so about what bulk data may add to a
+/// lock's latency. With much less, ordinary jitter would keep the window small.
 const DELAY_US_MAX: u64 = 50_000;
 /// Below this delay, a command that started afterwards must be late too. Otherwise each pause of a
 /// disk or CPU would shrink the window, which takes long to regrow over a distance.
 const DELAY_US_CERTAIN: u64 = 250_000;
 /// It then shrinks to 1/n. A half would leave so much queued that the lowest latency creeps up.
 const SHRINKS_BY: u64 = 4;
-/// Otherwise it grows by 1/n per round trip.
+/// A full window without such a delay grows by 1/n per round trip. Faster growth would overshoot
+/// further before the delay shows.
 const GROWS_BY: u64 = 4;
-/// A higher latency is never normal, even if every recent command had it.
+/// The highest latency that counts as that of an idle link. Without this cap, a lasting queue would
+/// become the baseline, and the window would not shrink.
 const LOWEST_US_MAX: u64 = 500_000;
 /// If this many syncs take longer than `DELAY_US_MAX`, they are the tolerated delay instead. A command
 /// waits for the sync in progress and its own, on two members, whatever the size of the window.

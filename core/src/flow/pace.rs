@@ -3,7 +3,8 @@
 use super::{Flow, SMALL_BYTES};
 
 const SECOND_US: u64 = 1_000_000;
-/// Large commands with new data get 1/n of their rate while the log has no room.
+/// Large commands with new data get 1/n of their rate while the log has no room. That is next to
+/// nothing after an initial burst, so the last of the log is left to locks.
 const PARTS_EXHAUSTED: u64 = 1_024;
 
 /// How fast one member may add to the logs.

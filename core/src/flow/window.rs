@@ -14,13 +14,16 @@ use crate::{
     limits,
 };
 
-/// How often a full window checks all of its commands.
+/// How often a full window checks all of its commands, and not only the oldest. That is too costly
+/// for every iteration, but in between, a lost command keeps later ones counted.
 const CHECK_EVERY_US: u64 = 20_000;
 /// The jobs that wait for one queue may take 1/n of the bytes in flight, and so may its workers'
 /// reports. That leaves some for the requests to other queues.
 const PARTS_QUEUE: u64 = 3;
+/// Commands that may wait for one queue. It leaves a quarter of the backlog to other flows.
 const QUEUE_COMMANDS_MAX: usize = limits::QUEUED_REQUESTS_MAX / 4 * 3;
-/// Clients repeat a call after a little longer, which would fill the links with copies.
+/// How long a command may wait for the window before it is rejected. Clients repeat a call after a
+/// little longer, which would fill the links with copies.
 const WAIT_US_MAX: u64 = 6_000_000;
 /// The deadline of a command that is never rejected.
 const FORCED: u64 = u64::MAX;

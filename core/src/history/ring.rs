@@ -9,7 +9,9 @@ use prost::Message as _;
 
 use super::Event;
 
-/// A block is full once it has this size.
+/// A block is full once it has this size. Events are evicted by the block, so it is small next to a
+/// category, while smaller ones would give each copy more handles to clone. Changing it needs a new
+/// apply version.
 const BLOCK_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -9,7 +9,8 @@ use super::{
     sources::{Source, Sources},
 };
 
-/// How long the events of quiet sources take precedence.
+/// How long the events of quiet sources take precedence. A week lets an operator look into a recent
+/// incident, without old events holding the space for ever. Changing it needs a new apply version.
 const PROTECTED_MS: u64 = 7 * 24 * 3_600_000;
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -16,13 +16,16 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Category, Event, Subject};
 
-/// The time in which a bucket leaks the size of its category.
+/// The time in which a bucket leaks the size of its category. A source can thus fill a quarter of
+/// the category per day without becoming busy.
 const CATEGORY_MS: u64 = 4 * 24 * 3_600_000;
 /// A bucket is full if it takes longer than this to drain. It holds twice as much, so that a busy
 /// source stays busy through a pause.
 const FULL_MS: u64 = CATEGORY_MS / 16;
+/// A client may cause this many times the events of one name before it is busy. That allows for a
+/// few steady names, but catches a client that uses a new one each time.
 const NAMES_PER_CLIENT: u64 = 4;
-/// Buckets per table.
+/// Buckets per table: two halves, each indexed by one byte of a source's hash.
 const TABLE: usize = 2 * 256;
 const SLOTS: usize = 2 * TABLE;
 

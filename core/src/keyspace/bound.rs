@@ -8,7 +8,8 @@ use smallvec::SmallVec;
 use super::{Record, key_map::KeyMap, merge_by};
 use crate::ids::SessionId;
 
-/// The maximum length of a session's linearly searched list of recent keys.
+/// The maximum length of a session's list of recent keys. A session with few keys then needs no
+/// tree, and the list stays short enough for a linear search.
 const RECENT_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq)]

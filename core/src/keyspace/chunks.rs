@@ -5,7 +5,8 @@ use std::{
     ops::{Index, Range},
 };
 
-/// The number of items in a chunk.
+/// The number of items in a chunk. Larger chunks need fewer allocations, but the first and the last
+/// may be almost empty.
 const CHUNK: u64 = 512;
 
 /// A chunked queue. A plain ring buffer would move millions of items at once to grow.

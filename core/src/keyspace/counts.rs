@@ -26,9 +26,11 @@ use bytes::Bytes;
 use super::{Filter, KeyRange, Keyspace, Piece, RESERVED_PREFIX, changes::Kind};
 use crate::{ids::Revision, limits};
 
-/// Every list in progress needs its own revision. The one that was used longest ago is dropped first.
+/// Revisions whose intervals are kept, in LRU order. Every list in progress needs its own, so with
+/// more lists than this, pages count their ranges again.
 const REVISIONS_MAX: usize = 32;
-/// For the intervals of all revisions. A million keys need about 40 KiB.
+/// The memory for the intervals of all revisions. A million keys need about 40 KiB, so it fits
+/// `REVISIONS_MAX` lists of that size.
 const BYTES_MAX: usize = 2 << 20;
 /// The most events by which intervals are corrected, which takes about as long as reading a chunk.
 const EVENTS_MAX: usize = 2 * limits::READ_STEPS_MAX;

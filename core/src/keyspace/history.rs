@@ -11,7 +11,8 @@ use smallvec::SmallVec;
 use super::{KeyRange, Record, chunks::Chunks};
 use crate::ids::Revision;
 
-/// How many versions are sampled to estimate how the bytes are distributed.
+/// How many versions are sampled to estimate how the bytes are distributed. More would be more
+/// precise, but the event loop visits them all in one step.
 const SAMPLES_MAX: usize = 4_096;
 
 /// A queue of past versions. Adding one costs a key lookup, regardless of the number of versions.

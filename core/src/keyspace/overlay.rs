@@ -6,7 +6,8 @@ use prost::Message;
 use super::{Change, KeyRange, Keyspace, Record, copy, key_map::KeyMap, merge_by};
 use crate::ids::{Revision, SessionId};
 
-/// Up to this many changes are searched without an index.
+/// Up to this many changes are searched without an index. Most commands have no more, and for so
+/// few, a linear search is cheaper than building one.
 const SCANNED_MAX: usize = 8;
 
 /// The keyspace plus a command's writes, which are visible to its reads and committed atomically.

@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{disk::RangeReader, ids::Index, planted};
 
-/// The size at which a span takes no further records. The index then needs 128 KiB per GiB of log.
+/// The size at which a span takes no further records. Finding an entry reads its whole span, while
+/// smaller spans would enlarge the index, which needs 128 KiB per GiB of log.
 const SPAN_BYTES: u64 = 256 << 10;
 
 /// A sparse index of the log. Each span holds the entries from its first to the next span's first;

@@ -17,6 +17,7 @@ use crate::{
 
 /// The pause after a checkpoint has failed, since each attempt may fill the disk for a moment.
 const RETRY_AFTER_US: u64 = 10_000_000;
+/// The minimum interval between warnings of failed checkpoints, so that not every retry is logged.
 const WARN_EVERY_US: u64 = 60_000_000;
 
 /// The node's attempts to write a checkpoint or receive one.
@@ -51,6 +52,8 @@ pub(super) struct DeletionPause {
 }
 
 impl DeletionPause {
+    /// The longest pause: a few times as long as a deletion can occupy the disk, so that writes get
+    /// most of its time.
     const LENGTH_US: u64 = 150_000;
 
     fn begin(now_us: u64, written_bytes: u64, segment_bytes: u64) -> Self {

@@ -26,8 +26,11 @@ use crate::{
     space::{Measurement, Tightness, Volumes},
 };
 
+/// The pause between measurements. Each walks the member's files, but the rules for space need
+/// recent figures, since bulk data is paced by a share of the free space per second.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often a measurement is tried, if files are written or deleted during it.
+/// How often a measurement is tried, if files are written or deleted during it. A busy disk may
+/// never be still, so the last attempt is used as it is.
 const ATTEMPTS: usize = 3;
 /// With fewer free inodes, a checkpoint may soon fail. It takes about 15.
 const INODES_MIN: u64 = 64;

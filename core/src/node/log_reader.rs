@@ -18,9 +18,11 @@ use crate::{
     replica::{Fatal, LogRead},
 };
 
-/// For how long reads are retried, as while network storage fails over.
+/// For how long failed reads are retried before the member stops. It lets network storage fail
+/// over, while a member with a broken disk still stops soon.
 const PATIENCE_US: u64 = 30_000_000;
-/// A read that begins this long after a failure is unrelated to it.
+/// A read that begins this long after a failure is unrelated to it. It must exceed the pause
+/// between retries, or a lasting failure would never use up `PATIENCE_US`.
 const FORGET_AFTER_US: u64 = 5_000_000;
 
 /// A read, when it began, and its result.

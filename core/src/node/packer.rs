@@ -25,18 +25,25 @@ use crate::{
     space::Tightness,
 };
 
-/// How often the thread looks for lost files, and verifies some packs.
+/// How often the thread looks for lost files, and verifies some packs. Frequent, small steps notice
+/// a loss soon, and spread the reads evenly.
 const TICK_US: u64 = 1_000_000;
 /// Looking for files takes at most 1/n of its time, since an unreadable one may be slow to fail.
 const TIME_PARTS_CHECKS: u64 = 16;
+/// Bytes of packs after which a tick stops verifying. It leaves most of a disk's bandwidth to the
+/// log, and still covers over a terabyte in `PASS_EVERY_US`.
 const VERIFIED_BYTES_PER_TICK: u64 = 32 << 20;
+/// Packs verified per tick. Each takes a read of its own, so the limit on bytes would not bound the
+/// work for tiny ones.
 const VERIFIED_PACKS_PER_TICK: usize = 64;
 /// A pass over all packs begins after each start, and again after this long. A dead payload is thus
 /// erased within a day, unless a pass takes longer than this.
 const PASS_EVERY_US: u64 = 12 * 3_600_000_000;
 /// The pause after a merge has found no room, since each attempt fills the disk for a moment.
 const MERGE_RETRY_AFTER_US: u64 = 10_000_000;
-/// The store is idle once no payload in a pack has died for this long.
+/// The store is idle once no payload in a pack has died for this long, and then merges sparse
+/// packs. Deaths are reported about once per second, so a shorter time could take a draining queue
+/// for idle.
 const IDLE_AFTER_US: u64 = 3_000_000;
 
 /// A handle to the thread. Dropping it waits for the pack in progress, and closes the store.

@@ -11,7 +11,8 @@ use crate::{
     replica::{Answer, Failure, Replica},
 };
 
-/// A command that frees resources counts as small up to this size, and is never rejected here.
+/// A command that frees resources counts as small up to this size, and is never rejected here. Far
+/// above the limit for other commands, so that uploads do not hold up releases.
 const SMALL_PRIORITY_BYTES: usize = 64 << 10;
 
 /// The flow of a request that names none, and has `bytes` bytes.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{Live, Payload, PayloadId};
 
-/// The memory of a payload beyond its contents.
+/// An estimate of the memory of a payload beyond its contents, so that many small ones cannot
+/// exceed their share.
 const OVERHEAD_BYTES: u64 = 128;
 
 #[derive(Debug, Default)]

@@ -28,11 +28,13 @@ const MAGIC: &[u8; 8] = b"CNCLPAK1";
 const HASH_BYTES: usize = 8;
 const HEAD_BYTES: usize = MAGIC.len() + 4;
 const ENTRY_BYTES: usize = 12;
-/// Writing the index then touches no block of a frame.
+/// The index is padded to whole disk blocks, so that writing it touches no block of a frame. Part
+/// of the format.
 const ALIGNMENT: usize = 4_096;
-/// Small writes let the log's writes pass.
+/// Bytes of frames per write. The log shares the disk, and would wait behind a larger write.
 const WRITE_BYTES: usize = 512 << 10;
-/// So do small syncs, since a disk may serve nothing else while it flushes its cache.
+/// Bytes of frames between syncs. A disk may serve nothing else while it flushes its cache, so one
+/// sync of a whole pack would delay the log.
 const SYNC_BYTES: u64 = 4 << 20;
 
 /// Numbers the packs of a member in the order of their creation.

@@ -15,9 +15,11 @@ use crate::{
     planted,
 };
 
-/// One read covers the frames of a pack that are at most this far apart.
+/// One read covers the frames of a pack that are at most this far apart. Reads take whole blocks of
+/// this size anyway, so such a gap costs less than a second read.
 const GAP_BYTES_MAX: u64 = 4 << 10;
-/// It ends at this size, since its payloads share one buffer.
+/// One read ends at about this size. Its payloads share a buffer, which any one of them keeps in
+/// memory.
 const READ_BYTES: u64 = 1 << 20;
 
 /// Why a read has no contents for a payload.

@@ -11,9 +11,11 @@ use std::{
 use super::{Live, Payload, PayloadId, catalog::Catalog, fresh::Fresh, upkeep::Directory};
 use crate::{disk::SharedReader, ids::Index};
 
-/// Fresh payloads may take as much memory as this many packs.
+/// Fresh payloads may take as much memory as this many packs, which determines the size of a pack.
+/// New payloads then have room while earlier ones are being written.
 pub(super) const PACKS_IN_MEMORY: u64 = 4;
-/// The most IDs that [`Store::ids_after`] or [`Store::missing_after`] returns.
+/// The most IDs that [`Store::ids_after`] or [`Store::missing_after`] returns. It bounds how long
+/// they hold the store's locks.
 const STEP_PAYLOADS_MAX: usize = 4_096;
 
 /// The fresh payloads and the packs of one member.

@@ -24,9 +24,11 @@ use crate::{
 /// While payloads keep dying, sparse packs may waste as much as this many packs. The pack at the
 /// head of a queue is sparse too, but will soon be deleted without a copy.
 const WASTED_PACKS_MAX: u64 = 4;
-/// A pack is small below 1/n of the usual size. Each checkpoint may add one.
+/// A pack is small below 1/n of the usual size. Each checkpoint may add one, so these are merged to
+/// bound the number of files. Larger ones are not worth the copy.
 const PARTS_SMALL: u64 = 16;
-/// The number of small packs that are worth a merge.
+/// The number of small packs that are worth a merge. With fewer, the same payloads would be copied
+/// again after almost every checkpoint.
 const SMALL_PACKS_MAX: usize = 8;
 /// The most packs that one merge reads, since new payloads wait for it.
 const MERGED_PACKS_MAX: usize = 64;

@@ -49,7 +49,8 @@ use crate::{
     planted,
 };
 
-/// The minimum interval between attempts to propose an entry for due timers.
+/// The minimum interval between attempts to propose an entry for due timers, so that the event loop
+/// does not spin if that fails. Timers have a resolution of a millisecond anyway.
 const TIMER_RETRY_US: u64 = 1_000;
 
 /// This member's current term as the leader, if any, and what outlives its last one.

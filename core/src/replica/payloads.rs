@@ -16,7 +16,8 @@ use crate::{
     planted,
 };
 
-/// How often the store learns of changes, unless it fills faster.
+/// How often the store learns of changes, unless it fills faster. Each cut copies the set of live
+/// payloads, but the space of dead ones is freed only after the next.
 const CUT_EVERY_US: u64 = 1_000_000;
 
 /// The payloads of this member, and the room for them on all members. Several methods need to know

@@ -12,7 +12,8 @@ use crate::{
     space::{Effects, Forecast, Limits, Report, Settings, v7},
 };
 
-/// How long the status shows an early compaction.
+/// How long the status shows an early compaction: long enough for an operator to find out why
+/// watchers have failed, without a past shortage staying there.
 const COMPACTION_SHOWN_US: u64 = 3_600_000_000;
 
 fn settings<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Settings {

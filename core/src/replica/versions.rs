@@ -21,7 +21,8 @@ use crate::{
     roster::Roster,
 };
 
-/// Exceeds any request of an earlier version, including overhead.
+/// A larger command needs `LARGE_COMMANDS_SINCE`. Twice the former limit exceeds any request of an
+/// earlier version, including overhead.
 const LARGE_FROM_BYTES: usize = 2 * limits::COMMAND_BYTES_MAX;
 
 /// The apply version that introduced a command.

@@ -16,11 +16,14 @@ use crate::{
     limits,
 };
 
-/// Bulk data may take 1/n of the free space per second.
+/// Bulk data may take 1/n of the free space per second through each member. Disks are measured once
+/// per second, so even all voters together cannot fill one between two measurements.
 const FREE_PARTS_PER_SECOND: u64 = 16;
-/// It may always take 1/n of a log segment per second: 2 MiB.
+/// Bulk data may always take 1/n of a log segment per second: 2 MiB. That exceeds a command of the
+/// default maximum size, so queues can still drain on a nearly full disk.
 const SEGMENT_PARTS_PER_SECOND: u64 = 8;
 /// Without room for follow-up jobs, a pipeline's next stage may have 1/n of the reserve: 4 MiB.
+/// That is enough for a stage with workers, while one without them takes little of the disk.
 const RESERVE_PARTS_STAGE: u64 = 64;
 
 /// A limit that disks can lower.

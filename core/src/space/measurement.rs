@@ -5,9 +5,10 @@ use conclave_proto::internal::VolumeReport;
 use super::Need;
 use crate::{disk::Volume, planted};
 
-/// The reserve in segments of the log: 256 MiB.
+/// The free space at which new jobs stop, in segments of the log: 256 MiB. It lets follow-up jobs,
+/// keys and locks go on, and the log grow until a checkpoint shortens it.
 const RESERVE_SEGMENTS: u64 = 16;
-/// On a small disk, it is 1/n of the disk.
+/// The reserve is at most 1/n of the disk, so that a small disk still has room for jobs.
 const DISK_PARTS_RESERVE: u64 = 4;
 /// The log has allocated its current segment and the next.
 const ALLOCATED_SEGMENTS: u64 = 2;

@@ -3,7 +3,8 @@
 use super::DiskRoom;
 use crate::planted;
 
-/// A consumer is small up to 1/n of the space.
+/// A consumer is small up to 1/n of the space. Follow-up jobs have about 1/32 of it beyond the
+/// ceiling, so a few stages of a pipeline fit there. Changing it needs a new apply version.
 const PARTS_SMALL: u64 = 128;
 
 /// The limits for one resource, and its use before a command. In all methods, `total` is what the
@@ -22,9 +23,12 @@ pub struct Room {
 }
 
 impl Room {
-    /// A sole consumer stops at 88% of the ceiling.
+    /// The factor of the threshold in `admits`, with which a sole consumer stops at 88% of the
+    /// ceiling. A higher one would leave less to other queues, and a lower one more unused.
+    /// Changing it needs a new apply version.
     pub(super) const STATE_FACTOR: u64 = 64;
-    /// It stops at 15/16.
+    /// The factor for payloads, with which a sole consumer stops at 15/16 of their limit. Keys and
+    /// locks take none of that space, so less is left free. Changing it needs a new apply version.
     const PAYLOADS_FACTOR: u64 = 256;
 
     /// The room for payloads below this limit, with nothing more for follow-up jobs.

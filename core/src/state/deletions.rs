@@ -16,9 +16,11 @@ use crate::{
     machine::Machine,
 };
 
-/// Programs delete single keys all the time.
+/// The fewest single keys whose deletion by one call is recorded. Programs delete one key at a time
+/// routinely, which would flood the history. Changing it needs a new apply version.
 const SEVERAL: usize = 2;
-/// Keys in more directories get a single event.
+/// Deleted keys in more top directories than this get a single event, so that one call cannot evict
+/// much of the history. Changing it needs a new apply version.
 const DIRECTORIES_MAX: usize = 16;
 
 impl<M: Machine> State<M> {

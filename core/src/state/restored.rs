@@ -21,17 +21,22 @@ use crate::{
     session::{EndReason, Session},
 };
 
-/// Revisions from here on have 15 digits, which Lua's cjson rounds.
+/// Revisions from here on have 15 digits, which Lua's cjson rounds. Changing it needs a new apply
+/// version.
 pub const LARGE_REVISIONS_FROM: Revision = 100_000_000_000_000;
 
-/// 2020-01-01.
+/// 2020-01-01, from which a restore derives revisions. Counting from 1970 would make them larger
+/// than `LARGE_REVISIONS_FROM`. Changing it needs a new apply version.
 const EPOCH_MS: u64 = 1_577_836_800_000;
-/// More than a cluster uses on average. Stays below [`LARGE_REVISIONS_FROM`] until 2068.
+/// The rate of revisions that a restore assumes: more than a cluster uses on average, yet low
+/// enough to stay below [`LARGE_REVISIONS_FROM`] until 2068. Changing it needs a new apply version.
 const REVISIONS_PER_S: u64 = 1 << 16;
 /// The rate under apply version 4 and for snapshots descended from its restores. Stays below 2^53
 /// for 270 years.
 pub(super) const LARGE_REVISIONS_PER_S: u64 = 1 << 20;
-/// The assumed age of a snapshot that is ahead of the wall clock, which implies a wrong clock.
+/// The assumed age of a snapshot that is ahead of the wall clock, which implies a wrong clock. Too
+/// low a guess could reissue tokens, while a high one only skips numbers. Changing it needs a new
+/// apply version.
 const ASSUMED_AGE_MS: u64 = 24 * 3_600_000;
 
 impl<M: Machine> State<M> {

@@ -9,11 +9,13 @@ use std::collections::BTreeMap;
 
 use crate::{ids::NodeId, roster::Roster};
 
-/// Disks are assumed to write at least 10 MB per second.
+/// Disks are assumed to write at least 10 MB per second. The figure is low on purpose: on a slower
+/// disk, lack of bandwidth passes for latency, and lets the window grow.
 const BYTES_PER_US_MIN: u64 = 10;
 /// A larger sync proves no latency, or the window could grow without end on a yet slower disk.
 const PROOF_BYTES_MAX: u64 = 1 << 20;
-/// The estimate loses 1/n per second of writing.
+/// The estimate loses 1/n per second of writing, and so halves in about 45 s. A busy member has no
+/// small syncs to renew it, so a faster decay would shrink its window every few seconds.
 const DECAYS_BY: u64 = 64;
 
 /// The latency of each member's disk.

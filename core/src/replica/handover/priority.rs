@@ -14,15 +14,20 @@ use crate::{
     replica::{base::Base, leader::Leadership},
 };
 
-/// The interval between reports. The following durations are multiples of it.
+/// The interval between reports, each of which costs a message to every member. The following
+/// durations are multiples of it.
 const INTERVAL_US: u64 = 1_000_000;
-/// A report or an acknowledgement counts for this long.
+/// A report or an acknowledgement counts for this long, so that one lost message does not make a
+/// member unfit.
 const FRESH: u64 = 3;
 /// How long a member must be fit before it takes over, and a leader must lead before it yields.
+/// Each transfer blocks writes briefly, but a preferred member should return soon after a restart.
 const STABLE: u64 = 10;
-/// How long a member must be fit while it is on probation, and how long it abstains.
+/// How long a member must be fit while it is on probation, and how long it abstains. One that fails
+/// more often than this never takes over again.
 const PROBATION: u64 = 600;
-/// A member that has been fit for this long has a clean record again.
+/// A member that has been fit for this long has a clean record again, so that occasional restarts
+/// do not add up. Well above `PROBATION`, or serving that would erase the record.
 const FORGIVEN: u64 = 3_600;
 /// A member is on probation from this many failures. One may be a planned restart.
 const FAILURES_FOR_PROBATION: u32 = 2;

@@ -16,17 +16,21 @@ use crate::{
     replica::base::Base,
 };
 
-/// The period over which sync times are averaged.
+/// The period over which sync times are averaged: long enough for several syncs of a slow disk, and
+/// short enough to react within seconds.
 const WINDOW_US: u64 = 1_000_000;
-/// A disk is slow after this many slow windows in a row, not counting those without syncs.
+/// A disk is slow after this many slow windows in a row, not counting those without syncs. A brief
+/// stall is not worth a change of leader.
 const SLOW_WINDOWS: u32 = 4;
-/// After this long without a sync, nothing is known about the disk.
+/// After this long without a sync, nothing is known about the disk. It keeps the verdict between
+/// occasional writes, but not for a disk that may long have recovered.
 const FORGET_AFTER_US: u64 = 60_000_000;
-/// A successor's syncs must be this many times faster.
+/// A successor's syncs must be this many times faster, so that leadership does not move among disks
+/// that are all about as slow.
 const FASTER_TIMES: u64 = 4;
 /// The delay between two transfers by one member, in case leading is what makes a disk slow.
 const COOLDOWN_US: u64 = 30_000_000;
-/// How often the warning is repeated.
+/// How often the warning is repeated, so that it stays in recent logs without flooding them.
 const WARN_EVERY_US: u64 = 60_000_000;
 
 /// This member's sync times, and those that its followers report.

@@ -11,13 +11,15 @@ use crate::{
 };
 
 /// A member is stalled once it has applied none of its committed entries for this many election
-/// timeouts.
+/// timeouts. That is about as long as it takes to replace a leader that is silent.
 const ELECTIONS_STALLED: u64 = 2;
-/// How long a leader may hold back the cluster's new jobs for one pack.
+/// How long a leader may hold back the cluster's new jobs for one pack before it hands over. Longer
+/// than the limit for applying, since a pack is a large write, and locks and keys still work.
 const PACK_US_MAX: u64 = 5_000_000;
 /// The pause between two transfers by one member doubles up to this, since all may be stalled.
 const PAUSE_US_MAX: u64 = 30_000_000;
-/// After this long without a transfer, the pause starts anew. The warning is repeated as often.
+/// After this long without a transfer, the pause starts anew. It exceeds `PAUSE_US_MAX`, so a
+/// lasting stall keeps the long pause. The warning is repeated as often.
 const FORGET_AFTER_US: u64 = 60_000_000;
 
 /// Whether this member is stuck, and when it may next hand over for that reason.

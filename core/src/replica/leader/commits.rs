@@ -14,7 +14,8 @@ use crate::{
 /// request earlier. An idle leader does not wait; see `consensus/deferral.rs`.
 const BROADCAST_COMMIT_WITHIN_US: u64 = 1_000;
 
-/// How long the leader delays applying a slow entry, so that all followers learn of its commit.
+/// How long the leader delays applying a slow entry, so that all followers learn of its commit. The
+/// messages only have to leave, and the delay is small next to applying such an entry.
 const SLOW_ENTRY_DELAY_US: u64 = 5_000;
 
 #[derive(Debug, Default)]

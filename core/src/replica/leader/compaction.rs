@@ -14,6 +14,7 @@ use crate::{
     space::{self, EarlyCompaction},
 };
 
+/// The minimum interval between warnings of early compactions, which recur while space is short.
 const WARN_EVERY_US: u64 = 60_000_000;
 
 /// The history retention policy: whatever `revisions` or `ms` retains, up to `bytes`.

@@ -26,7 +26,8 @@ use crate::{
     state::State,
 };
 
-/// State machine commands up to this size change few keys.
+/// State machine commands up to this size are assumed to change few keys, unless
+/// `Machine::may_reach_far` says otherwise. That spares the leader decoding most commands.
 const SHORT_BYTES: usize = 1 << 10;
 
 impl Leadership {

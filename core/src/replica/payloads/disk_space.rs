@@ -15,7 +15,8 @@ use crate::{
     space::{Disks, Measurement, Member, Tightness, Volumes},
 };
 
-/// A member that is down holds back no jobs after this long.
+/// How long a member's report counts. It outlasts several lost or late reports, while a member that
+/// is down holds back no jobs after this long.
 const REPORT_LASTS_US: u64 = 10_000_000;
 /// What a member reports while it is catching up.
 const UNKNOWN: u64 = u64::MAX;
