@@ -21,8 +21,11 @@ use super::{
 };
 use crate::name;
 
-/// A grant that is released sooner is routine.
+/// A grant that is released sooner is routine, and gets no event. A busy lock has so many of those
+/// that they would evict all others. Changing it needs a new apply version.
 const BRIEF_MS: u64 = 1_000;
+/// A grant that lasts this long, such as for a deploy, goes to a category of its own, where the far
+/// more numerous brief ones cannot evict it. Changing it needs a new apply version.
 const LONG_MS: u64 = 60_000;
 
 /// Selects current grants.

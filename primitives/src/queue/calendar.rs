@@ -5,7 +5,8 @@ use conclave_proto::internal::{Horizon, JobSchedule, QueueDates};
 
 use super::index::RUN_TIMES_MIN;
 
-/// How many run times are added at once.
+/// How many run times are added at once, so that a schedule rarely needs a log entry for them.
+/// Together with the `RUN_TIMES_MIN` that remain, they must fit in `RUN_TIMES_MAX`.
 const RUN_TIMES_ADDED: usize = 32;
 /// The start of 2020. An earlier value means that the members have not agreed on the time yet.
 const PLAUSIBLE_MS: u64 = 1_577_836_800_000;

@@ -20,7 +20,8 @@ use super::{
     stored,
 };
 
-/// Schedules with shorter intervals would evict the runs of nightly ones.
+/// Schedules with shorter intervals record their runs in a category of their own, since they would
+/// evict the runs of nightly ones. Changing it needs a new apply version.
 const FREQUENT_MS: u64 = 10 * 60_000;
 
 /// What a schedule did at one of its run times.

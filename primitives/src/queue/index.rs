@@ -62,7 +62,8 @@ pub type JobNumber = u64;
 
 pub(super) type Entries = NumberMap<Entry>;
 
-/// A schedule with fewer known run times needs more.
+/// A schedule with fewer known run times needs more. Even at one run per second, the remaining ones
+/// outlast a change of leader.
 pub(super) const RUN_TIMES_MIN: usize = 8;
 
 #[derive(Debug, Default, PartialEq)]

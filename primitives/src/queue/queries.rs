@@ -35,7 +35,8 @@ use super::{
 };
 use crate::permissions::Kind;
 
-/// A payload is read in full even if little of it is shown.
+/// Bytes of payloads on one page of jobs. A payload is read in full even if little of it is shown,
+/// so the limit on the response does not bound the reads.
 const LISTED_PAYLOAD_BYTES_MAX: u32 = 16 << 20;
 
 /// A read-only request.

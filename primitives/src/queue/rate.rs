@@ -14,8 +14,10 @@ use super::{
 
 const NS_PER_MS: u64 = 1_000_000;
 /// Timers fire slightly late. The default burst covers this delay, so the rate is still reached.
+/// Changing it needs a new apply version.
 const LATE_MS: u64 = 10;
-/// With longer intervals between claims, that loss is too small to justify a burst.
+/// With longer intervals between claims, a delay of `LATE_MS` costs less than a tenth of the rate,
+/// which does not justify a burst. Changing it needs a new apply version.
 const SLOW_MS: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

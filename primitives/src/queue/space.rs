@@ -25,9 +25,11 @@ use super::{
     payload,
 };
 
-/// Waits may always take 1/n of the quota, so that idle workers outlast a shortage.
+/// Waits may always take 1/n of the quota, so that idle workers outlast a shortage. That makes
+/// 32,768 waits by default, and takes little from jobs. Changing it needs a new apply version.
 const QUOTA_PARTS_WAITS: u64 = 128;
-/// With a tiny quota, they may take this much.
+/// With a tiny quota, waits may take this much, since that fraction would admit too few workers.
+/// Changing it needs a new apply version.
 const WAITS_BYTES_MIN: u64 = 1_000 * cost::WAIT_BYTES;
 
 impl Commands<'_, '_> {

@@ -24,8 +24,11 @@ use crate::{
     primitive::Read,
 };
 
-/// How many blocked slots a response lists, and how many drained values without a member.
+/// How many blocked slots a response lists, and how many drained values without a member. That is
+/// enough for a diagnosis, and keeps each list to about half a MiB.
 const EXCEPTIONS_MAX: usize = 256;
+/// A blocking key is truncated to this length, since an ordinary key can be as large as a request.
+/// It leaves room for the longest name and as much again.
 const BLOCKING_KEY_BYTES_MAX: usize = 2_048;
 
 /// Asks for the slots of one name with their members, or for a page of names without them.

@@ -33,7 +33,8 @@ use crate::{
     },
 };
 
-/// How long a queue pauses when its next job is withheld, so that workers do not spin.
+/// How long a queue pauses when its next job is withheld, so that workers do not spin. Changing it
+/// needs a new apply version.
 const WITHHELD_PAUSE_MS: u64 = 1_000;
 
 /// Who asks for jobs, as in a take or its wait.

@@ -7,7 +7,7 @@ use crate::queue::{
 };
 
 /// Each contender is offered as many turns in a row as there are primitives with timers, since the
-/// others may take all but one of those.
+/// others may take all but one of those. Changing it needs a new apply version.
 const TURNS_IN_A_ROW: usize = 4;
 
 impl Commands<'_, '_> {

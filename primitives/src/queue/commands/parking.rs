@@ -15,7 +15,9 @@ use prost::Message as _;
 
 use crate::queue::stored;
 
-/// Beyond this, a wait forgets its calls and is never parked, since any of them may be open.
+/// Open calls that a wait's record lists; it has several only after retries. Beyond this, it
+/// forgets them and is never parked, since any of them may be open. Changing it needs a new apply
+/// version.
 const CALLS_MAX: usize = 8;
 
 /// The open calls of a new wait. Without any, it is never parked.

@@ -23,6 +23,8 @@ pub const TIMED_OUT: &str = "the attempt timed out";
 /// The error of a job whose claim ended with its session.
 pub(in crate::queue) const WORKER_LOST: &str = "its worker was lost";
 
+/// The number of distinct jitter values, which is enough to spread out the retries of jobs that
+/// failed together. It must be a power of two. Changing it needs a new apply version.
 const SPREAD: u64 = 1 << 10;
 
 /// The retry rules for one job, as of the entry being applied.

@@ -18,10 +18,18 @@ use crate::{
     },
 };
 
-/// The default job limit of a queue.
+/// The default job limit of a queue. At about 1 KB per job, a queue without workers then stops at
+/// half of the default quota. Changing it needs a new apply version.
 pub(in crate::queue) const JOBS_MAX: u64 = 1_000_000;
+/// The default number of attempts. With the default backoff they span about half a day, so a job
+/// outlasts a long outage, but one that always fails is dead-lettered. Changing it needs a new
+/// apply version.
 const ATTEMPTS_MAX: u32 = 25;
+/// The default pause after a first failure, which doubles with each further one. It retries a
+/// passing failure soon, without spinning. Changing it needs a new apply version.
 const BACKOFF_MS: u64 = 1_000;
+/// The default limit of that pause, and so about the longest that a job waits once the cause of its
+/// failures is fixed. Changing it needs a new apply version.
 const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;
 
 /// The effective settings, with defaults for unset ones.

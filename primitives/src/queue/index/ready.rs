@@ -10,7 +10,8 @@ use conclave_core::numbered::NumberSet;
 
 use super::{JobNumber, entry::Rank};
 
-/// How many priorities are examined to find the oldest job.
+/// How many priorities are examined to find the oldest job. Queues usually have few, but each job
+/// may have its own, and each costs a lookup.
 const PRIORITIES_SCANNED_MAX: usize = 64;
 
 #[derive(Debug, Default, PartialEq)]

@@ -11,7 +11,9 @@ use conclave_core::{ids::Revision, keyspace::Record};
 use super::JobNumber;
 use crate::queue::{per_queue::QueueHash, stored};
 
-/// Queues whose results differ by less may rank by age instead.
+/// Queues are ranked for eviction by the size of their results in units of this, and then by age.
+/// Among queues with about as much, the oldest result thus goes first. Changing it needs a new
+/// apply version.
 const RANK_BYTES: u64 = 4 << 10;
 
 /// Orders results by age.

@@ -10,7 +10,8 @@ use conclave_core::ids::{LogTime, Revision};
 use super::{JobNumber, entry::Entry};
 use crate::{primitive::earlier, queue::per_queue::QueueHash};
 
-/// This many queues take turns, or batches. Further ones wait until one of those is done.
+/// This many queues take turns, or batches. Further ones wait until one of those is done, since
+/// each turn lists all that take part. Changing it needs a new apply version.
 pub(in crate::queue) const TURNS_MAX: usize = 32;
 
 #[derive(Debug, Default, PartialEq)]

@@ -18,8 +18,9 @@ use crate::{
     },
 };
 
-/// The work of one step, which takes about a millisecond.
+/// Jobs that one step examines: about a millisecond of work, during which the event loop waits.
 const STEP_JOBS_MAX: usize = 1_024;
+/// Bytes after which a step ends, so that it takes no longer with large jobs.
 const STEP_BYTES_MAX: usize = 1 << 20;
 /// Scanning this much takes about as long as looking up a key.
 const BYTES_PER_LOOKUP: usize = 64;

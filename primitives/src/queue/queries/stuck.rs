@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use crate::queue::index::{Index, JobNumber};
 
-/// The most members to examine in each batch, and in all. Once a batch has come to a halt, each of
-/// its members leads to a dead job.
+/// The most members to examine in each batch. A few suffice: once a batch has come to a halt, each
+/// of its members leads to a dead job.
 const MEMBERS_MAX: usize = 16;
+/// The most jobs to examine in all, so that a long chain of batches cannot hold up the event loop.
+/// Beyond this, no cause is reported.
 const STEPS_MAX: usize = 256;
 
 /// A member of the batch that cannot start, and the dead job that is the cause.

@@ -32,7 +32,8 @@ use crate::queue::{
     per_queue::PerQueue,
 };
 
-/// Jobs grow little if they are at most 1/n larger than those that they follow.
+/// Jobs grow little if they are at most 1/n larger than those that they follow. That allows for a
+/// longer queue name or time, but not for real growth. Changing it needs a new apply version.
 const PARTS_LITTLE: i64 = 8;
 
 /// What a command has done before it enqueues its follow-up jobs.
