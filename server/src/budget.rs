@@ -19,15 +19,20 @@ use tokio::sync::oneshot;
 
 use self::stall::Readers;
 
-/// Messages up to this size bypass the budget. They are part of the cost of an open call.
+/// Messages up to this size, one HTTP/2 frame, bypass the budget, so that locks and renewals work
+/// when it is used up. They are part of the cost of an open call, which a larger size would raise.
 pub(crate) const SMALL_BYTES: usize = 16 << 10;
-/// Waiters of one kind. Further ones are rejected.
+/// Waiters of one kind. Further ones are rejected. High, since a client such as Kubernetes lists
+/// everything at once after a restart, and a waiter holds none of the budget.
 const WAITING_MAX: usize = 65_536;
-/// Watch events get 1/n of the budget.
+/// Watch events get 1/n of the budget. A small share suffices, since events that do not fit are
+/// read from the history later.
 const PARTS_WATCH: usize = 8;
-/// The floor of each kind is 1/n of the rest.
+/// The floor of each kind is 1/n of the rest: enough that no kind starves, while most of the budget
+/// stays shared.
 const PARTS_FLOOR: usize = 16;
-/// How long the budget counts as contended after it rejected a request body.
+/// How long the budget counts as contended after it rejected a request body. Such a request does
+/// not wait, so this must span a few of the periodic checks for stalled clients.
 const CONTENDED_FOR: Duration = Duration::from_secs(2);
 
 /// What a reservation is for.

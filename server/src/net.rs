@@ -35,16 +35,19 @@ use crate::config::options::{Address, Url};
 
 /// The listen backlog. After a restart, all of the cluster's clients connect at once.
 const BACKLOG: u32 = 1_024;
-/// Accepted connections buffered per thread.
+/// Accepted connections buffered per thread. It absorbs a burst of reconnects while the thread is
+/// busy; further ones wait in the listen backlog.
 const ACCEPTED_MAX: usize = 256;
-/// File descriptors reserved for the log, checkpoints and peer links.
+/// File descriptors reserved for the log, checkpoints and peer links, so that a flood of client
+/// connections cannot make their opens fail.
 const FILES_RESERVED: usize = 256;
 /// Backoff after a failed accept, usually caused by the open file limit.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// TCP keepalive idle time and interval. HTTP/1 has no pings, and dead clients may hold streams.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
-/// Unacknowledged probes before a connection is closed.
+/// Unacknowledged probes before a connection is closed. One lost packet then closes nothing, and a
+/// dead client is dropped after about 40 s.
 const KEEPALIVE_PROBES: u32 = 3;
 
 /// An address that is reserved but not yet listening.

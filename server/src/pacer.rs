@@ -22,14 +22,17 @@ use std::{
 use pin_project_lite::pin_project;
 use tokio::{sync::oneshot, task};
 
-/// How long client tasks may run before the node and the peer links get the thread.
+/// How long client tasks may run before the node and the peer links get the thread. It is far below
+/// the default heartbeat interval, while much shorter slices reduce throughput.
 pub(crate) const SLICE: Duration = Duration::from_millis(5);
 /// Tasks of each line that are resumed together. The node runs between batches, so with few tasks in
 /// each, fewer requests would share an iteration.
 const BATCH: usize = 128;
 /// A batch may overrun its slice, but its other tasks wait again once it has taken this many.
+/// Otherwise a batch of slow tasks could delay heartbeats.
 const SLICES_PER_BATCH: u32 = 2;
-/// A flood lasts until no line has had more than a batch for this long.
+/// A flood lasts until no line has had more than a batch for this long, so that its clients do not
+/// count as established after a brief lull.
 const FLOOD_ENDS_AFTER: Duration = Duration::from_secs(1);
 
 thread_local! {

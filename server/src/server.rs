@@ -67,20 +67,26 @@ use crate::{
     },
 };
 
-/// How often the control thread checks the node thread and the leader.
+/// How often the control thread checks the node thread and the leader. It bounds how late a stop or
+/// a new leader is noticed, at the cost of a wakeup each time.
 const WATCH_EVERY: Duration = Duration::from_millis(100);
-/// How long shutdown waits for an interrupted backup to remove its file.
+/// How long shutdown waits for an interrupted backup to remove its file. Short, since a backup
+/// whose storage hangs must not block the exit.
 const BACKUP_ENDS_WITHIN: Duration = Duration::from_secs(1);
-/// How often the health status is refreshed.
+/// How often the health status is refreshed. Each check is a linearizable read, so this weighs load
+/// on the leader against a stale status.
 const HEALTH_EVERY: Duration = Duration::from_secs(1);
 /// Grace period on shutdown for clients to move to another member and for leases of waiting calls
 /// to be revoked. Enough for a round trip. Calls that wait for a lock would never end on their own.
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
-/// How long requests may take to finish on shutdown.
+/// How long requests may take to finish on shutdown. It covers a leadership transfer and a commit,
+/// while a stalled client delays a restart by no more.
 const DRAIN_WITHIN: Duration = Duration::from_secs(3);
-/// How often the control thread checks whether the other threads have exited.
+/// How often the control thread checks whether the other threads have exited. Short, since it adds
+/// to the time of every shutdown.
 const END_EVERY: Duration = Duration::from_millis(10);
-/// How long the threads may take to exit after [`DRAIN_WITHIN`].
+/// How long the threads may take to exit after [`DRAIN_WITHIN`]. It leaves time for a last write of
+/// the log, but a thread that hangs must not block the exit.
 const END_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs a server until it is stopped or fails. Errors are returned, not logged.

@@ -11,9 +11,11 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 /// Against busy threads, background work gets about a tenth of a CPU: it yields, but still ends.
 #[cfg(target_os = "linux")]
 const NICENESS: i32 = 10;
-/// Polling interval while the queue is full.
+/// Polling interval while the queue is full. Short, since the transfer idles once the queue has
+/// drained.
 const FULL_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How long a receiver may stall before the transfer is aborted.
+/// How long a receiver may stall before the transfer is aborted. Starting over is expensive, so it
+/// tolerates a long pause, but other receivers wait meanwhile.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Limits the rate at which a blocking thread sends data.
@@ -26,7 +28,8 @@ pub(crate) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Time spent elsewhere permits a burst, up to this long at the limit.
+    /// Time spent elsewhere permits a burst, up to this long at the limit. That makes up for reads
+    /// and oversleeping, without saturating the link after a long pause.
     const BURST: Duration = Duration::from_millis(100);
     /// A longer pause, for a huge record, would make the receiver time out. Later calls make up for it.
     const PAUSE_MAX: Duration = Duration::from_secs(3);

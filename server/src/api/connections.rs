@@ -34,7 +34,8 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Maximum open streams per connection, including blocked calls. At least the replica's limit on
 /// pending commands, since one client may have sent them all.
 const STREAMS_MAX: u32 = 1 << 17;
-/// Maximum calls that a client may cancel in one burst.
+/// Maximum calls that a client may cancel in one burst before h2 closes its connection. That guards
+/// against floods of resets, but a client may well cancel thousands of waits at once.
 const RESETS_MAX: usize = 4_096;
 /// Maximum calls per connection lifetime that may fail while the client is still sending. Clients
 /// that retry while there is no leader reach thousands.
@@ -43,11 +44,13 @@ const FAILED_EARLY_MAX: usize = 1 << 20;
 /// small unread message as 256 bytes and closes the connection when they reach half of the
 /// connection window, so a stream full of minimal (7-byte) messages must block before that.
 const STREAM_WINDOW_BYTES: u32 = 96 << 10;
-/// Flow-control window per connection.
+/// Flow-control window per connection. It bounds a connection's unread data, and is many times
+/// `STREAM_WINDOW_BYTES`, so that a few blocked streams do not stop the others.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Maximum header list size, as HTTP/2 counts it. Large enough for any token.
 const HEADERS_BYTES_MAX: u32 = 64 << 10;
-/// Unsent bytes per HTTP/2 stream at which its response pauses. The budget does not cover them.
+/// Unsent bytes per HTTP/2 stream at which its response pauses. Two frames keep the socket busy,
+/// and the budget does not cover them, so each stalled stream costs this much.
 const SEND_BUFFER_BYTES: usize = 32 << 10;
 /// The size of an HTTP/1 connection's buffer in each direction, which also limits its headers.
 const HTTP_1_BUFFER_BYTES: usize = HEADERS_BYTES_MAX as usize;

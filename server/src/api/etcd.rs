@@ -78,7 +78,8 @@ use crate::{
 const ENTRY_OVERHEAD_BYTES: usize = 18;
 /// How long a request waits for a leader, as in etcd.
 pub(super) const LEADER_WITHIN: Duration = Duration::from_secs(7);
-/// Backoff between attempts to reach the leader.
+/// Backoff between attempts to reach the leader. A tenth of the default election timeout, so that
+/// it adds little to a failover.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// The [`ServiceContext`], extended with helpers for this API.

@@ -27,7 +27,8 @@ use crate::{
     node::{caller, context::ServiceContext},
 };
 
-/// Timeout for the replica to respond to a health check.
+/// Timeout for the replica to respond to a health check. A healthy read is far quicker, and a
+/// Kubernetes probe waits no longer by default.
 pub(crate) const READY_WITHIN: Duration = Duration::from_secs(1);
 
 pub(crate) fn routes(context: Arc<ServiceContext>) -> Router {

@@ -48,10 +48,14 @@ use crate::{
     node::context::ServiceContext,
 };
 
-/// How much larger than its largest field a request may be.
+/// How much a gRPC message may exceed the request size limit, as in etcd. A slightly oversized
+/// request then gets the service's error, and not the transport's.
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
-/// Size and time limits for draining the body of a rejected request.
+/// How much of a rejected request's body is drained. It covers an ordinary request, and little is
+/// buffered for one that is rejected anyway.
 const DRAIN_BYTES_MAX: usize = 64 << 10;
+/// How long that may take. A streaming client never ends its body, and gets its rejection this
+/// late.
 const DRAIN_WITHIN: Duration = Duration::from_secs(1);
 
 /// The handlers of one listener: gRPC services and HTTP paths.

@@ -9,7 +9,8 @@ use aws_lc_rs::hmac;
 
 use crate::random;
 
-/// The cache is cleared when it has this many users.
+/// The cache is cleared when it has this many users, so that deleted ones do not pile up. It is far
+/// above the usual number, since each user then needs bcrypt again.
 const USERS_MAX: usize = 10_000;
 
 /// Holds passwords only as HMACs under a random key.

@@ -19,7 +19,8 @@ use tonic::{Status, body::Body};
 
 /// How far a client may fall behind its minimum rate. Longer than most pauses of a healthy one.
 const LAG_MAX: Duration = Duration::from_secs(5);
-/// The rate at which a client must send or receive what others are waiting for.
+/// The rate at which a client must send or receive what others are waiting for. Low enough for a
+/// poor link, but a client cannot hold the budget by trickling bytes.
 pub(crate) const BYTES_PER_SECOND_MIN: u32 = 64 << 10;
 
 /// How far a transfer is behind a minimum rate. Only time spent waiting for the client counts, and

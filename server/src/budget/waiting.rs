@@ -14,9 +14,11 @@ use crate::methods::{Method, Waiter};
 
 /// An upper bound on the memory of a call.
 const CALL_BYTES: u64 = 16 << 10;
-/// The memory formula's term for a connection covers this many more.
+/// Further calls that each connection allows. The memory formula's term for a connection covers
+/// them.
 const PER_CONNECTION: u64 = 8;
-/// Each kind of call gets 1/n of the limit, even if the others have taken all of it.
+/// Each kind of call gets 1/n of the limit, even if the others have taken all of it. A crowd that
+/// waits for results thus cannot shut out the workers that produce them.
 const PARTS_FLOOR: u64 = 16;
 
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily};
 
 use crate::duration;
 
-/// Default token lifetime.
+/// Default token lifetime, as in etcd.
 const TTL_DEFAULT: Duration = Duration::from_secs(5 * 60);
 
 /// The settings that follow `jwt,` in `--auth-token`.

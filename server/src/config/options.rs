@@ -38,6 +38,8 @@ use crate::config::{
 
 /// The default member name.
 pub(crate) const DEFAULT_NAME: &str = conclave_core::formation::DEFAULT_NAME;
+/// The longest member name. It is well above any host name, and bounds the cluster configuration,
+/// which peers exchange in their greetings.
 const MEMBER_NAME_BYTES_MAX: usize = 1_024;
 /// Below this, OS timer precision matters more than the setting.
 pub(super) const HEARTBEAT_MS_MIN: u64 = 10;
@@ -47,7 +49,8 @@ const WATCH_PROGRESS_MS_DEFAULT: u64 = 10 * 60 * 1_000;
 const WATCH_PROGRESS_MS_MIN: u64 = 100;
 /// A single late heartbeat must not start an election.
 pub(super) const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
-/// The default, unless [`HEARTBEATS_PER_ELECTION_MIN`] heartbeats take longer.
+/// The default, unless [`HEARTBEATS_PER_ELECTION_MIN`] heartbeats take longer. It is half of
+/// etcd's, for a quicker failover, and the least that the default heartbeat interval allows.
 const ELECTION_MS_DEFAULT: u64 = 500;
 /// With a longer timeout, a dead leader would stop the service for minutes.
 pub(super) const ELECTION_MS_MAX: u64 = 50_000;

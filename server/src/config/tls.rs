@@ -23,7 +23,8 @@ pub(crate) const HTTP_2: &str = "h2";
 /// The ALPN name of the `peers` frame protocol.
 pub(crate) const FRAMES: &str = "conclave-frames";
 const DAYS_PER_YEAR: u32 = 365;
-/// An auto-generated certificate is replaced at startup if it expires within this time.
+/// An auto-generated certificate is replaced at startup if it expires within this time. That
+/// happens only at a start, so the margin allows for weeks without one.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The TLS settings of one port, named after etcd's flags (prefixed with `peer-` for peers).

@@ -10,9 +10,14 @@ use std::{
 
 use conclave_primitives::queue::{Counts, Totals};
 
+/// A queue with jobs is stuck if it has completed none for this long. It must match the range in
+/// the alert `ConclaveQueueStuck`.
 const STUCK_WINDOW_S: u64 = 15 * 60;
+/// The period over which failed and completed attempts are compared. It must match the range in the
+/// alert `ConclaveJobsFail`.
 const FAILING_WINDOW_S: u64 = 10 * 60;
-/// Each takes at most about 500 bytes.
+/// Queues that are tracked. Each takes at most about 500 bytes, so this bounds their memory to
+/// 5 MB.
 const QUEUES_MAX: usize = 10_000;
 
 /// The queues that have jobs or recent attempts, by the hash of their name. Times are Unix seconds.

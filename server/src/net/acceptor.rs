@@ -24,9 +24,11 @@ use crate::{
 
 /// Handshake timeout, as in etcd.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
-/// Minimum interval between log lines for the same rejection.
+/// Minimum interval between log lines for the same rejection. Long, since a misconfigured client or
+/// peer keeps reconnecting until somebody fixes it.
 const LOGGED_EVERY: Duration = Duration::from_secs(600);
-/// Maximum distinct rejections tracked. Others are not logged until these expire.
+/// Maximum distinct rejections tracked. Others are not logged until these expire, so that a scan
+/// from many addresses cannot flood the log.
 const REMEMBERED_MAX: usize = 64;
 /// The response to `http://` requests on an `https://` port.
 const NEEDS_TLS: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\

@@ -23,7 +23,8 @@ impl Keepalive {
     }
 }
 
-/// Checks per idle timeout.
+/// Checks per idle timeout. Checking periodically avoids resetting a timer on every read, and
+/// closes a connection at most 1/n of the timeout late.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// A connection's idle timer. It may fire up to a quarter of the timeout late, so that a request

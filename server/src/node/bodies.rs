@@ -27,16 +27,21 @@ use crate::{
     peers::{FetchError, Peers},
 };
 
-/// Reads at a time. Each takes a thread and a file descriptor.
+/// Concurrent reads of this member's packs. Several keep a disk busy, but each takes a thread and a
+/// file descriptor, and keeps them if the disk hangs.
 const LOCAL_READS_MAX: usize = 8;
 /// If a read takes longer, the other members are asked too, since the disk may hang.
 const ASK_OTHERS_AFTER: Duration = Duration::from_secs(1);
-/// A read that takes this long is reported.
+/// A read that takes this long is reported. Well above `ASK_OTHERS_AFTER`, so that a disk that is
+/// merely busy causes no warning.
 const LATE_AFTER: Duration = Duration::from_secs(4);
-/// An export repeats failed reads this often in all, and then counts their bodies as lost.
+/// An export repeats failed reads this often in all, and then counts their bodies as lost. That
+/// outlasts a brief storage outage, while a broken disk cannot prevent a snapshot.
 const EXPORT_RETRIES: u32 = 10;
+/// The pause before each of those retries, so that together they span ten seconds.
 const EXPORT_RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Each of these takes a connection.
+/// Concurrent reads from other members. Few, since each takes a connection, and one of the streams
+/// that the other member also needs for repairs.
 const REMOTE_READS_MAX: usize = 4;
 
 /// The contents of each payload. It is lost only if it is lost on every connected member.

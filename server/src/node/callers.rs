@@ -9,9 +9,11 @@ use std::{
 
 use crate::methods::Method;
 
-/// A report covers the current interval and the previous one.
+/// A report covers the current interval and the previous one, and so up to a minute: long enough to
+/// even out bursts, and short enough to show who causes the current load.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// Callers per thread and interval. The rest count as [`OTHERS`].
+/// Callers per thread and interval. The rest count as [`OTHERS`], which bounds the memory if there
+/// are very many addresses.
 const CALLERS_MAX: usize = 4_096;
 const OTHERS: &str = "others";
 

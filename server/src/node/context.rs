@@ -55,12 +55,15 @@ use crate::{
 /// A response from the replica.
 pub(crate) type Answer = replica::Answer<Coordinator>;
 
-/// A stream that needs a leader ends after this many election timeouts without one.
+/// A stream that needs a leader ends after this many election timeouts without one, as in etcd. An
+/// ordinary election takes one or two, and so ends no stream.
 const TIMEOUTS_WITHOUT_LEADER: u32 = 3;
 /// Waits 2 s for a new cluster to agree on an apply version, less than clients' timeouts.
 const AGREED_WITHIN_TRIES: u32 = 40;
+/// The pause between those tries. Short, since it delays a new cluster's first requests.
 const AGREED_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often a held call checks the node's status.
+/// How often a held call checks the node's status. It adds up to this much latency, and costs each
+/// such call a wakeup.
 const HELD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]

@@ -29,7 +29,8 @@ use crate::{
 
 /// Yields per iteration after sending messages, so that the links can write them to their sockets.
 const YIELDS_AFTER_SEND: usize = 3;
-/// The links need this thread for longer than those yields to carry more than this.
+/// A larger save goes to the writer thread even if the node is idle. The links need this thread for
+/// longer than those yields to send as much, and would otherwise wait for the sync.
 const INLINE_SAVE_BYTES_MAX: usize = 64 << 10;
 
 /// Runs the event loop until the node stops or fails. The node's inbox notifies `arrived`.

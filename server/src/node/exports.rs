@@ -10,9 +10,11 @@ use std::sync::{
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The most exports at a time. Each has a thread and a few MiB of buffers.
+/// The most exports at a time. Several let a backup run beside downloads, but each has a thread and
+/// a few MiB of buffers.
 const EXPORTS_MAX: u32 = 4;
-/// Simultaneous exports may together cover 1/n of the quota.
+/// Simultaneous exports may together cover 1/n of the quota, since the indexes and old values that
+/// they hold must fit in the member's memory beside the state.
 const QUOTA_PARTS: u64 = 2;
 
 #[derive(Debug)]

@@ -21,6 +21,7 @@ use crate::{
 
 /// The default threshold, as in etcd.
 const SLOW: Duration = Duration::from_millis(300);
+/// The minimum interval between log lines, since under overload every call is slow.
 const LOGGED_EVERY: Duration = Duration::from_secs(1);
 
 tokio::task_local! {

@@ -9,6 +9,8 @@ use conclave_proto::v1;
 use super::{callers::Callers, context::ServiceContext};
 use crate::{metrics::Metrics, peers::Reporter};
 
+/// Callers per report. The busiest ones explain a member's load, and the report stays small enough
+/// to send over the peer links.
 const CALLERS_MAX: usize = 100;
 
 /// The parts of a member that know its load.

@@ -10,11 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The thread's step, and so the most that is missed of one pause.
+/// The thread's step, and so the most that is missed of one pause: a tenth of
+/// `limits::SLOW_SYNC_US`.
 const STEP: Duration = Duration::from_millis(5);
-/// How long the thread runs after a slow sync. The replica remembers one for a minute.
+/// How long the thread runs after a slow sync. It must exceed the minute for which the replica
+/// remembers one.
 const MEASURE_FOR: Duration = Duration::from_secs(90);
-/// How often the warning is repeated.
+/// How often the warning is repeated. A throttled process is paused many times per second.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
 /// The pauses of this process. Cheap to clone.

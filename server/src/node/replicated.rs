@@ -30,12 +30,15 @@ use crate::node::{
     status::{ApiError, Invalid},
 };
 
-/// How long to try withdrawing an abandoned call. It then stays queued until its session ends.
+/// How long to try withdrawing an abandoned call. It outlasts a change of leader, but attempts must
+/// not pile up during a long outage. The call then stays queued until its session ends.
 const WITHDRAW_FOR: Duration = Duration::from_secs(60);
-/// Backoff between attempts.
+/// Backoff between attempts: the default election timeout, since they fail while there is no leader
+/// or the member is overloaded.
 const WITHDRAW_PAUSE: Duration = Duration::from_millis(500);
 
-/// A member that hangs must still report its other metrics.
+/// The timeout of each local read in a scrape. Well below Prometheus' default of 10 s, since a
+/// member that hangs must still report its other metrics.
 pub(crate) const LOCAL_READ_WITHIN: Duration = Duration::from_secs(1);
 
 const UNEXPECTED_RESPONSE: ApiError = ApiError::Internal("primitive");

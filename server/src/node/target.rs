@@ -9,7 +9,8 @@ use conclave_proto::{
     v1::{self, write_keys_request::Write},
 };
 
-/// Longer keys and names are cut.
+/// Longer keys and names are truncated. This much identifies one in a log line, while a whole key
+/// can be as large as a request.
 const TEXT_BYTES_MAX: usize = 256;
 
 #[derive(Debug)]

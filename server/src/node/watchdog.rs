@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+/// How often the thread checks the write in progress. Far above a healthy sync, so that only a hang
+/// is logged, and an idle member rarely wakes.
 const STEP: Duration = Duration::from_secs(1);
 /// Steps are counted instead of time, so that a pause of the whole process does not count.
 const HANGS_AFTER_STEPS: u32 = 2;

@@ -37,7 +37,8 @@ use crate::net::{
     acceptor::{self, Acceptor, RejectionLog},
 };
 
-/// Timeout for the greeting, which members send immediately.
+/// Timeout for the greeting. Members send it immediately, so this only allows for a slow link, and
+/// a silent connection does not stay open.
 const GREETING_WITHIN: Duration = Duration::from_secs(2);
 
 /// The first frame of a connection; `None` if it does not come in time.

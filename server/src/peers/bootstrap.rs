@@ -11,7 +11,11 @@ use tokio::time::{self, Instant};
 use super::{Dialler, request_membership};
 use crate::config::options::{Options, Url};
 
+/// The pause between two rounds of asking. It bounds how late the server starts once the conflict
+/// is resolved, and each round dials the listed servers.
 const ASK_EVERY: Duration = Duration::from_millis(500);
+/// How often the reason for waiting is logged, so that it stays in recent logs without flooding
+/// them.
 const LOG_EVERY: Duration = Duration::from_secs(30);
 
 /// The other servers on the list of an empty one.

@@ -22,10 +22,12 @@ use crate::config::{
 
 /// Initial reconnect backoff. Short, because a refused redial shows that a leader has died.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// Maximum reconnect backoff.
+/// Maximum reconnect backoff, and so about how long a restarted member waits to hear from its
+/// peers. A shorter one would only dial an absent member more often.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// Interval between round-trip time measurements.
+/// Interval between round-trip time measurements. It matches the keepalive interval, so pings add
+/// little traffic.
 const PING_EVERY: Duration = Duration::from_secs(1);
 
 /// Maintains a link to every current and future peer.

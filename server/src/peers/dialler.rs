@@ -13,7 +13,8 @@ use crate::config::{
     tls::Tls,
 };
 
-/// Timeout for each step: connect, handshake and greeting.
+/// Timeout for each step: connect, handshake and greeting. It covers a few round trips over a long
+/// distance, and a fresh attempt recovers sooner than TCP's own backoff.
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// A resolver waits 5 s for each of up to three name servers.
 const RESOLVE_WITHIN: Duration = Duration::from_secs(15);

@@ -41,18 +41,21 @@ use crate::{
     throttle::{self, RateLimiter, STALL_TIMEOUT, TransferError},
 };
 
-/// Interval and timeout of the HTTP/2 pings that detect a dead host.
+/// Interval and timeout of the HTTP/2 pings that detect a dead host. Together they stay below
+/// `CHUNK_WITHIN`, and free the sender for another receiver within seconds.
 pub(super) const KEEPALIVE: Duration = Duration::from_secs(2);
 /// The HTTP/2 window, large enough for several chunks in flight.
 pub(super) const WINDOW_BYTES: u32 = 4 << 20;
 /// Maximum message size. A single record can exceed a chunk, and a value restored from etcd may
 /// have any size that protobuf allows.
 const MESSAGE_BYTES_MAX: usize = 2 << 30;
-/// How long the receiver waits for the next chunk.
+/// How long the receiver waits for the next chunk. It must exceed the longest pause of the sender's
+/// rate limiter, but a sender whose disk hangs is abandoned.
 pub(super) const CHUNK_WITHIN: Duration = Duration::from_secs(10);
-/// The receiver's polling interval while its disk is slower than the network.
+/// The receiver's polling interval while its disk is slower than the network. Short, since the disk
+/// idles once its queue has drained.
 const FULL_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Chunks buffered for the network.
+/// Chunks buffered for the network: about 1 MiB, so that reading and sending overlap.
 const QUEUED_MAX: usize = 8;
 /// Minimum time to retain the log after a sent checkpoint. The receiver loads the checkpoint, and
 /// then needs the following entries.
@@ -60,8 +63,11 @@ const LOG_RETENTION_MIN: Duration = Duration::from_secs(60);
 /// For a large state, that takes up to this many times as long as the transfer.
 const LOG_RETENTION_TRANSFERS: u32 = 10;
 
-/// Each pass fetches the job bodies that arrived during the one before, until a pass is short.
+/// Each pass fetches the job bodies that arrived during the one before, until a pass is short. The
+/// limit ensures that the checkpoint follows even if producers keep every pass long.
 const PASSES_MAX: usize = 4;
+/// A pass with fewer bytes is short. Few bodies arrive during it, so fetching the rest after the
+/// checkpoint adds little to the time for which the log is retained.
 const SHORT_PASS_BYTES: u64 = 64 << 20;
 
 pub(super) type Client = PeerClient<transport::Channel>;

@@ -12,8 +12,11 @@ use crate::{
     peers::{self, Dialler},
 };
 
-/// How long to retry while peers are unreachable or have not yet seen this member's addition.
+/// How long to retry while peers are unreachable or have not yet seen this member's addition. That
+/// takes a moment at most, and a wrong address should fail the start soon.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between attempts: a small part of `JOIN_TIMEOUT`, without dialling the peers in a
+/// tight loop.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Finds the cluster that has an unstarted member at the address of `own`.

@@ -24,11 +24,16 @@ use crate::{
     throttle::{self, RateLimiter, STALL_TIMEOUT},
 };
 
+/// Bytes of job bodies per message: enough to amortize a read and a message, while all streams
+/// together buffer only a few MiB.
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Chunks buffered for the network.
+/// Chunks buffered for the network: about 1 MiB per stream, so that reading and sending overlap.
 const QUEUED_MAX: usize = 4;
-/// Streams that a member sends at a time. Further ones wait.
+/// Streams that a member sends at a time. Further ones wait, since each takes a thread and buffers,
+/// and reads from the disk.
 const STREAMS_MAX: usize = 8;
+/// How often a transfer logs its progress, so that a long one does not look hung, and a short one
+/// logs nothing.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) type Chunks = ReceiverStream<Result<PayloadChunk, Status>>;

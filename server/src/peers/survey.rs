@@ -22,9 +22,11 @@ use tokio::{
 use super::{Peers, releases::Release};
 use crate::{random, worker};
 
-/// Released clients wait for a second.
+/// How long to wait for the other members. Released clients wait for a second, and must still get
+/// the other loads if one member is silent.
 const RESPONSES_WITHIN: Duration = Duration::from_millis(500);
-/// Reports in progress, and responses that nobody has read yet. Further ones are dropped.
+/// Reports in progress, and responses that nobody has read yet. It allows several surveys of a full
+/// cluster at once. Further ones are dropped, which only leaves a member out of a survey.
 const PENDING_MAX: usize = 64;
 
 /// Reports this member's load, with the callers of one user or of all.

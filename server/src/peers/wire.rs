@@ -23,20 +23,27 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use crate::config::tls::FRAMES;
 
-/// The keepalive interval.
+/// The keepalive interval. It can be much longer than a heartbeat, since it only detects dead
+/// connections, and elections do not depend on it.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Keepalive intervals without input before the connection is closed.
+/// Keepalive intervals without input before the connection is closed. Several, so that a brief
+/// stall of the peer or a retransmission does not discard the queued messages.
 const SILENT_INTERVALS_MAX: u32 = 4;
-/// Well below any election timeout that suits a slow link.
+/// How often a frame that is still arriving is reported, since it counts as a heartbeat. Well below
+/// any election timeout that suits a slow link.
 const PROGRESS_EVERY: Duration = Duration::from_millis(50);
-/// Maximum frame size: a batch of messages, or a single larger message.
+/// Maximum frame size. It fits a message with the largest command and ample overhead, and bounds
+/// what a corrupt length can make a member allocate.
 pub(super) const FRAME_BYTES_MAX: usize = limits::LARGE_COMMAND_BYTES_MAX + (8 << 20);
+/// The initial size of the read buffer. It matches `limits::FRAME_BYTES`, so that an ordinary frame
+/// takes about one read.
 const READ_BYTES: usize = 64 << 10;
 /// Bytes that a socket buffers without having sent them. Less would leave a fast link idle while the
 /// event loop is busy.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 256 << 10;
-/// Maximum capacity that the encoding buffer retains between frames.
+/// Maximum capacity that the encoding buffer retains between frames. It fits a command of the
+/// default maximum size, while a rare larger frame does not keep its memory.
 const BUFFER_BYTES_KEPT: usize = 2 << 20;
 
 #[derive(Debug)]

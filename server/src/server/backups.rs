@@ -24,9 +24,10 @@ use crate::{
     throttle::at_low_priority,
 };
 
-/// What stays free on the disk of the data directory, so that jobs are not rejected.
+/// What stays free on the disk of the data directory: twice the reserve at which jobs are rejected.
 const SPARED_FOR_DATA_BYTES: u64 = 512 << 20;
-/// Maximum delay before retrying a failed save.
+/// Maximum delay before retrying a failed save. A passing failure then does not cost a whole backup
+/// interval, and a lasting one does not keep the member exporting.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 impl Backups {

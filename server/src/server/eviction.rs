@@ -9,6 +9,8 @@ use tokio::time;
 
 use crate::{budget::stall::Holds, node::context::ServiceContext};
 
+/// How often stalled readers are looked for. Each check visits all of them, and the interval is
+/// small next to the seconds by which a client may fall behind.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 pub(super) async fn evict_stalled_readers(context: Arc<ServiceContext>) {

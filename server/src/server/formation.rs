@@ -41,7 +41,9 @@ use crate::{
 };
 
 /// How long the threads of a removed member may take to release its directory and addresses.
+/// Generous, since freeing a large state and finishing its checkpoint can take many seconds.
 const RELEASED_WITHIN: Duration = Duration::from_secs(60);
+/// How often the server checks for that. Short, since it delays rejoining.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Adds this server through the client API, for members that understand no request for a seat.

@@ -16,7 +16,8 @@ use tokio::{task, time};
 use super::{ServerError, WATCH_EVERY};
 use crate::{node::context::ServiceContext, storage::failed};
 
-/// A sole voter leads within milliseconds, and its clients wait for that.
+/// How often a starting member checks whether it leads. Short, since a sole voter leads within
+/// milliseconds, and its clients wait for that.
 const LEADS_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why a member must stop at once.

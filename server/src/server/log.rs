@@ -10,6 +10,8 @@ use conclave_core::replica::{Role, Status};
 use std::{sync::Arc, time::Duration};
 use tokio::time;
 
+/// How often the warning of absent founders is repeated, so that it stays in recent logs without
+/// flooding them.
 const ABSENT_LOGGED_EVERY: Duration = Duration::from_secs(30);
 
 /// A new member with a wrong address can still dial out, so nothing else in its log looks wrong.

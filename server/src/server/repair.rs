@@ -6,10 +6,14 @@ use tokio::{task, time};
 
 use crate::node::context::ServiceContext;
 
+/// How often the count of missing bodies is checked. The check is cheap, and verifying the packs
+/// finds new damage only once per second.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The pause after a pass that left some missing doubles, up to this.
+/// The pause after a pass that left some missing doubles, up to this. Lost bodies then cause little
+/// traffic, and a member that returns with them is asked within a minute.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-/// A member that has just caught up lacks bodies whose jobs are about to finish.
+/// Missing bodies are logged as an error once the pause has reached this, after three passes
+/// without success. A member that has just caught up lacks bodies whose jobs are about to finish.
 const ERROR_FROM_PAUSE: Duration = Duration::from_secs(8);
 
 pub(super) async fn keep_repairing(context: Arc<ServiceContext>) {

@@ -11,9 +11,14 @@ use crate::{
     node::context::ServiceContext,
 };
 
+/// How often the notices are checked: twice for each measurement of the disks, so that a shortage
+/// is logged as it begins.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// How often a lasting shortage is logged again. It may last for hours, and the status shows it
+/// meanwhile.
 const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
-/// A shortage that comes and goes is logged no more often.
+/// The minimum interval between warnings of a shortage that comes and goes, as it does while a
+/// queue hovers at its limit.
 const WARN_ANEW_AFTER: Duration = Duration::from_secs(60);
 
 /// Must run as the member, which may read all queues.

@@ -22,7 +22,8 @@ use conclave_primitives::{Coordinator, queue::payload};
 
 use super::{PAYLOADS, StorageError, failed, not_locked};
 
-/// How many bytes of payloads are read at once, when all of them are needed.
+/// How many bytes of payloads are read at once, when all of them are needed: enough for efficient
+/// sequential reads, while a backlog of any size takes little memory.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// The result of reading the body of every job in a stopped member's directory.

@@ -57,7 +57,7 @@ pub(crate) const FORCED: &str = "forced";
 pub(crate) const UNSTARTED: &str = "restore.unstarted";
 /// Records go to the writing thread in batches of this size, which saves context switches.
 const BATCH_BYTES: usize = 256 << 10;
-/// Batches buffered for the disk.
+/// Batches buffered for the disk: about 4 MiB, so that reading and writing overlap.
 const QUEUED_MAX: usize = 16;
 
 /// Records for the writing thread. The last batch also has the new cluster's ID, and their newest revision.

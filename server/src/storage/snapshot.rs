@@ -59,6 +59,8 @@ pub use crate::config::backups::Backups;
 const HASH_BYTES: u64 = 32;
 /// A file's length, excluding the hash, is a multiple of this.
 const BLOCK_BYTES: u64 = 512;
+/// Bytes per sequential read of a snapshot. Large enough to amortize a system call, and small next
+/// to the file.
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// Receives checkpoint records one at a time.

@@ -31,8 +31,8 @@ use crate::node::{
     caller, context::ServiceContext, replicated::run_without_request_id, status::ApiError,
 };
 
-/// TTL of the lease granted for a call without one. It is renewed only if the client reads the
-/// lease ID from the key.
+/// TTL of the lease granted for a call without one, as in etcd. It is renewed only if the client
+/// reads the lease ID from the key.
 const LEASE_TTL_MS: u64 = 60_000;
 
 const UNEXPECTED_RESPONSE: Error = Error::Api(ApiError::Internal("contention"));

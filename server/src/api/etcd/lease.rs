@@ -39,7 +39,8 @@ use crate::{
 const UNEXPECTED_RESPONSE: Error = Error::Api(ApiError::Internal("Lease"));
 /// Maximum TTL in seconds.
 const TTL_MAX: i64 = (limits::LEASE_TTL_MS_MAX / 1_000).cast_signed();
-/// Maximum in-flight renewals per stream. Reading pauses at the limit.
+/// Maximum in-flight renewals per stream. Reading pauses at the limit. A client's many leases can
+/// share a round trip, but one stream cannot fill the node's queue.
 const RENEWALS_MAX: usize = 1_024;
 
 #[derive(Clone, Debug)]

@@ -30,7 +30,8 @@ const UNEXPECTED_RESPONSE: Error = Error::Api(ApiError::Internal("Maintenance"))
 const CLUSTER_VERSION: &str = "3.7";
 /// The previous version, to which etcd would allow a downgrade.
 const PREVIOUS_VERSION: (u32, u32) = (3, 6);
-/// Polling interval.
+/// How often a call checks for a condition that no event announces. These calls are rare, so a
+/// short interval costs little and keeps their latency low.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug)]

@@ -25,11 +25,14 @@ use crate::{
 
 /// The size of one message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
-/// Messages buffered for the network.
+/// Messages buffered for the network: 2 MiB, so that the download goes on while the export prepares
+/// more pages.
 const QUEUED_MAX: usize = 64;
-/// The rate that a download must keep while another snapshot waits for it.
+/// The rate that a download must keep while another snapshot waits for it. It bounds that wait to
+/// about nine minutes for 2 GiB, and a higher one would rule out slow links.
 const BYTES_PER_SECOND_MIN: u32 = 4 << 20;
-/// How often a download that waits for its client checks for that.
+/// How often a download that waits for its client checks that rate. Small next to the seconds by
+/// which a client may fall behind.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 pub(super) type Blobs = ReceiverStream<Result<SnapshotResponse, Status>>;

@@ -48,9 +48,11 @@ use crate::{
 
 /// The watch ID of responses that belong to no watcher.
 const NO_WATCHER: i64 = -1;
-/// Maximum pending watcher creations per stream.
+/// Maximum pending watcher creations per stream. Reading pauses at the limit. Many can share an
+/// iteration, but one stream cannot fill the node's queue.
 const CREATING_MAX: usize = 1_024;
-/// Backoff when the node is overloaded.
+/// Backoff when the node is overloaded: about one full iteration, after which its queue has room
+/// again. The stream is blocked meanwhile.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";

@@ -23,9 +23,11 @@ use crate::{
     wall_clock,
 };
 
-/// The time for each list other than the queues. Later names are left out.
+/// The time for each list other than the queues. Later names are left out, so that all lists fit in
+/// Prometheus' default timeout of 10 s.
 const LIST_WITHIN: Duration = Duration::from_secs(1);
-/// Limits the number of series.
+/// Safe points that get a series of their own, which bounds metric cardinality. The oldest are
+/// shown, since they hold back the most.
 const SAFE_POINTS_MAX: usize = 100;
 
 /// The queues as the metrics show them, and the troubles of those that they only sum up.

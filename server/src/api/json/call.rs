@@ -31,8 +31,11 @@ use crate::{
 const METADATA_PREFIX: &str = "grpc-metadata-";
 /// Without this header, nginx holds back a response until its buffer is full.
 const UNBUFFERED: [(&str, &str); 1] = [("x-accel-buffering", "no")];
-/// The limits for [`discard`].
+/// The most that [`discard`] reads. Far above any request limit, since discarding takes no memory,
+/// but an endless body must end somewhere.
 const DISCARDED_BYTES_MAX: usize = 1 << 30;
+/// How long [`discard`] reads: enough for a large upload, while a stalled client cannot keep the
+/// call open.
 const DISCARD_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]

@@ -43,9 +43,11 @@ const RUNNING_MAX: usize = limits::PENDING_COMMANDS_MAX;
 const TAKEN_MAX: usize = 2 * RUNNING_MAX;
 /// Frames to read before yielding to other tasks. A frame holds up to a few hundred calls.
 const FRAMES_MAX: usize = 4;
-/// Maximum responses per frame.
+/// Maximum responses per frame. Sharing a frame saves work for each, but the first waits until the
+/// last has been collected.
 const REPLIES_MAX: usize = 512;
-/// Size at which a frame is full. A larger response gets a frame of its own.
+/// Size at which a frame is full, so that it needs no reservation from the budget. A larger
+/// response gets a frame of its own.
 const REPLIES_BYTES_MAX: usize = SMALL_BYTES;
 /// The numbers of the fields `ServerFrame.replies` and `Reply.method`.
 const FRAME_REPLIES: u32 = 1;

@@ -34,9 +34,11 @@ use crate::{
     },
 };
 
-/// Maximum sessions per stream that are waiting for their snapshot.
+/// Maximum sessions per stream that are waiting for their snapshot. Reading pauses at the limit,
+/// which keeps the snapshots from overflowing the stream's queue of `QUEUED_MAX`.
 const ATTACHING_MAX: usize = 1_024;
-/// Converted events buffered for the connection.
+/// Converted events buffered for the connection. A few suffice to keep it busy, since a backlog
+/// waits in the stream's queue.
 const BUFFERED: usize = 64;
 
 const _: () = assert!(2 * ATTACHING_MAX < QUEUED_MAX);

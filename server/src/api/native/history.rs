@@ -27,7 +27,8 @@ use crate::{
     worker,
 };
 
-/// Current grants per response.
+/// Current grants per response. They are copied on the node's thread, and only supplement the past
+/// events, so a short list suffices.
 const HELD_MAX: usize = 100;
 
 service! {

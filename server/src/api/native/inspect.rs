@@ -26,14 +26,22 @@ use crate::node::{
 };
 
 const UNEXPECTED_RESPONSE: ApiError = ApiError::Internal("inspect");
+/// The longest text to search for in keys. It fits any fragment that a person would type, and
+/// bounds the cost of each comparison.
 const SEARCHED_BYTES_MAX: usize = 256;
+/// The longest preview of a value, with which the values of a full page take about 1 MiB.
 const VALUE_BYTES_MAX: usize = 1_024;
-/// How many reads one call may spend on a search that finds nothing.
+/// How many reads one call may spend on a search that finds nothing. More would save the client
+/// round trips, but keep it longer without a response.
 const READS_MAX: usize = 16;
-/// Entries per list of a session.
+/// Entries per list of a session. The response is an overview for a person, so longer lists are
+/// truncated and not paged.
 const HOLDINGS_MAX: usize = 100;
+/// Total bytes of the listed keys. One key can be as large as a request, so their number does not
+/// bound the response.
 const KEYS_BYTES_MAX: usize = 256 << 10;
-/// Listing a session's grants or keys visits all its keys.
+/// A session with more keys is shown without its grants and keys, since listing those visits them
+/// all in one step of the event loop.
 const SESSION_KEYS_MAX: u64 = 10_000;
 
 service! {

@@ -27,9 +27,12 @@ use crate::{
     wall_clock,
 };
 
+/// Timestamps per request: under 8 ms of what the leader may issue, so that one request does not
+/// hold up those behind it.
 const COUNT_MAX: u32 = 1_000_000;
 const HOUR_MS: u64 = 3_600_000;
-/// Maximum in-flight requests per stream. Reading pauses at the limit.
+/// Maximum in-flight requests per stream. Reading pauses at the limit. A few suffice to hide the
+/// round trip, since one request can ask for many timestamps.
 const IN_FLIGHT_MAX: usize = 64;
 
 service! {

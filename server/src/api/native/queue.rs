@@ -64,7 +64,8 @@ use crate::{
 
 const UNEXPECTED_RESPONSE: ApiError = ApiError::Internal("queue");
 const TOO_MANY: Invalid = Invalid::Argument("jobs: at most 1,000 are allowed per call");
-/// The default timeout of claims that no request ID protects.
+/// The default timeout of claims on a worker stream, or without a request ID. A job whose worker is
+/// lost waits this long, while one that runs longer must have its claim extended.
 const CLAIM_TIMEOUT_MS: u64 = 30_000;
 
 service! {

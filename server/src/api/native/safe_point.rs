@@ -24,6 +24,8 @@ use crate::{
     },
 };
 
+/// The TTLs that a hold may have. A shorter one could end before its caller has used it, and the
+/// upper bound ensures that a forgotten one ends.
 const HOLD_TTL_MS: RangeInclusive<u64> = 1_000..=365 * 24 * 3_600_000;
 
 service! {

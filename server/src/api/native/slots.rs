@@ -28,7 +28,8 @@ use crate::{
     },
 };
 
-/// The interval at which a drain checks whether it was resumed, since that changes no leader.
+/// The interval at which a drain checks whether it was resumed, since that changes no leader. Each
+/// check is a read, and only an operator waits for it.
 const RESUME_CHECK: Duration = Duration::from_secs(1);
 
 service! {

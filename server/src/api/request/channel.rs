@@ -15,7 +15,8 @@ use crate::{
     methods::Method,
 };
 
-/// A larger frame is divided into frames of about this size.
+/// A larger frame is divided into frames of about this size, which bounds what is buffered for its
+/// small calls. Ordinary frames stay below it, and are passed on whole.
 pub(super) const FRAME_BYTES: usize = 64 << 10;
 /// Enough for the start of a call, up to the end of its method's name.
 const HEAD_BYTES: usize = 96;

@@ -24,7 +24,8 @@ use crate::{
     methods::Method,
 };
 
-/// How often an upload that waits for its client checks whether others need its reservation.
+/// How often an upload that waits for its client checks whether others need its reservation. Small
+/// next to the seconds by which a client may fall behind.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// A body, and the bytes that were received but not yet taken. As a body, it has all of them.

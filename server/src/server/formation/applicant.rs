@@ -25,12 +25,17 @@ use crate::{
     storage::{founding, learner, removed},
 };
 
+/// The pause between two rounds. Short, since founding or joining takes several, but each dials all
+/// listed servers.
 const ROUND_EVERY: Duration = Duration::from_millis(250);
-/// A rejected request costs the cluster a password check or a log entry.
+/// The pause after a failed attempt. Longer than between rounds, since a rejected request costs the
+/// cluster a password check or a log entry.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
-/// A round of a server that is not merely restarting leaves time for a slow name server.
+/// The timeout of a round, unless the server is merely restarting. It exceeds the dialler's timeout
+/// for a slow name server.
 const ROUND_WITHIN: Duration = Duration::from_secs(20);
-/// How often a server looks up its own name while that does not lead to its machine.
+/// How often a server looks up its own name while that does not lead to its machine. It starts soon
+/// after the record appears, without flooding the name server.
 const LOOKUP_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Applicant<'a> {

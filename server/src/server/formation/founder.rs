@@ -22,9 +22,11 @@ use crate::{
     },
 };
 
-/// Members of a former cluster dial a new listener within this time.
+/// How long a founder listens for members of a former cluster. They dial a new listener within this
+/// time, which is their longest reconnect backoff plus a connect timeout.
 const FORMER_PEERS_WITHIN: Duration = Duration::from_millis(1_500);
-/// Clients of the lost cluster trust their locks for a TTL, and no default TTL is longer.
+/// How long a founder waits before it serves a restored state. Clients of the lost cluster trust
+/// their locks for a TTL, and no default TTL is longer.
 const FORMER_HOLDERS_WITHIN: Duration = Duration::from_secs(30);
 /// An attempt may be a large download. So the pause after it is as long as all failed ones
 /// together, up to this.

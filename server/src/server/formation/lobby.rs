@@ -33,9 +33,11 @@ use crate::{
     },
 };
 
-/// After this much waiting, `/livez` fails, so that a pod restarts and reads its list again.
+/// After this much waiting, `/livez` fails, so that a pod restarts and reads its list again. That
+/// leaves the other pods minutes to be scheduled and started.
 const LIVE_FOR: Duration = Duration::from_secs(300);
-/// A wait that lasts this long is logged as a warning, and repeated at this interval.
+/// A wait that lasts this long is logged as a warning, and repeated at this interval. Servers that
+/// start together wait for less.
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]

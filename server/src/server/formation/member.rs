@@ -37,6 +37,8 @@ use crate::{
     wall_clock,
 };
 
+/// How long a founder waits for voters before it warns, and how often it repeats that. Servers that
+/// start together join sooner.
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// All that is needed to start the member.

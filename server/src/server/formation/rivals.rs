@@ -16,7 +16,11 @@ use crate::{
     server::halt::{self, Halt},
 };
 
+/// How often a sole voter asks each listed server. It bounds how long it serves beside a rival, and
+/// each attempt takes a connection.
 const ASK_EVERY: Duration = Duration::from_secs(1);
+/// How often any member asks each listed server, and warns of another cluster there. Rarely, since
+/// only a sole voter has to stop for a rival.
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// Lets the member serve if it has no rival, and resolves when it must stop for one.

@@ -9,7 +9,8 @@ use tokio::time;
 use super::place::Place;
 use crate::peers::{Dialler, seats};
 
-/// The longest that silent servers delay each of the two rounds of a restarting member.
+/// The longest that silent servers delay each of the two rounds of a restarting member. Short,
+/// since after a full outage the others may all be down.
 pub(super) const RESUME_WITHIN: Duration = Duration::from_secs(2);
 
 /// The responses, in the order of the list.

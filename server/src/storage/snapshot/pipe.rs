@@ -11,9 +11,10 @@ use aws_lc_rs::digest::{Context, SHA256};
 
 use super::{BUFFER_BYTES, HASH_BYTES, Snapshot, bolt, first_format, hex, invalid};
 
-/// As in Linux.
+/// The most symbolic links that are followed, as in Linux, so that a cycle ends.
 const LINKS_MAX: usize = 40;
-/// etcd's own database file grows in steps, which leaves unused pages at its end.
+/// How far a stream may exceed the size that its header announces, so that an endless one cannot
+/// fill the disk. etcd's database file grows in steps, which leaves unused pages at its end.
 const SPARE_BYTES_MAX: u64 = 64 << 20;
 
 /// The path at the end of a chain of symbolic links, which need not exist. `None` if the chain leads

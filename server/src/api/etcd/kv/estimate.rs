@@ -23,7 +23,8 @@ use crate::{
     worker,
 };
 
-/// A read of up to this many keys needs no reservation until its size is known.
+/// A read of up to this many keys needs no reservation until its size is known. That spares small
+/// reads a second scan, and their handles take little memory outside the budget.
 pub(super) const FEW_KEYS: usize = 256;
 /// An upper bound on the encoded size of a key's numbers.
 const NUMBERS_BYTES: usize = 48;

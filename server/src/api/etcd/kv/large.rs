@@ -31,7 +31,8 @@ use crate::{
     worker,
 };
 
-/// A segment ends once its keys take this much memory.
+/// A segment ends once its keys take this much memory. A slow reader holds one, while smaller ones
+/// would need more reads.
 const SEGMENT_BYTES: usize = 256 << 10;
 
 /// The result of a range.

@@ -32,7 +32,8 @@ use crate::{
     node::{caller, status::ApiError},
 };
 
-/// Maximum attempts for a read of the latest revision that races with a compaction.
+/// Maximum attempts for a read of the latest revision that races with a compaction. A retry usually
+/// succeeds, but a long read could lose to frequent compactions for ever.
 const ATTEMPTS_MAX: usize = 3;
 
 pub(super) async fn range(

@@ -7,7 +7,8 @@ use conclave_core::{
 
 use super::gaps::Doubt;
 
-/// A run that is enqueued sooner is on time.
+/// A run that is enqueued sooner is described as on time, so that a change of leader does not make
+/// it look late.
 const LATE_MS: u64 = 10_000;
 
 /// What happened to the event's subject. Omits the time and the caller.

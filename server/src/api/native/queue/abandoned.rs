@@ -18,6 +18,8 @@ use super::{Caller, NOBODY, execute};
 use crate::node::{caller, context::ServiceContext, replicated::Header, status::ApiError};
 use crate::{methods::Method, node::latency};
 
+/// How often the cancel of an abandoned take is repeated until the take ends. Each attempt is a log
+/// entry, and the first usually suffices.
 const CANCEL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 type TakeResult = Result<(Header, Reply), ApiError>;

@@ -32,11 +32,14 @@ use crate::{
 const LOST: &str = "its body is missing or corrupt on all members that are up";
 /// The error that lists show for a job whose body is unreadable.
 const UNREADABLE: &str = "its body cannot be read at the moment";
-/// How long such a job waits before it is delivered again.
+/// How long a job with an unreadable body waits before it is delivered again. Workers then do not
+/// spin on it, and it runs soon after the storage is back.
 const SNOOZE_MS: u64 = 5_000;
-/// Jobs with shorter claims would otherwise never be delivered.
+/// The least time for reading bodies, however soon their claims time out. Jobs with very short
+/// claims would otherwise never be delivered.
 const READ_TIME_MIN: Duration = Duration::from_millis(500);
-/// Less than clients wait for a response.
+/// How long a put waits for the packs to catch up before it fails as overloaded. Less than clients
+/// wait for a response, so that they get that error and not a timeout.
 const HELD_BACK_MAX: Duration = Duration::from_secs(2);
 
 /// Waits while these jobs would only pile up in memory. Returns false if it has waited in vain.

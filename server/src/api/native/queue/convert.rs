@@ -13,6 +13,8 @@ use prost::Message as _;
 use super::TOO_MANY;
 use crate::{api::native::validate, node::status::Invalid};
 
+/// The longest period of a rate limit: a leap year. It covers any calendar period, and in
+/// nanoseconds stays far below the range of a `u64`.
 const RATE_PERIOD_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1_000;
 
 pub(super) fn new_jobs(jobs: Vec<v1::NewJob>) -> Result<Vec<internal::NewJob>, Invalid> {

@@ -17,6 +17,8 @@ use crate::{
     },
 };
 
+/// The longest text to search for in bodies and errors. A stored error is no longer than this, and
+/// it bounds the cost of each comparison.
 const SEARCHED_BYTES_MAX: usize = 1_024;
 
 pub(crate) async fn find(

@@ -37,9 +37,11 @@ use crate::{
     },
 };
 
-/// How often a search reports its progress.
+/// How often a search reports its progress: often enough for a live display, without a message for
+/// each step.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// A client that reads nothing for this long is taken to be gone.
+/// A client that reads nothing for this long is taken to be gone. It tolerates a long pause, but
+/// the call holds its matches in memory meanwhile.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
 /// The matches are kept in memory, so only a few calls may have more than this many.
 const MATCHES_SMALL: usize = 10_000;

@@ -24,7 +24,8 @@ use crate::{
     wall_clock::now_ms,
 };
 
-/// The number of upcoming run times in the response.
+/// The number of upcoming run times in the response: enough for a person to check that a cron
+/// expression means what was intended.
 const RUN_TIMES_SHOWN: usize = 3;
 
 pub(crate) async fn schedule(

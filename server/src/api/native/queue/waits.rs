@@ -16,6 +16,7 @@ use crate::node::{
     status::{ApiError, Invalid},
 };
 
+/// Claims that one call waits for: as many as one take can return.
 const CLAIMS_MAX: usize = 1_000;
 
 /// A job or, if it no longer exists, how it ended (if known).

@@ -43,12 +43,14 @@ use crate::{
 
 /// Shorter claims would time out between two requests of an idle worker.
 const TIMEOUT_MS_MIN: u64 = 1_000;
-/// Claim extensions per timeout period, while the worker is active.
+/// Claim extensions per timeout period, while the worker is active. With several, a late or failed
+/// one loses no claim, but each is a write to the log.
 const EXTENSIONS: u32 = 4;
 const STARTED: &str = "start: only allowed in the first request";
 const SILENT: &str = "the worker sent nothing for `timeout_ms`; send an empty request every third \
     of that interval";
-/// Maximum in-flight requests per worker. Reading pauses at the limit.
+/// Maximum in-flight requests per worker. Reading pauses at the limit. A few suffice to hide the
+/// commit latency, since one request can report many jobs.
 const FINISHING_MAX: usize = 64;
 
 pub(super) type Responses = ReceiverStream<Result<v1::WorkResponse, Status>>;

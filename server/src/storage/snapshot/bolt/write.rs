@@ -10,7 +10,8 @@ use super::{BRANCH, ELEMENT_BYTES, HEADER_BYTES, LEAF, MAGIC, META, VERSION, che
 const PAGE_BYTES: usize = 4 << 10;
 /// Multi-page leaves waste less space in their last page.
 const LEAF_BYTES: usize = 4 * PAGE_BYTES;
-/// Pages are passed on in chunks of about this size.
+/// Pages are passed on in chunks of about this size, which amortizes a write without holding much
+/// of the file in memory.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The number of revision keys that fit in a branch page.
 const CHILDREN_MAX: usize = 120;
