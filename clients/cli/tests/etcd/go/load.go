@@ -27,18 +27,27 @@ func dial(addresses string) *clientv3.Client {
 //
 //	go-client bench-fill ADDRESS[,ADDRESS] KEYS
 func benchFill(arguments []string) {
+	fill(arguments, func(int) clientv3.Op {
+		value := make([]byte, 1000)
+		rand.Read(value)
+		return clientv3.OpPut(rand.Text(), string(value))
+	})
+}
+
+// fill commits put(0) to put(KEYS-1) in concurrent transactions, and exits. Its arguments are the
+// addresses and KEYS.
+func fill(arguments []string, put func(int) clientv3.Op) {
 	const writers, batch = 8, 125
 	client := dial(arguments[0])
 	keys, err := strconv.Atoi(arguments[1])
 	must(err)
 	var running sync.WaitGroup
-	for range writers {
+	for writer := range writers {
 		running.Go(func() {
-			for range keys / writers / batch {
-				puts, value := make([]clientv3.Op, batch), make([]byte, 1000)
-				for at := range puts {
-					rand.Read(value)
-					puts[at] = clientv3.OpPut(rand.Text(), string(value))
+			for first := writer * batch; first < keys; first += writers * batch {
+				var puts []clientv3.Op
+				for at := first; at < min(first+batch, keys); at++ {
+					puts = append(puts, put(at))
 				}
 				_, err := client.Txn(context.Background()).Then(puts...).Commit()
 				must(err)

@@ -29,35 +29,21 @@ type run struct {
 }
 
 func main() {
-	if os.Args[1] == "bench-queue" {
-		benchQueue(os.Args[2:])
+	// Each of these exits by itself.
+	commands := map[string]func([]string){
+		"bench-queue":      benchQueue,
+		"bench-backlog":    benchBacklog,
+		"bench-fill":       benchFill,
+		"bench-keys":       benchKeys,
+		"bench-pages":      benchPages,
+		"bench-watchers":   benchWatchers,
+		"bench-latency":    benchLatency,
+		"bench-shared":     benchShared,
+		"bench-timestamps": benchTimestamps,
+		"namespace":        inNamespace,
 	}
-	if os.Args[1] == "bench-backlog" {
-		benchBacklog(os.Args[2:])
-	}
-	if os.Args[1] == "bench-fill" {
-		benchFill(os.Args[2:])
-	}
-	if os.Args[1] == "bench-keys" {
-		benchKeys(os.Args[2:])
-	}
-	if os.Args[1] == "bench-pages" {
-		benchPages(os.Args[2:])
-	}
-	if os.Args[1] == "bench-watchers" {
-		benchWatchers(os.Args[2:])
-	}
-	if os.Args[1] == "bench-latency" {
-		benchLatency(os.Args[2:])
-	}
-	if os.Args[1] == "bench-shared" {
-		benchShared(os.Args[2:])
-	}
-	if os.Args[1] == "bench-timestamps" {
-		benchTimestamps(os.Args[2:])
-	}
-	if os.Args[1] == "namespace" {
-		inNamespace(os.Args[2:])
+	if command, ok := commands[os.Args[1]]; ok {
+		command(os.Args[2:])
 	}
 	debug.SetTraceback("all")
 	watchdog := time.AfterFunc(stepTimeout, func() { panic("it hangs") })

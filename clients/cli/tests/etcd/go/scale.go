@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -19,25 +18,9 @@ const listedPrefix = "listed/"
 //
 //	go-client bench-keys ADDRESS[,ADDRESS] KEYS
 func benchKeys(arguments []string) {
-	const writers, batch = 8, 125
-	client := dial(arguments[0])
-	keys, err := strconv.Atoi(arguments[1])
-	must(err)
-	var running sync.WaitGroup
-	for writer := range writers {
-		running.Go(func() {
-			for first := writer * batch; first < keys; first += writers * batch {
-				var puts []clientv3.Op
-				for at := first; at < min(first+batch, keys); at++ {
-					puts = append(puts, clientv3.OpPut(fmt.Sprintf("%s%08d", listedPrefix, at), strings.Repeat("v", 100)))
-				}
-				_, err := client.Txn(context.Background()).Then(puts...).Commit()
-				must(err)
-			}
-		})
-	}
-	running.Wait()
-	os.Exit(0)
+	fill(arguments, func(at int) clientv3.Op {
+		return clientv3.OpPut(fmt.Sprintf("%s%08d", listedPrefix, at), strings.Repeat("v", 100))
+	})
 }
 
 // benchPages lists the keys of benchKeys in pages of 500, and prints the number of pages. After each
