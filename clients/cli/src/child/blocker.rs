@@ -6,8 +6,8 @@ use crate::common::{duration, output};
 
 /// Says who or what is first in line for one of these names, other than the `own` session.
 pub(super) async fn describe(client: &Client, names: &[&str], own: i64) -> Option<String> {
-    if let Some(obstacle) = obstacle(client, names).await {
-        return Some(obstacle.message());
+    if let Some(blocker) = find(client, names).await {
+        return Some(blocker.message());
     }
     for name in names {
         let holder = client.lock_info(name).await.ok()?.and_then(|it| it.holder);
@@ -19,29 +19,29 @@ pub(super) async fn describe(client: &Client, names: &[&str], own: i64) -> Optio
 }
 
 /// What keeps a lock from being granted even without a holder, with a message that names it.
-pub(super) enum Obstacle {
+pub(super) enum Blocker {
     /// An ordinary key, which may never go away.
     Key(String),
     MinimumHold(String),
 }
 
-impl Obstacle {
+impl Blocker {
     pub(super) fn message(self) -> String {
         let (Self::Key(message) | Self::MinimumHold(message)) = self;
         message
     }
 }
 
-/// The first obstacle of any of these names.
-pub(super) async fn obstacle(client: &Client, names: &[&str]) -> Option<Obstacle> {
+/// The first blocker of any of these names.
+pub(super) async fn find(client: &Client, names: &[&str]) -> Option<Blocker> {
     for name in names {
         let lock = client.lock_info(name).await.ok()?.unwrap_or_default();
         let mut line = lock.holder.iter().chain(&lock.waiters);
         if let Some(plain) = line.find(|it| is_ordinary_key(it)) {
-            return Some(Obstacle::Key(blocking_key_message(name, &plain.key)));
+            return Some(Blocker::Key(blocking_key_message(name, &plain.key)));
         }
         if let Some(message) = minimum_hold_message(&lock) {
-            return Some(Obstacle::MinimumHold(message));
+            return Some(Blocker::MinimumHold(message));
         }
     }
     None

@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     child::{
-        blocker::{self, Obstacle},
+        blocker::{self, Blocker},
         held::Held,
         supervise::{Outcome, Running, may_resume, warn_of_short},
         suspension::suspend,
@@ -143,15 +143,15 @@ async fn acquire(
 /// with an unrelated key under its name, or without a cluster, no host would ever run the command.
 async fn conflict(client: &Client, what: &Hold<'_>, failure: Failure) -> Result<u8, Failure> {
     let is_answered = failure.code == HELD || client.last_failure().is_none();
-    let found = timeout(DIAGNOSE_TIMEOUT, blocker::obstacle(client, what.names)).await;
+    let found = timeout(DIAGNOSE_TIMEOUT, blocker::find(client, what.names)).await;
     let quiet_code = what.conflict_exit_code.filter(|_| is_answered);
     match (found.ok().flatten(), quiet_code) {
-        (None | Some(Obstacle::MinimumHold(_)), Some(code)) => Ok(code),
+        (None | Some(Blocker::MinimumHold(_)), Some(code)) => Ok(code),
         (None, None) => Err(failure),
         // "Already held" would be wrong.
-        (Some(obstacle), _) if failure.code == HELD => Err(Failure::new(HELD, obstacle.message())),
-        (Some(obstacle), _) => {
-            output::report_line(&obstacle.message());
+        (Some(blocker), _) if failure.code == HELD => Err(Failure::new(HELD, blocker.message())),
+        (Some(blocker), _) => {
+            output::report_line(&blocker.message());
             Err(failure)
         }
     }
