@@ -26,12 +26,12 @@ mod methods;
 mod metrics;
 pub mod net;
 mod node;
-mod pacer;
 mod peers;
 mod random;
 pub mod server;
 pub mod storage;
 mod throttle;
+mod time_slice;
 mod wall_clock;
 mod worker;
 

@@ -267,7 +267,7 @@ impl LinkReport {
 
 /// Values that are sampled at scrape time.
 #[derive(Debug)]
-pub(crate) struct Snapshot<'a> {
+pub(crate) struct Readings<'a> {
     pub(crate) status: &'a Status,
     pub(crate) member: &'a str,
     pub(crate) leader_priority: u32,
@@ -293,7 +293,7 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) held: Census,
     pub(crate) slots: &'a [slots::Summary],
     pub(crate) benched_instances: usize,
-    pub(crate) gaps: Gaps,
+    pub(crate) clock_offsets: ClockOffsets,
     pub(crate) projected_bytes: u64,
     pub(crate) is_short_of_space: bool,
     pub(crate) disks_reject_keys: bool,
@@ -302,9 +302,9 @@ pub(crate) struct Snapshot<'a> {
     pub(crate) certificates: Vec<(Port, i64)>,
 }
 
-/// How far the numbers that follow the clock are from where they should be.
+/// How far timestamps and revisions are ahead of the wall clock, and safe points behind it.
 #[derive(Debug, Default)]
-pub(crate) struct Gaps {
+pub(crate) struct ClockOffsets {
     pub(crate) timestamps_ahead_ms: u64,
     pub(crate) revisions_ahead_ms: u64,
     pub(crate) safe_point_blocked_ms: u64,
@@ -314,24 +314,24 @@ pub(crate) struct Gaps {
 
 impl Metrics {
     /// Renders all metrics in the Prometheus text format, version 0.0.4.
-    pub(crate) fn render(&self, snapshot: &Snapshot<'_>) -> String {
+    pub(crate) fn render(&self, readings: &Readings<'_>) -> String {
         let mut page = Page::default();
         self.render_requests(&mut page);
-        render_links(&mut page, &snapshot.links);
-        render_status(&mut page, snapshot);
-        render_budget(&mut page, &snapshot.budget, snapshot.watch_buffer);
-        page.one(WAITING_CALL_REJECTIONS, snapshot.waiting_call_rejections);
-        render_queues(&mut page, snapshot.queues);
-        page.one(UNNAMED_STUCK, snapshot.trouble.stuck_since_s.unwrap_or(0));
+        render_links(&mut page, &readings.links);
+        render_status(&mut page, readings);
+        render_budget(&mut page, &readings.budget, readings.watch_buffer);
+        page.one(WAITING_CALL_REJECTIONS, readings.waiting_call_rejections);
+        render_queues(&mut page, readings.queues);
+        page.one(UNNAMED_STUCK, readings.trouble.stuck_since_s.unwrap_or(0));
         page.one(
             UNNAMED_FAILING,
-            snapshot.trouble.failing_since_s.unwrap_or(0),
+            readings.trouble.failing_since_s.unwrap_or(0),
         );
-        page.one(LOCKS_HELD, snapshot.held.locks);
-        page.one(ELECTIONS_LED, snapshot.held.elections);
-        render_slots(&mut page, snapshot.slots);
-        page.one(BENCHED_INSTANCES, snapshot.benched_instances as u64);
-        render_space(&mut page, snapshot);
+        page.one(LOCKS_HELD, readings.held.locks);
+        page.one(ELECTIONS_LED, readings.held.elections);
+        render_slots(&mut page, readings.slots);
+        page.one(BENCHED_INSTANCES, readings.benched_instances as u64);
+        render_space(&mut page, readings);
         page.one(CONNECTIONS, load(&self.connections));
         page.begin(PLAIN);
         for port in Port::ALL {
@@ -339,7 +339,7 @@ impl Metrics {
             page.series(PLAIN, &[("port", port.name())], count);
         }
         page.begin(CERTIFICATE_ENDS);
-        for (port, ends_at) in &snapshot.certificates {
+        for (port, ends_at) in &readings.certificates {
             page.series(CERTIFICATE_ENDS, &[("port", port.name())], ends_at);
         }
         page.one(SLOW_READERS, load(&self.slow_readers));
@@ -356,7 +356,7 @@ impl Metrics {
             load(&self.founded_beside_backups_ms) / 1_000,
         );
         self.render_process(&mut page);
-        etcd::render(&mut page, self, snapshot);
+        etcd::render(&mut page, self, readings);
         page.text
     }
 
@@ -421,32 +421,32 @@ fn render_links(page: &mut Page, links: &[LinkReport]) {
     one(PEER_RECEIVED, |link| &link.received);
 }
 
-fn render_status(page: &mut Page, snapshot: &Snapshot<'_>) {
-    let status = snapshot.status;
+fn render_status(page: &mut Page, readings: &Readings<'_>) {
+    let status = readings.status;
     page.begin(INFO);
     let version = env!("CARGO_PKG_VERSION");
     page.series(
         INFO,
-        &[("version", version), ("member", snapshot.member)],
+        &[("version", version), ("member", readings.member)],
         1,
     );
     page.one(HAS_LEADER, u8::from(status.leader.is_some()));
     page.one(IS_LEADER, u8::from(status.role == Role::Leader));
-    page.one(LEADER_PRIORITY, snapshot.leader_priority);
+    page.one(LEADER_PRIORITY, readings.leader_priority);
     page.one(TERM, status.term);
     page.one(COMMITTED, status.committed);
     page.one(APPLIED, status.applied);
     page.one(LAST, status.last);
-    page.one(LOG_BYTES, snapshot.log_bytes);
-    page.one(LOG_CACHE_BYTES, snapshot.log_cache_bytes);
-    page.one(SLOW_DISK, u8::from(snapshot.is_disk_slow));
-    page.one(SYNC_LATENCY, snapshot.sync_latency.as_secs_f64());
-    page.one(STALLED, u8::from(snapshot.is_stalled));
-    page.one(FAILED_READS, snapshot.failed_reads);
-    page.one(WRITES_POSTPONED, u8::from(snapshot.postpones_writes));
-    page.one(CHECKPOINT_OVERDUE, u8::from(snapshot.is_checkpoint_overdue));
-    page.one(MEMORY_NEEDED, snapshot.allowance_bytes);
-    page.one(INSTALLS, snapshot.installs);
+    page.one(LOG_BYTES, readings.log_bytes);
+    page.one(LOG_CACHE_BYTES, readings.log_cache_bytes);
+    page.one(SLOW_DISK, u8::from(readings.is_disk_slow));
+    page.one(SYNC_LATENCY, readings.sync_latency.as_secs_f64());
+    page.one(STALLED, u8::from(readings.is_stalled));
+    page.one(FAILED_READS, readings.failed_reads);
+    page.one(WRITES_POSTPONED, u8::from(readings.postpones_writes));
+    page.one(CHECKPOINT_OVERDUE, u8::from(readings.is_checkpoint_overdue));
+    page.one(MEMORY_NEEDED, readings.allowance_bytes);
+    page.one(INSTALLS, readings.installs);
     page.one(REVISION, status.revision);
     page.one(COMPACTED, status.compacted);
     page.one(SESSIONS, status.sessions);
@@ -454,12 +454,15 @@ fn render_status(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.one(STATE_BYTES, status.state_bytes);
     page.one(NO_SPACE, u8::from(status.is_out_of_space()));
     page.one(TIMESTAMPS, status.timestamps);
-    let gaps = &snapshot.gaps;
-    page.one(TIMESTAMPS_AHEAD, gaps.timestamps_ahead_ms / 1_000);
-    page.one(REVISIONS_AHEAD, gaps.revisions_ahead_ms / 1_000);
-    page.one(SAFE_POINT_BLOCKED, gaps.safe_point_blocked_ms / 1_000);
+    let clock_offsets = &readings.clock_offsets;
+    page.one(TIMESTAMPS_AHEAD, clock_offsets.timestamps_ahead_ms / 1_000);
+    page.one(REVISIONS_AHEAD, clock_offsets.revisions_ahead_ms / 1_000);
+    page.one(
+        SAFE_POINT_BLOCKED,
+        clock_offsets.safe_point_blocked_ms / 1_000,
+    );
     page.begin(SAFE_POINT_AGE);
-    for (name, age_ms) in &gaps.safe_point_ages_ms {
+    for (name, age_ms) in &clock_offsets.safe_point_ages_ms {
         page.series(SAFE_POINT_AGE, &[("name", name)], age_ms / 1_000);
     }
     let voters = status.roster.voters().count();
@@ -476,7 +479,7 @@ fn render_status(page: &mut Page, snapshot: &Snapshot<'_>) {
         let name = published.map_or("", |(_, name, _)| name);
         page.series(CLOCKS, &[("member", name)], *ahead_ms as f64 / 1_000.0);
     }
-    page.one(WATCHED, snapshot.watched_sessions);
+    page.one(WATCHED, readings.watched_sessions);
     page.one(WATCHERS, status.watching.watchers);
     page.one(WATCHERS_BEHIND, status.watching.behind);
     page.one(WATCH_EVENTS, status.watching.events);
@@ -498,23 +501,23 @@ fn render_budget(page: &mut Page, budget: &budget::Report, watch: SharedBuffer) 
     page.one(BUDGET_EVICTIONS, budget.evictions);
 }
 
-fn render_space(page: &mut Page, snapshot: &Snapshot<'_>) {
-    page.one(PROJECTED_BYTES, snapshot.projected_bytes);
-    page.one(SPACE_SHORT, u8::from(snapshot.is_short_of_space));
-    let disk = &snapshot.queue_disk;
+fn render_space(page: &mut Page, readings: &Readings<'_>) {
+    page.one(PROJECTED_BYTES, readings.projected_bytes);
+    page.one(SPACE_SHORT, u8::from(readings.is_short_of_space));
+    let disk = &readings.queue_disk;
     page.one(QUEUE_DISK_BYTES, disk.used_bytes);
     page.one(QUEUE_DISK_LIMIT_BYTES, disk.limit_bytes);
     page.one(QUEUE_DISK_SHORT, u8::from(disk.is_short));
     page.one(QUEUE_DISK_FILE_BYTES, disk.file_bytes);
     page.one(DISK_FREE_BYTES, disk.free_bytes);
-    page.one(DISK_REJECTS_KEYS, u8::from(snapshot.disks_reject_keys));
+    page.one(DISK_REJECTS_KEYS, u8::from(readings.disks_reject_keys));
     page.one(JOB_BODIES_MISSING, disk.missing_bodies);
     page.begin(QUEUE_BYTES);
-    for queue in snapshot.queues {
+    for queue in readings.queues {
         page.series(QUEUE_BYTES, &[("queue", &queue.name)], queue_bytes(queue));
     }
     page.begin(QUEUE_BODY_BYTES);
-    for queue in snapshot.queues {
+    for queue in readings.queues {
         page.series(
             QUEUE_BODY_BYTES,
             &[("queue", &queue.name)],
@@ -619,14 +622,14 @@ mod tests {
     use super::*;
 
     fn rendered(metrics: &Metrics) -> String {
-        metrics.render(&Snapshot {
+        metrics.render(&Readings {
             status: &Status::default(),
             member: "a \"b\"",
             leader_priority: 0,
             watched_sessions: 3,
             slots: &[],
             benched_instances: 0,
-            gaps: Gaps::default(),
+            clock_offsets: ClockOffsets::default(),
             log_bytes: 4,
             log_cache_bytes: 2,
             is_disk_slow: false,

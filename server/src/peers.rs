@@ -5,8 +5,8 @@
 //! reason. Greetings carry the cluster configuration, so a returning member learns the current
 //! membership even if it is rejected. `handshake` and `lineage` reject members from a different
 //! history. `wire` defines the format, and `survey` collects the members' load. `fetch` and
-//! `payloads` transfer checkpoints and job bodies, on connections of their own. `seats` is for
-//! servers that are not members yet, and `standing` has its format.
+//! `payloads` transfer checkpoints and job bodies, on connections of their own. `membership` is
+//! for servers that are not members yet, and `standing` converts the responses that they get.
 //!
 //! All of this runs on the node thread between event loop iterations, so a message costs no context
 //! switch. The node only enqueues messages and never waits for the network.
@@ -20,10 +20,10 @@ mod fetch;
 mod handshake;
 pub mod joining;
 mod lineage;
+pub(crate) mod membership;
 mod outbox;
 mod payloads;
 mod releases;
-pub(crate) mod seats;
 mod standing;
 mod survey;
 mod wire;
@@ -82,8 +82,9 @@ pub(crate) struct Peers {
     /// The process of each peer that last responded at its address.
     boots: Mutex<BTreeMap<NodeId, u64>>,
     replaced: SetOnce<NodeId>,
-    /// The highest roster version that a peer has shown this member while that was a sole voter.
-    newer_roster: watch::Sender<u64>,
+    /// The highest version of the cluster configuration that a peer has shown this member while
+    /// this member was the only voter.
+    newer_configuration: watch::Sender<u64>,
     /// See [`Peers::start`].
     started: SetOnce<()>,
     pub(crate) dialler: Arc<Dialler>,
@@ -133,7 +134,7 @@ impl Peers {
             releases: Mutex::default(),
             boots: Mutex::default(),
             replaced: SetOnce::new(),
-            newer_roster: watch::Sender::default(),
+            newer_configuration: watch::Sender::default(),
             started: SetOnce::new_with(settings.extra.list.is_empty().then_some(())),
             dialler: Arc::new(dialler),
             rejects_commands: AtomicBool::new(false),
@@ -238,7 +239,7 @@ impl Peers {
         handle: Handle<Coordinator>,
         sender: Arc<CheckpointSender>,
         load: Reporter,
-        applications: mpsc::Sender<seats::Application>,
+        applications: mpsc::Sender<membership::Application>,
         listeners: Vec<(StdListener, Arc<Acceptor>)>,
     ) {
         tokio::spawn(dial::keep_links(Arc::clone(&self), handle.clone()));

@@ -60,11 +60,11 @@ use crate::{
     metrics::Metrics,
     net::{self, ConnectionReceiver, ConnectionSender},
     node::{caller, context::ServiceContext, mailbox::Mailbox, schedules},
-    pacer,
     storage::{
         self, Storage,
         restore::{self},
     },
+    time_slice,
 };
 
 /// How often the control thread checks the node thread and the leader. It bounds how late a stop or
@@ -169,7 +169,7 @@ impl Server {
         Self::start_and(options, extra, async |_| ())
     }
 
-    /// `prepare` runs once the server does. No other server gets a seat before it has finished.
+    /// `prepare` runs once the server does. No starting server is added before it has finished.
     fn start_and<F: Future<Output = ()> + Send + 'static>(
         options: &Options,
         extra: &ExtraOptions,
@@ -484,7 +484,7 @@ fn serve_clients(
     let (sender, connections) = net::connections();
     let routes = Routes::new(&context, health.clone());
     let serve = async move {
-        tokio::spawn(pacer::run(pacer::SLICE));
+        tokio::spawn(time_slice::run(time_slice::SLICE));
         tokio::select! {
             () = context.mailbox.deliver() => {}
             () = serve_connections(routes, connections, Arc::clone(&context.settings), phases) => {}

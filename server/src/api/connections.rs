@@ -25,7 +25,7 @@ use crate::{
         client_stream::ClientStream,
     },
     node::caller,
-    pacer::{self, paced},
+    time_slice::{self, sliced},
     worker,
 };
 
@@ -108,7 +108,7 @@ async fn accept(
             Arc::clone(&builder),
             open.watcher(),
         );
-        tokio::spawn(paced(served));
+        tokio::spawn(sliced(served));
     }
 }
 
@@ -116,7 +116,7 @@ async fn serve_one(
     connection: Connection,
     routes: Routes,
     keepalive: Keepalive,
-    builder: Arc<auto::Builder<PacedExecutor>>,
+    builder: Arc<auto::Builder<SlicedExecutor>>,
     watcher: Watcher,
 ) {
     let Connection {
@@ -135,17 +135,17 @@ async fn serve_one(
         return;
     };
     let _counted = acceptor.count(&stream);
-    let _slot = routes.count_connection();
+    let _count_guard = routes.count_connection();
     let routes = routes.for_connection(stream.is_tls());
     let user = acceptor.user_of(&stream);
     let handle = move |request: Request<Incoming>| {
         // etcd's JSON paths have several prefixes.
         let path = request.uri().path();
         if RENEWING_PATHS.iter().any(|it| path.ends_with(it)) {
-            pacer::hurry();
+            time_slice::prioritize();
         } else if request.version() < Version::HTTP_2 {
             // Such a call runs in the task of its connection.
-            pacer::stop_hurrying();
+            time_slice::deprioritize();
         }
         let mut request = request.map(Body::new);
         if let Some(user) = &user {
@@ -171,16 +171,16 @@ async fn serve_one(
 
 /// Spawns the task of each HTTP/2 call, with the address of its connection.
 #[derive(Clone, Copy, Debug)]
-struct PacedExecutor;
+struct SlicedExecutor;
 
-impl<F: Future<Output: Send> + Send + 'static> Executor<F> for PacedExecutor {
+impl<F: Future<Output: Send> + Send + 'static> Executor<F> for SlicedExecutor {
     fn execute(&self, call: F) {
-        tokio::spawn(paced(caller::at(caller::address(), call)));
+        tokio::spawn(sliced(caller::at(caller::address(), call)));
     }
 }
 
-fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<PacedExecutor> {
-    let mut builder = auto::Builder::new(PacedExecutor);
+fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<SlicedExecutor> {
+    let mut builder = auto::Builder::new(SlicedExecutor);
     builder.http1().max_buf_size(HTTP_1_BUFFER_BYTES);
     // This timeout would also close idle connections that clients keep for reuse, and those whose
     // last response is still in its batch.

@@ -8,7 +8,7 @@
 //! - `lock`, `election`: built on native locks and elections through `contention`;
 //! - `watch`: key events;
 //! - `lease`: sessions as leases;
-//! - `cluster` with `seats`, `maintenance` with `snapshot`, `auth`: administration;
+//! - `cluster` with `membership`, `maintenance` with `snapshot`, `auth`: administration;
 //! - `status`: all errors, with etcd's codes and messages.
 //!
 //! A service validates a request with etcd's checks, in etcd's order. It then calls the replica
@@ -22,7 +22,7 @@ pub(crate) mod kv;
 mod lease;
 mod lock;
 mod maintenance;
-pub(crate) mod seats;
+pub(crate) mod membership;
 mod snapshot;
 pub(crate) mod status;
 mod watch;

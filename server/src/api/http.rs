@@ -23,7 +23,7 @@ use crate::{
         tls::{Port, Tls},
     },
     etcd_format::VERSION,
-    metrics::Snapshot,
+    metrics::Readings,
     node::{caller, context::ServiceContext},
 };
 
@@ -107,11 +107,11 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
             scrape::queues(&context),
             scrape::slots(&context),
             scrape::held(&context),
-            scrape::gaps(&context)
+            scrape::clock_offsets(&context)
         )
     };
-    let ((queues, trouble), slots, held, gaps) = caller::as_member(reads).await;
-    let text = context.metrics.render(&Snapshot {
+    let ((queues, trouble), slots, held, clock_offsets) = caller::as_member(reads).await;
+    let text = context.metrics.render(&Readings {
         status: &status,
         member: &context.settings.name,
         leader_priority: context.settings.extra.leader_priority,
@@ -137,7 +137,7 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         held,
         slots: &slots.slots,
         benched_instances: slots.benched_instances,
-        gaps,
+        clock_offsets,
         projected_bytes: context.handle.space().projected_bytes,
         disks_reject_keys: context.handle.space().disks_reject_keys,
         is_short_of_space: context.handle.space().is_quota_short,

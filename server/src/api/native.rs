@@ -2,6 +2,7 @@
 //! their responses, `events` streams session events, and `dispatch` finds the handler of a call.
 
 pub(crate) mod barrier;
+mod blocking_key;
 pub(crate) mod channel;
 pub(crate) mod cluster;
 mod convert;
@@ -13,7 +14,6 @@ pub(crate) mod history;
 pub(crate) mod inspect;
 pub(crate) mod keys;
 pub(crate) mod lock;
-mod obstacle;
 pub(crate) mod oracle;
 pub(crate) mod queue;
 pub(crate) mod renewal;

@@ -18,7 +18,7 @@ use tonic::{
 };
 
 use self::{
-    channel::{Divider, LargeCalls},
+    channel::{FrameSplitter, LargeCalls},
     reader::Reader,
 };
 use crate::{
@@ -36,14 +36,14 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// The gRPC services, and the limits on their requests.
 #[derive(Debug)]
-pub(crate) struct Intake {
+pub(crate) struct GrpcHandler {
     pub(crate) services: Services,
     pub(crate) budget: Arc<Budget>,
     /// The services reject a larger message when they see its prefix.
     pub(crate) bytes_max: usize,
 }
 
-impl Intake {
+impl GrpcHandler {
     /// Handles a gRPC call.
     pub(crate) async fn handle(
         self: Arc<Self>,
@@ -130,25 +130,25 @@ pub(super) fn streams_requests(path: &str) -> bool {
 
 /// The messages of a request stream. One without room ends the stream, except on a channel.
 struct Messages {
-    intake: Arc<Intake>,
+    handler: Arc<GrpcHandler>,
     method: Option<Method>,
     reader: Reader,
-    divider: Option<Divider>,
+    splitter: Option<FrameSplitter>,
 }
 
 impl Messages {
-    fn new(intake: Arc<Intake>, head: &mut Parts, reader: Reader) -> Box<Self> {
+    fn new(handler: Arc<GrpcHandler>, head: &mut Parts, reader: Reader) -> Box<Self> {
         let method = Method::at(head.uri.path());
-        let divider = (method == Some(Method::ChannelConnect)).then(|| {
+        let splitter = (method == Some(Method::ChannelConnect)).then(|| {
             let (large, calls) = mpsc::unbounded_channel();
             head.extensions.insert(LargeCalls::new(calls));
-            Divider { large, left: 0 }
+            FrameSplitter { large, left: 0 }
         });
         Box::new(Self {
-            intake,
+            handler,
             method,
             reader,
-            divider,
+            splitter,
         })
     }
 
@@ -162,20 +162,20 @@ impl Messages {
 
     /// The next message with its prefix; nothing at the end.
     async fn next(&mut self) -> Result<Bytes, Status> {
-        let (reader, budget) = (&mut self.reader, &self.intake.budget);
-        if let Some(divider) = self.divider.as_mut().filter(|divider| divider.left > 0) {
-            return divider.next(reader, budget).await;
+        let (reader, budget) = (&mut self.reader, &self.handler.budget);
+        if let Some(splitter) = self.splitter.as_mut().filter(|splitter| splitter.left > 0) {
+            return splitter.next(reader, budget).await;
         }
         let prefix = framing::parse(reader.peek(PREFIX_BYTES).await?);
-        let Some((is_compressed, len)) = prefix.filter(|it| it.1 <= self.intake.bytes_max) else {
+        let Some((is_compressed, len)) = prefix.filter(|it| it.1 <= self.handler.bytes_max) else {
             return reader.take_some().await;
         };
-        match &mut self.divider {
+        match &mut self.splitter {
             Some(_) if len <= channel::FRAME_BYTES => {}
-            Some(divider) if !is_compressed => {
+            Some(splitter) if !is_compressed => {
                 reader.skip(PREFIX_BYTES).await?;
-                divider.left = len;
-                return divider.next(reader, budget).await;
+                splitter.left = len;
+                return splitter.next(reader, budget).await;
             }
             _ => reader.begin_upload(budget, self.method, len)?,
         }

@@ -14,7 +14,7 @@ use prost::Message;
 use tonic::{Response, Status, body::Body, codegen::http};
 
 use self::{body::MessageBody, encoding::Encoding};
-use crate::budget::{Budget, Kind, Reservation, SMALL_BYTES, stall::Holds};
+use crate::budget::{Budget, Kind, Reservation, SMALL_BYTES, stall::HeldMemory};
 
 /// A response message.
 pub(crate) enum Outgoing<T> {
@@ -104,14 +104,16 @@ where
 {
     match message {
         Outgoing::Small(message) => Response::new(message),
-        large => detach(budget, Holds::Budget, stream::iter([Ok(large)])).map(|()| T::default()),
+        large => {
+            detach(budget, HeldMemory::Budget, stream::iter([Ok(large)])).map(|()| T::default())
+        }
     }
 }
 
 /// The response to a streaming call.
 pub(crate) fn streamed<T, M, S>(
     budget: &Arc<Budget>,
-    holds: Holds,
+    held: HeldMemory,
     messages: Response<S>,
 ) -> Response<Placeholder<T>>
 where
@@ -119,7 +121,7 @@ where
     M: Into<Outgoing<T>> + 'static,
     S: Stream<Item = Result<M, Status>> + Unpin + Send + 'static,
 {
-    detach(budget, holds, messages.into_inner().map_ok(M::into)).map(|()| stream::empty())
+    detach(budget, held, messages.into_inner().map_ok(M::into)).map(|()| stream::empty())
 }
 
 /// The real body of a response, given whether to compress it. Extensions must be shareable.
@@ -127,7 +129,7 @@ where
 struct Detached(Arc<Mutex<Option<MakeBody>>>);
 type MakeBody = Box<dyn FnOnce(bool) -> Body + Send>;
 
-fn detach<T, S>(budget: &Arc<Budget>, holds: Holds, messages: S) -> Response<()>
+fn detach<T, S>(budget: &Arc<Budget>, held: HeldMemory, messages: S) -> Response<()>
 where
     T: Message + 'static,
     S: Stream<Item = Result<Outgoing<T>, Status>> + Unpin + Send + 'static,
@@ -136,7 +138,7 @@ where
     let body: MakeBody = Box::new(|gzip| Body::new(MessageBody::new(messages, budget, gzip)));
     let mut response = Response::new(());
     (response.extensions_mut()).insert(Detached(Arc::new(Mutex::new(Some(body)))));
-    response.extensions_mut().insert(holds);
+    response.extensions_mut().insert(held);
     response
 }
 

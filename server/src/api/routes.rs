@@ -38,13 +38,13 @@ use crate::{
             queue::QueueService, safe_point::SafePointService, session::SessionService,
             slots::SlotsService,
         },
-        request::Intake,
+        request::GrpcHandler,
         response::body::trailers,
         schemas,
         services::{HEALTH, Services, with_all},
     },
     auth::identity::CertifiedUser,
-    budget::{Budget, stall::Last, waiting::Slot},
+    budget::{Budget, stall::Last, waiting::CountGuard},
     node::context::ServiceContext,
 };
 
@@ -61,7 +61,7 @@ const DRAIN_WITHIN: Duration = Duration::from_secs(1);
 /// The handlers of one listener: gRPC services and HTTP paths.
 #[derive(Clone, Debug)]
 pub(crate) struct Routes {
-    grpc: Arc<Intake>,
+    grpc: Arc<GrpcHandler>,
     http: Router,
     policy: Arc<Policy>,
     is_tls: bool,
@@ -85,7 +85,7 @@ impl Routes {
             (false, false) => json::routes(&services, &budget, bytes_max).merge(console::routes()),
         };
         Self {
-            grpc: Arc::new(Intake {
+            grpc: Arc::new(GrpcHandler {
                 services,
                 budget,
                 bytes_max,
@@ -122,7 +122,7 @@ impl Routes {
     }
 
     /// Makes room for more blocked calls while a connection holds the result.
-    pub(crate) fn count_connection(&self) -> Option<Slot> {
+    pub(crate) fn count_connection(&self) -> Option<CountGuard> {
         self.grpc.services.count_connection()
     }
 
@@ -159,8 +159,8 @@ impl Routes {
     }
 }
 
-fn without_services(budget: Arc<Budget>) -> Arc<Intake> {
-    Arc::new(Intake {
+fn without_services(budget: Arc<Budget>) -> Arc<GrpcHandler> {
+    Arc::new(GrpcHandler {
         services: Services::default(),
         budget,
         bytes_max: 0,
@@ -170,7 +170,7 @@ fn without_services(budget: Arc<Budget>) -> Arc<Intake> {
 /// Lets the budget end a response that holds some of it.
 fn evictable(response: Response<Body>, budget: &Budget, last: Last) -> Response<Body> {
     match response.extensions().get().copied() {
-        Some(holds) => response.map(|body| budget.readers.register(body, holds, last)),
+        Some(held) => response.map(|body| budget.readers.register(body, held, last)),
         None => response,
     }
 }

@@ -31,7 +31,7 @@ use tonic::{
 use crate::{
     api::{etcd::status, response, starting},
     auth::identity::Identity,
-    budget::waiting::Slot,
+    budget::waiting::CountGuard,
     methods::Method,
     node::{
         caller::{self, Credentials},
@@ -112,13 +112,13 @@ impl Services {
     /// Handles a call as the user identified by its token or client certificate.
     pub(crate) fn handle(&self, request: Request<Body>) -> ResponseFuture {
         let path = request.uri().path_and_query().cloned();
-        let Ok(slot) = self.admit(&request) else {
+        let Ok(count_guard) = self.admit(&request) else {
             let status = status_for(is_native(&request), Failure::Overloaded);
             let work = Box::pin(ready(Ok(status.into_http())));
             return ResponseFuture {
                 path,
                 work,
-                _slot: None,
+                _count_guard: None,
             };
         };
         let is_exempt = || request.uri().path().starts_with(HEALTH);
@@ -137,12 +137,12 @@ impl Services {
         ResponseFuture {
             path,
             work,
-            _slot: slot,
+            _count_guard: count_guard,
         }
     }
 
     /// Counts a call if it may wait.
-    fn admit(&self, request: &Request<Body>) -> Result<Option<Slot>, Failure> {
+    fn admit(&self, request: &Request<Body>) -> Result<Option<CountGuard>, Failure> {
         match (&self.context, Method::at(request.uri().path())) {
             (Some(context), Some(method)) => context.waiting_calls.admit(method),
             _ => Ok(None),
@@ -150,7 +150,7 @@ impl Services {
     }
 
     /// Counts a connection until the result is dropped.
-    pub(crate) fn count_connection(&self) -> Option<Slot> {
+    pub(crate) fn count_connection(&self) -> Option<CountGuard> {
         Some(self.context.as_ref()?.waiting_calls.count_connection())
     }
 
@@ -243,7 +243,7 @@ impl fmt::Debug for Services {
 pub(crate) struct ResponseFuture {
     path: Option<PathAndQuery>,
     work: Work,
-    _slot: Option<Slot>,
+    _count_guard: Option<CountGuard>,
 }
 
 impl Future for ResponseFuture {

@@ -1,7 +1,7 @@
 //! Ends the responses of clients that have stopped reading, once others need their memory.
 //!
 //! hyper does not poll a body while its client is not reading, so the body cannot time out by
-//! itself. It is kept in a slot that another task can empty.
+//! itself. The body is therefore shared with another task, which can drop it.
 
 use std::{
     pin::Pin,
@@ -54,7 +54,7 @@ impl Lag {
 
 /// What an unread response holds. Also marks a response as one that may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Holds {
+pub(crate) enum HeldMemory {
     /// Reservations.
     Budget,
     /// A part of the node's buffer for watch events.
@@ -66,15 +66,16 @@ pub(crate) enum Holds {
 /// The responses that may be evicted.
 #[derive(Debug, Default)]
 pub(crate) struct Readers {
-    slots: Mutex<Vec<Weak<Mutex<Slot>>>>,
+    bodies: Mutex<Vec<Weak<Mutex<SharedBody>>>>,
     evictions: AtomicU64,
 }
 
+/// A response body that both its connection and [`Readers::evict`] can reach.
 #[derive(Debug)]
-struct Slot {
+struct SharedBody {
     /// `None` once evicted.
     body: Option<Body>,
-    holds: Holds,
+    held: HeldMemory,
     /// The time and size of the last frame, until the connection asks for the next.
     sending: Option<(Instant, usize)>,
     lag: Lag,
@@ -82,31 +83,33 @@ struct Slot {
 
 impl Readers {
     /// Makes a body evictable. It then ends with `last`.
-    pub(crate) fn register(&self, body: Body, holds: Holds, last: Last) -> Body {
-        let slot = Arc::new(Mutex::new(Slot {
+    pub(crate) fn register(&self, body: Body, held: HeldMemory, last: Last) -> Body {
+        let shared = Arc::new(Mutex::new(SharedBody {
             body: Some(body),
-            holds,
+            held,
             sending: None,
             lag: Lag::new(BYTES_PER_SECOND_MIN),
         }));
-        locked(&self.slots).push(Arc::downgrade(&slot));
-        Body::new(Evictable { slot, last })
+        locked(&self.bodies).push(Arc::downgrade(&shared));
+        Body::new(Evictable { shared, last })
     }
 
     /// Drops the stalled responses whose memory is needed. Returns their number.
-    pub(crate) fn evict(&self, now: Instant, is_needed: impl Fn(Holds) -> bool) -> usize {
+    pub(crate) fn evict(&self, now: Instant, is_needed: impl Fn(HeldMemory) -> bool) -> usize {
         let mut evicted = Vec::new();
-        locked(&self.slots).retain(|slot| {
-            let Some(slot) = slot.upgrade() else {
+        locked(&self.bodies).retain(|shared| {
+            let Some(shared) = shared.upgrade() else {
                 return false;
             };
             // A body that is being polled has not stalled.
-            if let Ok(mut slot) = slot.try_lock()
-                && is_needed(slot.holds)
-                && let Some((since, _)) = slot.sending
-                && slot.lag.is_excessive(now.saturating_duration_since(since))
+            if let Ok(mut shared) = shared.try_lock()
+                && is_needed(shared.held)
+                && let Some((since, _)) = shared.sending
+                && shared
+                    .lag
+                    .is_excessive(now.saturating_duration_since(since))
             {
-                evicted.extend(slot.body.take());
+                evicted.extend(shared.body.take());
                 return false;
             }
             true
@@ -124,7 +127,7 @@ impl Readers {
 pub(crate) type Last = fn(Status) -> Result<Frame<Bytes>, Status>;
 
 struct Evictable {
-    slot: Arc<Mutex<Slot>>,
+    shared: Arc<Mutex<SharedBody>>,
     last: Last,
 }
 
@@ -136,20 +139,20 @@ impl HttpBody for Evictable {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let slot = &mut *locked(&self.slot);
-        let Some(body) = &mut slot.body else {
-            slot.body = Some(Body::empty());
+        let shared = &mut *locked(&self.shared);
+        let Some(body) = &mut shared.body else {
+            shared.body = Some(Body::empty());
             // etcd's clients resume a watch with this code. Within a message, grpc-go reports
             // INTERNAL instead, after which they resume a watch too, but do not retry a read.
             let status = Status::unavailable("the response was read too slowly");
             return Poll::Ready(Some((self.last)(status)));
         };
-        if let Some((since, bytes)) = slot.sending.take() {
-            slot.lag.note(since.elapsed(), bytes);
+        if let Some((since, bytes)) = shared.sending.take() {
+            shared.lag.note(since.elapsed(), bytes);
         }
         let frame = ready!(Pin::new(body).poll_frame(context));
         let data = frame.iter().flatten().find_map(Frame::data_ref);
-        slot.sending = data.map(|data| (Instant::now(), data.len()));
+        shared.sending = data.map(|data| (Instant::now(), data.len()));
         Poll::Ready(frame)
     }
 }
@@ -181,7 +184,7 @@ mod tests {
     #[test]
     fn only_a_stalled_response_whose_memory_is_needed_is_evicted() {
         let readers = Readers::default();
-        let register = |body| readers.register(Body::new(body), Holds::Budget, Err);
+        let register = |body| readers.register(Body::new(body), HeldMemory::Budget, Err);
         let silent = stream::pending::<Result<Bytes, Status>>();
         let mut idle = register(axum::body::Body::from_stream(silent));
         let mut stalled = register("unread".into());
@@ -189,7 +192,7 @@ mod tests {
         assert!(Pin::new(&mut idle).poll_frame(&mut context).is_pending());
         assert!(Pin::new(&mut stalled).poll_frame(&mut context).is_ready());
         let later = Instant::now() + 2 * LAG_MAX;
-        assert_eq!(readers.evict(later, |holds| holds == Holds::Events), 0);
+        assert_eq!(readers.evict(later, |held| held == HeldMemory::Events), 0);
         assert_eq!(readers.evict(later, |_| true), 1);
         let last = Pin::new(&mut stalled).poll_frame(&mut context);
         assert!(matches!(last, Poll::Ready(Some(Err(_)))));

@@ -36,9 +36,9 @@ pub(crate) struct WaitingCalls {
 #[derive(Debug, Default)]
 struct Count(Arc<AtomicU64>);
 
-/// A call or connection, which counts until this is dropped.
+/// Keeps a call or connection counted until the guard is dropped.
 #[derive(Debug)]
-pub(crate) struct Slot(Arc<AtomicU64>);
+pub(crate) struct CountGuard(Arc<AtomicU64>);
 
 impl WaitingCalls {
     pub(crate) fn new(allowance: Allowance) -> Self {
@@ -54,7 +54,7 @@ impl WaitingCalls {
     }
 
     /// Raises the limit while a connection is open.
-    pub(crate) fn count_connection(&self) -> Slot {
+    pub(crate) fn count_connection(&self) -> CountGuard {
         self.connections.add()
     }
 
@@ -64,7 +64,7 @@ impl WaitingCalls {
     }
 
     /// Counts a call if it may wait. Fails if there are too many, which each thread may exceed by one.
-    pub(crate) fn admit(&self, method: Method) -> Result<Option<Slot>, Failure> {
+    pub(crate) fn admit(&self, method: Method) -> Result<Option<CountGuard>, Failure> {
         let kind = match method.waiter() {
             None => return Ok(None),
             Some(Waiter::Contender) => &self.contenders,
@@ -96,13 +96,13 @@ impl Count {
         self.0.load(Ordering::Relaxed)
     }
 
-    fn add(&self) -> Slot {
+    fn add(&self) -> CountGuard {
         self.0.fetch_add(1, Ordering::Relaxed);
-        Slot(Arc::clone(&self.0))
+        CountGuard(Arc::clone(&self.0))
     }
 }
 
-impl Drop for Slot {
+impl Drop for CountGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    fn admit_all(calls: &WaitingCalls, method: Method) -> Vec<Slot> {
+    fn admit_all(calls: &WaitingCalls, method: Method) -> Vec<CountGuard> {
         iter::from_fn(|| calls.admit(method).ok()?).collect()
     }
 

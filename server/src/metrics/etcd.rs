@@ -7,20 +7,20 @@ use conclave_core::replica::Role;
 use rustix::process::{Resource, getrlimit};
 use tonic::Code;
 
-use super::{LinkCounters, Metrics, Page, Snapshot, counter, gauge, histogram::histogram, load};
+use super::{LinkCounters, Metrics, Page, Readings, counter, gauge, histogram::histogram, load};
 use crate::{etcd_format::VERSION, methods::Method};
 
-pub(super) fn render(page: &mut Page, metrics: &Metrics, snapshot: &Snapshot<'_>) {
-    consensus(page, snapshot);
-    store(page, snapshot);
+pub(super) fn render(page: &mut Page, metrics: &Metrics, readings: &Readings<'_>) {
+    consensus(page, readings);
+    store(page, readings);
     work(page, metrics);
-    links(page, snapshot);
+    links(page, readings);
     calls(page, metrics);
     files(page);
 }
 
-fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
-    let status = snapshot.status;
+fn consensus(page: &mut Page, readings: &Readings<'_>) {
+    let status = readings.status;
     page.gauge(
         "etcd_server_has_leader",
         "Whether a leader is known.",
@@ -34,7 +34,7 @@ fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
     page.gauge(
         "etcd_server_is_learner",
         "Whether this member is a learner.",
-        u8::from(!status.roster.is_voter(snapshot.id)),
+        u8::from(!status.roster.is_voter(readings.id)),
     );
     page.counter(
         "etcd_server_leader_changes_seen_total",
@@ -57,7 +57,7 @@ fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
         status.last.saturating_sub(status.committed),
     );
     for (name, label) in [
-        ("etcd_server_id", ("server_id", &*snapshot.id.to_string())),
+        ("etcd_server_id", ("server_id", &*readings.id.to_string())),
         ("etcd_server_version", ("server_version", VERSION)),
     ] {
         let metric = gauge(name, "Always 1; see the label.");
@@ -66,12 +66,12 @@ fn consensus(page: &mut Page, snapshot: &Snapshot<'_>) {
     }
 }
 
-fn store(page: &mut Page, snapshot: &Snapshot<'_>) {
-    let status = snapshot.status;
+fn store(page: &mut Page, readings: &Readings<'_>) {
+    let status = readings.status;
     page.gauge(
         "etcd_server_quota_backend_bytes",
         "Storage quota in bytes.",
-        snapshot.quota_bytes,
+        readings.quota_bytes,
     );
     page.gauge(
         "etcd_mvcc_db_total_size_in_bytes",
@@ -154,8 +154,8 @@ fn work(page: &mut Page, metrics: &Metrics) {
     metrics.syncs.render(page, syncs, &[]);
 }
 
-fn links(page: &mut Page, snapshot: &Snapshot<'_>) {
-    let links = || snapshot.links.iter().map(|it| (it.id.to_string(), it));
+fn links(page: &mut Page, readings: &Readings<'_>) {
+    let links = || readings.links.iter().map(|it| (it.id.to_string(), it));
     let mut each = |metric, label, counted: fn(&LinkCounters) -> &AtomicU64| {
         page.begin(metric);
         for (id, link) in links() {
@@ -177,7 +177,7 @@ fn links(page: &mut Page, snapshot: &Snapshot<'_>) {
     let active = gauge("etcd_network_active_peers", "Whether a peer is connected.");
     page.begin(active);
     for (id, link) in links() {
-        let labels = [("Local", &*snapshot.id.to_string()), ("Remote", &id)];
+        let labels = [("Local", &*readings.id.to_string()), ("Remote", &id)];
         page.series(active, &labels, u8::from(link.is_connected));
     }
     let trips = histogram(

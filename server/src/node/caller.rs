@@ -31,7 +31,7 @@ use tonic::{
 use crate::{
     auth::identity::{CertifiedUser, Identity},
     node::{context::ServiceContext, status::ApiError},
-    pacer::paced,
+    time_slice::sliced,
     worker,
 };
 
@@ -131,7 +131,7 @@ pub(crate) fn spawn<F>(work: F) -> JoinHandle<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    tokio::spawn(paced(at(address(), scope(identity(), work))))
+    tokio::spawn(sliced(at(address(), scope(identity(), work))))
 }
 
 /// A client's unverified credentials.

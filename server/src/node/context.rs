@@ -531,7 +531,7 @@ fn needs_address(request: &Request<Coordinator>) -> bool {
     let (Request::Command(command) | Request::PriorityCommand(command)) = request else {
         return false;
     };
-    // A server that asks for its seat calls no method.
+    // A server that asks to become a member calls no method.
     matches!(command.body, Body::ChangeMembers(_))
         || deletes_keys(&command.body)
         || latency::method().is_some_and(Method::needs_address)

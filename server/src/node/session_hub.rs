@@ -1,4 +1,4 @@
-//! Routes session events from the event loop to the streams that follow them.
+//! Routes session events from the event loop to the streams that subscribe to them.
 
 use crate::node::{context::Answer, job_hub::JobHub, status::ApiError};
 use conclave_core::{
@@ -30,11 +30,11 @@ pub(crate) struct SessionHub {
 
 #[derive(Debug, Default)]
 struct Registry {
-    followers: BTreeMap<SessionId, Vec<Arc<Inbox>>>,
+    subscribers: BTreeMap<SessionId, Vec<Arc<Inbox>>>,
 }
 
 impl SessionHub {
-    /// Sends events to the streams that follow their sessions. Never blocks.
+    /// Sends events to the streams that subscribe to their sessions. Never blocks.
     pub(crate) fn publish(&self, events: Vec<SessionEvent<coordinator::Event>>) {
         if events.is_empty() {
             return;
@@ -51,19 +51,19 @@ impl SessionHub {
             body,
         } in events
         {
-            let followers = match body {
+            let subscribers = match body {
                 SessionEventBody::SessionEnded(_) => {
-                    registry.followers.remove(&session).unwrap_or_default()
+                    registry.subscribers.remove(&session).unwrap_or_default()
                 }
                 SessionEventBody::Machine(_) | SessionEventBody::SessionAttached { .. } => registry
-                    .followers
+                    .subscribers
                     .get(&session)
                     .cloned()
                     .unwrap_or_default(),
             };
-            for inbox in followers {
-                let body = NoteBody::Happened(revision, body.clone());
-                inbox.put(Note { session, body });
+            for inbox in subscribers {
+                let body = InboxItemBody::Happened(revision, body.clone());
+                inbox.put(InboxItem { session, body });
             }
         }
     }
@@ -72,7 +72,7 @@ impl SessionHub {
     pub(crate) fn close(&self) {
         let mut registry = self.registry();
         self.closed.send_replace(true);
-        for inbox in std::mem::take(&mut registry.followers)
+        for inbox in std::mem::take(&mut registry.subscribers)
             .into_values()
             .flatten()
         {
@@ -92,7 +92,7 @@ impl SessionHub {
     /// Ends all streams because this member missed events. Clients must reattach for a snapshot.
     pub(crate) fn missed(&self) {
         self.jobs.missed();
-        for inbox in std::mem::take(&mut self.registry().followers)
+        for inbox in std::mem::take(&mut self.registry().subscribers)
             .into_values()
             .flatten()
         {
@@ -101,7 +101,7 @@ impl SessionHub {
     }
 
     pub(crate) fn watched(&self) -> usize {
-        self.registry().followers.len()
+        self.registry().subscribers.len()
     }
 
     pub(crate) fn register(&self, session: SessionId, inbox: &Arc<Inbox>) {
@@ -109,19 +109,19 @@ impl SessionHub {
         if *self.closed.borrow() {
             return inbox.end(Failure::ShuttingDown.into());
         }
-        let followers = registry.followers.entry(session).or_default();
-        if !followers.iter().any(|other| Arc::ptr_eq(other, inbox)) {
-            followers.push(Arc::clone(inbox));
+        let subscribers = registry.subscribers.entry(session).or_default();
+        if !subscribers.iter().any(|other| Arc::ptr_eq(other, inbox)) {
+            subscribers.push(Arc::clone(inbox));
         }
     }
 
     pub(crate) fn unregister(&self, sessions: impl Iterator<Item = SessionId>, inbox: &Arc<Inbox>) {
         let mut registry = self.registry();
         for session in sessions {
-            if let Some(followers) = registry.followers.get_mut(&session) {
-                followers.retain(|other| !Arc::ptr_eq(other, inbox));
-                if followers.is_empty() {
-                    registry.followers.remove(&session);
+            if let Some(subscribers) = registry.subscribers.get_mut(&session) {
+                subscribers.retain(|other| !Arc::ptr_eq(other, inbox));
+                if subscribers.is_empty() {
+                    registry.subscribers.remove(&session);
                 }
             }
         }
@@ -136,17 +136,17 @@ impl SessionHub {
 /// One stream's queue, filled by the node thread.
 #[derive(Debug)]
 pub(crate) struct Inbox {
-    notes: mpsc::Sender<Note>,
+    items: mpsc::Sender<InboxItem>,
     pub(crate) end: OnceLock<ApiError>,
     ended: Notify,
 }
 
 impl Inbox {
-    pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<Note>) {
-        let (notes, receiver) = mpsc::channel(QUEUED_MAX);
+    pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<InboxItem>) {
+        let (items, receiver) = mpsc::channel(QUEUED_MAX);
         (
             Arc::new(Self {
-                notes,
+                items,
                 end: OnceLock::new(),
                 ended: Notify::new(),
             }),
@@ -154,8 +154,8 @@ impl Inbox {
         )
     }
 
-    pub(crate) fn put(&self, note: Note) {
-        if let Err(TrySendError::Full(_)) = self.notes.try_send(note) {
+    pub(crate) fn put(&self, item: InboxItem) {
+        if let Err(TrySendError::Full(_)) = self.items.try_send(item) {
             self.end(ApiError::SlowReader);
         }
     }
@@ -177,14 +177,15 @@ impl Inbox {
     }
 }
 
+/// An event of a session, or the response to a query about it.
 #[derive(Debug)]
-pub(crate) struct Note {
+pub(crate) struct InboxItem {
     pub(crate) session: SessionId,
-    pub(crate) body: NoteBody,
+    pub(crate) body: InboxItemBody,
 }
 
 #[derive(Debug)]
-pub(crate) enum NoteBody {
+pub(crate) enum InboxItemBody {
     /// The response to a query for the session's locks and queue positions.
     Grants(Result<Answer, Failure>),
     /// The response to a session liveness query.

@@ -27,8 +27,8 @@ use tonic::{Request, Response, Status};
 use super::{
     PROTOCOL, Peers,
     fetch::{Chunks, KEEPALIVE, Sender, WINDOW_BYTES},
+    membership::{Application, Origin},
     payloads,
-    seats::{Application, Origin},
     survey::Reporter,
     wire::{self, Wire},
 };
@@ -183,19 +183,20 @@ impl PeerService {
     fn greet(&self, first: &PeerFrame) -> (PeerFrame, Option<NodeId>) {
         let own = self.peers.greeting;
         let mut response = PeerFrame::default();
-        let met = match first.greeting.filter(|it| it.cluster_id == own.cluster_id) {
+        let greeted = match first.greeting.filter(|it| it.cluster_id == own.cluster_id) {
             Some(theirs) => {
                 self.peers.introduce(&mut response);
                 // Runs before the check, so a new member rejected now is known when it redials.
-                self.peers.meet(&self.handle, NodeId(theirs.node), first)
+                self.peers
+                    .handle_greeting(&self.handle, NodeId(theirs.node), first)
             }
             None => {
                 self.peers.handle_foreign_greeting(first);
                 Ok(())
             }
         };
-        let met = met.inspect_err(|reason| self.log_rejection(reason));
-        let checked = met.and_then(|()| self.check(first.greeting));
+        let greeted = greeted.inspect_err(|reason| self.log_rejection(reason));
+        let checked = greeted.and_then(|()| self.check(first.greeting));
         response.greeting = checked.is_ok().then_some(own);
         response.refusal = checked.clone().err().unwrap_or_default();
         (response, checked.ok())

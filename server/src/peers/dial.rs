@@ -124,8 +124,8 @@ async fn connect(
             theirs.node, theirs.cluster_id
         )));
     }
-    let met = peers.meet(handle, link.member.id, &response);
-    met.map_err(LinkError::Rejected)?;
+    let greeted = peers.handle_greeting(handle, link.member.id, &response);
+    greeted.map_err(LinkError::Rejected)?;
     let own = peers.greeting.node;
     match response.greeting {
         Some(theirs) => {
@@ -145,7 +145,7 @@ pub(crate) async fn request_membership(
     dialler: &Dialler,
     url: &Url,
 ) -> Result<(u64, Roster), LinkError> {
-    let (_, response) = ask_for_roster(dialler, url).await?;
+    let (_, response) = ask_for_configuration(dialler, url).await?;
     let cluster = response.greeting.map(|greeting| greeting.cluster_id);
     let reason = match response.standing {
         Some(_) => "it belongs to no cluster",
@@ -157,7 +157,7 @@ pub(crate) async fn request_membership(
 }
 
 /// Returns the connection, and the response.
-pub(super) async fn ask_for_roster(
+pub(super) async fn ask_for_configuration(
     dialler: &Dialler,
     url: &Url,
 ) -> Result<(Wire, PeerFrame), LinkError> {

@@ -33,7 +33,7 @@ impl Peers {
     }
 
     /// Handles the first frame of a peer with this cluster's ID, or returns why it is rejected.
-    pub(super) fn meet(
+    pub(super) fn handle_greeting(
         &self,
         handle: &Handle<Coordinator>,
         from: NodeId,
@@ -55,7 +55,7 @@ impl Peers {
                  and start it with an empty directory and --members or --join"
             ));
         }
-        if self.note_roster(frame) {
+        if self.note_newer_configuration(frame) {
             return Err(format!(
                 "member {own} takes itself for the only voter, but member {from} knows a later \
                  change; unless {own} has just restarted, its data directory is outdated"
@@ -82,7 +82,7 @@ impl Peers {
     ///
     /// It counts only if the sender knows this very directory. Two restores of one snapshot have the
     /// same IDs, and a machine that is left over from the first must not stop the second.
-    pub(super) fn note_roster(&self, frame: &PeerFrame) -> bool {
+    pub(super) fn note_newer_configuration(&self, frame: &PeerFrame) -> bool {
         let own = NodeId(self.greeting.node);
         let version = frame.roster.as_ref().map_or(0, |it| it.version);
         let known = &self.known.borrow().membership;
@@ -90,14 +90,15 @@ impl Peers {
             && known.voters().eq([own])
             && Lineage::of_sender(frame).confirms(own, self.greeting.incarnation);
         if is_newer {
-            self.newer_roster.send_modify(|it| *it = version.max(*it));
+            self.newer_configuration
+                .send_modify(|it| *it = version.max(*it));
         }
         is_newer
     }
 
-    /// The highest version that [`Peers::note_roster`] has noted, or 0.
-    pub(crate) fn newer_rosters(&self) -> watch::Receiver<u64> {
-        self.newer_roster.subscribe()
+    /// The highest version that [`Peers::note_newer_configuration`] has noted, or 0.
+    pub(crate) fn newer_configurations(&self) -> watch::Receiver<u64> {
+        self.newer_configuration.subscribe()
     }
 
     /// Handles the first frame of another cluster's member. IDs of restored clusters and added

@@ -71,14 +71,14 @@ pub(super) fn write(presence: Presence) -> Option<PeerFrame> {
 
 /// The fields that every server sends.
 pub(super) fn of(process: u64, list: &[Listed]) -> Standing {
-    let seat = |it: &Listed| Seat {
+    let entry = |it: &Listed| Seat {
         name: it.name.clone(),
         peer_url: it.peer_url.clone(),
         ..Seat::default()
     };
     Standing {
         process,
-        list: list.iter().map(seat).collect(),
+        list: list.iter().map(entry).collect(),
         ..Standing::default()
     }
 }

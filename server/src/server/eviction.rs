@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time;
 
-use crate::{budget::stall::Holds, node::context::ServiceContext};
+use crate::{budget::stall::HeldMemory, node::context::ServiceContext};
 
 /// How often stalled readers are looked for. Each check visits all of them, and the interval is
 /// small next to the seconds by which a client may fall behind.
@@ -20,10 +20,10 @@ pub(super) async fn evict_stalled_readers(context: Arc<ServiceContext>) {
         budget.prune();
         let lacks_budget = budget.is_contended();
         let lacks_events = context.handle.watch_buffer().waiting > 0;
-        let responses = budget.readers.evict(Instant::now(), |holds| match holds {
-            Holds::Budget => lacks_budget,
-            Holds::Events => lacks_events,
-            Holds::Both => lacks_budget || lacks_events,
+        let responses = budget.readers.evict(Instant::now(), |held| match held {
+            HeldMemory::Budget => lacks_budget,
+            HeldMemory::Events => lacks_events,
+            HeldMemory::Both => lacks_budget || lacks_events,
         });
         if responses > 0 {
             tracing::warn!(

@@ -1,20 +1,20 @@
 //! Runs a server that looks after its own membership, by the rules of
 //! [`conclave_core::formation`].
 //!
-//! Until it is a member, and after its removal, it is an `applicant`: it finds its `place` on the
-//! disk, asks the listed servers in a `round`, and responds to them in the `lobby`. Whenever it must
+//! Until it is a member, and after its removal, it is an `applicant`: it reads its `local_state`,
+//! asks the listed servers in a `round`, and responds to them in the `lobby`. Whenever it must
 //! wait, it logs `advice`. The `founder` prepares a new cluster, and a `member` finishes what the
-//! applicant has begun, while it looks for `rivals`. `directory` and `own_name` cope with a disk and
-//! a DNS record that change after the start.
+//! applicant has begun, while it looks for `rivals`. `directory` and `own_name` cope with a disk
+//! and a DNS record that change after the start.
 
 mod advice;
 mod applicant;
 mod directory;
 mod founder;
 mod lobby;
+mod local_state;
 mod member;
 mod own_name;
-mod place;
 mod rivals;
 mod round;
 
@@ -27,8 +27,8 @@ use std::{
 
 use self::{
     applicant::Applicant,
-    member::{Admission, End},
-    place::Place,
+    local_state::LocalState,
+    member::{End, StartParameters},
 };
 use super::{
     ServerError, runtime,
@@ -46,7 +46,7 @@ const RELEASED_WITHIN: Duration = Duration::from_secs(60);
 /// How often the server checks for that. Short, since it delays rejoining.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Adds this server through the client API, for members that understand no request for a seat.
+/// Adds this server through the client API, if the members are too old to add it at the peer port.
 pub type AddAsClient = Arc<dyn Fn(Options) -> Result<(), String> + Send + Sync>;
 
 /// How a server finds its cluster.
@@ -61,7 +61,7 @@ pub struct Plan {
     pub is_strict: bool,
     /// Whether an empty cluster begins at revision 1.
     pub keeps_revisions: bool,
-    /// The user and password with which to request a seat.
+    /// The user and password with which to ask to become a member.
     pub login: Option<(String, String)>,
     /// Whether a new cluster enables authentication, with that password for root.
     pub creates_root: bool,
@@ -89,13 +89,13 @@ pub fn run(
 ) -> Result<(), ServerError> {
     let listening = runtime()?.block_on(async { shutdown.listen() });
     let mut shutdown = listening.map_err(ServerError::Signals)?;
-    let (mut place, mut end) = (Place::find(options, extra, plan)?, End::Rejected);
+    let (mut local, mut end) = (LocalState::open(options, extra, plan)?, End::Rejected);
     loop {
-        let (data, awaited) = (Arc::clone(&place.data), place.awaited.clone());
-        let admitted = admit(place, plan, &end, &mut shutdown);
-        let has_run = matches!(admitted, Ok(Some(_)));
-        let ended = admitted.and_then(|admission| match admission {
-            Some(admission) => member::run(admission, plan, &mut shutdown),
+        let (data, awaited_host) = (Arc::clone(&local.data), local.awaited_host.clone());
+        let applied = run_applicant(local, plan, &end, &mut shutdown);
+        let has_run = matches!(applied, Ok(Some(_)));
+        let ended = applied.and_then(|parameters| match parameters {
+            Some(parameters) => member::run(parameters, plan, &mut shutdown),
             None => Ok(End::Rejected),
         });
         if shutdown.has_come {
@@ -108,42 +108,44 @@ pub fn run(
                 End::Rejected
             }
             // The record has changed again since the applicant checked it.
-            Err(error) if awaited.reason(&error).is_some() => end,
+            Err(error) if awaited_host.reason(&error).is_some() => end,
             ended => ended?,
         };
-        place = once_released(|| Place::find(options, extra, plan))?;
+        local = once_released(|| LocalState::open(options, extra, plan))?;
     }
 }
 
 /// Returns once the server may start as a member, or `None` if it is stopped before.
-fn admit(
-    place: Place,
+fn run_applicant(
+    local: LocalState,
     plan: &Plan,
     last: &End,
     shutdown: &mut Requests,
-) -> Result<Option<Admission>, ServerError> {
-    let (runtime, applicant) = (runtime()?, Applicant::new(place, plan)?);
-    let admitted = runtime.block_on(async {
+) -> Result<Option<StartParameters>, ServerError> {
+    let (runtime, applicant) = (runtime()?, Applicant::new(local, plan)?);
+    let applied = runtime.block_on(async {
         tokio::select! {
-            admitted = applicant.run(last) => Some(admitted),
+            applied = applicant.run(last) => Some(applied),
             () = shutdown.next() => None,
         }
     });
     // Closes the lobby, without waiting for a download or a DNS lookup.
     runtime.shutdown_background();
-    admitted.transpose()
+    applied.transpose()
 }
 
-fn once_released(find: impl Fn() -> Result<Place, ServerError>) -> Result<Place, ServerError> {
+fn once_released(
+    open: impl Fn() -> Result<LocalState, ServerError>,
+) -> Result<LocalState, ServerError> {
     let until = Instant::now() + RELEASED_WITHIN;
     loop {
         thread::sleep(RELEASE_POLL_INTERVAL);
-        match find() {
+        match open() {
             Err(
                 ServerError::Storage(StorageError::InUse { .. })
                 | ServerError::Bind(BindError::InUse { .. }),
             ) if Instant::now() < until => {}
-            found => return found,
+            opened => return opened,
         }
     }
 }

@@ -70,7 +70,7 @@ async fn moved(context: &ServiceContext) -> io::Error {
 }
 
 async fn outdated(context: &ServiceContext) {
-    let mut versions = context.peers.newer_rosters();
+    let mut versions = context.peers.newer_configurations();
     while !is_outdated(context).await {
         // Cannot fail, since the context owns the sender.
         versions.changed().await.ok();
@@ -79,7 +79,7 @@ async fn outdated(context: &ServiceContext) {
 
 /// Whether a peer has shown that this sole voter has lost some of its log.
 pub(super) async fn is_outdated(context: &ServiceContext) -> bool {
-    let version = *context.peers.newer_rosters().borrow();
+    let version = *context.peers.newer_configurations().borrow();
     if version == 0 {
         return false;
     }
@@ -87,7 +87,7 @@ pub(super) async fn is_outdated(context: &ServiceContext) -> bool {
     identity(context).is_outdated_by(version)
 }
 
-/// This member, with its current roster.
+/// This member, with its current cluster configuration.
 pub(super) fn identity(context: &ServiceContext) -> Identity {
     Identity {
         cluster: context.settings.topology.cluster,
@@ -96,10 +96,11 @@ pub(super) fn identity(context: &ServiceContext) -> Identity {
     }
 }
 
-/// Waits until this member either leads with the newest roster of its log, or has fellow voters.
+/// Waits until this member either leads with the newest cluster configuration of its log, or has
+/// fellow voters.
 ///
-/// A crash may have come between a change of the roster and the write of `members.json`. The member
-/// then starts as a sole voter, and finds the change only when it commits its log.
+/// A crash may have come between a change of the members and the write of `members.json`. The
+/// member then starts as a sole voter, and finds the change only when it commits its log.
 pub(super) async fn until_settled(context: &ServiceContext) {
     let (own, last) = (
         context.settings.topology.own().id,

@@ -1,7 +1,7 @@
 //! Opens the node, and connects it to storage, peers and services.
 
 use crate::{
-    api::etcd::{Etcd, seats},
+    api::etcd::{Etcd, membership},
     auth::logins::Logins,
     config::options::{Address, Settings},
     metrics::Metrics,
@@ -182,7 +182,7 @@ fn outlets(
     }
 }
 
-/// Returns the peer links, and spawns the task that grants seats once `prepare` has finished.
+/// Returns the peer links, and spawns the task that adds members once `prepare` has finished.
 pub(crate) fn serve_peers(
     context: &Arc<ServiceContext>,
     checkpoints: FjallCheckpoints,
@@ -193,7 +193,7 @@ pub(crate) fn serve_peers(
     let etcd = Etcd(Arc::clone(context));
     tokio::spawn(async {
         prepare.await;
-        seats::grant_all(etcd, received).await;
+        membership::grant_all(etcd, received).await;
     });
     let (handle, load) = (context.handle.clone(), load::reporter(context));
     let rate = context.settings.extra.transfer_bytes_per_second;

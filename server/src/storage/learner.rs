@@ -2,7 +2,7 @@
 //!
 //! Such a server first has its former member removed, and then a new one added. If it restarted
 //! between the two, it would join as a voter, and writes might have to wait for a distant site. So
-//! the file `learner` has the cluster's ID from before the removal until the server has its seat.
+//! the file `learner` has the cluster's ID from before the removal until the server is a member.
 
 use std::{fs, io, path::Path};
 

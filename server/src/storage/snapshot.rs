@@ -6,15 +6,15 @@
 //!
 //! A `store` is a disk or a bucket, whose files are read as a `medium` and written as a `draft`.
 //! `read_back` checks that a restore would get a new file. `series` names periodic backups,
-//! `retention` judges old ones by their `marks`, and `source` finds the one to restore.
+//! `retention` judges old ones by their `header`, and `source` finds the one to restore.
 
 mod audit;
 mod bolt;
 mod draft;
 mod export;
 mod first_format;
+mod header;
 mod import;
-mod marks;
 mod medium;
 mod pipe;
 mod read_back;
@@ -53,7 +53,7 @@ pub use self::{
     series::Series,
     store::Store,
 };
-use self::{marks::Marks, medium::Medium};
+use self::{header::Header, medium::Medium};
 pub use crate::config::backups::Backups;
 
 const HASH_BYTES: u64 = 32;
@@ -145,15 +145,15 @@ impl Snapshot {
     pub(crate) fn unhashed(file: Box<dyn Medium>, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
         let bytes = file.size()?;
         // This also rejects other file types before reading them in full.
-        let marks = Marks::of(&*file)?;
+        let header = Header::of(&*file)?;
         Ok(Self {
             file,
             read_bytes,
-            lost_bodies: marks.lost_bodies,
+            lost_bodies: header.lost_bodies,
             bytes,
             hash: String::new(),
             is_intact: None,
-            is_possibly_stale: marks.is_possibly_stale,
+            is_possibly_stale: header.is_possibly_stale,
         })
     }
 
@@ -209,7 +209,7 @@ impl Snapshot {
     /// The newest revision. Unlike [`Self::contents`], it needs little memory, and checks little.
     #[doc(hidden)]
     pub fn revision(&self) -> io::Result<Revision> {
-        marks::revision(&*self.file)
+        header::revision(&*self.file)
     }
 
     /// Reads everything that a restore would, and counts it. A file that is not

@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{
     api::response::{self, Placeholder},
-    budget::stall::Holds,
+    budget::stall::HeldMemory,
     methods::Method,
     node::{observe, status::ApiError},
 };
@@ -87,7 +87,7 @@ impl Election for ElectionService {
             observed.map_err(Error::in_recipe)
         };
         let leaders = etcd.stream(Method::V3Observe, request, open).await?;
-        Ok(response::streamed(&etcd.budget, Holds::Both, leaders))
+        Ok(response::streamed(&etcd.budget, HeldMemory::Both, leaders))
     }
 
     async fn resign(

@@ -31,11 +31,11 @@ use conclave_proto::{
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use self::estimate::Admission;
+use self::estimate::WritePermit;
 use super::{Etcd, status::Error};
 use crate::{
     api::response::{self, Outgoing, Placeholder},
-    budget::stall::Holds,
+    budget::stall::HeldMemory,
     methods::Method,
     node::{context::Answer, status::ApiError},
 };
@@ -67,7 +67,11 @@ impl Kv for KvService {
         let etcd = &self.0;
         let open = async |request, _| stream::open(etcd, request);
         let batches = etcd.stream(Method::KvRangeStream, request, open).await?;
-        Ok(response::streamed(&etcd.budget, Holds::Budget, batches))
+        Ok(response::streamed(
+            &etcd.budget,
+            HeldMemory::Budget,
+            batches,
+        ))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -108,7 +112,7 @@ async fn put(etcd: &Etcd, request: PutRequest) -> Result<PutResponse, Error> {
     let put = convert::put(request);
     txn::check_put(&put)?;
     etcd.check_size(bytes)?;
-    Admission::of_put(etcd, &put).await?;
+    WritePermit::of_put(etcd, &put).await?;
     let (response, reply) = split_reply(etcd.command(Body::Put(put)).await?)?;
     let OperationReply::Put(previous) = reply else {
         return Err(UNEXPECTED_RESPONSE);
@@ -127,14 +131,14 @@ async fn delete(
     let delete = convert::delete(request);
     txn::check_delete(&delete)?;
     etcd.check_size(bytes)?;
-    let admission = Admission::of_delete(&etcd.0, &delete).await?;
+    let permit = WritePermit::of_delete(&etcd.0, &delete).await?;
     let (response, reply) = split_reply(etcd.command(Body::DeleteRange(delete)).await?)?;
     let OperationReply::DeleteRange { deleted, previous } = reply else {
         return Err(UNEXPECTED_RESPONSE);
     };
     let header = etcd.header(response.revision, response.term);
     let build = move || convert::deleted(header, deleted, previous);
-    Ok(admission.respond(build, encode::deleted).await)
+    Ok(permit.respond(build, encode::deleted).await)
 }
 
 pub(super) fn split_reply(mut response: Answer) -> Result<(Answer, OperationReply), Error> {
@@ -153,7 +157,7 @@ async fn transact(etcd: &Etcd, request: TxnRequest) -> Result<Outgoing<TxnRespon
         return range::txn(etcd, &txn, consistency).await;
     }
     etcd.check_size(bytes)?;
-    let admission = Admission::of_txn(&etcd.0, &txn).await?;
+    let permit = WritePermit::of_txn(&etcd.0, &txn).await?;
     let response = etcd.command(Body::Txn(txn)).await?;
     let AnswerBody::Txn(reply) = response.body else {
         return Err(UNEXPECTED_RESPONSE);
@@ -161,7 +165,7 @@ async fn transact(etcd: &Etcd, request: TxnRequest) -> Result<Outgoing<TxnRespon
     let header = etcd.header(response.revision, response.term);
     let (reply, revision) = (reply?, response.revision);
     let build = move || convert::transacted(header, reply, revision);
-    Ok(admission.respond(build, encode::txn).await)
+    Ok(permit.respond(build, encode::txn).await)
 }
 
 async fn compact(etcd: &Etcd, request: CompactionRequest) -> Result<CompactionResponse, Error> {

@@ -41,7 +41,7 @@ use crate::{
         response::{self, Outgoing, Placeholder},
         routes::REQUEST_OVERHEAD_BYTES,
     },
-    budget::{Kind, stall::Holds},
+    budget::{Kind, stall::HeldMemory},
     methods::Method,
     node::{caller, status::ApiError, watch_streams::WatchStream},
 };
@@ -77,7 +77,11 @@ impl Watch for WatchService {
             Ok(serving.into_stream().boxed())
         };
         let responses = etcd.stream(Method::Watch, request, open).await?;
-        Ok(response::streamed(&etcd.budget, Holds::Events, responses))
+        Ok(response::streamed(
+            &etcd.budget,
+            HeldMemory::Events,
+            responses,
+        ))
     }
 }
 

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::{
     api::native::{oracle, queue},
     config::options::QueueNames,
-    metrics::{Gaps, progress::Trouble},
+    metrics::{ClockOffsets, progress::Trouble},
     node::{
         context::ServiceContext,
         replicated::{LOCAL_READ_WITHIN, inspect_local, local_pages},
@@ -90,8 +90,8 @@ pub(super) async fn held(context: &ServiceContext) -> Census {
     census
 }
 
-/// A member that does not respond in time still reports the gap of timestamps.
-pub(super) async fn gaps(context: &ServiceContext) -> Gaps {
+/// A member that does not respond in time still reports the offset of timestamps.
+pub(super) async fn clock_offsets(context: &ServiceContext) -> ClockOffsets {
     let highest = inspect_local(context, |_, view| {
         Ok(view.keyspace.revision().max(newest_job(view.records)))
     });
@@ -100,7 +100,7 @@ pub(super) async fn gaps(context: &ServiceContext) -> Gaps {
     let highest = highest.ok().and_then(Result::ok).unwrap_or(0);
     let now_ms = wall_clock::now_ms();
     let age = |(at, name): (u64, String)| (name, now_ms.saturating_sub(at >> COUNTER_BITS));
-    Gaps {
+    ClockOffsets {
         timestamps_ahead_ms: oracle::ahead_ms(context, now_ms),
         revisions_ahead_ms: revisions_ahead_ms(highest, now_ms),
         safe_point_blocked_ms,

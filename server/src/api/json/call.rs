@@ -23,7 +23,7 @@ use super::{
 use crate::{
     api::request::reader::Reader,
     auth::identity::CertifiedUser,
-    budget::{Budget, SMALL_BYTES, stall::Holds},
+    budget::{Budget, SMALL_BYTES, stall::HeldMemory},
     node::caller,
 };
 
@@ -95,7 +95,7 @@ impl<S: Services> Call<S> {
         if !responses.is_within_message() {
             return Ok(respond(JSON, None, first.into()));
         }
-        let holds = responses.holds;
+        let held = responses.held;
         let rest = stream::try_unfold(Box::new(responses), async |mut responses| {
             Ok::<_, Status>(match responses.is_within_message() {
                 true => Some((responses.resume(Vec::new()).await?, responses)),
@@ -103,7 +103,7 @@ impl<S: Services> Call<S> {
             })
         });
         let pieces = stream::iter([Ok(first)]).chain(rest);
-        Ok(respond(JSON, holds, Body::from_stream(pieces)))
+        Ok(respond(JSON, held, Body::from_stream(pieces)))
     }
 
     /// Reads a whole body, whose length may be known.
@@ -154,9 +154,9 @@ impl<S: Services> Call<S> {
         };
         let mut responses = self.send(head, body).await?;
         streams::wait(&mut responses, &mut malformed).await?;
-        let (kind, holds) = (method.dialect.stream_type(), responses.holds);
+        let (kind, held) = (method.dialect.stream_type(), responses.held);
         let lines = streams::lines(method, responses, malformed);
-        Ok((UNBUFFERED, respond(kind, holds, Body::from_stream(lines))).into_response())
+        Ok((UNBUFFERED, respond(kind, held, Body::from_stream(lines))).into_response())
     }
 
     /// The gRPC request with the caller's metadata and certificate.
@@ -210,10 +210,10 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-fn respond(kind: &'static str, holds: Option<Holds>, body: Body) -> Response {
+fn respond(kind: &'static str, held: Option<HeldMemory>, body: Body) -> Response {
     let mut response = ([(header::CONTENT_TYPE, kind)], body).into_response();
-    if let Some(holds) = holds {
-        response.extensions_mut().insert(holds);
+    if let Some(held) = held {
+        response.extensions_mut().insert(held);
     }
     response
 }

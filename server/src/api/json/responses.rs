@@ -13,8 +13,8 @@ use crate::{
         framing::{self, PREFIX_BYTES},
         request::reader::Reader,
     },
-    budget::{SMALL_BYTES, stall::Holds},
-    pacer,
+    budget::{SMALL_BYTES, stall::HeldMemory},
+    time_slice,
 };
 
 pub(super) struct Responses {
@@ -23,7 +23,7 @@ pub(super) struct Responses {
     /// Set while a large message is partly printed.
     printer: Option<Printer>,
     /// Set if the response may be evicted.
-    pub(super) holds: Option<Holds>,
+    pub(super) held: Option<HeldMemory>,
 }
 
 impl Responses {
@@ -31,7 +31,7 @@ impl Responses {
         outcome(response.headers())?;
         Ok(Self {
             method,
-            holds: response.extensions().get().copied(),
+            held: response.extensions().get().copied(),
             reader: Reader::new(response.into_body()),
             printer: None,
         })
@@ -75,7 +75,7 @@ impl Responses {
 
     /// Appends the next piece of the current message to `json`.
     pub(super) async fn resume(&mut self, json: Vec<u8>) -> Result<Bytes, Status> {
-        pacer::step().await;
+        time_slice::step().await;
         self.print(json).await
     }
 

@@ -287,7 +287,7 @@ fn every_method_of_the_schemas_has_a_path() {
 }
 
 #[test]
-fn the_intake_knows_every_method_and_which_ones_stream_requests() {
+fn the_grpc_handler_knows_every_method_and_which_ones_stream_requests() {
     for method in METHODS.values() {
         let path = method.path.as_str();
         assert_eq!(

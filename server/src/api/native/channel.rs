@@ -26,7 +26,7 @@ use crate::{
         request::channel::{LargeCall, LargeCalls},
         response::{self, Large, Outgoing, Placeholder, encoding::Encoding},
     },
-    budget::{SMALL_BYTES, stall::Holds},
+    budget::{SMALL_BYTES, stall::HeldMemory},
     methods::{self, Method},
     node::{
         context::ServiceContext,
@@ -77,7 +77,11 @@ impl Channel for ChannelService {
             })
         };
         let replies = self.0.stream(Method::ChannelConnect, open).await?;
-        Ok(response::streamed(&self.0.budget, Holds::Budget, replies))
+        Ok(response::streamed(
+            &self.0.budget,
+            HeldMemory::Budget,
+            replies,
+        ))
     }
 }
 

@@ -21,13 +21,13 @@ use tonic::{Request, Response, Status};
 use self::transfer::transfer;
 use crate::{
     api::native::{
-        convert,
+        blocking_key, convert,
         dispatch::service,
         lock::{cancel, detailed, of_contention, query, run},
-        obstacle, validate,
+        validate,
     },
     api::response::{self, Placeholder},
-    budget::stall::Holds,
+    budget::stall::HeldMemory,
     methods::Method,
     node::{
         context::ServiceContext,
@@ -58,7 +58,7 @@ service! {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let work = observe(Arc::clone(&self.0), request.into_inner());
         let leaders = self.0.stream(Method::ElectionObserve, work).await?;
-        Ok(response::streamed(&self.0.budget, Holds::Both, leaders))
+        Ok(response::streamed(&self.0.budget, HeldMemory::Both, leaders))
     }
 }
 
@@ -96,7 +96,7 @@ pub(crate) async fn campaign(
         let ran = run_without_request_id(context, candidate, None, tagged).await;
         ran.and_then(of_contention)
     };
-    let (header, reply) = obstacle::explain(context, [name.clone()], outcome).await?;
+    let (header, reply) = blocking_key::explain(context, [name.clone()], outcome).await?;
     match reply {
         Reply::Granted { key, token }
             if contender_key(&name, SessionId(session_id), &owner).as_ref() == Ok(&key) =>

@@ -29,7 +29,7 @@ use crate::{
     node::{
         caller,
         context::{Answer, ServiceContext},
-        session_hub::{Inbox, Note, NoteBody, QUEUED_MAX},
+        session_hub::{Inbox, InboxItem, InboxItemBody, QUEUED_MAX},
         status::ApiError,
     },
 };
@@ -81,12 +81,12 @@ impl Attachments {
         true
     }
 
-    /// Converts a note to a client event, if any. An error ends the stream.
-    fn take(&mut self, note: Note) -> Result<Option<v1::SessionEvent>, ApiError> {
-        let Note { session, body } = note;
+    /// Converts an item to a client event, if any. An error ends the stream.
+    fn take(&mut self, item: InboxItem) -> Result<Option<v1::SessionEvent>, ApiError> {
+        let InboxItem { session, body } = item;
         match body {
-            NoteBody::Grants(outcome) => self.attached(session, outcome?),
-            NoteBody::Liveness(outcome) => {
+            InboxItemBody::Grants(outcome) => self.attached(session, outcome?),
+            InboxItemBody::Liveness(outcome) => {
                 let Answer { revision, body, .. } = outcome?;
                 match body {
                     AnswerBody::SessionEnded(end) => Ok(self.ended(session, revision, end)),
@@ -97,13 +97,13 @@ impl Attachments {
                     _ => Ok(None),
                 }
             }
-            NoteBody::Happened(revision, SessionEventBody::SessionEnded(end)) => {
+            InboxItemBody::Happened(revision, SessionEventBody::SessionEnded(end)) => {
                 Ok(self.ended(session, revision, end))
             }
-            NoteBody::Happened(revision, SessionEventBody::SessionAttached { attachment }) => {
+            InboxItemBody::Happened(revision, SessionEventBody::SessionAttached { attachment }) => {
                 Ok(self.superseded(session, revision, attachment))
             }
-            NoteBody::Happened(revision, SessionEventBody::Machine(event)) => {
+            InboxItemBody::Happened(revision, SessionEventBody::Machine(event)) => {
                 Ok(self.handle_event(session, revision, event))
             }
         }
@@ -216,24 +216,25 @@ fn event(session: SessionId, revision: Revision, event: session_event::Event) ->
 }
 
 /// Serves one stream until either side ends it.
-pub(crate) fn follow(
+pub(crate) fn subscribe(
     context: Arc<ServiceContext>,
     requests: Streaming<v1::WatchSessionsRequest>,
 ) -> mpsc::Receiver<Result<v1::SessionEvent, Status>> {
     let (out, events) = mpsc::channel(BUFFERED);
-    let (inbox, notes) = Inbox::new();
-    let follower = Follower {
+    let (inbox, items) = Inbox::new();
+    let subscriber = Subscriber {
         context,
         inbox,
         attachments: Attachments::default(),
     };
     // The task ends with the connection: `requests` fails or `out` is closed.
-    caller::spawn(follower.run(requests, notes, out));
+    caller::spawn(subscriber.run(requests, items, out));
     events
 }
 
+/// The task that serves one stream, for all the sessions that the stream subscribes to.
 #[derive(Debug)]
-struct Follower {
+struct Subscriber {
     context: Arc<ServiceContext>,
     inbox: Arc<Inbox>,
     attachments: Attachments,
@@ -241,15 +242,15 @@ struct Follower {
 
 type Out = mpsc::Sender<Result<v1::SessionEvent, Status>>;
 
-impl Follower {
+impl Subscriber {
     async fn run(
         mut self,
         requests: Streaming<v1::WatchSessionsRequest>,
-        notes: mpsc::Receiver<Note>,
+        items: mpsc::Receiver<InboxItem>,
         out: Out,
     ) {
         let context = Arc::clone(&self.context);
-        let reason = caller::while_logged_in(&context, pin!(self.forward(requests, notes, &out)))
+        let reason = caller::while_logged_in(&context, pin!(self.forward(requests, items, &out)))
             .await
             .unwrap_or_else(Some);
         self.context
@@ -272,7 +273,7 @@ impl Follower {
     async fn forward(
         &mut self,
         mut requests: Streaming<v1::WatchSessionsRequest>,
-        mut notes: mpsc::Receiver<Note>,
+        mut items: mpsc::Receiver<InboxItem>,
         out: &Out,
     ) -> Option<ApiError> {
         let inbox = Arc::clone(&self.inbox);
@@ -281,7 +282,7 @@ impl Follower {
             let event = tokio::select! {
                 () = out.closed() => return None,
                 reason = inbox.ended() => return Some(reason),
-                Some(note) = notes.recv() => match self.take(note) {
+                Some(item) = items.recv() => match self.take(item) {
                     Ok(event) => event,
                     Err(error) => return Some(error),
                 },
@@ -306,12 +307,12 @@ impl Follower {
         }
     }
 
-    /// Converts a note to an event and unregisters an ended session. If the session ended before it
+    /// Converts an item to an event and unregisters an ended session. If a session ended before it
     /// was requested, no later event would unregister it.
-    fn take(&mut self, note: Note) -> Result<Option<v1::SessionEvent>, ApiError> {
-        self.check_permission(&note)?;
-        let session = note.session;
-        let event = self.attachments.take(note)?;
+    fn take(&mut self, item: InboxItem) -> Result<Option<v1::SessionEvent>, ApiError> {
+        self.check_permission(&item)?;
+        let session = item.session;
+        let event = self.attachments.take(item)?;
         if !self.attachments.sessions.contains_key(&session) {
             self.context
                 .hub
@@ -322,8 +323,8 @@ impl Follower {
 
     /// Checks each event, since a lease that was empty at attach time may now hold another user's
     /// lock. If the session's owner is rejected here, its next snapshot reports the loss.
-    fn check_permission(&self, note: &Note) -> Result<(), ApiError> {
-        let NoteBody::Happened(_, SessionEventBody::Machine(event)) = &note.body else {
+    fn check_permission(&self, item: &InboxItem) -> Result<(), ApiError> {
+        let InboxItemBody::Happened(_, SessionEventBody::Machine(event)) = &item.body else {
             return Ok(());
         };
         #[deny(
@@ -356,10 +357,10 @@ impl Follower {
         self.attachments.ask(Attachment { session, number });
         self.context.hub.register(session, &self.inbox);
         // Query liveness first, or an ended session would look like one without locks.
-        self.ask(session, Query::Session(session), NoteBody::Liveness);
+        self.ask(session, Query::Session(session), InboxItemBody::Liveness);
         let grants = contention::Detailed(contention::Query::GrantsOf(session));
         let grants = Query::Machine(coordinator::Query::Detailed(grants));
-        self.ask(session, grants, NoteBody::Grants);
+        self.ask(session, grants, InboxItemBody::Grants);
         None
     }
 
@@ -367,21 +368,21 @@ impl Follower {
         &self,
         session: SessionId,
         query: Query<coordinator::Coordinator>,
-        body: fn(Result<Answer, Failure>) -> NoteBody,
+        body: fn(Result<Answer, Failure>) -> InboxItemBody,
     ) {
-        let note = move |outcome| Note {
+        let item = move |outcome| InboxItem {
             session,
             body: body(outcome),
         };
         let inbox = Arc::clone(&self.inbox);
-        let respond = Box::new(move |outcome| inbox.put(note(outcome)));
+        let respond = Box::new(move |outcome| inbox.put(item(outcome)));
         let request = Request::Read(query);
         let asked = self
             .context
             .handle
             .ask_as(caller::current(), request, respond);
         if let Err(failure) = asked {
-            self.inbox.put(note(Err(failure)));
+            self.inbox.put(item(Err(failure)));
         }
     }
 }
@@ -432,7 +433,7 @@ mod tests {
         }
     }
 
-    fn grants_at(revision: Revision) -> Note {
+    fn grants_at(revision: Revision) -> InboxItem {
         let grants = Found::Grants {
             grants: vec![contention::Held {
                 grant: grant(2),
@@ -449,33 +450,33 @@ mod tests {
                 Details::new(grants).into(),
             )),
         };
-        Note {
+        InboxItem {
             session: SESSION,
-            body: NoteBody::Grants(Ok(response)),
+            body: InboxItemBody::Grants(Ok(response)),
         }
     }
 
-    fn liveness(revision: Revision, end: EndReason) -> Note {
+    fn liveness(revision: Revision, end: EndReason) -> InboxItem {
         let response = Answer {
             revision,
             term: 1,
             has_waited: false,
             body: AnswerBody::SessionEnded(end),
         };
-        Note {
+        InboxItem {
             session: SESSION,
-            body: NoteBody::Liveness(Ok(response)),
+            body: InboxItemBody::Liveness(Ok(response)),
         }
     }
 
     /// The names and revisions of the events sent to the client.
     fn reported(
         attachments: &mut Attachments,
-        notes: &mut mpsc::Receiver<Note>,
+        items: &mut mpsc::Receiver<InboxItem>,
     ) -> Vec<(&'static str, u64)> {
         let mut reported = vec![];
-        while let Ok(note) = notes.try_recv() {
-            let Some(event) = attachments.take(note).unwrap() else {
+        while let Ok(item) = items.try_recv() {
+            let Some(event) = attachments.take(item).unwrap() else {
                 continue;
             };
             let name = match event.event.unwrap() {
@@ -489,23 +490,28 @@ mod tests {
         reported
     }
 
-    fn attached() -> (SessionHub, Arc<Inbox>, mpsc::Receiver<Note>, Attachments) {
+    fn attached() -> (
+        SessionHub,
+        Arc<Inbox>,
+        mpsc::Receiver<InboxItem>,
+        Attachments,
+    ) {
         let hub = SessionHub::default();
-        let (inbox, notes) = Inbox::new();
+        let (inbox, items) = Inbox::new();
         let mut attachments = Attachments::default();
         attachments.ask(FIRST);
         hub.register(SESSION, &inbox);
-        (hub, inbox, notes, attachments)
+        (hub, inbox, items, attachments)
     }
 
     #[test]
     fn a_session_stream_gets_a_snapshot_and_then_only_later_events() {
-        let (hub, inbox, mut notes, mut attachments) = attached();
+        let (hub, inbox, mut items, mut attachments) = attached();
         hub.publish(vec![lost(3)]);
         inbox.put(grants_at(5));
         hub.publish(vec![lost(5), lost(6)]);
         assert_eq!(
-            reported(&mut attachments, &mut notes),
+            reported(&mut attachments, &mut items),
             [("attached", 5), ("lost", 6)]
         );
         assert_eq!(attachments.asking, 0);
@@ -513,12 +519,12 @@ mod tests {
 
     #[test]
     fn the_end_of_a_session_is_reported_only_once() {
-        let (hub, inbox, mut notes, mut attachments) = attached();
+        let (hub, inbox, mut items, mut attachments) = attached();
         inbox.put(grants_at(5));
         hub.publish(vec![session_ended(5), lost(6)]);
         inbox.put(liveness(5, EndReason::Expired));
         assert_eq!(
-            reported(&mut attachments, &mut notes),
+            reported(&mut attachments, &mut items),
             [("attached", 5), ("ended", 5)]
         );
         assert_eq!(hub.watched(), 0);
@@ -526,25 +532,25 @@ mod tests {
 
     #[test]
     fn watching_an_ended_session_reports_its_end() {
-        let (_hub, inbox, mut notes, mut attachments) = attached();
+        let (_hub, inbox, mut items, mut attachments) = attached();
         inbox.put(liveness(5, EndReason::Unknown));
         inbox.put(grants_at(5));
-        assert_eq!(reported(&mut attachments, &mut notes), [("ended", 5)]);
+        assert_eq!(reported(&mut attachments, &mut items), [("ended", 5)]);
         assert_eq!(attachments.asking, 0);
     }
 
     #[test]
     fn attaching_again_gives_a_new_snapshot_and_no_duplicate_events() {
-        let (hub, inbox, mut notes, mut attachments) = attached();
+        let (hub, inbox, mut items, mut attachments) = attached();
         inbox.put(grants_at(5));
-        assert_eq!(reported(&mut attachments, &mut notes), [("attached", 5)]);
+        assert_eq!(reported(&mut attachments, &mut items), [("attached", 5)]);
         attachments.ask(FIRST);
         hub.register(SESSION, &inbox);
         hub.publish(vec![lost(6)]);
         inbox.put(grants_at(6));
         hub.publish(vec![lost(7)]);
         assert_eq!(
-            reported(&mut attachments, &mut notes),
+            reported(&mut attachments, &mut items),
             [("attached", 6), ("lost", 7)]
         );
     }
@@ -556,36 +562,36 @@ mod tests {
             revision: 6,
             body: SessionEventBody::SessionAttached { attachment },
         };
-        let (hub, inbox, mut notes, mut attachments) = self::attached();
+        let (hub, inbox, mut items, mut attachments) = self::attached();
         inbox.put(grants_at(5));
         hub.publish(vec![attached(2), lost(7)]);
         assert_eq!(
-            reported(&mut attachments, &mut notes),
+            reported(&mut attachments, &mut items),
             [("attached", 5), ("ended", 6)]
         );
         attachments.ask(Attachment { number: 2, ..FIRST });
         inbox.put(grants_at(7));
         hub.publish(vec![attached(2), lost(8)]);
         assert_eq!(
-            reported(&mut attachments, &mut notes),
+            reported(&mut attachments, &mut items),
             [("attached", 7), ("lost", 8)]
         );
     }
 
     #[test]
     fn a_failed_snapshot_ends_the_stream_with_its_error() {
-        let (_hub, inbox, mut notes, mut attachments) = attached();
-        inbox.put(Note {
+        let (_hub, inbox, mut items, mut attachments) = attached();
+        inbox.put(InboxItem {
             session: SESSION,
-            body: NoteBody::Grants(Err(Failure::Overloaded)),
+            body: InboxItemBody::Grants(Err(Failure::Overloaded)),
         });
-        let note = notes.try_recv().unwrap();
-        assert_eq!(attachments.take(note), Err(Failure::Overloaded.into()));
+        let item = items.try_recv().unwrap();
+        assert_eq!(attachments.take(item), Err(Failure::Overloaded.into()));
     }
 
     #[test]
     fn a_full_queue_ends_only_the_stream_of_the_slow_reader() {
-        let (hub, inbox, notes, _attachments) = attached();
+        let (hub, inbox, items, _attachments) = attached();
         let (other, mut others) = Inbox::new();
         hub.register(SESSION, &other);
         for revision in 0..QUEUED_MAX as u64 {
@@ -596,22 +602,22 @@ mod tests {
         hub.publish(vec![lost(9)]);
         assert_eq!(inbox.end.get(), Some(&ApiError::SlowReader));
         assert_eq!(other.end.get(), None);
-        assert_eq!(notes.len(), QUEUED_MAX);
+        assert_eq!(items.len(), QUEUED_MAX);
     }
 
     #[test]
     fn closing_the_hub_ends_existing_and_new_streams() {
-        let (hub, inbox, _notes, _attachments) = attached();
+        let (hub, inbox, _items, _attachments) = attached();
         hub.close();
         assert_eq!(inbox.end.get(), Some(&Failure::ShuttingDown.into()));
-        let (late, _notes) = Inbox::new();
+        let (late, _items) = Inbox::new();
         hub.register(SESSION, &late);
         assert_eq!(late.end.get(), Some(&Failure::ShuttingDown.into()));
     }
 
     #[test]
     fn a_closed_stream_is_removed_from_the_hub() {
-        let (hub, inbox, _notes, attachments) = attached();
+        let (hub, inbox, _items, attachments) = attached();
         let (other, _others) = Inbox::new();
         hub.register(SESSION, &other);
         hub.unregister(attachments.sessions.keys().copied(), &inbox);

@@ -150,9 +150,9 @@ fn page(found: Vec<Event>, limit: usize, restores: &[Restore]) -> (Vec<v1::Histo
 fn public(mut event: Event, restores: &[Restore]) -> v1::HistoryEvent {
     // Apply version 6 stored owners of any length, and current grants are not stored.
     limit_fields(&mut event);
-    let doubt = gaps::doubt(&event, restores);
+    let uncertainty = gaps::uncertainty(&event, restores);
     v1::HistoryEvent {
-        summary: summary::of(&event, doubt.as_ref()),
+        summary: summary::of(&event, uncertainty.as_ref()),
         name: match event.subject() {
             Subject::Keys => event.name.escape_ascii().to_string(),
             _ => String::from_utf8_lossy(&event.name).into_owned(),
@@ -174,7 +174,7 @@ fn public(mut event: Event, restores: &[Restore]) -> v1::HistoryEvent {
         attempt: event.attempt,
         schedule: event.schedule,
         count: event.count,
-        unknown: doubt.map(|it| it.gap),
+        unknown: uncertainty.map(|it| it.gap),
         first_job: event.first_job,
         last_job: event.last_job,
     }

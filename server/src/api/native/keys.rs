@@ -25,7 +25,7 @@ use prost::Message;
 
 use crate::{
     api::{
-        etcd::kv::{convert, encode, estimate::Admission},
+        etcd::kv::{convert, encode, estimate::WritePermit},
         native::{dispatch::service, validate},
         response::{Outgoing, encoding::Encoding},
     },
@@ -56,22 +56,22 @@ pub(crate) async fn write(
     check_size(context, &request)?;
     let guard = validate::guard(request.guard)?;
     let guard = guard.ok_or(Invalid::Argument("guard: required"))?;
-    let (admission, write) = match request.write {
+    let (permit, write) = match request.write {
         Some(WriteOp::Put(put)) => {
             let put = convert::put(put);
             txn::check_put(&put).map_err(wrong)?;
-            (Admission::of_put(context, &put).await?, Write::Put(put))
+            (WritePermit::of_put(context, &put).await?, Write::Put(put))
         }
         Some(WriteOp::Delete(delete)) => {
             let delete = convert::delete(delete);
             txn::check_delete(&delete).map_err(wrong)?;
-            let admission = Admission::of_delete(context, &delete).await?;
-            (admission, Write::DeleteRange(delete))
+            let permit = WritePermit::of_delete(context, &delete).await?;
+            (permit, Write::DeleteRange(delete))
         }
         Some(WriteOp::Txn(txn)) => {
             let txn = convert::txn(txn);
             txn::check(&txn, context.settings.max_txn_ops).map_err(wrong)?;
-            (Admission::of_txn(context, &txn).await?, Write::Txn(txn))
+            (WritePermit::of_txn(context, &txn).await?, Write::Txn(txn))
         }
         None => return Err(Invalid::Argument("write: required").into()),
     };
@@ -93,7 +93,7 @@ pub(crate) async fn write(
         header,
         written: written(reply, revision),
     };
-    Ok(admission.respond(build, split).await)
+    Ok(permit.respond(build, split).await)
 }
 
 fn written(reply: OperationReply, revision: Revision) -> Option<Written> {

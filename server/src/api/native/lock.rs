@@ -18,7 +18,7 @@ use conclave_proto::{
 };
 
 use crate::{
-    api::native::{convert, dispatch::service, obstacle, validate},
+    api::native::{blocking_key, convert, dispatch::service, validate},
     node::{
         context::ServiceContext,
         replicated::{self, Header, REQUEST_ID_REUSED, filled_page, run_without_request_id},
@@ -73,7 +73,7 @@ pub(crate) async fn acquire(
         }
     };
     let outcome = acquirer.run(context, command).await;
-    obstacle::explain(context, names, outcome).await
+    blocking_key::explain(context, names, outcome).await
 }
 
 pub(crate) async fn acquire_set(
@@ -101,7 +101,7 @@ pub(crate) async fn acquire_set(
         })
     };
     let outcome = acquirer.run(context, command).await;
-    obstacle::explain(context, names, outcome).await
+    blocking_key::explain(context, names, outcome).await
 }
 
 /// The party to store. It only serves the deadlock report, so an unfinished upgrade drops it.
@@ -330,7 +330,7 @@ async fn check(
         return Err(UNEXPECTED_RESPONSE);
     };
     let obstacle = match awaited {
-        Some(names) => obstacle::find(context, names).await.unwrap_or_default(),
+        Some(names) => blocking_key::find(context, names).await.unwrap_or_default(),
         None => String::new(),
     };
     Ok(v1::CheckResponse {

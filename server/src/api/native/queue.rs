@@ -53,7 +53,7 @@ use crate::{
         validate::{self, WAIT_WITHOUT_ID_MS_MAX},
     },
     api::response::{self, Placeholder},
-    budget::stall::Holds,
+    budget::stall::HeldMemory,
     methods::Method,
     node::{
         context::ServiceContext,
@@ -128,7 +128,7 @@ service! {
             response::Outgoing::<v1::WorkResponse>::from(message).forced(&budget)
         };
         let responses = responses.map(|responses| responses.map_ok(force));
-        Ok(response::streamed(&self.0.budget, Holds::Budget, responses))
+        Ok(response::streamed(&self.0.budget, HeldMemory::Budget, responses))
     }
 }
 

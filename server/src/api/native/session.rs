@@ -53,11 +53,11 @@ service! {
         &self,
         request: Request<Streaming<v1::WatchSessionsRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let follow = async {
-            let events = events::follow(Arc::clone(&self.0), request.into_inner());
+        let subscribe = async {
+            let events = events::subscribe(Arc::clone(&self.0), request.into_inner());
             Ok(ReceiverStream::new(events))
         };
-        self.0.stream(Method::SessionWatch, follow).await
+        self.0.stream(Method::SessionWatch, subscribe).await
     }
 }
 

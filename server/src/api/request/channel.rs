@@ -15,7 +15,7 @@ use crate::{
     methods::Method,
 };
 
-/// A larger frame is divided into frames of about this size, which bounds what is buffered for its
+/// A larger frame is split into frames of about this size, which bounds what is buffered for its
 /// small calls. Ordinary frames stay below it, and are passed on whole.
 pub(super) const FRAME_BYTES: usize = 64 << 10;
 /// Enough for the start of a call, up to the end of its method's name.
@@ -38,14 +38,14 @@ pub(crate) enum LargeCall {
 /// A request extension. Each large call is followed by an ordinary frame, which may be empty.
 pub(crate) type LargeCalls = Arc<mpsc::UnboundedReceiver<LargeCall>>;
 
-/// Divides the large frames of one stream.
-pub(super) struct Divider {
+/// Splits the large frames of one stream.
+pub(super) struct FrameSplitter {
     pub(super) large: mpsc::UnboundedSender<LargeCall>,
     /// The unread bytes of the current frame.
     pub(super) left: usize,
 }
 
-impl Divider {
+impl FrameSplitter {
     /// Reads calls up to the next large one. Returns a gRPC message with the small ones.
     pub(super) async fn next(
         &mut self,

@@ -21,7 +21,7 @@ use super::{
     Large, Outgoing,
     encoding::{Encoding, PIECE_BYTES},
 };
-use crate::{api::framing::prefix, budget::Budget, pacer};
+use crate::{api::framing::prefix, budget::Budget, time_slice};
 
 const IN_MEMORY: &str = "a vector grows as needed";
 
@@ -151,7 +151,7 @@ async fn compress(mut plain: Encoding) -> Result<Encoding, Status> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     let mut compressed = Encoding::default();
     while let Some(piece) = plain.next_piece().await? {
-        pacer::step().await;
+        time_slice::step().await;
         encoder.write_all(&piece)?;
         compressed = compressed.then(Encoding::raw(std::mem::take(encoder.get_mut())));
     }

@@ -5,21 +5,21 @@ use conclave_core::{
     roster::Roster,
 };
 
-use super::{place::Place, round::Round};
+use super::{local_state::LocalState, round::Round};
 use crate::config::options::Url;
 
 pub(super) const IDLE: &str = "this member was removed, and stays idle; stop this server for good, \
     or restart it to join again";
 
-pub(super) fn on(obstacle: &Obstacle, place: &Place, round: &Round) -> String {
-    let name = |position: usize| place.list[position].0.as_str();
+pub(super) fn on(obstacle: &Obstacle, local: &LocalState, round: &Round) -> String {
+    let name = |position: usize| local.list[position].0.as_str();
     let names = |cluster| Vec::from_iter(round.members_of(cluster).map(|it| name(it.0))).join(", ");
     match obstacle {
-        Obstacle::OwnAddress => own_address(place, round),
+        Obstacle::OwnAddress => own_address(local, round),
         Obstacle::Silent(silent) => format!(
             "no cluster responds, and none is founded until all listed servers do; start {}, or \
              take any that are gone for good off --members on all servers",
-            Vec::from_iter(silent.iter().map(|it| silence(*it, place, round))).join(", ")
+            Vec::from_iter(silent.iter().map(|it| silence(*it, local, round))).join(", ")
         ),
         Obstacle::SameProcess(first, second) => format!(
             "no cluster is founded while one server responds for both {} and {}; correct the DNS \
@@ -63,14 +63,14 @@ pub(super) fn on(obstacle: &Obstacle, place: &Place, round: &Round) -> String {
              correct --name and --members, or run `conclave member remove {id}` if this server \
              replaces it"
         ),
-        Obstacle::Rival(position, cluster) => rival(place, round, *position, *cluster),
-        Obstacle::Copy(position) => copy(place, name(*position)),
-        Obstacle::Outdated => outdated(place),
+        Obstacle::Rival(position, cluster) => rival(local, round, *position, *cluster),
+        Obstacle::Copy(position) => copy(local, name(*position)),
+        Obstacle::Outdated => outdated(local),
     }
 }
 
-fn rival(place: &Place, round: &Round, position: usize, cluster: u64) -> String {
-    let own = &place.settings.topology;
+fn rival(local: &LocalState, round: &Round, position: usize, cluster: u64) -> String {
+    let own = &local.settings.topology;
     let other = match cluster == own.cluster {
         true => "another cluster with the same ID".to_owned(),
         false => format!("cluster {cluster:x}"),
@@ -85,8 +85,8 @@ fn rival(place: &Place, round: &Round, position: usize, cluster: u64) -> String 
          server's data is obsolete, move {} away and restart",
         own.cluster,
         voters_in(&own.membership()),
-        place.list[position].0,
-        place.settings.data_dir.display()
+        local.list[position].0,
+        local.settings.data_dir.display()
     )
 }
 
@@ -107,13 +107,13 @@ fn voters_in(roster: &Roster) -> String {
 }
 
 /// Advice for a starting member that the list does not have at its `recorded` address.
-pub(super) fn unlisted(place: &Place, recorded: &Url) -> String {
-    match place.list.iter().find(|it| it.1.is_same_endpoint(recorded)) {
+pub(super) fn unlisted(local: &LocalState, recorded: &Url) -> String {
+    match local.list.iter().find(|it| it.1.is_same_endpoint(recorded)) {
         Some((other, _)) => format!(
             "this server has the data of the member at {recorded}, which --members calls {other}; \
              if this machine is a clone of that one, move {} away and restart; otherwise correct \
              --name or the list",
-            place.settings.data_dir.display()
+            local.settings.data_dir.display()
         ),
         None => format!(
             "--members does not list this member at {recorded}, so it cannot replace itself if it \
@@ -123,46 +123,46 @@ pub(super) fn unlisted(place: &Place, recorded: &Url) -> String {
     }
 }
 
-fn copy(place: &Place, original: &str) -> String {
+fn copy(local: &LocalState, original: &str) -> String {
     format!(
         "this server has the data of a cluster's only voter at the address of {original}, as a \
          clone of that machine would; to join that cluster, move {} away and restart; if the member \
          has moved here instead, take {original} off this server's --members, restart, and run \
          `conclave member update`",
-        place.settings.data_dir.display()
+        local.settings.data_dir.display()
     )
 }
 
-fn outdated(place: &Place) -> String {
+fn outdated(local: &LocalState) -> String {
     format!(
         "this server's data is older than what another member knows of it, as after a machine was \
          reverted to an image; to join the cluster again, move {} away and restart; if the other \
          members are obsolete instead, stop them and restart this server",
-        place.settings.data_dir.display()
+        local.settings.data_dir.display()
     )
 }
 
-fn own_address(place: &Place, round: &Round) -> String {
-    let name = &place.settings.name;
-    match place.position() {
+fn own_address(local: &LocalState, round: &Round) -> String {
+    let name = &local.settings.name;
+    match local.position() {
         None => format!(
             "this member was removed, and --members does not list `{name}`; stop this server for \
              good, or add it to the list"
         ),
         Some(own) if round.found[own] == Presence::Silent => format!(
             "this server cannot reach itself as {}; check --members, --listen-peer-urls and the DNS",
-            silence(own, place, round)
+            silence(own, local, round)
         ),
         Some(own) => format!(
             "another process responds at this server's address {}; check --name and --members, or \
              stop one of the two",
-            place.list[own].1
+            local.list[own].1
         ),
     }
 }
 
-fn silence(position: usize, place: &Place, round: &Round) -> String {
-    let (name, url) = &place.list[position];
+fn silence(position: usize, local: &LocalState, round: &Round) -> String {
+    let (name, url) = &local.list[position];
     let reason = round.details[position].clone().err().unwrap_or_default();
     format!("{name} ({url}: {reason})")
 }

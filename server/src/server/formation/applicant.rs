@@ -13,13 +13,13 @@ use super::{
     Plan, advice,
     founder::Founder,
     lobby::Lobby,
-    member::{Admission, End},
+    local_state::LocalState,
+    member::{End, StartParameters},
     own_name,
-    place::Place,
     round::{RESUME_WITHIN, Round},
 };
 use crate::{
-    peers::{Dialler, seats},
+    peers::{Dialler, membership},
     random::random,
     server::{ServerError, startup, systemd},
     storage::{founding, learner, removed},
@@ -39,35 +39,35 @@ const ROUND_WITHIN: Duration = Duration::from_secs(20);
 const LOOKUP_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) struct Applicant<'a> {
-    place: Place,
+    local: LocalState,
     plan: &'a Plan,
     dialler: Dialler,
     founder: Founder,
 }
 
 impl<'a> Applicant<'a> {
-    pub(super) fn new(place: Place, plan: &'a Plan) -> Result<Self, ServerError> {
-        let settings = &place.settings;
+    pub(super) fn new(local: LocalState, plan: &'a Plan) -> Result<Self, ServerError> {
+        let settings = &local.settings;
         Ok(Self {
             dialler: Dialler::new(settings.peer_mode, settings.peer_tls.as_ref())?,
             founder: Founder::default(),
-            place,
+            local,
             plan,
         })
     }
 
     /// Returns when the server may start as a member, which an idle one never may.
-    pub(super) async fn run(mut self, last: &End) -> Result<Admission, ServerError> {
+    pub(super) async fn run(mut self, last: &End) -> Result<StartParameters, ServerError> {
         let (directory, rivals) = match last {
             End::Removed => return self.stay_idle().await,
-            End::Yielded(rivals) => (self.place.directory.clone(), rivals.clone()),
-            End::Rejected => (self.place.directory.clone(), Rivals::default()),
+            End::Yielded(rivals) => (self.local.directory.clone(), rivals.clone()),
+            End::Rejected => (self.local.directory.clone(), Rivals::default()),
         };
         let candidate = self.candidate(directory.unwrap_or(Directory::Empty));
-        let checked = Arc::clone(&self.place.data);
+        let checked = Arc::clone(&self.local.data);
         let lobby = Lobby::new(candidate.remembering(rivals), Some(checked));
         self.await_addresses(&lobby).await?;
-        let hint = own_name::unreachable(&self.place);
+        let hint = own_name::unreachable(&self.local);
         let (may_resume, hint) = tokio::join!(self.may_resume(&lobby), hint);
         if let Some(hint) = hint {
             tracing::warn!("{hint}");
@@ -75,34 +75,34 @@ impl<'a> Applicant<'a> {
         }
         // A probe that succeeded now would not expect the long silence of reading a log.
         if !may_resume {
-            lobby.open(&self.place.settings)?;
+            lobby.open(&self.local.settings)?;
             while !self.advance(&lobby).await? {
                 time::sleep(ROUND_EVERY).await;
             }
         }
-        Admission::new(self.place, self.founder.staged)
+        StartParameters::new(self.local, self.founder.staged)
     }
 
     /// Ignores its directory, since deleting that is no reason to join again.
-    async fn stay_idle(self) -> Result<Admission, ServerError> {
+    async fn stay_idle(self) -> Result<StartParameters, ServerError> {
         let lobby = Lobby::new(self.candidate(Directory::Removed(0, NodeId(0))), None);
         self.await_addresses(&lobby).await?;
-        lobby.open(&self.place.settings)?;
+        lobby.open(&self.local.settings)?;
         lobby.stay(advice::IDLE);
         pending().await
     }
 
     fn candidate(&self, directory: Directory) -> Candidate {
-        Candidate::new(self.place.own(), self.place.entries(), random(), directory)
+        Candidate::new(self.local.own(), self.local.entries(), random(), directory)
     }
 
     /// Waits until the server's own name leads to an address on which it can listen.
     async fn await_addresses(&self, lobby: &Arc<Lobby>) -> Result<(), ServerError> {
-        if !self.place.lacks_address {
+        if !self.local.lacks_address {
             return Ok(());
         }
         loop {
-            let mut settings = self.place.settings.clone();
+            let mut settings = self.local.settings.clone();
             if lobby.has_probes() {
                 settings.listen_metrics.clear();
             }
@@ -110,9 +110,9 @@ impl<'a> Applicant<'a> {
             let Ok(Err(error)) = checked else {
                 return Ok(());
             };
-            let reason = self.place.awaited.reason(&error).ok_or(error)?;
+            let reason = self.local.awaited_host.reason(&error).ok_or(error)?;
             // The probes' address may be the one that is missing.
-            lobby.open_probes(&self.place.settings).ok();
+            lobby.open_probes(&self.local.settings).ok();
             // `systemctl start` would otherwise wait with the server.
             systemd::notify(systemd::READY);
             lobby.wait(&reason);
@@ -121,11 +121,11 @@ impl<'a> Applicant<'a> {
     }
 
     async fn may_resume(&self, lobby: &Lobby) -> bool {
-        match self.place.directory {
+        match self.local.directory {
             None => true,
             Some(Directory::Empty) => false,
             Some(_) => {
-                let round = Round::ask(&self.dialler, &self.place, RESUME_WITHIN).await;
+                let round = Round::ask(&self.dialler, &self.local, RESUME_WITHIN).await;
                 lobby.candidate().decide(&round.found) == Step::Resume
             }
         }
@@ -133,8 +133,8 @@ impl<'a> Applicant<'a> {
 
     /// Asks all servers. If its own name resolves to loopback, this one counts as found.
     async fn ask(&self, lobby: &Lobby) -> Round {
-        let round = Round::ask(&self.dialler, &self.place, ROUND_WITHIN);
-        let (mut round, own) = tokio::join!(round, own_name::on_loopback(&self.place));
+        let round = Round::ask(&self.dialler, &self.local, ROUND_WITHIN);
+        let (mut round, own) = tokio::join!(round, own_name::on_loopback(&self.local));
         if let Some((position, _)) = own {
             round.assume_own(position, lobby.candidate().presence());
         }
@@ -144,7 +144,7 @@ impl<'a> Applicant<'a> {
     /// Asks all servers, and acts on their responses. Returns whether the server may start.
     async fn advance(&mut self, lobby: &Lobby) -> Result<bool, ServerError> {
         let round = self.ask(lobby).await;
-        let data_dir = self.place.data.check()?;
+        let data_dir = self.local.data.check()?;
         let step = lobby.candidate().decide(&round.found);
         if !matches!(
             step,
@@ -161,9 +161,9 @@ impl<'a> Applicant<'a> {
                 founding::commit(data_dir)?;
                 return Ok(true);
             }
-            Step::Found => self.founder.stage(&self.place, self.plan, lobby).await,
+            Step::Found => self.founder.stage(&self.local, self.plan, lobby).await,
             Step::Take(node, view) => match self.check_room() {
-                Ok(()) => return self.place.take(node, &view).map(|()| true),
+                Ok(()) => return self.local.assign_to(node, &view).map(|()| true),
                 lacking => lacking,
             },
             Step::Request(cluster, request) => {
@@ -171,7 +171,7 @@ impl<'a> Applicant<'a> {
                 self.request(&round, cluster, request, process).await
             }
             Step::Wait(obstacle) => {
-                lobby.wait(&advice::on(&obstacle, &self.place, &round));
+                lobby.wait(&advice::on(&obstacle, &self.local, &round));
                 Ok(())
             }
         };
@@ -183,7 +183,7 @@ impl<'a> Applicant<'a> {
     }
 
     fn check_room(&self) -> Result<(), String> {
-        let path = &self.place.settings.data_dir;
+        let path = &self.local.settings.data_dir;
         match removed::lacking_bytes(path) {
             Ok(0) => Ok(()),
             Ok(bytes) => Err(format!(
@@ -198,7 +198,7 @@ impl<'a> Applicant<'a> {
 
     /// Whether the server is to be a learner. Notes that on the disk if its former member tells.
     fn is_learner(&self, cluster: u64, request: Request) -> Result<bool, String> {
-        let path = &self.place.settings.data_dir;
+        let path = &self.local.settings.data_dir;
         let known = match request {
             Request::Vacate { is_learner, .. } if is_learner => {
                 learner::record(path, cluster).map(|()| true)
@@ -223,9 +223,9 @@ impl<'a> Applicant<'a> {
             return self.request_as_client(round, request, is_learner).await;
         };
         let (position, view) = grantors[chosen];
-        let (grantor, url) = &self.place.list[position];
+        let (grantor, url) = &self.local.list[position];
         let (own, (user, password)) = (
-            self.place.own(),
+            self.local.own(),
             self.plan.login.clone().unwrap_or_default(),
         );
         let (vacates, done) = match request {
@@ -244,7 +244,7 @@ impl<'a> Applicant<'a> {
             password,
             process,
         };
-        let granted = seats::request(&self.dialler, url, view, request).await;
+        let granted = membership::request(&self.dialler, url, view, request).await;
         granted
             .map_err(|error| format!("{grantor} has not granted this server a seat: {error}"))?;
         tracing::info!(through = grantor, "{done}");
@@ -257,14 +257,14 @@ impl<'a> Applicant<'a> {
         request: Request,
         is_learner: bool,
     ) -> Result<(), String> {
-        let own = self.place.own();
+        let own = self.local.own();
         let remedy = match (request, self.plan.add_as_client.clone()) {
             (Request::Vacate { node, .. }, _) => format!(
                 "make sure that {} leads to this machine, and run `conclave member remove {node}`",
                 own.peer_url
             ),
             (Request::Add, Some(add)) if !is_learner && !round.assumes_own => {
-                let mut options = self.place.options.clone();
+                let mut options = self.local.options.clone();
                 options.initial_cluster.clone_from(&self.plan.members);
                 let added = task::spawn_blocking(move || add(options)).await;
                 return added.map_err(|error| error.to_string())?;

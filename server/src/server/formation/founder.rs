@@ -13,7 +13,7 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{Plan, lobby::Lobby, place::Place};
+use super::{Plan, lobby::Lobby, local_state::LocalState};
 use crate::{
     config::options::{ClusterState, Settings},
     storage::{
@@ -55,7 +55,7 @@ impl Founder {
     /// Sets `staged`, or returns why the server must wait.
     pub(super) async fn stage(
         &mut self,
-        place: &Place,
+        local: &LocalState,
         plan: &Plan,
         lobby: &Lobby,
     ) -> Result<(), String> {
@@ -63,7 +63,7 @@ impl Founder {
         if let Some((reason, _)) = self.failure.as_ref().filter(|it| began < it.1) {
             return Err(reason.clone());
         }
-        let staged = attempt(place, plan, lobby).await;
+        let staged = attempt(local, plan, lobby).await;
         self.spent += began.elapsed();
         let retry_at = Instant::now() + self.spent.min(PAUSE_MAX);
         self.failure = staged.as_ref().err().map(|it| (it.clone(), retry_at));
@@ -73,13 +73,13 @@ impl Founder {
     }
 }
 
-async fn attempt(place: &Place, plan: &Plan, lobby: &Lobby) -> Result<Staged, String> {
+async fn attempt(local: &LocalState, plan: &Plan, lobby: &Lobby) -> Result<Staged, String> {
     let began = Instant::now();
     if let Some(location) = &plan.restore_from {
         lobby.stay(&format!("all listed servers are empty: reading {location}"));
     }
-    let newest = find(&place.settings, plan).await?;
-    let staged = write(place, plan, newest).await?;
+    let newest = find(&local.settings, plan).await?;
+    let staged = write(local, plan, newest).await?;
     time::sleep_until(lobby.opened_at().unwrap_or(began) + FORMER_PEERS_WITHIN).await;
     if matches!(staged, Staged::Restored(..)) {
         lobby.stay("giving the lock holders of the lost cluster 30 seconds to notice");
@@ -130,9 +130,9 @@ pub(super) fn describe(others: &[String]) -> String {
     }
 }
 
-async fn write(place: &Place, plan: &Plan, newest: Newest) -> Result<Staged, String> {
+async fn write(local: &LocalState, plan: &Plan, newest: Newest) -> Result<Staged, String> {
     let (keeps_revisions, needed) = (plan.keeps_revisions, voters_needed(plan.members.len()));
-    let (settings, data) = (place.settings.clone(), Arc::clone(&place.data));
+    let (settings, data) = (local.settings.clone(), Arc::clone(&local.data));
     let staged = match &newest {
         Newest::Found(it) => Staged::Restored(it.name.clone(), it.saved_at),
         Newest::Unmatched(others) => Staged::Empty(others.clone()),
@@ -151,7 +151,7 @@ async fn write(place: &Place, plan: &Plan, newest: Newest) -> Result<Staged, Str
     });
     let written = written.await;
     // The snapshot is not to blame then.
-    place
+    local
         .data
         .unreplaced()
         .map_err(|_| "the data directory was replaced")?;

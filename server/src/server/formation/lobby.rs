@@ -25,7 +25,7 @@ use crate::{
     config::options::Settings,
     metrics::Metrics,
     net::{self, ConnectionReceiver},
-    peers::seats,
+    peers::membership,
     server::{
         ServerError,
         listeners::{Listener, bind_all, client_acceptors, listen_all, peer_acceptors},
@@ -45,14 +45,14 @@ pub(super) struct Lobby {
     candidate: Mutex<Candidate>,
     /// The directory that the candidate describes, unless it no longer matters.
     data: Option<Arc<DataDirectory>>,
-    notice: Mutex<Notice>,
+    status: Mutex<WaitStatus>,
     has_probes: OnceLock<()>,
     opened_at: OnceLock<Instant>,
 }
 
 /// What the server is waiting for.
 #[derive(Debug, Default)]
-struct Notice {
+struct WaitStatus {
     text: String,
     /// A likely cause of any wait.
     hint: Option<String>,
@@ -70,7 +70,7 @@ impl Lobby {
         Arc::new(Self {
             candidate: Mutex::new(candidate),
             data,
-            notice: Mutex::default(),
+            status: Mutex::default(),
             has_probes: OnceLock::new(),
             opened_at: OnceLock::new(),
         })
@@ -82,8 +82,8 @@ impl Lobby {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn notice(&self) -> MutexGuard<'_, Notice> {
-        self.notice.lock().unwrap_or_else(PoisonError::into_inner)
+    fn status(&self) -> MutexGuard<'_, WaitStatus> {
+        self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn opened_at(&self) -> Option<Instant> {
@@ -134,7 +134,7 @@ impl Lobby {
         while let Some(connection) = connections.next().await {
             let lobby = Arc::clone(&self);
             tokio::spawn(async move {
-                let served = seats::serve_while_waiting(connection, || lobby.presence());
+                let served = membership::serve_while_waiting(connection, || lobby.presence());
                 if let Some(roster) = served.await {
                     lobby.candidate().greeted(&roster);
                 }
@@ -151,34 +151,34 @@ impl Lobby {
 
     /// Appends a likely cause to the reason of every wait.
     pub(super) fn add_to_waits(&self, hint: String) {
-        self.notice().hint = Some(hint);
+        self.status().hint = Some(hint);
     }
 
     /// Reports why the server cannot go on.
     pub(super) fn wait(&self, reason: &str) {
-        let mut notice = self.notice();
-        notice
+        let mut status = self.status();
+        status
             .live_until
             .get_or_insert_with(|| Instant::now() + LIVE_FOR);
-        notice.is_busy = false;
-        let hint = String::from_iter(notice.hint.iter().map(|it| format!("; also, {it}")));
-        notice.post(&format!("waiting: {reason}{hint}"));
+        status.is_busy = false;
+        let hint = String::from_iter(status.hint.iter().map(|it| format!("; also, {it}")));
+        status.post(&format!("waiting: {reason}{hint}"));
     }
 
     /// Reports a state that a restart must not interrupt.
     pub(super) fn stay(&self, state: &str) {
-        let mut notice = self.notice();
-        notice.is_busy = true;
-        notice.post(state);
+        let mut status = self.status();
+        status.is_busy = true;
+        status.post(state);
     }
 
     /// Gives the next wait its full time.
     pub(super) fn note_progress(&self) {
-        self.notice().live_until = None;
+        self.status().live_until = None;
     }
 }
 
-impl Notice {
+impl WaitStatus {
     fn post(&mut self, text: &str) {
         // It may quote another server.
         self.text = text.replace(char::is_control, " ");
@@ -209,13 +209,13 @@ fn accept(listeners: Vec<Listener>) -> ConnectionReceiver {
 }
 
 async fn probe(State(lobby): State<Arc<Lobby>>, uri: Uri) -> (StatusCode, String) {
-    let notice = lobby.notice();
-    let is_live = notice.is_busy || notice.live_until.is_none_or(|it| Instant::now() < it);
+    let status = lobby.status();
+    let is_live = status.is_busy || status.live_until.is_none_or(|it| Instant::now() < it);
     match uri.path().starts_with("/livez") && is_live {
         true => (StatusCode::OK, "ok\n".to_owned()),
         false => (
             StatusCode::SERVICE_UNAVAILABLE,
-            format!("{}\n", notice.text),
+            format!("{}\n", status.text),
         ),
     }
 }
@@ -238,7 +238,7 @@ mod tests {
             StatusCode::SERVICE_UNAVAILABLE,
             "waiting: for c\n".to_owned(),
         );
-        *lobby.notice().live_until.as_mut().unwrap() -= LIVE_FOR;
+        *lobby.status().live_until.as_mut().unwrap() -= LIVE_FOR;
         lobby.wait("for c");
         assert_eq!(get("/livez").await, waiting);
         assert_eq!(get("/readyz").await, waiting);

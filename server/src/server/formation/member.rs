@@ -17,7 +17,7 @@ use tokio::{
 use super::{
     Plan, advice,
     founder::{self, Staged},
-    place::Place,
+    local_state::LocalState,
     rivals,
 };
 use crate::{
@@ -43,7 +43,7 @@ const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// All that is needed to start the member.
 #[derive(Debug)]
-pub(super) struct Admission {
+pub(super) struct StartParameters {
     options: Options,
     extra: ExtraOptions,
     list: Vec<(String, Url)>,
@@ -61,30 +61,30 @@ pub(super) enum End {
     Yielded(Rivals),
 }
 
-impl Admission {
+impl StartParameters {
     /// Unlocks the directory.
-    pub(super) fn new(place: Place, founded: Option<Staged>) -> Result<Self, ServerError> {
-        let (mut options, mut extra) = (place.options.clone(), place.settings.extra.clone());
-        let data_dir = place.data.unreplaced()?;
+    pub(super) fn new(local: LocalState, founded: Option<Staged>) -> Result<Self, ServerError> {
+        let (mut options, mut extra) = (local.options.clone(), local.settings.extra.clone());
+        let data_dir = local.data.unreplaced()?;
         learner::forget(data_dir).map_err(failed(data_dir))?;
-        extra.list = place.entries();
-        if place.directory.is_some()
+        extra.list = local.entries();
+        if local.directory.is_some()
             && let Some(recorded) = members::load(data_dir)?
         {
             options.initial_cluster.clear();
             // A shorter list is how an operator gives up on servers that never came.
-            let needed = voters_needed(place.list.len());
+            let needed = voters_needed(local.list.len());
             extra.voters_needed = founding::voters_needed(data_dir, recorded.cluster).min(needed);
             let own = &recorded.own().peer_url;
-            if place
+            if local
                 .listed_url()
                 .is_none_or(|it| !it.is_same_endpoint(own))
             {
-                tracing::warn!("{}", advice::unlisted(&place, own));
+                tracing::warn!("{}", advice::unlisted(&local, own));
             }
         }
         Ok(Self {
-            list: place.list,
+            list: local.list,
             options,
             extra,
             founded,
@@ -93,16 +93,16 @@ impl Admission {
 }
 
 pub(super) fn run(
-    admission: Admission,
+    parameters: StartParameters,
     plan: &Plan,
     shutdown: &mut Requests,
 ) -> Result<End, ServerError> {
-    let Admission {
+    let StartParameters {
         list,
         options,
         extra,
         founded,
-    } = admission;
+    } = parameters;
     let password = plan
         .login
         .clone()

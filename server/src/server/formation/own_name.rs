@@ -5,7 +5,7 @@
 //! no record yet, or still that of its predecessor.
 //!
 //! A loopback address says nothing about where the name leads for others, so the server takes it to
-//! lead here, and leaves the check to the member that grants its seat. A missing or foreign address
+//! lead here, and leaves the check to the member that adds it. A missing or foreign address
 //! cannot be listened on, so the server waits for the right one. It never listens anywhere else
 //! instead, since that could expose it to a network that the operator has not chosen.
 
@@ -14,7 +14,7 @@ use std::{error::Error as _, io::ErrorKind, net::IpAddr, time::Duration};
 use futures_util::future::join_all;
 use tokio::{net::lookup_host, time};
 
-use super::place::Place;
+use super::local_state::LocalState;
 use crate::{
     config::options::{Address, Url},
     net::BindError,
@@ -42,21 +42,21 @@ async fn loopback_of(url: &Url) -> Option<IpAddr> {
 
 /// The server's position on the list, and the loopback address to which its name resolves. `None`
 /// also if all the other names do, since the servers then share one machine.
-pub(super) async fn on_loopback(place: &Place) -> Option<(usize, IpAddr)> {
-    let position = place.position()?;
-    let address = loopback_of(&place.list[position].1).await?;
-    let all = join_all(place.list.iter().map(|it| loopback_of(&it.1))).await;
+pub(super) async fn on_loopback(local: &LocalState) -> Option<(usize, IpAddr)> {
+    let position = local.position()?;
+    let address = loopback_of(&local.list[position].1).await?;
+    let all = join_all(local.list.iter().map(|it| loopback_of(&it.1))).await;
     (all.len() == 1 || all.contains(&None)).then_some((position, address))
 }
 
 /// Advice for a server that listens for peers only at its name, if that resolves to loopback.
-pub(super) async fn unreachable(place: &Place) -> Option<String> {
-    let url = place.listed_url()?;
+pub(super) async fn unreachable(local: &LocalState) -> Option<String> {
+    let url = local.listed_url()?;
     let has_host = |it: &Address| it.url().is_some_and(|it| it.host() == url.host());
-    if !place.settings.listen_peer.iter().all(has_host) {
+    if !local.settings.listen_peer.iter().all(has_host) {
         return None;
     }
-    let (_, address) = on_loopback(place).await?;
+    let (_, address) = on_loopback(local).await?;
     Some(format!(
         "this machine resolves {} to {address}, so no other machine can reach this server; set \
          --listen-peer-urls to its address on the network, and restart",
@@ -66,9 +66,9 @@ pub(super) async fn unreachable(place: &Place) -> Option<String> {
 
 /// The addresses that a server may have to wait for: those with the host of its own entry.
 #[derive(Clone, Debug)]
-pub(super) struct Awaited(Option<String>);
+pub(super) struct AwaitedHost(Option<String>);
 
-impl Awaited {
+impl AwaitedHost {
     /// An IP address that an operator has set, and that is not local, is a mistake, and so is not
     /// awaited. The list's entry is the default of `--listen-peer-urls` if `is_default`.
     pub(super) fn new(listed: Option<&Url>, is_default: bool) -> Self {

@@ -6,8 +6,8 @@ use conclave_core::formation::{Presence, View};
 use futures_util::future::join_all;
 use tokio::time;
 
-use super::place::Place;
-use crate::peers::{Dialler, seats};
+use super::local_state::LocalState;
+use crate::peers::{Dialler, membership};
 
 /// The longest that silent servers delay each of the two rounds of a restarting member. Short,
 /// since after a full outage the others may all be down.
@@ -17,19 +17,19 @@ pub(super) const RESUME_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub(super) found: Vec<Presence>,
-    /// Why each is silent, or else whether it understands requests for seats.
+    /// Why each server is silent, or else whether it understands membership requests.
     pub(super) details: Vec<Result<bool, String>>,
     /// Whether this server merely assumes that its address leads the others to it.
     pub(super) assumes_own: bool,
 }
 
 impl Round {
-    pub(super) async fn ask(dialler: &Dialler, place: &Place, within: Duration) -> Self {
-        let entries = place.entries();
-        let asked = (place.list.iter())
-            .map(|it| time::timeout(within, seats::ask(dialler, &it.1, &entries)));
+    pub(super) async fn ask(dialler: &Dialler, local: &LocalState, within: Duration) -> Self {
+        let entries = local.entries();
+        let asked = (local.list.iter())
+            .map(|it| time::timeout(within, membership::ask(dialler, &it.1, &entries)));
         let responses = join_all(asked).await.into_iter().map(|it| match it {
-            Ok(Ok((presence, grants_seats))) => (presence, Ok(grants_seats)),
+            Ok(Ok((presence, understands_requests))) => (presence, Ok(understands_requests)),
             Ok(Err(error)) => (Presence::Silent, Err(error.to_string())),
             Err(_) => (Presence::Silent, Err("timed out".to_owned())),
         });
@@ -58,8 +58,9 @@ impl Round {
         })
     }
 
-    /// Those of them to ask for a seat. A member of 0.1.5 would remove a healthy successor of this
-    /// server, so it is asked only if there is no other, and the address is known to lead here.
+    /// The members of a cluster that this server may send a membership request to. A member of
+    /// 0.1.5 would remove a healthy successor of this server, so it is asked only if there is no
+    /// other, and the address is known to lead here.
     pub(super) fn grantors(&self, cluster: u64) -> Vec<(usize, &View)> {
         let grants =
             |(at, view): &(usize, &View)| view.has_leader() && self.details[*at] == Ok(true);

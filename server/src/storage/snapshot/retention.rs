@@ -11,7 +11,7 @@ use conclave_core::ids::Revision;
 
 use super::{
     Store,
-    marks::{self, Marks},
+    header::{self, Header},
 };
 
 const IS_MORE_COMPLETE: &str = "it lacks fewer job bodies than the newer ones";
@@ -26,7 +26,7 @@ pub(super) type Verdict = (PathBuf, Option<&'static str>);
 
 struct Backup<'a> {
     path: &'a Path,
-    marks: Marks,
+    header: Header,
     revision: Revision,
 }
 
@@ -67,17 +67,17 @@ impl<'a> Backup<'a> {
         let file = store.open(path)?;
         Ok(Self {
             path,
-            marks: Marks::of(&*file)?,
-            revision: marks::revision(&*file)?,
+            header: Header::of(&*file)?,
+            revision: header::revision(&*file)?,
         })
     }
 
     fn reason_to_stay(&self, store: &Store, newer: &[Self]) -> Option<&'static str> {
-        let is_related = |it: &Self| it.marks.cluster == self.marks.cluster;
+        let is_related = |it: &Self| it.header.cluster == self.header.cluster;
         let replaces = |it: &Self| is_related(it) && store.is_intact(it.path);
         if newer
             .iter()
-            .all(|it| self.marks.lost_bodies < it.marks.lost_bodies)
+            .all(|it| self.header.lost_bodies < it.header.lost_bodies)
         {
             Some(IS_MORE_COMPLETE)
         } else if self.revision > newer[0].revision {

@@ -107,9 +107,9 @@ pub(super) async fn reserve_for_read(
 }
 
 /// The permission to propose a write whose result may be large.
-pub(crate) struct Admission(Option<Reservation>);
+pub(crate) struct WritePermit(Option<Reservation>);
 
-impl Admission {
+impl WritePermit {
     pub(crate) async fn of_put(
         context: &ServiceContext,
         put: &internal::Put,

@@ -9,7 +9,7 @@ use conclave_proto::v1::HistoryGap;
 use super::filter::is_grant;
 
 /// Why an event is uncertain.
-pub(super) struct Doubt {
+pub(super) struct Uncertainty {
     pub(super) gap: HistoryGap,
     /// Whether the restore itself ended the grant, session or attempt.
     pub(super) is_end_unknown: bool,
@@ -30,10 +30,10 @@ pub(super) fn all(dropped_ms: u64, restores: &[Restore]) -> Vec<HistoryGap> {
 }
 
 /// `None` if no restore affects the event.
-pub(super) fn doubt(event: &Event, restores: &[Restore]) -> Option<Doubt> {
+pub(super) fn uncertainty(event: &Event, restores: &[Restore]) -> Option<Uncertainty> {
     let affects = |it: &&Restore| is_ended_by(event, it) || lasts_through(event, it);
     let last = restores.iter().rfind(affects)?;
-    Some(Doubt {
+    Some(Uncertainty {
         gap: lost(restores.iter().find(affects)?, last),
         is_end_unknown: is_ended_by(event, last),
     })

@@ -5,18 +5,18 @@ use conclave_core::{
     state::describe_deleted,
 };
 
-use super::gaps::Doubt;
+use super::gaps::Uncertainty;
 
 /// A run that is enqueued sooner is described as on time, so that a change of leader does not make
 /// it look late.
 const LATE_MS: u64 = 10_000;
 
 /// What happened to the event's subject. Omits the time and the caller.
-pub(super) fn of(event: &Event, doubt: Option<&Doubt>) -> String {
-    let Some(doubt) = doubt else {
+pub(super) fn of(event: &Event, uncertainty: Option<&Uncertainty>) -> String {
+    let Some(uncertainty) = uncertainty else {
         return as_recorded(event);
     };
-    match (event.subject(), doubt.is_end_unknown) {
+    match (event.subject(), uncertainty.is_end_unknown) {
         (Subject::Lock | Subject::Election, true) => format!(
             "perhaps held by {} until the restore; when that ended is unknown",
             grantee(event)

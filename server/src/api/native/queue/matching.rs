@@ -27,7 +27,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use super::{NOBODY, execute, find, numbers};
 use crate::{
     api::response::{self, Placeholder},
-    budget::stall::Holds,
+    budget::stall::HeldMemory,
     methods::Method,
     node::{
         caller,
@@ -96,7 +96,7 @@ pub(super) async fn serve(
     let responses = context.stream(action.method(), open).await?;
     Ok(response::streamed(
         &context.budget,
-        Holds::Budget,
+        HeldMemory::Budget,
         responses,
     ))
 }

@@ -12,7 +12,7 @@ use conclave_core::{
     ids::NodeId,
 };
 
-use super::{Plan, directory::DataDirectory, own_name::Awaited};
+use super::{Plan, directory::DataDirectory, own_name::AwaitedHost};
 use crate::{
     config::options::{ExtraOptions, Member, Options, Settings, Topology, Url, parse_member},
     server::{ServerError, startup},
@@ -25,7 +25,7 @@ use crate::{
 const UNKNOWN_CLUSTER: u64 = 0;
 
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct LocalState {
     /// With the defaults that follow from the list.
     pub(super) options: Options,
     /// Their topology is the recorded one, or else the list.
@@ -34,15 +34,15 @@ pub(super) struct Place {
     /// `None` if the others have no say: the start is forced, or the directory names no cluster.
     pub(super) directory: Option<Directory>,
     pub(super) data: Arc<DataDirectory>,
-    pub(super) awaited: Awaited,
+    pub(super) awaited_host: AwaitedHost,
     /// Whether one of those addresses is missing.
     pub(super) lacks_address: bool,
     _lock: Option<File>,
 }
 
-impl Place {
+impl LocalState {
     /// Locks the directory, and checks all that could make the start fail after a seat was taken.
-    pub(super) fn find(
+    pub(super) fn open(
         given: &Options,
         extra: &ExtraOptions,
         plan: &Plan,
@@ -50,7 +50,7 @@ impl Place {
         let (list, data_dir) = (parse_list(&plan.members)?, given.data_dir());
         let mut options = given.clone();
         let listed = list.iter().find(|it| it.0 == options.name).map(|it| &it.1);
-        let awaited = Awaited::new(listed, options.listen_peer_urls.is_empty());
+        let awaited_host = AwaitedHost::new(listed, options.listen_peer_urls.is_empty());
         if options.listen_peer_urls.is_empty() {
             options.listen_peer_urls.extend(listed.map(Url::to_string));
         }
@@ -80,14 +80,14 @@ impl Place {
             plan.restore_from.is_some() && !Store::is_url(&it.directory) && !it.directory.exists()
         });
         let lacks_address = match startup::check_resources(&settings) {
-            Err(error) if awaited.reason(&error).is_some() => true,
+            Err(error) if awaited_host.reason(&error).is_some() => true,
             checked => checked.map(|()| false)?,
         };
         storage::make_durable(&data_dir).map_err(failed(&data_dir))?;
         // What was read counts only if the directory was open, since a volume may have come since.
         let Some(opened) = opened else {
             fs::read_dir(&data_dir).map_err(failed(&data_dir))?;
-            return Self::find(given, extra, plan);
+            return Self::open(given, extra, plan);
         };
         Ok(Self {
             options,
@@ -95,7 +95,7 @@ impl Place {
             list,
             directory,
             data: Arc::new(DataDirectory::new(opened)?),
-            awaited,
+            awaited_host,
             lacks_address,
             _lock: lock,
         })
@@ -128,7 +128,7 @@ impl Place {
     }
 
     /// Assigns the directory to a vacant member.
-    pub(super) fn take(&self, id: NodeId, view: &View) -> Result<(), ServerError> {
+    pub(super) fn assign_to(&self, id: NodeId, view: &View) -> Result<(), ServerError> {
         let Settings {
             data_dir, topology, ..
         } = &self.settings;
@@ -138,7 +138,7 @@ impl Place {
         };
         let successor = Topology::of(view.cluster, &own, &view.roster);
         founding::record(data_dir, view.cluster, view.voters_needed).map_err(failed(data_dir))?;
-        let taken = match self.directory {
+        let assigned = match self.directory {
             Some(Directory::Removed(UNKNOWN_CLUSTER, _)) => {
                 removed::set_aside(data_dir, view.cluster, id, &successor)
             }
@@ -147,7 +147,7 @@ impl Place {
             }
             Some(Directory::Empty) | None => members::write(data_dir, &successor),
         };
-        Ok(taken.map_err(failed(data_dir))?)
+        Ok(assigned.map_err(failed(data_dir))?)
     }
 }
 

@@ -7,14 +7,14 @@ use conclave_core::ids::Revision;
 use super::{bolt::Reader, first_format, import, medium::Medium, schema};
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Marks {
+pub(super) struct Header {
     /// The ID of the cluster that saved it; `None` for etcd, and for releases up to 0.1.4.
     pub(super) cluster: Option<u64>,
     pub(super) is_possibly_stale: bool,
     pub(super) lost_bodies: u64,
 }
 
-impl Marks {
+impl Header {
     /// Fails if the file is not a snapshot.
     pub(super) fn of(file: &dyn Medium) -> io::Result<Self> {
         if first_format::is_one(file) {

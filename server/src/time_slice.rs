@@ -1,11 +1,11 @@
 //! Shares a thread between the node and its clients, and between small calls and bulk work.
 //!
 //! tokio runs a thread's tasks in order, so the node and its peer links would wait behind
-//! thousands of client tasks. Once [`paced`] tasks have used up a time slice, they queue here
+//! thousands of client tasks. Once [`sliced`] tasks have used up a time slice, they queue here
 //! instead, and the runtime's queue stays short. Bulk work also waits for a [`step`], of which each
 //! slice has one, so that it hardly delays renewals and other small calls.
 //!
-//! Tasks that [carry renewals](hurry) have a line of their own, so that a flood of other calls costs
+//! Tasks that [carry renewals](prioritize) have a line of their own, so that a flood of other calls costs
 //! nobody a session. The clients in a flood may have leases too, so those that were there before it
 //! have a third.
 
@@ -33,23 +33,23 @@ const BATCH: usize = 128;
 const SLICES_PER_BATCH: u32 = 2;
 /// A flood lasts until no line has had more than a batch for this long, so that its clients do not
 /// count as established after a brief lull.
-const FLOOD_ENDS_AFTER: Duration = Duration::from_secs(1);
+const CONGESTION_ENDS_AFTER: Duration = Duration::from_secs(1);
 
 thread_local! {
-    static QUEUES: RefCell<Queues> = RefCell::default();
+    static SCHEDULER: RefCell<Scheduler> = RefCell::default();
 }
 
 #[derive(Default)]
-struct Queues {
+struct Scheduler {
     /// `None` unless [`run`] serves this thread.
     slice: Option<Duration>,
     /// By [`Priority`].
-    lines: [Line; 3],
-    flood_ends: Option<Instant>,
+    run_queues: [RunQueue; 3],
+    congested_until: Option<Instant>,
     /// That of the running task.
     running: Priority,
-    /// It has called [`hurry`], and has spawned no task since.
-    hurries_next: bool,
+    /// It has called [`prioritize`], and has spawned no task since.
+    next_task_inherits: bool,
     steps: VecDeque<oneshot::Sender<()>>,
     /// Set while [`run`] is idle.
     idle: Option<Waker>,
@@ -66,7 +66,7 @@ enum Priority {
 
 /// Tasks that run in order. Each line has a whole slice, so none can starve another.
 #[derive(Default)]
-struct Line {
+struct RunQueue {
     spent: Duration,
     /// Resumed tasks that found the time used up.
     deferred: Vec<Waker>,
@@ -75,24 +75,24 @@ struct Line {
     resumed: u64,
 }
 
-impl Line {
+impl RunQueue {
     fn is_empty(&self) -> bool {
         self.tasks.is_empty() && self.deferred.is_empty()
     }
 
     /// Whether a task may run now. If not, it has a ticket and will be woken.
-    fn admit(&mut self, slice: Duration, ticket: &mut Option<u64>, waker: &Waker) -> bool {
-        match *ticket {
+    fn admit(&mut self, slice: Duration, position: &mut Option<u64>, waker: &Waker) -> bool {
+        match *position {
             Some(waiting) if waiting >= self.resumed => {}
             Some(_) if self.spent >= SLICES_PER_BATCH * slice => self.deferred.push(waker.clone()),
-            Some(_) => *ticket = None,
+            Some(_) => *position = None,
             None if self.is_empty() && self.spent < slice => {}
             None => {
-                *ticket = Some(self.resumed + self.tasks.len() as u64);
+                *position = Some(self.resumed + self.tasks.len() as u64);
                 self.tasks.push_back(waker.clone());
             }
         }
-        ticket.is_none()
+        position.is_none()
     }
 
     /// Returns whether any task was resumed.
@@ -107,10 +107,10 @@ impl Line {
     }
 }
 
-impl Queues {
-    fn admit(&mut self, priority: Priority, ticket: &mut Option<u64>, waker: &Waker) -> bool {
-        let line = &mut self.lines[priority as usize];
-        let may_run = (self.slice).is_none_or(|slice| line.admit(slice, ticket, waker));
+impl Scheduler {
+    fn admit(&mut self, priority: Priority, position: &mut Option<u64>, waker: &Waker) -> bool {
+        let queue = &mut self.run_queues[priority as usize];
+        let may_run = (self.slice).is_none_or(|slice| queue.admit(slice, position, waker));
         self.running = priority;
         if !may_run {
             self.wake();
@@ -121,13 +121,17 @@ impl Queues {
     /// Counts the time that a task has run, and updates its priority.
     fn charge(&mut self, priority: &mut Priority, began: Instant) {
         let now = Instant::now();
-        self.lines[*priority as usize].spent += now - began;
-        self.hurries_next = false;
-        if self.lines.iter().any(|line| line.tasks.len() > BATCH) {
-            self.flood_ends = Some(now + FLOOD_ENDS_AFTER);
+        self.run_queues[*priority as usize].spent += now - began;
+        self.next_task_inherits = false;
+        if self
+            .run_queues
+            .iter()
+            .any(|queue| queue.tasks.len() > BATCH)
+        {
+            self.congested_until = Some(now + CONGESTION_ENDS_AFTER);
         }
         *priority = match self.running {
-            Priority::Renewals if self.flood_ends < Some(now) => Priority::Established,
+            Priority::Renewals if self.congested_until < Some(now) => Priority::Established,
             running => running,
         };
     }
@@ -139,7 +143,7 @@ impl Queues {
     }
 
     fn poll_work(&mut self, context: &Context<'_>) -> Poll<()> {
-        if self.lines.iter().all(Line::is_empty) && self.steps.is_empty() {
+        if self.run_queues.iter().all(RunQueue::is_empty) && self.steps.is_empty() {
             self.idle = Some(context.waker().clone());
             return Poll::Pending;
         }
@@ -147,25 +151,30 @@ impl Queues {
     }
 
     fn begin_slice(&mut self) {
-        (self.lines.iter_mut()).for_each(|line| line.spent = Duration::ZERO);
+        (self.run_queues.iter_mut()).for_each(|queue| queue.spent = Duration::ZERO);
         while (self.steps.pop_front()).is_some_and(|step| step.send(()).is_err()) {}
     }
 
     /// Returns whether any task was resumed.
     fn resume_batches(&mut self, slice: Duration) -> bool {
-        (self.lines.each_mut().map(|line| line.resume_batch(slice))).contains(&true)
+        (self
+            .run_queues
+            .each_mut()
+            .map(|queue| queue.resume_batch(slice)))
+        .contains(&true)
     }
 }
 
 /// Serves this thread's queues forever.
 pub(crate) async fn run(slice: Duration) {
-    QUEUES.with_borrow_mut(|queues| queues.slice = Some(slice));
+    SCHEDULER.with_borrow_mut(|scheduler| scheduler.slice = Some(slice));
     loop {
-        poll_fn(|context| QUEUES.with_borrow_mut(|queues| queues.poll_work(context))).await;
+        poll_fn(|context| SCHEDULER.with_borrow_mut(|scheduler| scheduler.poll_work(context)))
+            .await;
         // Also polls the sockets and timers.
         task::yield_now().await;
-        QUEUES.with_borrow_mut(Queues::begin_slice);
-        while QUEUES.with_borrow_mut(|queues| queues.resume_batches(slice)) {
+        SCHEDULER.with_borrow_mut(Scheduler::begin_slice);
+        while SCHEDULER.with_borrow_mut(|scheduler| scheduler.resume_batches(slice)) {
             requeue().await;
         }
     }
@@ -187,11 +196,11 @@ async fn requeue() {
 /// Waits for permission to do up to a millisecond of bulk work. Unlike a lock, the permission
 /// blocks nobody if the caller is never polled again.
 pub(crate) async fn step() {
-    let permitted = QUEUES.with_borrow_mut(|queues| {
-        queues.slice.map(|_| {
+    let permitted = SCHEDULER.with_borrow_mut(|scheduler| {
+        scheduler.slice.map(|_| {
             let (permit, permitted) = oneshot::channel();
-            queues.steps.push_back(permit);
-            queues.wake();
+            scheduler.steps.push_back(permit);
+            scheduler.wake();
             permitted
         })
     });
@@ -204,52 +213,55 @@ pub(crate) async fn step() {
 
 /// Declares that the running task carries renewals from now on, and so does the next that it spawns
 /// before it yields. For HTTP/2, those are the tasks of the connection and of the call.
-pub(crate) fn hurry() {
-    QUEUES.with_borrow_mut(|queues| {
-        queues.running = queues.running.min(Priority::Renewals);
-        queues.hurries_next = true;
+pub(crate) fn prioritize() {
+    SCHEDULER.with_borrow_mut(|scheduler| {
+        scheduler.running = scheduler.running.min(Priority::Renewals);
+        scheduler.next_task_inherits = true;
     });
 }
 
 /// Declares that the running task no longer carries renewals.
-pub(crate) fn stop_hurrying() {
-    QUEUES.with_borrow_mut(|queues| queues.running = Priority::Others);
+pub(crate) fn deprioritize() {
+    SCHEDULER.with_borrow_mut(|scheduler| scheduler.running = Priority::Others);
 }
 
 /// Wraps the whole of a task that works for clients.
-pub(crate) fn paced<F>(task: F) -> Paced<F> {
-    let priority = QUEUES.with_borrow_mut(|queues| match mem::take(&mut queues.hurries_next) {
-        true => queues.running,
-        false => Priority::Others,
-    });
-    Paced {
+pub(crate) fn sliced<F>(task: F) -> Sliced<F> {
+    let priority =
+        SCHEDULER.with_borrow_mut(
+            |scheduler| match mem::take(&mut scheduler.next_task_inherits) {
+                true => scheduler.running,
+                false => Priority::Others,
+            },
+        );
+    Sliced {
         task,
         priority,
-        ticket: None,
+        position: None,
     }
 }
 
 pin_project! {
-    pub(crate) struct Paced<F> {
+    pub(crate) struct Sliced<F> {
         #[pin]
         task: F,
         priority: Priority,
-        ticket: Option<u64>,
+        position: Option<u64>,
     }
 }
 
-impl<F: Future> Future for Paced<F> {
+impl<F: Future> Future for Sliced<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.project();
-        if !QUEUES
-            .with_borrow_mut(|queues| queues.admit(*this.priority, this.ticket, context.waker()))
-        {
+        if !SCHEDULER.with_borrow_mut(|scheduler| {
+            scheduler.admit(*this.priority, this.position, context.waker())
+        }) {
             return Poll::Pending;
         }
         let (began, polled) = (Instant::now(), this.task.poll(context));
-        QUEUES.with_borrow_mut(|queues| queues.charge(this.priority, began));
+        SCHEDULER.with_borrow_mut(|scheduler| scheduler.charge(this.priority, began));
         polled
     }
 }
@@ -276,7 +288,7 @@ mod tests {
         let finished = Arc::new(AtomicUsize::new(0));
         let spawn = |_| {
             let (work, finished) = (many(), Arc::clone(&finished));
-            tokio::spawn(paced(async move {
+            tokio::spawn(sliced(async move {
                 work.await;
                 finished.fetch_add(1, Ordering::Relaxed);
             }))
@@ -284,9 +296,9 @@ mod tests {
         let tasks = Vec::from_iter((0..TASKS).map(spawn));
         let count = async move { finished.load(Ordering::Relaxed) };
         let last = match last {
-            Some(priority) => tokio::spawn(Paced {
+            Some(priority) => tokio::spawn(Sliced {
                 priority,
-                ..paced(count)
+                ..sliced(count)
             }),
             None => tokio::spawn(count),
         };
@@ -310,13 +322,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_hurries_passes_that_on_to_one_call() {
-        let flood = Some(Instant::now() + Duration::from_secs(600));
-        for (flood_ends, expected) in [(None, Priority::Established), (flood, Priority::Renewals)] {
-            QUEUES.with_borrow_mut(|queues| queues.flood_ends = flood_ends);
-            let mut connection = Box::pin(paced(async {
-                hurry();
-                [paced(()).priority, paced(()).priority]
+    async fn a_prioritized_connection_passes_its_priority_on_to_one_call() {
+        let congested = Some(Instant::now() + Duration::from_secs(600));
+        for (congested_until, expected) in [
+            (None, Priority::Established),
+            (congested, Priority::Renewals),
+        ] {
+            SCHEDULER.with_borrow_mut(|scheduler| scheduler.congested_until = congested_until);
+            let mut connection = Box::pin(sliced(async {
+                prioritize();
+                [sliced(()).priority, sliced(()).priority]
             }));
             assert_eq!(
                 (&mut connection).await,

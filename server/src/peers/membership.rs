@@ -1,5 +1,6 @@
 //! Both sides of the conversation with a server that has yet to become a member; see
-//! [`conclave_core::formation`]. It asks for the roster, and may then request a seat.
+//! [`conclave_core::formation`]. The server asks for the cluster configuration, and may then send a
+//! *membership request* ([`SeatRequest`]): to be added, or to have its former member removed.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -17,7 +18,7 @@ use tokio::{
 use super::{
     Dialler, Peers,
     accept::first_frame,
-    dial::{LinkError, ask_for_roster},
+    dial::{LinkError, ask_for_configuration},
     standing,
     wire::Wire,
 };
@@ -26,7 +27,7 @@ use crate::{config::options::Url, net::Connection};
 /// A member may have to wait for a leader, and for other changes.
 const GRANTED_WITHIN: Duration = Duration::from_secs(20);
 
-/// A request for a seat, on its way to the part of the server that can change the members.
+/// A membership request, on its way to the part of the server that can change the members.
 #[derive(Debug)]
 pub(crate) struct Application {
     pub(crate) request: SeatRequest,
@@ -42,22 +43,22 @@ pub(crate) struct Origin {
     pub(crate) is_certified: bool,
 }
 
-/// Asks what is at an address of `list`. Also returns whether it understands requests for seats.
+/// Asks what is at an address of `list`. Also returns whether it understands membership requests.
 /// A member of an unrelated cluster is an error, and so counts as silent.
 pub(crate) async fn ask(
     dialler: &Dialler,
     url: &Url,
     list: &[Listed],
 ) -> Result<(Presence, bool), LinkError> {
-    let (_, frame) = ask_for_roster(dialler, url).await?;
-    let grants_seats = frame.standing.is_some();
+    let (_, frame) = ask_for_configuration(dialler, url).await?;
+    let understands_requests = frame.standing.is_some();
     match standing::read(frame)? {
         Presence::Member(view) if !view.is_related_to(list) => Err(LinkError::Rejected(format!(
             "a member of cluster {:x} responds there, which has no entry of this list; correct the \
              DNS, or, if this server should join that cluster, copy its --members",
             view.cluster
         ))),
-        presence => Ok((presence, grants_seats)),
+        presence => Ok((presence, understands_requests)),
     }
 }
 
@@ -68,7 +69,7 @@ pub(crate) async fn request(
     view: &View,
     mut request: SeatRequest,
 ) -> Result<(), LinkError> {
-    let (mut wire, theirs) = ask_for_roster(dialler, url).await?;
+    let (mut wire, theirs) = ask_for_configuration(dialler, url).await?;
     let standing = theirs.standing.unwrap_or_default();
     let cluster = theirs.greeting.map(|it| it.cluster_id);
     if (cluster, standing.process) != (Some(view.cluster), view.process) {
@@ -123,8 +124,8 @@ impl Peers {
 
     /// The view of the member at an address, unless that is this process.
     pub(crate) async fn look_at(&self, url: &Url) -> Option<View> {
-        let (_, frame) = ask_for_roster(&self.dialler, url).await.ok()?;
-        self.note_roster(&frame);
+        let (_, frame) = ask_for_configuration(&self.dialler, url).await.ok()?;
+        self.note_newer_configuration(&frame);
         match standing::read(frame).ok()? {
             Presence::Member(view) if view.process != self.greeting.boot => Some(view),
             _ => None,
@@ -135,7 +136,7 @@ impl Peers {
     /// [`Presence::confirms_request_of`]. Otherwise returns why not, for that server's log.
     pub(crate) async fn confirm(&self, request: &SeatRequest) -> Result<(), String> {
         let url = Url::parse_peer("members", &request.peer_url).map_err(|it| it.to_string())?;
-        let found = ask_for_roster(&self.dialler, &url).await;
+        let found = ask_for_configuration(&self.dialler, &url).await;
         match found.and_then(|(_, frame)| standing::read(frame)) {
             Ok(presence) if presence.confirms_request_of(request.process) => Ok(()),
             Ok(_) => Err(String::from(
@@ -149,14 +150,15 @@ impl Peers {
         }
     }
 
-    /// The members under their current names. A seat keeps the name of its first start.
-    pub(crate) fn named_roster(&self, status: &Status) -> Roster {
+    /// The members under their current names. The cluster configuration itself keeps the name of
+    /// each member's first start.
+    pub(crate) fn named_members(&self, status: &Status) -> Roster {
         let mut roster = self.known.borrow().membership.clone();
         for (id, name, _) in status.members.iter() {
             roster
                 .seats
                 .entry(*id)
-                .and_modify(|seat| seat.name.clone_from(name));
+                .and_modify(|member| member.name.clone_from(name));
         }
         roster
     }
@@ -171,7 +173,7 @@ impl Peers {
     ) -> Option<()> {
         let response = PeerFrame {
             greeting: Some(self.greeting),
-            roster: Some(self.named_roster(status).to_schema()),
+            roster: Some(self.named_members(status).to_schema()),
             lineage: self.lineage().get().to_schema(),
             has_leader: status.leader.is_some(),
             standing: Some(Standing {
@@ -198,8 +200,8 @@ impl Peers {
     }
 }
 
-/// Serves a connection to a server that is not running as a member. Returns the roster of a
-/// member that has dialled it.
+/// Serves a connection to a server that is not running as a member. If a member has dialled it,
+/// returns the cluster configuration of that member.
 pub(crate) async fn serve_while_waiting(
     connection: Connection,
     describe: impl FnOnce() -> Presence,

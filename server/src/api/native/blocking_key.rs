@@ -26,7 +26,7 @@ pub(super) async fn find(context: &ServiceContext, names: Vec<String>) -> Option
     found.await.ok()?
 }
 
-/// Adds the obstacle, if there is one, to the error of a call that did not get these names.
+/// Adds the blocking key, if there is one, to the error of a call that did not get these names.
 pub(super) async fn explain<T>(
     context: &ServiceContext,
     names: impl IntoIterator<Item = String>,
@@ -38,9 +38,9 @@ pub(super) async fn explain<T>(
             rejection,
             Rejection::Contention(Rejected(Held | WaitTimedOut))
         )
-        && let Some(obstacle) = find(context, Vec::from_iter(names)).await
+        && let Some(explanation) = find(context, Vec::from_iter(names)).await
     {
-        return Err(ApiError::Blocked(Box::new(rejection.clone()), obstacle));
+        return Err(ApiError::Blocked(Box::new(rejection.clone()), explanation));
     }
     outcome
 }

@@ -1,5 +1,6 @@
-//! Grants the seats that starting servers request at the peer port, with the same checks as an
-//! operator's calls. Unlike an operator, a server must also be the one at the address that it names.
+//! Grants the membership requests that starting servers send to the peer port: to be added, or to
+//! have their former member removed. The checks are those of an operator's calls. Unlike an
+//! operator, a server must also be the one at the address that it names.
 
 use conclave_core::{
     auth::{Caller, ROOT},
@@ -20,7 +21,7 @@ use crate::{
         caller::{self, Credentials},
         status::ApiError,
     },
-    peers::seats::Application,
+    peers::membership::Application,
 };
 
 /// Decides on one application at a time, as the leader does.
@@ -83,12 +84,12 @@ async fn add(etcd: &Etcd, request: SeatRequest) -> Result<(), Error> {
 }
 
 async fn vacate(etcd: &Etcd, request: SeatRequest) -> Result<(), Error> {
-    let (id, roster) = (
+    let (id, members) = (
         request.vacates,
-        etcd.peers.named_roster(&etcd.handle.status()),
+        etcd.peers.named_members(&etcd.handle.status()),
     );
-    let seat = roster.seats.get(&NodeId(id));
-    if seat.is_none_or(|it| it.name != request.name || it.peer_url != request.peer_url) {
+    let member = members.seats.get(&NodeId(id));
+    if member.is_none_or(|it| it.name != request.name || it.peer_url != request.peer_url) {
         return Err(Error::Members(Refusal::NotFound));
     }
     cluster::remove(etcd, MemberRemoveRequest { id })
