@@ -10,8 +10,8 @@
 //! - [`shared`]: the rules of shared locks, semaphores and several locks at once;
 //! - [`election`]: the rules of the election, on the same queues;
 //! - `succession`: priorities, preemption and deadlines; `transfer`: planned handovers;
-//! - [`slots`]: many elections, spread over members; `timetable`: the timers of both;
-//! - `bench`: what happens to instances that fail; `instances`: their records;
+//! - [`slots`]: many elections, spread over members; `timer_queue`: the timers of both;
+//! - `penalty`: what happens to instances that fail; `instances`: their records;
 //! - [`observer`]: derives the leader from the keys of an election;
 //! - `access`: the permissions that commands need;
 //! - `listing`, `census`, `details`, `deadlock`, `history`: reports for operators;
@@ -19,7 +19,6 @@
 //! - `stored_response`: the stored form of responses, for request deduplication.
 
 mod access;
-mod bench;
 mod census;
 mod contenders;
 mod counts;
@@ -32,6 +31,7 @@ mod listing;
 mod mode;
 pub mod mutex;
 pub mod observer;
+mod penalty;
 mod results;
 mod rules;
 mod sets;
@@ -40,7 +40,7 @@ pub mod slots;
 mod stored_response;
 mod succession;
 mod ticket;
-mod timetable;
+mod timer_queue;
 mod transfer;
 mod value;
 
@@ -64,7 +64,7 @@ use conclave_core::{
 use conclave_proto::internal::{Guard, Request, kept_answer, primitive_command};
 
 #[doc(hidden)]
-pub use self::{bench::Bench, census::Census, value::is_forced_out};
+pub use self::{census::Census, penalty::Bench, value::is_forced_out};
 pub use self::{
     contenders::Contenders,
     deadlock::DeadlockWait,
@@ -438,7 +438,7 @@ impl Primitive for Contenders {
             slots::fire(self, context, name, step);
             Note::Kept
         } else if let Some((_, instance)) = self.instances.timers.first_at(due) {
-            bench::fire(self, context, instance);
+            penalty::fire(self, context, instance);
             Note::Kept
         } else {
             rules::fire(self, context)
@@ -484,7 +484,7 @@ impl Primitive for Contenders {
     }
 
     fn before_end(&self, context: &mut Context<'_>, session: SessionId, reason: EndReason) {
-        bench::before_end(self, context, session, reason);
+        penalty::before_end(self, context, session, reason);
     }
 
     fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes> {

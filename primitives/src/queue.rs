@@ -483,7 +483,7 @@ impl Primitive for Queues {
         }
         // An apply version without a recorder has no suspects either.
         if let Some(recorder) = recorder {
-            self.0.follow_holders(recorder.records);
+            self.0.reindex_waits(recorder.records);
         }
         settled
     }
@@ -498,7 +498,7 @@ impl Primitive for Queues {
     fn next_date(&self) -> Option<u64> {
         // A release is an overdue wall-clock timer: those yield to the log-time timers of all
         // primitives, and only a limited number fire per entry.
-        let release = self.0.batches.has_chores().then_some(0);
+        let release = self.0.batches.has_steps().then_some(0);
         release.or_else(|| self.0.timers.next_date())
     }
 

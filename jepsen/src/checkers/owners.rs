@@ -4,7 +4,7 @@
 //! - One that was forced out does so before its successor starts. That assumes a prompt commit, so
 //!   it is checked while the cluster has no faults.
 //! - Healthy instances get the leadership, and all slots, within [`HEALTHY_WITHIN_US`]. A sick one
-//!   gets another chance after each bench, so that must happen again and again.
+//!   gets another chance after each penalty, so that must happen again and again.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const HEALTHY: &str = "healthy_owners";
 
 pub(crate) const TTL_MS: u64 = 1_500;
 /// A TTL for the crashed process to expire, and another for the healthy ones to hear of it. Joins
-/// may be gathered before that, and a bench may have just ended.
+/// may be gathered before that, and a penalty may have just ended.
 const HEALTHY_WITHIN_US: u64 = 4 * TTL_MS * 1_000;
 
 /// What a client works on.

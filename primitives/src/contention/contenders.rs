@@ -8,11 +8,11 @@
 //! An operation costs O(log n) in the total number of contenders.
 
 pub(super) mod candidates;
-mod fronts;
+mod changed_locks;
 mod holders;
 mod lines;
 mod ordinary;
-mod rest;
+mod tails;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ use conclave_core::{
 use conclave_proto::internal::Campaign;
 use smallvec::SmallVec;
 
-use self::{candidates::Candidates, fronts::Fronts, lines::Lines};
+use self::{candidates::Candidates, changed_locks::ChangedLocks, lines::Lines};
 use super::{
     counts::decrement,
     instances::{INSTANCES, Instances},
@@ -173,9 +173,9 @@ impl Contenders {
     /// that was first only in the middle of the command never held the lock.
     pub(crate) fn update(&mut self, changes: &Changes) -> QueueChanges {
         let mut shift = QueueChanges::default();
-        let mut fronts = Fronts::default();
+        let mut changed_locks = ChangedLocks::default();
         for lock in self.update_sets(&changes.records) {
-            fronts.note(&lock, self);
+            changed_locks.note(&lock, self);
         }
         // Contenders that replaced a lock-delay in this command, and so count as new.
         let mut over_delays = BTreeSet::new();
@@ -188,7 +188,7 @@ impl Contenders {
             let Some(lock) = name::lock_of(candidate.as_ref().unwrap_or(&change.key)) else {
                 continue;
             };
-            let front = fronts.note(&lock, self);
+            let front = changed_locks.note(&lock, self);
             if let Some(candidate) = candidate {
                 self.update_companion(change, (&candidate, &lock), front, &mut shift);
                 if change.after.is_none() {
@@ -228,22 +228,27 @@ impl Contenders {
                 });
             }
         }
-        if !(fronts.is_empty() && changes.records.is_empty()) {
-            self.conclude(fronts, changes, &mut shift);
+        if !(changed_locks.is_empty() && changes.records.is_empty()) {
+            self.conclude(changed_locks, changes, &mut shift);
         }
         shift
     }
 
     /// Determines the new holders, and what is due next in the changed elections and slots.
     #[inline]
-    fn conclude(&mut self, fronts: Fronts, changes: &Changes, shift: &mut QueueChanges) {
+    fn conclude(
+        &mut self,
+        changed_locks: ChangedLocks,
+        changes: &Changes,
+        shift: &mut QueueChanges,
+    ) {
         if writes_under(changes, [INSTANCES]) {
             for name in self.instances.update(changes) {
                 self.plan_succession(&name);
             }
         }
         let mut slots = Vec::new();
-        fronts.in_order(|lock, before| {
+        changed_locks.in_order(|lock, before| {
             self.grant(lock, before, &mut shift.granted);
             self.plan_succession(lock);
             if self.slots.contains(lock) {

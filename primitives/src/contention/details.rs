@@ -108,8 +108,8 @@ impl Read<Detailed> for Contenders {
             }
             QueryResult::Locks { locks, .. } => {
                 details.minimum_holds_ms.extend(locks.iter().map(|lock| {
-                    let hold = self.minimum_hold(&lock.holder.key.slice(..lock.name.len()))?;
-                    listed(self, view, hold, 0).delay_left_ms
+                    let delay = self.minimum_hold(&lock.holder.key.slice(..lock.name.len()))?;
+                    listed(self, view, delay, 0).delay_left_ms
                 }));
             }
             QueryResult::Grants { grants, .. } => {

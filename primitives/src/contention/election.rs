@@ -33,12 +33,13 @@ use conclave_core::{
 use conclave_proto::internal::{Campaign, ElectCampaign, ElectProclaim, ElectResign};
 
 use super::{
-    Error, Executed, QueryResult, Rejection, Reply, bench,
+    Error, Executed, QueryResult, Rejection, Reply,
     contenders::{Contenders, candidates::is_movable},
     instances::Role,
     listing::{Contender, ListBudget},
+    penalty,
     rules::{
-        Note, done, found, handle_retry, has_others, hold_of, is_holder, live, not_holder,
+        Note, acquire_id_of, done, found, handle_retry, has_others, is_holder, live, not_holder,
         put_companion, remove_if_restored, remove_key, waiting_on,
     },
     value,
@@ -107,7 +108,7 @@ pub(crate) fn campaign(
     let key = contender_key(&command.name, id, &command.owner)?;
     context.session(id).map_err(Rejection::SessionEnded)?;
     validate_value(&command.value)?;
-    let request = hold_of(command.request.as_ref(), command.tag);
+    let request = acquire_id_of(command.request.as_ref(), command.tag);
     let ElectCampaign {
         name,
         wait_ms,
@@ -150,9 +151,9 @@ pub(crate) fn campaign(
     if !has_room(contenders, &lock, &campaign) {
         return Err(Error::TooManyCandidates);
     }
-    if priority != 0 && !value.is_empty() && bench::is_in_force(context) {
+    if priority != 0 && !value.is_empty() && penalty::is_in_force(context) {
         campaign.instance = Role::Candidate.instance(&value);
-        bench::v8::start(contenders, context, (&lock, campaign.instance), id);
+        penalty::v8::start(contenders, context, (&lock, campaign.instance), id);
     }
     context.overlay.put(key.clone(), value, Some(id));
     put_companion(context, campaign_key(&key), &campaign, Some(id));
@@ -237,8 +238,8 @@ pub(crate) fn resign(
     let key = contender_key(&name, SessionId(session_id), &owner)?;
     let lock = Bytes::from(name);
     match leading(contenders, context, &lock, &key, token) {
-        Ok(leader) if failed => bench::fail(contenders, context, &leader),
-        Ok(leader) => bench::give_up(contenders, context, &leader),
+        Ok(leader) if failed => penalty::fail(contenders, context, &leader),
+        Ok(leader) => penalty::give_up(contenders, context, &leader),
         Err(rejection) => {
             let record = context
                 .overlay

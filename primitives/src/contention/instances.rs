@@ -15,7 +15,7 @@ use conclave_proto::internal::Instance;
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::timetable::Timetable;
+use super::timer_queue::TimerQueue;
 
 pub(super) const INSTANCES: &[u8] = b"instance/";
 
@@ -43,9 +43,9 @@ impl Role {
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Instances {
     names: BTreeMap<Bytes, Known>,
-    /// By the record's key: when its bench ends, or else when its failures or its drain are forgotten.
-    pub(super) timers: Timetable<(Bytes, InstanceId)>,
-    pub(super) benched: usize,
+    /// By the record's key: when its penalty ends, or else when its failures or its drain are forgotten.
+    pub(super) timers: TimerQueue<(Bytes, InstanceId)>,
+    pub(super) penalized: usize,
 }
 
 impl Instances {
@@ -72,12 +72,12 @@ impl Instances {
     fn set(&mut self, key: &Bytes, record: Option<&Record>) -> Option<Bytes> {
         let (name, id) = instance_of(key)?;
         let known = self.names.entry(name.clone()).or_default();
-        self.benched -= usize::from(is_benched(known, id));
+        self.penalized -= usize::from(is_penalized(known, id));
         match record {
             Some(record) => known.insert(id, stored(record)),
             None => known.remove(&id),
         };
-        self.benched += usize::from(is_benched(known, id));
+        self.penalized += usize::from(is_penalized(known, id));
         let times = known
             .get(&id)
             .map(|it| [it.bench_until_ms, it.forget_ms, it.drained_until_ms]);
@@ -91,7 +91,7 @@ impl Instances {
     }
 }
 
-pub(super) fn is_benched(known: &Known, id: InstanceId) -> bool {
+pub(super) fn is_penalized(known: &Known, id: InstanceId) -> bool {
     known.get(&id).is_some_and(|it| it.bench_until_ms != 0)
 }
 

@@ -159,7 +159,7 @@ pub(crate) fn listed(
         since_ms,
         place,
         delay_left_ms,
-        holds: value.map_or(1, |value| value::holds(&value).count()),
+        holds: value.map_or(1, |value| value::acquire_ids(&value).count()),
         is_candidate,
         mode: contenders.mode(ticket),
         standing,
@@ -210,9 +210,13 @@ fn lock_info(
     // If there are more, no budget is left for the waiters.
     let sharing = others().take(room.len_max()).count();
     let (other_holders, other_holders_total) = room.list(contenders, view, others(), sharing);
-    let hold = contenders.minimum_hold(&lock);
-    let queue = (1..).zip(contenders.waiters(&lock).filter(|it| Some(*it) != hold));
-    let hidden = hold.is_some_and(|it| !contenders.is_admitted(it));
+    let minimum_hold = contenders.minimum_hold(&lock);
+    let queue = (1..).zip(
+        contenders
+            .waiters(&lock)
+            .filter(|it| Some(*it) != minimum_hold),
+    );
+    let hidden = minimum_hold.is_some_and(|it| !contenders.is_admitted(it));
     let waiting = contenders.queue_len(&lock) - 1 - sharing - usize::from(hidden);
     let (waiters, waiters_total) = room.list(contenders, view, queue, waiting);
     LockInfo {

@@ -45,15 +45,15 @@ use conclave_proto::internal::{
 
 use super::{
     Executed, Rejection, Reply,
-    bench::drop_slot,
     contenders::{Contenders, is_lock_key},
     history,
     listing::listed,
     mode::Mode,
+    penalty::drop_slot,
     rules::{
-        JOINED, Note, done, found, handle_retry, has_others, hold_of, is_candidate, is_holder,
-        is_joined, is_requested_by, leave, live, not_holder, put_companion, remove_if_restored,
-        remove_key, remove_set, rewrite, standing, waiting_on,
+        JOINED, Note, acquire_id_of, done, found, handle_retry, has_others, is_candidate,
+        is_holder, is_joined, is_requested_by, leave, live, not_holder, put_companion,
+        remove_if_restored, remove_key, remove_set, rewrite, standing, waiting_on,
     },
     sets::Standing,
     ticket::Ticket,
@@ -80,7 +80,7 @@ pub(crate) fn acquire(
     let id = SessionId(command.session_id);
     let key = contender_key(&command.name, id, &command.owner)?;
     context.session(id).map_err(Rejection::SessionEnded)?;
-    let hold = hold_of(command.request.as_ref(), command.tag);
+    let acquire_id = acquire_id_of(command.request.as_ref(), command.tag);
     let LockAcquire {
         name,
         wait_ms,
@@ -93,11 +93,11 @@ pub(crate) fn acquire(
     let lock = key.slice(..name.len());
     remove_if_restored(contenders, context, &key);
     if plain {
-        return acquire_plain(contenders, context, &lock, key, (id, hold));
+        return acquire_plain(contenders, context, &lock, key, (id, acquire_id));
     }
     if let Some(record) = context.overlay.get(&key).cloned() {
         let wanted = (Mode::Exclusive, reentrant);
-        return join(contenders, context, &lock, &record, hold, wanted);
+        return join(contenders, context, &lock, &record, acquire_id, wanted);
     }
     if wait_ms == Some(0) && has_others(contenders, &lock, &key) {
         return Err(Rejection::Held);
@@ -105,7 +105,7 @@ pub(crate) fn acquire(
     if contenders.contends_for(id) >= limits::SESSION_LOCKS_MAX {
         return Err(Rejection::TooManyLocks);
     }
-    let value = value::new(context.now(), hold, wait_ms, delay_ms, reentrant);
+    let value = value::new(context.now(), acquire_id, wait_ms, delay_ms, reentrant);
     if at_least_ms != 0 && wait_ms == Some(0) {
         let delay = value::minimum_hold(context.now(), at_least_ms);
         (context.overlay).put_message(&[&lock, AT_LEAST].concat(), &delay, None);
@@ -174,7 +174,7 @@ pub(super) fn join(
     context: &mut Context<'_>,
     lock: &Bytes,
     record: &Record,
-    hold: u64,
+    acquire_id: u64,
     (mode, reentrant): (Mode, bool),
 ) -> Result<Executed, Rejection> {
     let token = record.create_revision;
@@ -186,17 +186,17 @@ pub(super) fn join(
     }
     let may_join = is_holder && reentrant && held == mode;
     let shared = native(record).filter(|value| may_join && value.reentrant);
-    let Some(mut value) =
-        shared.filter(|_| hold != 0 && !is_requested_by(contenders, context, record, hold))
+    let Some(mut value) = shared
+        .filter(|_| acquire_id != 0 && !is_requested_by(contenders, context, record, acquire_id))
     else {
         return Err(Rejection::AlreadyContending { token });
     };
-    if value::holds(&value).count() >= limits::LOCK_HOLDS_MAX {
+    if value::acquire_ids(&value).count() >= limits::LOCK_HOLDS_MAX {
         return Err(Rejection::TooManyHolds);
     }
-    value.inner.push(hold);
+    value.inner.push(acquire_id);
     if planted!(AcquireCountsTwice) {
-        value.inner.push(hold);
+        value.inner.push(acquire_id);
     }
     rewrite(context, record, &value);
     Ok(done(Reply::Granted { key, token }, Note::Kept))
@@ -214,7 +214,7 @@ pub(crate) fn release(
         session_id,
         owner,
         token,
-        hold,
+        hold: acquire_id,
         request: _,
     } = command;
     let key = contender_key(&name, SessionId(session_id), &owner)?;
@@ -227,13 +227,13 @@ pub(crate) fn release(
     let grant = context.overlay.get(&key).filter(|record| {
         record.create_revision == token
             && standing(contenders, &lock, record) != Standing::Waits
-            && is_undone_by(contenders, context, record, hold)
+            && is_undone_by(contenders, context, record, acquire_id)
     });
     let grant = planted!(AcceptStaleRelease, context.overlay.get(&key), grant);
     let Some(grant) = grant.cloned() else {
         return Err(not_holder(context, &lock, token));
     };
-    leave(contenders, context, &grant, hold);
+    leave(contenders, context, &grant, acquire_id);
     Ok(done(Reply::Released, Note::Released))
 }
 
@@ -339,12 +339,12 @@ impl Contenders {
     pub(crate) fn shorten_minimum_holds(&self, context: &mut Context<'_>, by_ms: u64) {
         let keys = self.with_timers().map(|it| &it.waiter.key);
         for key in keys.filter(|key| key.ends_with(AT_LEAST)) {
-            let Some(mut hold) = context.view().keyspace.get(key).and_then(value::delay) else {
+            let Some(mut delay) = context.view().keyspace.get(key).and_then(value::delay) else {
                 continue;
             };
-            hold.delay_until_ms = hold.delay_until_ms.saturating_sub(by_ms);
-            if hold.delay_until_ms > context.now() {
-                context.overlay.put_message(key, &hold, None);
+            delay.delay_until_ms = delay.delay_until_ms.saturating_sub(by_ms);
+            if delay.delay_until_ms > context.now() {
+                context.overlay.put_message(key, &delay, None);
             } else {
                 context.overlay.delete(key);
             }
@@ -352,18 +352,18 @@ impl Contenders {
     }
 }
 
-/// Whether a release undoes one of the acquires that share this key. `hold` identifies the acquire;
+/// Whether a release undoes one of the acquires that share this key. `acquire_id` identifies the acquire;
 /// 0 means the newest. After a reentrant holder was lost, a release must identify one: without the
 /// session, a retried release would look like a second one.
 fn is_undone_by(
     contenders: &Contenders,
     context: &Context<'_>,
     record: &Record,
-    hold: u64,
+    acquire_id: u64,
 ) -> bool {
     match value::delay(record) {
-        Some(left) if hold == 0 => !left.reentrant,
-        Some(left) => value::holds(&left).any(|other| other == hold),
-        None => hold == 0 || is_requested_by(contenders, context, record, hold),
+        Some(left) if acquire_id == 0 => !left.reentrant,
+        Some(left) => value::acquire_ids(&left).any(|other| other == acquire_id),
+        None => acquire_id == 0 || is_requested_by(contenders, context, record, acquire_id),
     }
 }

@@ -22,9 +22,9 @@ use conclave_proto::internal::{Campaign, LockCancel, LockContender};
 
 use super::{
     Event, Executed, Notice, QueryResult, Rejection, Reply, Response, Settled, StepDown,
-    bench::give_up,
     contenders::{Announcement, Contenders, QueueChanges, SuccessionChanges, candidates::wait_of},
     mode::Mode,
+    penalty::give_up,
     sets::{self, Set, Standing},
     ticket::Ticket,
     value::{self, native},
@@ -113,24 +113,27 @@ pub(crate) fn cancel(
         name,
         session_id,
         owner,
-        hold,
+        hold: acquire_id,
         request: _,
     } = command;
     let id = SessionId(session_id);
     let key = contender_key(&name, id, &owner)?;
-    let is_request_id = (1..=limits::REQUEST_NUMBER_MAX).contains(&hold);
+    let is_request_id = (1..=limits::REQUEST_NUMBER_MAX).contains(&acquire_id);
     if is_request_id {
         context.session(id).map_err(Rejection::SessionEnded)?;
     }
     let found = context.overlay.get(&key).cloned();
-    let found = found.filter(|record| is_requested_by(contenders, context, record, hold));
+    let found = found.filter(|record| is_requested_by(contenders, context, record, acquire_id));
     let found = found.filter(|it| is_request_id || !must_keep(contenders, context, it));
-    let set = contenders.sets.of_request(&key, id, hold);
+    let set = contenders.sets.of_request(&key, id, acquire_id);
     // The set may have lost this key.
-    match (set.filter(|set| hold != 0 && set.members.len() > 1), found) {
+    match (
+        set.filter(|set| acquire_id != 0 && set.members.len() > 1),
+        found,
+    ) {
         (Some(set), _) => remove_set(contenders, context, set),
-        (None, Some(record)) => leave(contenders, context, &record, hold),
-        (None, None) if is_request_id => forestall(context, id, hold)?,
+        (None, Some(record)) => leave(contenders, context, &record, acquire_id),
+        (None, None) if is_request_id => forestall(context, id, acquire_id)?,
         (None, None) => {}
     }
     Ok(done(Reply::Cancelled, Note::Cancelled))
@@ -414,13 +417,13 @@ pub(crate) fn grants_of(
         };
         if is_holder(contenders, &lock, record) {
             let campaign = request_of(contenders, view.keyspace, record);
-            let holds = match native(record) {
-                Some(value) => value::holds(&value).collect(),
+            let acquire_ids = match native(record) {
+                Some(value) => value::acquire_ids(&value).collect(),
                 None => vec![campaign.unwrap_or(0)],
             };
             grants.push(Held {
                 grant: contends,
-                holds,
+                holds: acquire_ids,
             });
         } else {
             let number = request_of(contenders, view.keyspace, record);
@@ -497,9 +500,9 @@ pub(crate) fn leave(
     contenders: &Contenders,
     context: &mut Context<'_>,
     record: &Record,
-    hold: u64,
+    acquire_id: u64,
 ) {
-    let shared = value::reentered(record).and_then(|value| value::without(value, hold));
+    let shared = value::reentered(record).and_then(|value| value::without(value, acquire_id));
     let shared = shared.filter(|_| !planted!(OneReleaseFreesAll));
     match shared {
         Some(value) => {
@@ -605,7 +608,7 @@ pub(crate) fn handle_retry(
 }
 
 /// The request's ID, or else the tag that a server assigned to it.
-pub(crate) fn hold_of(request: Option<&conclave_proto::internal::Request>, tag: u64) -> u64 {
+pub(crate) fn acquire_id_of(request: Option<&conclave_proto::internal::Request>, tag: u64) -> u64 {
     match request.map_or(0, |request| request.number) {
         0 => tag,
         number => number,
@@ -617,15 +620,15 @@ pub(crate) fn is_requested_by(
     contenders: &Contenders,
     context: &Context<'_>,
     record: &Record,
-    hold: u64,
+    acquire_id: u64,
 ) -> bool {
-    if hold == 0 {
+    if acquire_id == 0 {
         return false;
     }
     if let Some(campaign) = companion_of(contenders, context.overlay.base(), &record.key) {
-        return campaign.request == hold;
+        return campaign.request == acquire_id;
     }
-    native(record).is_some_and(|value| value::holds(&value).any(|other| other == hold))
+    native(record).is_some_and(|value| value::acquire_ids(&value).any(|other| other == acquire_id))
 }
 
 /// The ID of the request that created a native contender.

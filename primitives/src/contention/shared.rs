@@ -29,7 +29,7 @@ use super::{
     mode::{Mode, validate_locks},
     mutex::join,
     rules::{
-        Note, done, has_others, hold_of, is_holder, is_joined, live, not_holder,
+        Note, acquire_id_of, done, has_others, is_holder, is_joined, live, not_holder,
         remove_if_restored, waiting_on,
     },
     sets, value,
@@ -58,7 +58,7 @@ pub(crate) fn acquire(
     let keys = locks.iter().map(|it| contender_key(&it.name, id, &owner));
     let keys = keys.collect::<Result<Vec<_>, _>>()?;
     context.session(id).map_err(Rejection::SessionEnded)?;
-    let hold = hold_of(request.as_ref(), tag);
+    let acquire_id = acquire_id_of(request.as_ref(), tag);
     let members = || {
         let members = locks.iter().zip(&keys);
         members.map(|(it, key)| (key.slice(..it.name.len()), key, Mode::of(it)))
@@ -66,7 +66,14 @@ pub(crate) fn acquire(
     for (lock, key, mode) in members() {
         remove_if_restored(contenders, context, key);
         if let Some(record) = context.overlay.get(key).cloned() {
-            return join(contenders, context, &lock, &record, hold, (mode, reentrant));
+            return join(
+                contenders,
+                context,
+                &lock,
+                &record,
+                acquire_id,
+                (mode, reentrant),
+            );
         }
     }
     for (lock, key, mode) in members() {
@@ -81,14 +88,14 @@ pub(crate) fn acquire(
     if contenders.contends_for(id) + keys.len() > limits::SESSION_LOCKS_MAX {
         return Err(Rejection::TooManyLocks);
     }
-    let value = value::new(context.now(), hold, wait_ms, delay_ms, reentrant);
+    let value = value::new(context.now(), acquire_id, wait_ms, delay_ms, reentrant);
     put_keys(context, &keys, id, value);
     if keys.len() > 1 || locks[0].shared || !party.is_empty() {
         let set = LockSet {
             locks,
             session_id,
             owner,
-            request: hold,
+            request: acquire_id,
             party,
         };
         sets::write(context, context.overlay.revision(), &set);

@@ -41,10 +41,11 @@ use prost::Message as _;
 #[doc(hidden)]
 pub use self::listing::Blocked;
 pub use self::listing::{Member, Page, Query, Summary};
-use self::{index::Group, steps::Step};
+use self::{index::Pool, steps::Step};
 use super::{
-    Contenders, Error, Rejection, Response, bench,
+    Contenders, Error, Rejection, Response,
     instances::{InstanceId, Role},
+    penalty,
     rules::{live, put_companion, remove_key},
     succession::ask_to_step_down,
     value,
@@ -138,10 +139,10 @@ pub(super) fn join(
         let token = record.create_revision;
         return Err(Rejection::AlreadyContending { token }.into());
     }
-    let group = contenders.slots.group(command.name.as_bytes());
-    if let Some(other) = group.filter(|it| it.count != command.count) {
+    let pool = contenders.slots.pool(command.name.as_bytes());
+    if let Some(other) = pool.filter(|it| it.count != command.count) {
         return Err(Error::OtherCount(other.count));
-    } else if group.is_some_and(|it| it.members.len() >= limits::SLOT_MEMBERS_MAX) {
+    } else if pool.is_some_and(|it| it.members.len() >= limits::SLOT_MEMBERS_MAX) {
         return Err(InvalidJoin::TooManyMembers.into());
     } else if contenders.slots.count_of(session) + command.count as usize
         > limits::SESSION_SLOTS_MAX
@@ -149,13 +150,13 @@ pub(super) fn join(
         return Err(InvalidJoin::TooManySlots.into());
     }
     // Timers write the slots' keys, and cannot be rejected.
-    let known = group.map_or(0, Group::slot_bytes);
+    let known = pool.map_or(0, Pool::slot_bytes);
     let added = slot_bytes(&key, &command.value).saturating_sub(known) * u64::from(command.count);
     if added != 0 && !fits(context, contenders.slots.ungranted_bytes + added) {
         return Err(InvalidJoin::NoSpace.into());
     }
     let instance = Role::Member.instance(&command.value);
-    bench::v8::start(
+    penalty::v8::start(
         contenders,
         context,
         (&command.name.into(), instance),
@@ -163,7 +164,7 @@ pub(super) fn join(
     );
     // A stream of joins must not extend the wait.
     let now = context.now();
-    let gathering = group.map(|it| it.gathering().1).filter(|end| *end > now);
+    let gathering = pool.map(|it| it.gathering().1).filter(|end| *end > now);
     let member = SlotMember {
         count: command.count,
         value: command.value,
@@ -195,7 +196,7 @@ pub(super) fn leave(
     };
     context.gives_back();
     if let Some((name, instance)) = running_instance(record) {
-        bench::stop(
+        penalty::stop(
             contenders,
             context,
             (&name, instance),
@@ -247,19 +248,19 @@ fn remove(contenders: &Contenders, context: &mut Context<'_>, record: &Record) {
     let Some((name, id)) = member_of(&record.key) else {
         return;
     };
-    let group = contenders.slots.group(&name).expect("it has a member");
-    for index in group.members[&id].owned() {
+    let pool = contenders.slots.pool(&name).expect("it has a member");
+    for index in pool.members[&id].owned() {
         remove_key(contenders, context, &slot_key(&name, index, &id));
     }
     context.records.delete(&record.key);
 }
 
 pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &Bytes, step: &Step) {
-    let group = contenders.slots.group(name).expect("it has a step");
+    let pool = contenders.slots.pool(name).expect("it has a step");
     let version = context.view().system.apply_version();
-    if version >= BENCH_LIMITS_SINCE && !group.shares_by_instance() {
+    if version >= BENCH_LIMITS_SINCE && !pool.shares_by_instance() {
         // The index does not know the version, and has planned this step by the earlier rule.
-        for id in group.members.keys() {
+        for id in pool.members.keys() {
             amend(context, name, id, |it| it.shares_by_instance = true);
         }
         return;
@@ -267,8 +268,8 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &By
     match step {
         Step::Grant(index) => {
             let known = contenders.instances.of(name);
-            let promised = group.promised_to(*index, known);
-            let id = promised.or_else(|| group.next_owner(name, *index, known, context));
+            let promised = pool.promised_to(*index, known);
+            let id = promised.or_else(|| pool.next_owner(name, *index, known, context));
             moves::end_promise(contenders, context, name, *index);
             grant(
                 context,
@@ -279,8 +280,8 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &By
         }
         Step::StepDown(id) => {
             let index = match version < SLOT_MOVES_SINCE {
-                true => v7::next_to_give_up(&group.members[id]),
-                false => group.members[id].next_to_give_up(),
+                true => v7::next_to_give_up(&pool.members[id]),
+                false => pool.members[id].next_to_give_up(),
             };
             let owner = index.and_then(|index| contenders.first(&slot_name(name, index)));
             let owner = owner.expect("the slot is owned");

@@ -6,7 +6,7 @@
 //!
 //! **Rules.**
 //! - A waiter that a transfer has chosen ranks first. Then the higher priority does, and then the
-//!   earlier campaign. A [benched](super::bench) waiter has no priority.
+//!   earlier campaign. A [penalized](super::penalty) waiter has no priority.
 //! - Only [movable](is_movable) candidates move. Any other contender is *pinned*, and nobody
 //!   overtakes it. Sorting leaves the waiters before it alone, since they would fall behind it.
 //! - The first waiter starts a transfer if it has waited for its `preempt_after_ms`, and has a
@@ -31,12 +31,12 @@ use conclave_proto::internal::{Campaign, instance::Failure};
 
 use super::{
     Contenders, Note,
-    bench::drop_slot,
     contenders::candidates::{Counts, is_movable, wait_of},
-    instances::is_benched,
+    instances::is_penalized,
+    penalty::drop_slot,
     rules::{live, put_companion, remove_key},
     ticket::Ticket,
-    timetable::Timetable,
+    timer_queue::TimerQueue,
     value,
 };
 use crate::name::{campaign_key, owner_of};
@@ -44,7 +44,7 @@ use crate::name::{campaign_key, owner_of};
 /// The reason that a leader learns if it is forced out.
 pub(super) const DEADLINE_PASSED: &str = "the deadline of a transfer has passed";
 
-pub(super) type Steps = Timetable<Step>;
+pub(super) type Steps = TimerQueue<Step>;
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Step {
@@ -82,7 +82,7 @@ impl Contenders {
 
     /// The priority with which a candidate waits.
     fn priority(&self, name: &[u8], campaign: &Campaign) -> u32 {
-        match is_benched(self.instances.of(name), campaign.instance) {
+        match is_penalized(self.instances.of(name), campaign.instance) {
             true => planted!(KeepPriorityOnTheBench, campaign.priority, 0),
             false => campaign.priority,
         }

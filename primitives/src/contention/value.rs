@@ -170,20 +170,20 @@ pub fn is_forced_out(record: &Record) -> bool {
 }
 
 /// The IDs of all acquires that share a grant or queue position, oldest first.
-pub(crate) fn holds(value: &LockContender) -> impl Iterator<Item = u64> {
+pub(crate) fn acquire_ids(value: &LockContender) -> impl Iterator<Item = u64> {
     std::iter::once(value.request).chain(value.inner.iter().copied())
 }
 
-/// Removes the acquire `hold`, or the newest if `hold` is 0. `None` if there is only one.
-pub(crate) fn without(mut value: LockContender, hold: u64) -> Option<LockContender> {
+/// Removes the acquire `acquire_id`, or the newest if `acquire_id` is 0. `None` if there is only one.
+pub(crate) fn without(mut value: LockContender, acquire_id: u64) -> Option<LockContender> {
     if value.inner.is_empty() {
         return None;
     }
-    match value.inner.iter().position(|inner| *inner == hold) {
+    match value.inner.iter().position(|inner| *inner == acquire_id) {
         Some(at) => {
             value.inner.remove(at);
         }
-        None if hold == 0 => {
+        None if acquire_id == 0 => {
             value.inner.pop();
         }
         None => value.request = value.inner.remove(0),

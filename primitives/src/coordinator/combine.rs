@@ -182,15 +182,15 @@ macro_rules! combine {
         }
 
         impl Coordinator {
-            /// Lets the primitives with due timers take turns.
-            fn fire_in_turn(&self, context: &mut Context<'_>, turn: usize) -> Note {
+            /// Serves the primitives with due timers in round-robin order.
+            fn fire_round_robin(&self, context: &mut Context<'_>, fired: usize) -> Note {
                 let mut due = Vec::<fn(&Self, &mut Context<'_>) -> Note>::new();
                 $(if self.$field.next_due().is_some_and(|it| it <= context.now())
                     || self.$field.next_date().is_some_and(|it| it <= context.date_ms())
                 {
                     due.push(|this, context| Note::$Name(this.$field.fire(context)));
                 })*
-                due[turn % due.len()](self, context)
+                due[fired % due.len()](self, context)
             }
         }
 
@@ -354,8 +354,8 @@ macro_rules! combine {
             }
 
             fn fire(&self, context: &mut Context<'_>) -> Note {
-                if let Some(turn) = context.timer_turn().filter(|_| self.next_due() != Some(0)) {
-                    return self.fire_in_turn(context, turn);
+                if let Some(fired) = context.timer_turn().filter(|_| self.next_due() != Some(0)) {
+                    return self.fire_round_robin(context, fired);
                 }
                 let due = self.next_due().filter(|due| *due <= context.now());
                 $(if due.is_some() && self.$field.next_due() == due {

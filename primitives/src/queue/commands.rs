@@ -51,10 +51,10 @@ pub(super) struct Commands<'a, 'b> {
     pub(super) index: &'a Index,
     pub(super) context: &'a mut Context<'b>,
     pub(super) totals: TotalsDeltas<'a>,
-    pub(super) turnover: ResultChanges,
+    pub(super) result_changes: ResultChanges,
     pub(super) batches: BatchChanges,
     /// The groups whose turn has left with a job.
-    pub(super) unstamped: Vec<&'a Group>,
+    pub(super) groups_losing_turn: Vec<&'a Group>,
 }
 
 /// The numbers of the enqueued jobs, in order.
@@ -77,9 +77,9 @@ impl<'a, 'b> Commands<'a, 'b> {
             index,
             context,
             totals: TotalsDeltas::default(),
-            turnover: ResultChanges::default(),
+            result_changes: ResultChanges::default(),
             batches: BatchChanges::default(),
-            unstamped: Vec::new(),
+            groups_losing_turn: Vec::new(),
         };
         let result = work(&mut commands);
         commands.write_totals();

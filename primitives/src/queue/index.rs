@@ -54,7 +54,7 @@ use super::{
         self, BATCH_ENDS, BATCHES, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS,
         WAITS,
     },
-    suspects::{Held, Holders},
+    suspects::{SuspectLoad, SuspectsBySession},
 };
 
 /// A job's number, never reused within the cluster.
@@ -83,7 +83,7 @@ pub(super) struct Index {
     /// Schedules by the last run time that they reached.
     reached: BTreeSet<(u64, String)>,
     pub(super) results: Results,
-    holders: Holders,
+    suspects: SuspectsBySession,
 }
 
 /// The effect of a record change on waiting clients.
@@ -103,7 +103,7 @@ impl Index {
             // Add the state together with the job: a dead job may have the same key as a live one.
             index.add_job(record, state);
         }
-        index.holders.changed.clear();
+        index.suspects.changed.clear();
         for prefix in [
             QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES, BATCH_ENDS,
         ] {
@@ -117,7 +117,7 @@ impl Index {
 
     pub(super) fn update(&mut self, change: &Change) -> Option<Effect> {
         if let Some(before) = &change.before {
-            self.holders.remove(before);
+            self.suspects.remove(before);
         }
         match (&change.before, &change.after) {
             (_, Some(after)) if after.key.starts_with(STATES) => {
@@ -141,8 +141,8 @@ impl Index {
 
     /// Indexes the waits of the sessions that have gained or lost a suspect. Must follow updates.
     #[inline]
-    pub(super) fn follow_holders(&mut self, records: &Records) {
-        while let Some(session) = self.holders.changed.pop() {
+    pub(super) fn reindex_waits(&mut self, records: &Records) {
+        while let Some(session) = self.suspects.changed.pop() {
             for record in records.of_session_under(session, WAITS) {
                 self.set_wait(record, &stored::wait(record));
             }
@@ -153,17 +153,17 @@ impl Index {
         let accepts = if wait.is_parked && !planted!(ServeAParkedWait) {
             Accepts::Nothing
         } else {
-            let held =
-                Held::reported(wait.has_suspect, wait.held).or_else(|| self.held_by(record.lease?));
-            held.map_or(Accepts::All, Accepts::Beside)
+            let load = SuspectLoad::reported(wait.has_suspect, wait.held)
+                .or_else(|| self.suspect_load(record.lease?));
+            load.map_or(Accepts::All, Accepts::Limited)
         };
         self.queues.change(&wait.queue, |queue| {
             queue.waits.set(record.create_revision, accepts)
         });
     }
 
-    pub(super) fn held_by(&self, session: SessionId) -> Option<Held> {
-        self.holders
+    pub(super) fn suspect_load(&self, session: SessionId) -> Option<SuspectLoad> {
+        self.suspects
             .of(session)
             .filter(|_| !planted!(HandOverASecondSuspect))
     }
@@ -206,7 +206,7 @@ impl Index {
         } else if let Some(name) = stored::name_after(SCHEDULES, key) {
             self.add_schedule(name.to_owned(), &stored::schedule(record));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
-            let timer = Timer::Rest(name.into());
+            let timer = Timer::Throttle(name.into());
             self.timers
                 .of_workers
                 .insert((stored::throttled_until(record), timer));
@@ -244,7 +244,7 @@ impl Index {
                 .change(&wait.queue, |queue| queue.waits.remove(revision));
             return Some(Effect::WaitEnded(WaiterId::of(record)));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
-            let timer = Timer::Rest(name.into());
+            let timer = Timer::Throttle(name.into());
             self.timers
                 .of_workers
                 .remove(&(stored::throttled_until(record), timer));
@@ -261,7 +261,7 @@ impl Index {
         let (number, job) = (stored::number(&record.key), stored::job(record));
         let decoded = state.map(stored::state);
         if let Some((record, state)) = state.zip(decoded.as_ref()) {
-            self.holders.insert(record, state);
+            self.suspects.insert(record, state);
         }
         if job.payload.is_some() {
             self.payloads.insert(number);
@@ -313,7 +313,7 @@ impl Index {
         let (number, state) = (stored::number(&record.key), &stored::state(record));
         let (jobs, timers, batches) = (&mut self.jobs, &mut self.timers, &mut self.batches);
         let entry = jobs.get(number)?;
-        self.holders.insert(record, state);
+        self.suspects.insert(record, state);
         let (name, before, status) = (Arc::clone(&entry.queue), entry.status, Status::of(state));
         timers.set_job(number, entry, false);
         batches.remove(number, entry);

@@ -45,7 +45,7 @@ impl Commands<'_, '_> {
         let labels = cost::of_labels(&job.group, &job.key, &job.batch, &job.after);
         let indexes = self.count_new_indexes(job, index, growth);
         if let Some(finished) = &mut growth.finished {
-            finished.new_labels += labels;
+            finished.new_label_bytes += labels;
         }
         let overhead = cost::JOB_BYTES + cost::reserved(0) + labels + indexes;
         let gain = Gain {
@@ -67,7 +67,7 @@ impl Commands<'_, '_> {
         if !index.is_some_and(QueueIndex::is_stored) && !growth.by_queue.contains(&job.queue) {
             bytes += cost::QUEUE_BYTES;
             if let Some(finished) = &mut growth.finished {
-                finished.moved_indexes += cost::QUEUE_BYTES;
+                finished.replacement_index_bytes += cost::QUEUE_BYTES;
             }
         }
         if !job.group.is_empty() && index.is_none_or(|it| it.group(&job.group).is_none()) {
@@ -75,7 +75,7 @@ impl Commands<'_, '_> {
             if let Some(finished) =
                 (growth.finished.as_mut()).filter(|it| it.groups.contains(&job.group))
             {
-                finished.moved_indexes += cost::GROUP_BYTES;
+                finished.replacement_index_bytes += cost::GROUP_BYTES;
             }
         }
         growth.new_indexes += bytes;

@@ -117,13 +117,13 @@ impl Loss {
 
 /// The suspects that count against a worker.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Held {
+pub(super) struct SuspectLoad {
     pub(super) count: u32,
     /// The lowest of their limits.
     limit: u32,
 }
 
-impl Held {
+impl SuspectLoad {
     pub(super) const NONE: Self = Self {
         count: 0,
         limit: u32::MAX,
@@ -169,18 +169,18 @@ pub(super) fn describe_attempt(
 
 /// The sessions that have claimed suspects which still count.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Holders {
+pub(super) struct SuspectsBySession {
     /// Those jobs by their limits; never empty.
     claims: BTreeMap<SessionId, BTreeSet<(u32, JobNumber)>>,
     /// Those whose waits must be indexed again. It is empty between commands.
     pub(super) changed: Vec<SessionId>,
 }
 
-impl Holders {
+impl SuspectsBySession {
     #[inline]
-    pub(super) fn of(&self, session: SessionId) -> Option<Held> {
+    pub(super) fn of(&self, session: SessionId) -> Option<SuspectLoad> {
         let claims = self.claims.get(&session)?;
-        Some(Held {
+        Some(SuspectLoad {
             count: claims.len() as u32,
             limit: claims.first()?.0,
         })

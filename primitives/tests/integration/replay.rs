@@ -437,7 +437,7 @@ enum Has {
     Authentication,
     NoSpaceAlarm,
     FullDisk,
-    Bench,
+    Penalty,
     Drain,
     Suspect,
     MinimumHold,
@@ -461,7 +461,7 @@ impl Has {
                 let disk = stamp.and_then(|it| it.queue_disk);
                 disk.is_some_and(|it| it.bound() == Bound::Full)
             }
-            Self::Bench => any("instance/", |it| {
+            Self::Penalty => any("instance/", |it| {
                 Instance::decode(it).unwrap().bench_until_ms != 0
             }),
             Self::Drain => any("instance/", |it| {
@@ -485,7 +485,7 @@ impl Has {
 /// Every fixture: its apply version, the suffix of a simulated log, and what it was chosen for.
 const LOGS: &[(u32, &str, &[Has])] = {
     use Has::{
-        Authentication, Bench, Drain, FullDisk, Hold, MinimumHold, NoSpaceAlarm, Pin, SafePoint,
+        Authentication, Drain, FullDisk, Hold, MinimumHold, NoSpaceAlarm, Penalty, Pin, SafePoint,
         Suspect,
     };
     &[
@@ -504,7 +504,7 @@ const LOGS: &[(u32, &str, &[Has])] = {
             "",
             &[
                 FullDisk,
-                Bench,
+                Penalty,
                 Suspect,
                 SafePoint,
                 Pin,
@@ -521,7 +521,7 @@ const LOGS: &[(u32, &str, &[Has])] = {
         (8, "-quota", &[NoSpaceAlarm]),
         (8, "-isolation", &[]),
         (8, "-space", &[FullDisk, Suspect]),
-        (8, "-owners", &[Bench]),
+        (8, "-owners", &[Penalty]),
     ]
 };
 

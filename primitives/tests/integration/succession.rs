@@ -1,7 +1,7 @@
 //! Tests of priorities and transfers. `model` has the random histories.
 
-mod bench;
 mod model;
+mod penalty;
 
 use bytes::Bytes;
 use conclave_core::{

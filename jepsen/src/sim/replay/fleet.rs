@@ -1,4 +1,4 @@
-//! Reports a replayed entry to the checker of the bench.
+//! Reports a replayed entry to the checker of penalties.
 //!
 //! Slots move only at the start of an entry. So the list after the previous entry, and the events of
 //! this one, give the exact state at each grant.
@@ -21,13 +21,13 @@ use conclave_primitives::{
 use conclave_proto::internal::primitive_command::Contention;
 
 use crate::{
-    checkers::{Verdict, Violation, bench::Bench},
+    checkers::{Verdict, Violation, penalty::Penalties},
     sim::workloads::leading::instance::{FLEET_ELECTION, FLEET_SLOTS},
 };
 
 #[derive(Debug, Default)]
 pub(super) struct Fleet {
-    checker: Bench,
+    checker: Penalties,
     /// The value of each session that has asked to join or campaign.
     values: BTreeMap<i64, Bytes>,
     /// The sessions of the members after the previous entry, and when the last one joined.
@@ -71,12 +71,12 @@ impl Fleet {
                 u32::from(self.checker.let_go(value, index));
         }
         let page = list(state);
-        let benched = page.members.iter().filter(|it| it.bench.left_ms != 0);
-        for value in benched
+        let penalized = page.members.iter().filter(|it| it.bench.left_ms != 0);
+        for value in penalized
             .map(|it| it.value.clone())
-            .chain(benched_candidates(state))
+            .chain(penalized_candidates(state))
         {
-            self.checker.benched(&value)?;
+            self.checker.penalized(&value)?;
         }
         self.adopt(&page, now_ms);
         let is_still = page.slots.iter().any(|it| it.stepping_down == 0);
@@ -143,7 +143,7 @@ impl Fleet {
                     .filter(|it| !member.stepping_down.contains(it)),
             );
             if member.bench.left_ms != 0 {
-                it.benched_until_ms = now_ms + member.bench.left_ms;
+                it.penalty_until_ms = now_ms + member.bench.left_ms;
             }
         }
     }
@@ -167,7 +167,7 @@ fn list(state: &State<Coordinator>) -> slots::Page {
     }
 }
 
-fn benched_candidates(state: &State<Coordinator>) -> impl Iterator<Item = Bytes> {
+fn penalized_candidates(state: &State<Coordinator>) -> impl Iterator<Item = Bytes> {
     let query = Detailed(contention::Query::Elections {
         name: Some(FLEET_ELECTION.to_owned()),
         after: String::new(),
@@ -178,9 +178,9 @@ fn benched_candidates(state: &State<Coordinator>) -> impl Iterator<Item = Bytes>
     else {
         unreachable!("it asked for details");
     };
-    let benched = details
+    let penalized = details
         .candidacies
         .into_iter()
         .filter(|it| it.bench.left_ms != 0);
-    benched.filter_map(|it| it.value)
+    penalized.filter_map(|it| it.value)
 }

@@ -1,7 +1,8 @@
 //! The queues of all names, in the order of their tickets.
 //!
 //! Each name has one entry, with the head of its queue, so that an uncontended lock takes no other
-//! lookup. The [rest](super::rest) of all queues is stored together, which costs a short queue no allocation.
+//! lookup. The [tails](super::tails) of all queues are stored together, which costs a short queue
+//! no allocation.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -12,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use conclave_core::ids::Revision;
 
-use super::rest::Rest;
+use super::tails::Tails;
 use crate::contention::{ticket::Ticket, value::ContenderKind};
 
 #[derive(Debug, Default, PartialEq)]
@@ -22,14 +23,14 @@ pub(super) struct Lines {
     /// All other names. Any key with a `/` has a ticket, so there may be millions.
     directories: BTreeMap<Bytes, Head>,
     /// The tickets behind the heads.
-    rest: Rest,
+    tails: Tails,
 }
 
 #[derive(Debug, PartialEq)]
 struct Head {
     ticket: Ticket,
     kind: ContenderKind,
-    /// How many tickets the name has in `rest`.
+    /// How many tickets the name has in `tails`.
     behind: u32,
     /// How many of all its tickets make it a lock.
     lock_keys: u32,
@@ -78,7 +79,7 @@ impl Lines {
 
     /// The tickets of the same name that follow this one.
     pub(super) fn behind<'a>(&'a self, ticket: &'a Ticket) -> impl Iterator<Item = &'a Ticket> {
-        let later = self.rest.starting_at(Excluded(ticket));
+        let later = self.tails.starting_at(Excluded(ticket));
         later.take_while(|later| later.name() == ticket.name())
     }
 
@@ -88,7 +89,7 @@ impl Lines {
         name: &Bytes,
     ) -> impl Iterator<Item = &'a Ticket> + use<'a> {
         let behind = self.head(name).map_or(0, |head| head.behind as usize);
-        self.rest.before(Ticket::behind(name)).take(behind)
+        self.tails.before(Ticket::behind(name)).take(behind)
     }
 
     /// The first ticket of a name that has this token.
@@ -97,7 +98,7 @@ impl Lines {
             (first, _) if first.waiter.revision >= token => first,
             _ => {
                 let from = Ticket::new(name.clone(), name, token);
-                self.rest.starting_at(Included(&from)).next()?
+                self.tails.starting_at(Included(&from)).next()?
             }
         };
         (found.name() == name && found.waiter.revision == token).then_some(found)
@@ -106,7 +107,7 @@ impl Lines {
     pub(super) fn kind(&self, ticket: &Ticket) -> Option<ContenderKind> {
         match self.first(ticket.name())? {
             (first, kind) if first == ticket => Some(kind),
-            _ => self.rest.kind(ticket),
+            _ => self.tails.kind(ticket),
         }
     }
 
@@ -119,7 +120,7 @@ impl Lines {
     /// The tickets that may have a timer, in no particular order.
     pub(super) fn of_locks(&self) -> impl Iterator<Item = (&Ticket, &ContenderKind)> {
         let heads = self.locks.values().map(|head| (&head.ticket, &head.kind));
-        heads.chain(self.rest.lock_keys())
+        heads.chain(self.tails.lock_keys())
     }
 
     /// Adds a ticket that is not present.
@@ -134,7 +135,7 @@ impl Lines {
         };
         match entry {
             Entry::Vacant(entry) => drop(entry.insert(Head::new(ticket, kind))),
-            Entry::Occupied(head) => self.rest.insert(head.into_mut().add(ticket, kind)),
+            Entry::Occupied(head) => self.tails.insert(head.into_mut().add(ticket, kind)),
         }
     }
 
@@ -148,11 +149,11 @@ impl Lines {
         };
         let head = entry.get_mut();
         let kind = if head.ticket != *ticket {
-            self.rest.remove(ticket)?
+            self.tails.remove(ticket)?
         } else if head.behind == 0 {
             return Some(entry.remove().kind);
         } else {
-            let next = self.rest.take_next(ticket);
+            let next = self.tails.take_next(ticket);
             let (next, next_kind) = next.expect("the head counts the tickets behind it");
             head.ticket = next;
             mem::replace(&mut head.kind, next_kind)
@@ -184,7 +185,7 @@ impl From<Vec<(Ticket, ContenderKind)>> for Lines {
     fn from(mut tickets: Vec<(Ticket, ContenderKind)>) -> Self {
         tickets.sort_by(|(one, _), (other, _)| one.cmp(other));
         let mut heads = Vec::<(Bytes, Head)>::new();
-        let rest = tickets
+        let tails = tickets
             .into_iter()
             .filter_map(|(ticket, kind)| match heads.last_mut() {
                 Some((name, head)) if *name == ticket.name() => Some(head.add(ticket, kind)),
@@ -193,12 +194,12 @@ impl From<Vec<(Ticket, ContenderKind)>> for Lines {
                     None
                 }
             });
-        let rest = rest.collect();
+        let tails = tails.collect();
         let locks = heads.extract_if(.., |(_, head)| head.lock_keys > 0);
         Self {
             locks: locks.collect(),
             directories: heads.into_iter().collect(),
-            rest,
+            tails,
         }
     }
 }

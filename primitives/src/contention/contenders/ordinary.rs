@@ -42,12 +42,12 @@ const HEADER_BYTES: usize = 1 + size_of::<Revision>();
 #[derive(Debug, Default)]
 pub(super) struct Ordinary {
     /// By the first ticket of each. `None` if that is the only one.
-    runs: BTreeMap<Ticket, Option<Box<Followers>>>,
+    runs: BTreeMap<Ticket, Option<Box<RunTail>>>,
 }
 
 /// The tickets of a run after its first, in order.
 #[derive(Debug, Default)]
-struct Followers {
+struct RunTail {
     encoded: Vec<u8>,
     decoded: OnceLock<Box<[Ticket]>>,
 }
@@ -69,10 +69,10 @@ fn expand(first: &Ticket, (revision, after_name): Short<'_>) -> Ticket {
 impl Ordinary {
     pub(super) fn contains(&self, ticket: &Ticket) -> bool {
         let run = self.runs.range(..=ticket).next_back();
-        run.is_some_and(|(first, followers)| {
-            let is_follower = |it: &Followers| it.search(ticket).is_ok();
+        run.is_some_and(|(first, tail)| {
+            let is_in_tail = |it: &RunTail| it.search(ticket).is_ok();
             first == ticket
-                || first.name() == ticket.name() && followers.as_deref().is_some_and(is_follower)
+                || first.name() == ticket.name() && tail.as_deref().is_some_and(is_in_tail)
         })
     }
 
@@ -106,14 +106,14 @@ impl Ordinary {
             self.runs.insert(ticket, None);
             return;
         };
-        let mut followers = run.take().unwrap_or_default();
-        let (Ok(at) | Err(at)) = followers.search(&ticket);
-        if followers.has_room_for(&ticket) {
-            followers.insert(at, short(&ticket));
-            *run = Some(followers);
+        let mut tail = run.take().unwrap_or_default();
+        let (Ok(at) | Err(at)) = tail.search(&ticket);
+        if tail.has_room_for(&ticket) {
+            tail.insert(at, short(&ticket));
+            *run = Some(tail);
         } else {
-            let later = followers.split_off(at);
-            *run = unless_empty(followers);
+            let later = tail.split_off(at);
+            *run = unless_empty(tail);
             self.runs.insert(ticket, unless_empty(later));
         }
     }
@@ -124,32 +124,32 @@ impl Ordinary {
         let Some((first, run)) = run.filter(|(first, _)| first.name() == ticket.name()) else {
             return false;
         };
-        let mut followers = run.take().unwrap_or_default();
+        let mut tail = run.take().unwrap_or_default();
         if first != ticket {
-            let found = followers.search(ticket).map(|at| followers.remove(at));
-            *run = unless_empty(followers);
+            let found = tail.search(ticket).map(|at| tail.remove(at));
+            *run = unless_empty(tail);
             return found.is_ok();
         }
         self.runs.remove(ticket);
-        let next = followers.iter().next().map(|(_, it)| expand(ticket, it));
+        let next = tail.iter().next().map(|(_, it)| expand(ticket, it));
         if let Some(next) = next {
-            followers.remove(0);
-            self.runs.insert(next, unless_empty(followers));
+            tail.remove(0);
+            self.runs.insert(next, unless_empty(tail));
         }
         true
     }
 }
 
-fn unless_empty(followers: Box<Followers>) -> Option<Box<Followers>> {
-    (!followers.encoded.is_empty()).then_some(followers)
+fn unless_empty(tail: Box<RunTail>) -> Option<Box<RunTail>> {
+    (!tail.encoded.is_empty()).then_some(tail)
 }
 
 fn tickets_of<'a>(
-    (first, followers): (&'a Ticket, &'a Option<Box<Followers>>),
+    (first, tail): (&'a Ticket, &'a Option<Box<RunTail>>),
 ) -> impl DoubleEndedIterator<Item = &'a Ticket> {
-    let decoded = followers.iter().flat_map(|followers| {
-        let decode = || followers.iter().map(|(_, it)| expand(first, it)).collect();
-        followers.decoded.get_or_init(decode)
+    let decoded = tail.iter().flat_map(|tail| {
+        let decode = || tail.iter().map(|(_, it)| expand(first, it)).collect();
+        tail.decoded.get_or_init(decode)
     });
     iter::once(first).chain(decoded)
 }
@@ -161,7 +161,7 @@ impl PartialEq for Ordinary {
     }
 }
 
-impl Followers {
+impl RunTail {
     /// Each with its position in the encoding.
     fn iter(&self) -> impl Iterator<Item = (usize, Short<'_>)> {
         let mut rest = &self.encoded[..];

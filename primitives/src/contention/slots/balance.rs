@@ -1,7 +1,7 @@
 //! Who gets a free slot, and who gives one up.
 //!
-//! Slots should avoid [benched](crate::contention::bench) instances, but not at any price. If a shared
-//! database fails for a second, five of six instances may be benched, and the sixth cannot carry all
+//! Slots should avoid [penalized](crate::contention::penalty) instances, but not at any price. If a shared
+//! database fails for a second, five of six instances may be penalized, and the sixth cannot carry all
 //! 48 slots. So it gets 16, twice its share, and the other 32 go back to the five.
 //!
 //! **Rules.** An instance is a value, or a member without one. Its share is the count divided by the
@@ -18,8 +18,8 @@ use std::{cmp::Reverse, ops::Range};
 use bytes::Bytes;
 use conclave_core::planted;
 
-use super::index::{Group, Member};
-use crate::contention::instances::{Known, is_benched};
+use super::index::{Member, Pool};
+use crate::contention::instances::{Known, is_penalized};
 
 /// How the slots of one name are spread at present.
 pub(super) struct Shares<'a> {
@@ -38,12 +38,12 @@ struct Instance {
     kept: usize,
     /// The slots that its members have been asked to give up, including members that are leaving.
     moving: usize,
-    is_benched: bool,
+    is_penalized: bool,
 }
 
 impl<'a> Shares<'a> {
-    pub(super) fn of(group: &'a Group, known: &Known) -> Self {
-        let mut all = Vec::from_iter(&group.members);
+    pub(super) fn of(pool: &'a Pool, known: &Known) -> Self {
+        let mut all = Vec::from_iter(&pool.members);
         all.sort_by_key(|(_, it)| it.instance);
         let (mut members, mut instances) = (Vec::new(), Vec::new());
         for same in all.chunk_by(|(_, one), (_, next)| {
@@ -55,17 +55,17 @@ impl<'a> Shares<'a> {
                 members: start..members.len(),
                 kept: members[start..].iter().map(|(_, it)| it.kept.len()).sum(),
                 moving: same.iter().map(|(_, it)| it.stepping_down.len()).sum(),
-                is_benched: is_benched(known, first.instance) && !planted!(GrantToTheBench),
+                is_penalized: is_penalized(known, first.instance) && !planted!(GrantToTheBench),
             }));
         }
-        let count = group.count as usize;
+        let count = pool.count as usize;
         Self {
             limit: planted!(
                 PileUpSlots,
                 count,
                 2 * count.div_ceil(instances.len().max(1))
             ),
-            moving: group.stepping_down as usize,
+            moving: pool.stepping_down as usize,
             members,
             instances,
         }
@@ -82,7 +82,7 @@ impl<'a> Shares<'a> {
                 .members_of(instance)
                 .filter(|(id, _)| Some(*id) != owner);
             let (id, member) = others.min_by_key(|(_, it)| (it.kept.len(), tie(it)))?;
-            let is_last_resort = instance.is_benched || instance.kept >= self.limit;
+            let is_last_resort = instance.is_penalized || instance.kept >= self.limit;
             Some((is_last_resort, instance.kept, tie(member), id))
         });
         offers.min().map(|(.., id)| id)
@@ -91,8 +91,8 @@ impl<'a> Shares<'a> {
     /// The member that must give up a slot, if any.
     pub(super) fn giver(&self) -> Option<&'a Bytes> {
         let size = |it: &&Instance| (it.kept, Reverse(self.largest_member(it).1.joined));
-        // If the largest healthy or benched instance may keep its slots, so may all others of its kind.
-        let largest = [false, true].map(|benched| self.of_kind(benched).max_by_key(size));
+        // If the largest healthy or penalized instance may keep its slots, so may all others of its kind.
+        let largest = [false, true].map(|penalized| self.of_kind(penalized).max_by_key(size));
         let givers = largest
             .into_iter()
             .flatten()
@@ -104,18 +104,18 @@ impl<'a> Shares<'a> {
 
     /// Whether one more slot, after those that are moving, would go to an instance with two fewer.
     fn has_too_many(&self, giver: &Instance) -> bool {
-        if giver.is_benched && planted!(KeepSlotsOnTheBench) {
+        if giver.is_penalized && planted!(KeepSlotsOnTheBench) {
             return false;
         }
         let left = giver
             .kept
             .saturating_sub(planted!(IgnoreTheRemainder, 2, 1));
-        let room = |benched, level| room(self.of_kind(benched).map(|it| it.kept), level);
-        // Slots fill the healthy instances up to the limit, and only then the benched ones.
+        let room = |penalized, level| room(self.of_kind(penalized).map(|it| it.kept), level);
+        // Slots fill the healthy instances up to the limit, and only then the penalized ones.
         match self.moving.checked_sub(room(false, self.limit)) {
             None => self.moving < room(false, left),
             // It would get the slot back.
-            Some(_) if !giver.is_benched && giver.kept <= self.limit => false,
+            Some(_) if !giver.is_penalized && giver.kept <= self.limit => false,
             Some(overflow) => overflow < room(true, left),
         }
     }
@@ -125,10 +125,10 @@ impl<'a> Shares<'a> {
         instance.moving < room(self.members_of(instance).map(|(_, it)| it.kept.len()), left)
     }
 
-    fn of_kind(&self, benched: bool) -> impl Iterator<Item = &Instance> {
+    fn of_kind(&self, penalized: bool) -> impl Iterator<Item = &Instance> {
         self.instances
             .iter()
-            .filter(move |it| it.is_benched == benched)
+            .filter(move |it| it.is_penalized == penalized)
     }
 
     fn members_of(&self, instance: &Instance) -> impl Iterator<Item = (&'a Bytes, &'a Member)> {

@@ -21,15 +21,15 @@ use crate::{
         counts::decrement,
         instances::{INSTANCES, InstanceId, Role, instance_of},
         ticket::Ticket,
-        timetable::Timetable,
+        timer_queue::TimerQueue,
     },
     primitive::writes_under,
 };
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Slots {
-    pub(super) groups: BTreeMap<Bytes, Group>,
-    pub(crate) steps: Timetable<Step>,
+    pub(super) pools: BTreeMap<Bytes, Pool>,
+    pub(crate) steps: TimerQueue<Step>,
     /// The sum of the counts of each session's members.
     of_sessions: BTreeMap<SessionId, usize>,
     /// What granting all free slots may add to the state.
@@ -38,7 +38,7 @@ pub(crate) struct Slots {
 
 /// The slots of one name. A slot that is neither free nor owned has some other contender.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Group {
+pub(super) struct Pool {
     pub(super) count: u32,
     /// By ID; never empty.
     pub(super) members: BTreeMap<Bytes, Member>,
@@ -73,13 +73,13 @@ pub(crate) struct Member {
 pub(crate) struct Slot<'a> {
     pub(crate) name: &'a Bytes,
     pub(crate) index: u32,
-    pub(super) group: &'a Group,
+    pub(super) pool: &'a Pool,
     pub(super) owner: &'a Bytes,
 }
 
 impl Slot<'_> {
     pub(crate) fn member(&self) -> &Member {
-        &self.group.members[self.owner]
+        &self.pool.members[self.owner]
     }
 }
 
@@ -105,17 +105,17 @@ impl Slots {
         for record in records.range(&KeyRange::prefix(MEMBERS)) {
             slots.put_member(record, true);
         }
-        for (name, group) in &mut slots.groups {
-            group.refresh_all(name, contenders);
+        for (name, pool) in &mut slots.pools {
+            pool.refresh_all(name, contenders);
         }
-        for name in Vec::from_iter(slots.groups.keys().cloned()) {
+        for name in Vec::from_iter(slots.pools.keys().cloned()) {
             slots.plan(&name, contenders);
         }
         slots
     }
 
-    pub(super) fn group(&self, name: &[u8]) -> Option<&Group> {
-        self.groups.get(name)
+    pub(super) fn pool(&self, name: &[u8]) -> Option<&Pool> {
+        self.pools.get(name)
     }
 
     /// How many slots a session's members could own.
@@ -130,7 +130,7 @@ impl Slots {
         id: InstanceId,
     ) -> impl Iterator<Item = SessionId> {
         let members = self
-            .group(name)
+            .pool(name)
             .into_iter()
             .flat_map(move |it| it.of_instance(id));
         members.filter(|it| !it.is_draining).map(|it| it.session)
@@ -139,28 +139,28 @@ impl Slots {
     /// Whether this election is a slot.
     #[inline]
     pub(crate) fn contains(&self, election: &Bytes) -> bool {
-        !self.groups.is_empty() && self.locate(election).is_some()
+        !self.pools.is_empty() && self.locate(election).is_some()
     }
 
     /// The slot that this election is, if it has an owner.
     pub(crate) fn owned(&self, election: &Bytes) -> Option<Slot<'_>> {
         let (name, index) = self.locate(election)?;
-        let (name, group) = self.groups.get_key_value(&name)?;
-        let (owner, _) = group.owners.get(&index)?;
+        let (name, pool) = self.pools.get_key_value(&name)?;
+        let (owner, _) = pool.owners.get(&index)?;
         Some(Slot {
             name,
             index,
-            group,
+            pool,
             owner,
         })
     }
 
     fn locate(&self, election: &Bytes) -> Option<(Bytes, u32)> {
         let slash = memrchr(b'/', election)?;
-        let (name, group) = self.groups.get_key_value(&election[..slash])?;
+        let (name, pool) = self.pools.get_key_value(&election[..slash])?;
         let index = str::from_utf8(&election[slash + 1..]).ok()?.parse().ok()?;
         // Each index has one spelling.
-        (index < group.count && slot_name(name, index) == election).then(|| (name.clone(), index))
+        (index < pool.count && slot_name(name, index) == election).then(|| (name.clone(), index))
     }
 
     #[cold]
@@ -171,22 +171,22 @@ impl Slots {
                 changed.extend(instance_of(&change.key).map(|(name, _)| name));
                 continue;
             };
-            let is_first = !self.groups.contains_key(&name);
+            let is_first = !self.pools.contains_key(&name);
             match (&change.before, &change.after) {
                 (before, Some(record)) => self.put_member(record, before.is_none()),
                 (Some(record), None) => self.remove_member(record),
                 (None, None) => {}
             }
-            if let Some(group) = self.groups.get_mut(&name).filter(|_| is_first) {
-                group.refresh_all(&name, contenders);
+            if let Some(pool) = self.pools.get_mut(&name).filter(|_| is_first) {
+                pool.refresh_all(&name, contenders);
             }
             changed.insert(name);
         }
         for election in elections {
             if let Some((name, index)) = self.locate(election)
-                && let Some(group) = self.groups.get_mut(&name)
+                && let Some(pool) = self.pools.get_mut(&name)
             {
-                group.refresh(index, election, contenders);
+                pool.refresh(index, election, contenders);
                 changed.insert(name);
             }
         }
@@ -197,11 +197,11 @@ impl Slots {
     }
 
     fn plan(&mut self, name: &Bytes, contenders: &Contenders) {
-        let next = self.groups.get_mut(name).and_then(|group| {
-            let bytes = group.free.len() as u64 * group.slot_bytes();
-            self.ungranted_bytes -= mem::replace(&mut group.ungranted_bytes, bytes);
+        let next = self.pools.get_mut(name).and_then(|pool| {
+            let bytes = pool.free.len() as u64 * pool.slot_bytes();
+            self.ungranted_bytes -= mem::replace(&mut pool.ungranted_bytes, bytes);
             self.ungranted_bytes += bytes;
-            group.next_step(contenders.instances.of(name))
+            pool.next_step(contenders.instances.of(name))
         });
         self.steps.set(name, next);
     }
@@ -209,9 +209,9 @@ impl Slots {
     fn put_member(&mut self, record: &Record, is_new: bool) {
         let (name, id) = member_of(&record.key).expect("it is well-formed");
         let stored = member(record);
-        let group = self.groups.entry(name).or_default();
-        group.count = stored.count;
-        let member = group.members.entry(id).or_insert_with(|| Member {
+        let pool = self.pools.entry(name).or_default();
+        pool.count = stored.count;
+        let member = pool.members.entry(id).or_insert_with(|| Member {
             session: record.lease.unwrap_or(SessionId::NONE),
             instance: Role::Member.instance(&stored.value),
             joined: record.create_revision,
@@ -226,22 +226,22 @@ impl Slots {
         (member.is_draining, member.promised) = (stored.draining, stored.promised);
         member.shares_by_instance = stored.shares_by_instance;
         if let Some(session) = record.lease.filter(|_| is_new) {
-            *group.of_instances.entry(member.instance).or_default() += 1;
+            *pool.of_instances.entry(member.instance).or_default() += 1;
             *self.of_sessions.entry(session).or_default() += stored.count as usize;
         }
     }
 
     fn remove_member(&mut self, record: &Record) {
         let (name, id) = member_of(&record.key).expect("it is well-formed");
-        let group = self.groups.get_mut(&name).expect("it has a member");
-        for index in Vec::from_iter(group.members[&id].owned()) {
-            group.disown(index);
+        let pool = self.pools.get_mut(&name).expect("it has a member");
+        for index in Vec::from_iter(pool.members[&id].owned()) {
+            pool.disown(index);
         }
-        decrement(&mut group.of_instances, group.members[&id].instance);
-        group.members.remove(&id);
-        if group.members.is_empty() {
-            self.ungranted_bytes -= group.ungranted_bytes;
-            self.groups.remove(&name);
+        decrement(&mut pool.of_instances, pool.members[&id].instance);
+        pool.members.remove(&id);
+        if pool.members.is_empty() {
+            self.ungranted_bytes -= pool.ungranted_bytes;
+            self.pools.remove(&name);
         }
         if let Some(session) = record.lease {
             match self.count_of(session) - member(record).count as usize {
@@ -259,7 +259,7 @@ impl Member {
     }
 }
 
-impl Group {
+impl Pool {
     /// When the first and the last gathering of its members' joins end.
     pub(super) fn gathering(&self) -> (LogTime, LogTime) {
         let ends = self.members.values().map(|it| it.gather_until_ms);

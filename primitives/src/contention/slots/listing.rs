@@ -11,11 +11,11 @@ use conclave_core::{
     page,
 };
 
-use super::{index::Group, member, record_key, slot_name};
+use super::{index::Pool, member, record_key, slot_name};
 use crate::{
     contention::{
         Bench, Contenders,
-        instances::{Known, is_benched, is_drained},
+        instances::{Known, is_drained, is_penalized},
         listing::listed,
         rules::live,
     },
@@ -60,7 +60,7 @@ pub struct Page {
     /// For a query with a name: the first drained values that have no member.
     #[doc(hidden)]
     pub drained_absent: Vec<Bytes>,
-    /// For a query without a name: how many instances of all slots and elections are benched.
+    /// For a query without a name: how many instances of all slots and elections are penalized.
     #[doc(hidden)]
     pub benched_instances: usize,
 }
@@ -92,7 +92,7 @@ pub struct Summary {
     pub stepping_down: u32,
     /// The number of members.
     pub members: u32,
-    /// How many of them are benched.
+    /// How many of them are penalized.
     #[doc(hidden)]
     pub benched: u32,
 }
@@ -132,16 +132,16 @@ impl Read<Query> for Contenders {
     }
 
     fn query(&self, view: View<'_>, Query { name, after, limit }: Query) -> Page {
-        let groups = &self.slots.groups;
-        let summary = |(name, group): (&Bytes, _)| summary(name, group, self.instances.of(name));
+        let pools = &self.slots.pools;
+        let summary = |(name, pool): (&Bytes, _)| summary(name, pool, self.instances.of(name));
         if let Some(name) = name {
             let known = self.instances.of(name.as_bytes());
-            let found = groups.get_key_value(name.as_bytes());
-            return found.map_or_else(Page::default, |(name, group)| Page {
-                slots: vec![summary((name, group))],
-                members: members(view, name, group, known),
-                blocked: blocked(self, view, name, group),
-                drained_absent: drained_absent(group, known),
+            let found = pools.get_key_value(name.as_bytes());
+            return found.map_or_else(Page::default, |(name, pool)| Page {
+                slots: vec![summary((name, pool))],
+                members: members(view, name, pool, known),
+                blocked: blocked(self, view, name, pool),
+                drained_absent: drained_absent(pool, known),
                 ..Page::default()
             });
         }
@@ -149,7 +149,7 @@ impl Read<Query> for Contenders {
             0 => limits::LIST_LOCKS_MAX,
             limit => limit.min(limits::LIST_LOCKS_MAX),
         };
-        let later = groups.range((Excluded(Bytes::from(after)), Unbounded));
+        let later = pools.range((Excluded(Bytes::from(after)), Unbounded));
         let page = page::Page::read(later, limit, |(name, _)| {
             read_keys(&view.reader, &String::from_utf8_lossy(name)).is_ok()
         });
@@ -157,7 +157,7 @@ impl Read<Query> for Contenders {
             slots: page.shown.into_iter().map(summary).collect(),
             next: page.next.map(|last| summary(last).name),
             skipped: page.skipped,
-            benched_instances: self.instances.benched,
+            benched_instances: self.instances.penalized,
             ..Page::default()
         }
     }
@@ -170,9 +170,9 @@ impl Read<Query> for Contenders {
     }
 }
 
-fn blocked(contenders: &Contenders, view: View<'_>, name: &[u8], group: &Group) -> Vec<Blocked> {
-    let is_blocked = |index: &u32| !group.owners.contains_key(index) && !group.free.contains(index);
-    let blocked = (0..group.count).filter(is_blocked).filter_map(|index| {
+fn blocked(contenders: &Contenders, view: View<'_>, name: &[u8], pool: &Pool) -> Vec<Blocked> {
+    let is_blocked = |index: &u32| !pool.owners.contains_key(index) && !pool.free.contains(index);
+    let blocked = (0..pool.count).filter(is_blocked).filter_map(|index| {
         let first = listed(
             contenders,
             view,
@@ -190,9 +190,9 @@ fn blocked(contenders: &Contenders, view: View<'_>, name: &[u8], group: &Group) 
     blocked.take(EXCEPTIONS_MAX).collect()
 }
 
-fn drained_absent(group: &Group, known: &Known) -> Vec<Bytes> {
+fn drained_absent(pool: &Pool, known: &Known) -> Vec<Bytes> {
     let drained = known.iter().filter(|(_, it)| !it.drained.is_empty());
-    let absent = drained.filter(|(id, _)| group.of_instance(**id).next().is_none());
+    let absent = drained.filter(|(id, _)| pool.of_instance(**id).next().is_none());
     Vec::from_iter(
         absent
             .take(EXCEPTIONS_MAX)
@@ -200,21 +200,23 @@ fn drained_absent(group: &Group, known: &Known) -> Vec<Bytes> {
     )
 }
 
-fn summary(name: &[u8], group: &Group, known: &Known) -> Summary {
+fn summary(name: &[u8], pool: &Pool, known: &Known) -> Summary {
     // Most names have no records, and then their members need no visit.
-    let members = group.members.values().take_while(|_| !known.is_empty());
+    let members = pool.members.values().take_while(|_| !known.is_empty());
     Summary {
-        benched: members.filter(|it| is_benched(known, it.instance)).count() as u32,
+        benched: members
+            .filter(|it| is_penalized(known, it.instance))
+            .count() as u32,
         name: String::from_utf8_lossy(name).into_owned(),
-        count: group.count,
-        owned: group.owners.len() as u32,
-        stepping_down: group.stepping_down,
-        members: group.members.len() as u32,
+        count: pool.count,
+        owned: pool.owners.len() as u32,
+        stepping_down: pool.stepping_down,
+        members: pool.members.len() as u32,
     }
 }
 
-fn members(view: View<'_>, name: &[u8], group: &Group, known: &Known) -> Vec<Member> {
-    let mut members = Vec::from_iter(&group.members);
+fn members(view: View<'_>, name: &[u8], pool: &Pool, known: &Known) -> Vec<Member> {
+    let mut members = Vec::from_iter(&pool.members);
     members.sort_by_key(|(_, it)| it.joined);
     let members = members.into_iter().map(|(id, indexed)| {
         let record = live(view.records.get(&record_key(name, id)));

@@ -29,18 +29,17 @@ pub(crate) fn choose(
     let Slot {
         name,
         index,
-        group,
+        pool,
         owner,
     } = slot;
     let known = contenders.instances.of(name);
-    let promised = group.promised_to(index, known);
+    let promised = pool.promised_to(index, known);
     let successor = match to.map(|value| Role::Member.instance(value)) {
         Some(instance) => {
-            group
-                .of_instance(instance)
+            pool.of_instance(instance)
                 .next()
                 .ok_or(Obstacle::UnknownValue)?;
-            let mut found = group
+            let mut found = pool
                 .staying(known)
                 .filter(|(_, it)| it.instance == instance);
             let first = found.next().map(|(id, _)| id);
@@ -48,7 +47,7 @@ pub(crate) fn choose(
                 .next()
                 .map_or(Ok(first), |_| Err(Obstacle::AmbiguousValue))?
         }
-        None => promised.or_else(|| group.next_owner(name, index, known, context)),
+        None => promised.or_else(|| pool.next_owner(name, index, known, context)),
     };
     let successor = successor.ok_or(Obstacle::NoOtherMember)?;
     if promised.is_some_and(|it| it != successor) {
@@ -69,7 +68,7 @@ pub(super) fn end_promise(
 ) {
     let members = contenders
         .slots
-        .group(name)
+        .pool(name)
         .into_iter()
         .flat_map(|it| &it.members);
     for (id, _) in members.filter(|(_, it)| it.promised.contains(&index)) {
@@ -92,12 +91,11 @@ pub(crate) fn drain(
     validate_name(&name)?;
     let (name, id) = (name.as_bytes(), Role::Member.instance(&value));
     let known = contenders.instances.of(name);
-    let group = contenders.slots.group(name);
-    let group = group.filter(|it| it.of_instance(id).next().is_some());
-    if value.is_empty() || group.is_none() && !known.contains_key(&id) {
+    let pool = contenders.slots.pool(name);
+    let pool = pool.filter(|it| it.of_instance(id).next().is_some());
+    if value.is_empty() || pool.is_none() && !known.contains_key(&id) {
         return Err(Obstacle::UnknownInstance.into());
-    } else if !resume && group.is_some_and(|it| it.staying(known).all(|(_, it)| it.instance == id))
-    {
+    } else if !resume && pool.is_some_and(|it| it.staying(known).all(|(_, it)| it.instance == id)) {
         return Err(Obstacle::NoOtherMember.into());
     }
     let done = drain_event(name, &value, resume);
@@ -108,7 +106,7 @@ pub(crate) fn drain(
     if !context.records.changes().is_empty() {
         context.record(Category::Administration, done);
     }
-    if group.is_none() {
+    if pool.is_none() {
         limit_drain(context, name, id);
     }
     Ok(Response::Left)

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
     balance::Shares,
-    index::{Group, Member},
+    index::{Member, Pool},
     v7, v8,
 };
 use crate::contention::instances::{Known, is_drained};
@@ -38,7 +38,7 @@ impl Member {
     }
 }
 
-impl Group {
+impl Pool {
     /// The members that are neither about to leave nor drained, with their IDs.
     pub(super) fn staying<'a>(
         &'a self,

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::index::{Group, Member};
+use super::index::{Member, Pool};
 
-pub(super) fn next_owner(group: &Group) -> Option<&Bytes> {
-    let staying = group.members.iter().filter(|(_, it)| !it.is_draining);
+pub(super) fn next_owner(pool: &Pool) -> Option<&Bytes> {
+    let staying = pool.members.iter().filter(|(_, it)| !it.is_draining);
     let found = staying.min_by_key(|(_, it)| (it.kept.len(), it.joined));
     found.map(|(id, _)| id)
 }

@@ -20,7 +20,7 @@ use crate::queue::{
     conflict::Conflict,
     index::{
         JobNumber,
-        batches::{Batch, Chore},
+        batches::{BatchSeries, BatchStep},
     },
     stored,
 };
@@ -75,7 +75,7 @@ impl Commands<'_, '_> {
         }
         let (changes, indexed) = (&mut self.batches, &self.index.batches);
         let is_awaited = changes.awaited.contains(&job.batch)
-            || indexed.get(&job.batch).is_some_and(Batch::is_awaited);
+            || indexed.get(&job.batch).is_some_and(BatchSeries::is_awaited);
         if !job.batch.is_empty() {
             let has_held = |name: &String| {
                 changes.with_held.contains(name)
@@ -90,10 +90,10 @@ impl Commands<'_, '_> {
         Ok(is_awaited)
     }
 
-    pub(in crate::queue) fn do_chore(&mut self, name: &str, chore: Chore) {
-        match chore {
-            Chore::Release(number) => self.release(number),
-            Chore::Forget(revision) => {
+    pub(in crate::queue) fn run_batch_step(&mut self, name: &str, step: BatchStep) {
+        match step {
+            BatchStep::Release(number) => self.release(number),
+            BatchStep::Forget(revision) => {
                 let key = stored::batch_end_key(revision, name);
                 self.context.records.delete(&key);
             }
@@ -142,7 +142,11 @@ impl Commands<'_, '_> {
                 continue;
             }
             self.context.records.delete(&key);
-            let is_awaited = self.index.batches.get(&name).is_some_and(Batch::is_awaited);
+            let is_awaited = self
+                .index
+                .batches
+                .get(&name)
+                .is_some_and(BatchSeries::is_awaited);
             if is_awaited && self.has_version(BATCH_OUTCOMES_SINCE) {
                 self.write_end(&name, &batch, 0);
             }

@@ -29,7 +29,7 @@ use crate::{
         rate::Bucket,
         status::Status,
         stored,
-        suspects::{self, Held, Loss, describe_attempt},
+        suspects::{self, Loss, SuspectLoad, describe_attempt},
     },
 };
 
@@ -156,11 +156,11 @@ impl Commands<'_, '_> {
         // Only turns need the newest number.
         let newest = index.ordering().fair().then(|| self.newest());
         let token = self.context.records.revision();
-        let held = Held::reported(taker.has_suspect, taker.held);
-        let held = held
-            .or_else(|| self.index.held_by(taker.session))
-            .or(Some(Held::NONE));
-        let ready = picks(self.index, index, (newest.unwrap_or(0), token), held);
+        let load = SuspectLoad::reported(taker.has_suspect, taker.held);
+        let load = load
+            .or_else(|| self.index.suspect_load(taker.session))
+            .or(Some(SuspectLoad::NONE));
+        let ready = picks(self.index, index, (newest.unwrap_or(0), token), load);
         #[cfg(feature = "plants")]
         let ready = {
             let mut ready: Vec<_> = ready.collect();

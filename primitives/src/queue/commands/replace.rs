@@ -76,7 +76,7 @@ impl Commands<'_, '_> {
             // It cannot start before the claim ends, however long that takes.
             state.expires_ms = LogTime::MAX;
             // A job that is replaced during each run would otherwise starve all others.
-            state.turn = self.turn_at_the_back().or(state.turn);
+            state.turn = self.back_of_queue().or(state.turn);
             self.rewrite_claimed(number, &state);
         }
         Ok(())

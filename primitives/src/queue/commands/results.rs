@@ -14,7 +14,7 @@ use super::{Commands, after};
 use crate::queue::{
     index::{
         JobNumber,
-        results::{Holding, Place, Rank, Results},
+        results::{AgeKey, QueueUsage, Rank, Results},
     },
     per_queue::QueueHash,
     stored,
@@ -27,41 +27,41 @@ pub(in crate::queue) struct ResultChanges {
     pub(in crate::queue) freed_bytes: u64,
     /// The number of evictions and the last one, up to apply version 7.
     pub(in crate::queue) evicted: usize,
-    pub(in crate::queue) last_evicted: Place,
+    pub(in crate::queue) last_evicted: AgeKey,
     /// Boxed, since most commands have none.
-    holdings: Option<Box<Holdings>>,
+    usages: Option<Box<UsageOverlay>>,
 }
 
 /// The queues whose results the command has changed or looked at.
 #[derive(Debug, Default)]
-struct Holdings {
-    by_queue: BTreeMap<QueueHash, Holding>,
+struct UsageOverlay {
+    by_queue: BTreeMap<QueueHash, QueueUsage>,
     ranks: BTreeSet<Rank>,
     /// They include all with this rank in the index, or a higher one.
     down_to: Option<Rank>,
 }
 
-impl Holdings {
-    fn of(&self, queue: QueueHash, index: &Results) -> Holding {
+impl UsageOverlay {
+    fn of(&self, queue: QueueHash, index: &Results) -> QueueUsage {
         (self.by_queue.get(&queue).copied()).unwrap_or_else(|| index.of(queue))
     }
 
-    fn set(&mut self, holding: Holding) {
-        if let Some(before) = self.by_queue.insert(holding.queue, holding) {
+    fn set(&mut self, usage: QueueUsage) {
+        if let Some(before) = self.by_queue.insert(usage.queue, usage) {
             self.ranks.remove(&before.rank());
         }
-        self.ranks.insert(holding.rank());
+        self.ranks.insert(usage.rank());
     }
 
-    /// Returns the holding as it was.
-    fn add(&mut self, queue: QueueHash, bytes: u64, index: &Results) -> Holding {
+    /// Returns the usage as it was.
+    fn add(&mut self, queue: QueueHash, bytes: u64, index: &Results) -> QueueUsage {
         let before = self.of(queue, index);
         let bytes = before.bytes + bytes;
-        self.set(Holding { bytes, ..before });
+        self.set(QueueUsage { bytes, ..before });
         before
     }
 
-    fn largest(&mut self, index: &Results) -> Option<Holding> {
+    fn largest(&mut self, index: &Results) -> Option<QueueUsage> {
         while let Some(rank @ (.., queue)) = index.rank_below(self.down_to)
             && Some(&rank) > self.ranks.last()
         {
@@ -96,7 +96,7 @@ impl Commands<'_, '_> {
         if planted!(LoseTheResult) {
             finished.result.clear();
         }
-        self.turnover.added_bytes += size(&key, finished.encoded_len());
+        self.result_changes.added_bytes += size(&key, finished.encoded_len());
         self.context
             .records
             .put(key, finished.encode_to_vec().into(), None);
@@ -116,37 +116,40 @@ impl Commands<'_, '_> {
         drop_result(finished);
         let bytes = size(key, finished.encoded_len());
         if !self.make_room_for_result(room, queue, bytes) {
-            let holdings = self.turnover.holdings.get_or_insert_default();
-            holdings.add(queue, bytes, &self.index.results);
+            let usages = self.result_changes.usages.get_or_insert_default();
+            usages.add(queue, bytes, &self.index.results);
         }
     }
 
-    /// Adds these bytes to a queue's holding, and evicts results until they fit. Returns whether they
+    /// Adds these bytes to a queue's usage, and evicts results until they fit. Returns whether they
     /// do. If not, it changes nothing.
     fn make_room_for_result(&mut self, room: Room, queue: QueueHash, bytes: u64) -> bool {
         let (index, records) = (&self.index.results, self.context.view().records);
         let share = self.context.quota_bytes() / limits::QUOTA_PARTS_RESULTS;
-        let (added, mut freed) = (self.turnover.added_bytes + bytes, self.turnover.freed_bytes);
-        let holdings = self.turnover.holdings.get_or_insert_default();
-        let (own, mut evicted) = (holdings.add(queue, bytes, index), Vec::new());
+        let (added, mut freed) = (
+            self.result_changes.added_bytes + bytes,
+            self.result_changes.freed_bytes,
+        );
+        let usages = self.result_changes.usages.get_or_insert_default();
+        let (own, mut evicted) = (usages.add(queue, bytes, index), Vec::new());
         while !fits((room, share), index.bytes(), added, freed) {
-            let largest = holdings.largest(index);
-            let Some((holding, oldest)) = largest.and_then(|it| Some((it, it.oldest?))) else {
-                (evicted.into_iter().rev()).for_each(|(before, _)| holdings.set(before));
-                holdings.set(own);
+            let largest = usages.largest(index);
+            let Some((usage, oldest)) = largest.and_then(|it| Some((it, it.oldest?))) else {
+                (evicted.into_iter().rev()).for_each(|(before, _)| usages.set(before));
+                usages.set(own);
                 return false;
             };
             let record = records.get(&stored::result_key(oldest.1));
             let record = record.expect("every indexed result has a record");
             freed += record.bytes();
-            holdings.set(Holding {
-                bytes: holding.bytes - record.bytes(),
-                oldest: index.after(holding.queue, oldest),
-                ..holding
+            usages.set(QueueUsage {
+                bytes: usage.bytes - record.bytes(),
+                oldest: index.after(usage.queue, oldest),
+                ..usage
             });
-            evicted.push((holding, &record.key));
+            evicted.push((usage, &record.key));
         }
-        self.turnover.freed_bytes = freed;
+        self.result_changes.freed_bytes = freed;
         for (_, key) in evicted {
             self.context.records.delete(key);
         }

@@ -32,7 +32,7 @@ impl<'a> Commands<'a, '_> {
     }
 
     /// The turn that puts a job behind all current ones, if this apply version moves jobs.
-    pub(in crate::queue) fn turn_at_the_back(&self) -> Option<Turn> {
+    pub(in crate::queue) fn back_of_queue(&self) -> Option<Turn> {
         self.has_version(GROUP_TURNS_SINCE).then(|| Turn {
             newest: self.newest(),
             token: self.context.records.revision(),
@@ -45,27 +45,27 @@ impl<'a> Commands<'a, '_> {
         if let Some(turn) = entry.group_turn() {
             let group = self.index.group_of(entry);
             let group = group.filter(|group| group.turn() == Some(turn));
-            self.unstamped.extend(group);
+            self.groups_losing_turn.extend(group);
         }
     }
 
     /// Stamps the groups that this command has deprived of their turn.
     pub(in crate::queue) fn pass_on_turns(&mut self) {
-        for group in mem::take(&mut self.unstamped) {
+        for group in mem::take(&mut self.groups_losing_turn) {
             let stays = |number: &JobNumber| {
                 let job = self.context.records.get(&stored::job_key(*number));
                 job.is_some() && !matches!(Status::of(&self.state(*number)), Status::Done(_))
             };
-            let Some(heir) = group.members().find(stays) else {
+            let Some(carrier) = group.members().find(stays) else {
                 continue;
             };
             let state = JobState {
                 group_turn: group.turn(),
-                ..self.state(heir)
+                ..self.state(carrier)
             };
             match Status::of(&state).is_claimed() {
-                true => self.rewrite_claimed(heir, &state),
-                false => self.rewrite_unclaimed(heir, state),
+                true => self.rewrite_claimed(carrier, &state),
+                false => self.rewrite_unclaimed(carrier, state),
             }
         }
     }

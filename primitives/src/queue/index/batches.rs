@@ -10,18 +10,18 @@ use crate::queue::{cost, status::Counts};
 
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::queue) struct Batches {
-    by_name: BTreeMap<String, Batch>,
+    by_name: BTreeMap<String, BatchSeries>,
     /// About the size of their records.
     pub(in crate::queue) record_bytes: u64,
-    with_chores: BTreeSet<String>,
-    /// The batches that [have failed](Batch::has_failed). A timer records that right after the
+    with_steps: BTreeSet<String>,
+    /// The batches that [have failed](BatchSeries::has_failed). A timer records that right after the
     /// command, so this is empty between commands.
     failed: BTreeSet<String>,
 }
 
 /// Everything under one name, which may span several batches in succession.
 #[derive(Debug, Default, PartialEq)]
-pub(in crate::queue) struct Batch {
+pub(in crate::queue) struct BatchSeries {
     /// As in the record of the current batch; `None` if there is none.
     since: Option<JobNumber>,
     /// The unfinished members.
@@ -38,7 +38,7 @@ pub(in crate::queue) struct Batch {
 
 /// What is left to do after a batch has ended.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::queue) enum Chore {
+pub(in crate::queue) enum BatchStep {
     Release(JobNumber),
     /// All of its waiters have copied this end.
     Forget(Revision),
@@ -47,7 +47,7 @@ pub(in crate::queue) enum Chore {
 /// The kinds of waiters, as values of `even_if_failed`.
 const KINDS: [bool; 2] = [false, true];
 
-impl Batch {
+impl BatchSeries {
     /// Whether the batch that this job awaited under the name has ended for it.
     pub(in crate::queue) fn releases(&self, waiter: JobNumber, even_if_failed: bool) -> bool {
         let is_early = planted!(ReleaseAHeldJobEarly) && self.counts.sum() == 1;
@@ -88,11 +88,11 @@ impl Batch {
         self.counts.dead > 0 && is_over && self.is_awaited_by(true)
     }
 
-    fn chore(&self) -> Option<Chore> {
+    fn next_step(&self) -> Option<BatchStep> {
         let oldest = |kind: bool| Some((*self.waiters[usize::from(kind)].first()?, kind));
         let mut oldest = KINDS.into_iter().filter_map(oldest);
         let Some((waiter, _)) = oldest.find(|(waiter, kind)| self.releases(*waiter, *kind)) else {
-            return self.ends.keys().next().copied().map(Chore::Forget);
+            return self.ends.keys().next().copied().map(BatchStep::Forget);
         };
         // Forget early, so that ends do not pile up while a name is in constant use.
         let is_past = |end: &BatchEnd| {
@@ -100,8 +100,8 @@ impl Batch {
             oldest.all(|waiter| *waiter > end.up_to)
         };
         Some(match self.ends.first_key_value() {
-            Some((revision, end)) if is_past(end) => Chore::Forget(*revision),
-            _ => Chore::Release(waiter),
+            Some((revision, end)) if is_past(end) => BatchStep::Forget(*revision),
+            _ => BatchStep::Release(waiter),
         })
     }
 
@@ -111,7 +111,7 @@ impl Batch {
 }
 
 impl Batches {
-    pub(in crate::queue) fn get(&self, name: &str) -> Option<&Batch> {
+    pub(in crate::queue) fn get(&self, name: &str) -> Option<&BatchSeries> {
         self.by_name.get(name)
     }
 
@@ -167,28 +167,28 @@ impl Batches {
         }
     }
 
-    pub(in crate::queue) fn has_chores(&self) -> bool {
-        !self.with_chores.is_empty()
+    pub(in crate::queue) fn has_steps(&self) -> bool {
+        !self.with_steps.is_empty()
     }
 
     /// The next chore of each batch that has any.
-    pub(in crate::queue) fn chores(&self) -> impl Iterator<Item = (&str, Chore)> {
-        let names = self.with_chores.iter();
-        names.filter_map(|name| Some((name.as_str(), self.by_name.get(name)?.chore()?)))
+    pub(in crate::queue) fn next_steps(&self) -> impl Iterator<Item = (&str, BatchStep)> {
+        let names = self.with_steps.iter();
+        names.filter_map(|name| Some((name.as_str(), self.by_name.get(name)?.next_step()?)))
     }
 
     pub(in crate::queue) fn first_failed(&self) -> Option<&str> {
         self.failed.first().map(String::as_str)
     }
 
-    fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Batch) -> R) {
+    fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut BatchSeries) -> R) {
         if !self.by_name.contains_key(name) {
-            self.by_name.insert(name.to_owned(), Batch::default());
+            self.by_name.insert(name.to_owned(), BatchSeries::default());
             self.record_bytes += cost::of_batch_record(name);
         }
         let batch = self.by_name.get_mut(name).expect("just inserted");
         change(batch);
-        set(&mut self.with_chores, name, batch.chore().is_some());
+        set(&mut self.with_steps, name, batch.next_step().is_some());
         set(&mut self.failed, name, batch.has_failed());
         if batch.is_unused() {
             self.by_name.remove(name);

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, iter};
 use conclave_proto::internal::job_state::Turn;
 
 use super::{Index, JobNumber, entry::Rank, group::Started, jobs_of_queue::QueueIndex};
-use crate::queue::suspects::Held;
+use crate::queue::suspects::SuspectLoad;
 
 /// A job to claim.
 pub(in crate::queue) struct Pick {
@@ -19,12 +19,12 @@ pub(in crate::queue) struct Pick {
 }
 
 /// The jobs that a request with this token can claim, in order. `newest` is the newest job number.
-/// `held` are its worker's suspects; `None` lists all suspects.
+/// `load` are its worker's suspects; `None` lists all suspects.
 pub(in crate::queue) fn picks<'a>(
     index: &'a Index,
     queue: &'a QueueIndex,
     (newest, token): (JobNumber, u64),
-    mut held: Option<Held>,
+    mut load: Option<SuspectLoad>,
 ) -> impl Iterator<Item = Pick> {
     let is_fair = queue.ordering().fair();
     let mut listed = queue.ready().unsuspected().peekable();
@@ -46,7 +46,7 @@ pub(in crate::queue) fn picks<'a>(
                 .or_else(|| exposed.pop_first())?;
             let entry = index.entry(number)?;
             if entry.suspect_limit() != 0 {
-                if held
+                if load
                     .as_mut()
                     .is_some_and(|it| !it.add(entry.suspect_limit()))
                 {

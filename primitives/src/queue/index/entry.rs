@@ -47,7 +47,7 @@ struct Extras {
     is_unordered: bool,
     even_if_failed: bool,
     joined_late: bool,
-    turn: Option<Box<Turn>>,
+    requeued_at: Option<Box<Turn>>,
     group_turn: Option<Box<Turn>>,
 }
 
@@ -55,13 +55,13 @@ struct Extras {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::queue) struct Rank {
     pub(in crate::queue) priority: Reverse<i32>,
-    since: Moment,
+    arrival: Arrival,
     pub(in crate::queue) number: JobNumber,
 }
 
 /// When a job was enqueued or a turn was taken, in a form that orders both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::queue) struct Moment {
+pub(in crate::queue) struct Arrival {
     /// The newest job number at the time.
     newest: JobNumber,
     /// 0 for an enqueued job.
@@ -69,12 +69,12 @@ pub(in crate::queue) struct Moment {
     position: u32,
 }
 
-impl Moment {
-    pub(in crate::queue) fn of(turn: Turn) -> Self {
+impl Arrival {
+    pub(in crate::queue) fn of(time: Turn) -> Self {
         Self {
-            newest: turn.newest,
-            token: turn.token,
-            position: turn.position,
+            newest: time.newest,
+            token: time.token,
+            position: time.position,
         }
     }
 
@@ -92,20 +92,20 @@ impl Rank {
     pub(in crate::queue) fn unmoved(priority: Reverse<i32>, number: JobNumber) -> Self {
         Self {
             priority,
-            since: Moment::of_job(number),
+            arrival: Arrival::of_job(number),
             number,
         }
     }
 
     /// The same rank, but no earlier than this turn.
-    pub(in crate::queue) fn after(self, turn: Option<Turn>) -> Self {
-        let since = turn.map_or(self.since, |turn| self.since.max(Moment::of(turn)));
-        Self { since, ..self }
+    pub(in crate::queue) fn after(self, time: Option<Turn>) -> Self {
+        let arrival = time.map_or(self.arrival, |time| self.arrival.max(Arrival::of(time)));
+        Self { arrival, ..self }
     }
 
     /// Whether a turn has moved the job behind newer ones.
     pub(in crate::queue) fn is_moved(self) -> bool {
-        self.since != Moment::of_job(self.number)
+        self.arrival != Arrival::of_job(self.number)
     }
 }
 
@@ -173,7 +173,7 @@ impl Entry {
                 false => state.suspect_until_ms,
             };
             extras.released = state.released;
-            extras.turn = state.turn.map(Box::new);
+            extras.requeued_at = state.turn.map(Box::new);
             extras.group_turn = state.group_turn.map(Box::new);
         }
     }
@@ -269,8 +269,11 @@ impl Entry {
 
     /// The job's own rank, without its group's turn.
     pub(in crate::queue) fn rank(&self, number: JobNumber) -> Rank {
-        let turn = self.extras.as_ref().and_then(|it| it.turn.as_deref());
-        Rank::unmoved(Reverse(self.priority), number).after(turn.copied())
+        let requeued_at = self
+            .extras
+            .as_ref()
+            .and_then(|it| it.requeued_at.as_deref());
+        Rank::unmoved(Reverse(self.priority), number).after(requeued_at.copied())
     }
 
     pub(in crate::queue) fn group_turn(&self) -> Option<Turn> {

@@ -13,7 +13,7 @@ use conclave_proto::internal::job_state::Turn;
 
 use super::{
     Entries, JobNumber,
-    entry::{Entry, Moment, Rank},
+    entry::{Arrival, Entry, Rank},
 };
 use crate::queue::status::Status;
 
@@ -22,14 +22,14 @@ pub(in crate::queue) struct Group {
     /// The ordered jobs that have yet to start, with their group concurrency if they are ready.
     waiting: BTreeMap<JobNumber, Option<u32>>,
     /// The unordered jobs that are ready, with their group concurrency.
-    line: BTreeMap<Rank, u32>,
+    ready_unordered: BTreeMap<Rank, u32>,
     claimed: BTreeSet<JobNumber>,
     /// The claimed jobs that allow no other claim, whatever the settings of later jobs.
     exclusive: usize,
     /// The dead jobs among `waiting`.
     halting: BTreeSet<JobNumber>,
     /// The other dead jobs, and the unordered ones that are not due. They may carry the turn.
-    aside: BTreeSet<JobNumber>,
+    inactive: BTreeSet<JobNumber>,
     /// The latest turn in the states of its jobs; see [`crate::queue::commands::turns`].
     turn: Option<Turn>,
     /// The rank under which the next job is among its queue's ready jobs.
@@ -41,26 +41,26 @@ pub(in crate::queue) struct Group {
 pub(in crate::queue) struct Started {
     jobs: usize,
     /// The last ordered one, and the last unordered one.
-    in_order: JobNumber,
-    in_line: Option<Rank>,
+    last_ordered: JobNumber,
+    last_unordered: Option<Rank>,
 }
 
 /// Which set of a [`Group`] has a job.
-enum Place {
+enum Subset {
     Waiting,
-    Line,
+    ReadyUnordered,
     Claimed,
-    Aside,
+    Inactive,
 }
 
-impl Place {
+impl Subset {
     fn of(entry: &Entry) -> Self {
         match (entry.status, entry.is_unordered()) {
             (Status::Claimed(_), _) => Self::Claimed,
-            (Status::Dead(_), _) if !entry.halts() => Self::Aside,
+            (Status::Dead(_), _) if !entry.halts() => Self::Inactive,
             (_, false) => Self::Waiting,
-            (Status::Ready, true) => Self::Line,
-            (_, true) => Self::Aside,
+            (Status::Ready, true) => Self::ReadyUnordered,
+            (_, true) => Self::Inactive,
         }
     }
 }
@@ -70,8 +70,8 @@ impl Started {
     pub(in crate::queue) fn and(mut self, number: JobNumber, entry: &Entry) -> Self {
         self.jobs += 1;
         match entry.is_unordered() {
-            true => self.in_line = Some(entry.rank(number)),
-            false => self.in_order = number,
+            true => self.last_unordered = Some(entry.rank(number)),
+            false => self.last_ordered = number,
         }
         self
     }
@@ -86,54 +86,61 @@ impl Group {
 
     /// The number of its jobs.
     pub(in crate::queue) fn len(&self) -> usize {
-        self.waiting.len() + self.line.len() + self.claimed.len() + self.aside.len()
+        self.waiting.len() + self.ready_unordered.len() + self.claimed.len() + self.inactive.len()
     }
 
     pub(in crate::queue) fn insert(&mut self, number: JobNumber, entry: &Entry) {
         if let Some(turn) = entry.group_turn()
-            && self.turn.map(Moment::of) < Some(Moment::of(turn))
+            && self.turn.map(Arrival::of) < Some(Arrival::of(turn))
         {
             self.turn = Some(turn);
         }
         let concurrency = entry.group_concurrency();
-        match Place::of(entry) {
-            Place::Claimed => {
+        match Subset::of(entry) {
+            Subset::Claimed => {
                 self.claimed.insert(number);
                 self.exclusive += usize::from(concurrency == 1);
             }
-            Place::Waiting => {
+            Subset::Waiting => {
                 let ready = (entry.status == Status::Ready).then_some(concurrency);
                 self.waiting.insert(number, ready);
                 self.halting.extend(entry.is_halting().then_some(number));
             }
-            Place::Line => drop(self.line.insert(entry.rank(number), concurrency)),
-            Place::Aside => drop(self.aside.insert(number)),
+            Subset::ReadyUnordered => {
+                self.ready_unordered.insert(entry.rank(number), concurrency);
+            }
+            Subset::Inactive => drop(self.inactive.insert(number)),
         }
     }
 
     pub(in crate::queue) fn remove(&mut self, number: JobNumber, entry: &Entry) {
-        match Place::of(entry) {
-            Place::Claimed => {
+        match Subset::of(entry) {
+            Subset::Claimed => {
                 self.claimed.remove(&number);
                 self.exclusive -= usize::from(entry.group_concurrency() == 1);
             }
-            Place::Waiting => {
+            Subset::Waiting => {
                 self.waiting.remove(&number);
                 self.halting.remove(&number);
             }
-            Place::Line => drop(self.line.remove(&entry.rank(number))),
-            Place::Aside => drop(self.aside.remove(&number)),
+            Subset::ReadyUnordered => drop(self.ready_unordered.remove(&entry.rank(number))),
+            Subset::Inactive => drop(self.inactive.remove(&number)),
         }
     }
 
     pub(in crate::queue) fn is_empty(&self) -> bool {
-        self.waiting.len() + self.line.len() + self.claimed.len() + self.aside.len() == 0
+        self.waiting.len() + self.ready_unordered.len() + self.claimed.len() + self.inactive.len()
+            == 0
     }
 
     pub(in crate::queue) fn members(&self) -> impl Iterator<Item = JobNumber> {
-        let others = self.waiting.keys().chain(&self.claimed).chain(&self.aside);
-        let line = self.line.keys().map(|rank| rank.number);
-        line.chain(others.copied())
+        let others = self
+            .waiting
+            .keys()
+            .chain(&self.claimed)
+            .chain(&self.inactive);
+        let ready_unordered = self.ready_unordered.keys().map(|rank| rank.number);
+        ready_unordered.chain(others.copied())
     }
 
     pub(in crate::queue) fn claims(&self) -> usize {
@@ -156,16 +163,18 @@ impl Group {
     /// The ready job that is next once these have started, with its group concurrency.
     fn next(&self, started: Started, entries: &Entries) -> Option<(Rank, u32)> {
         let ordered = self
-            .waiting_after(started.in_order)
+            .waiting_after(started.last_ordered)
             .and_then(|(number, ready)| {
                 let concurrency = ready?;
                 Some((entries.get(number)?.rank(number), concurrency))
             });
-        if self.line.is_empty() {
+        if self.ready_unordered.is_empty() {
             return ordered;
         }
-        let from = started.in_line.map_or(Bound::Unbounded, Bound::Excluded);
-        let unordered = self.line.range((from, Bound::Unbounded)).next();
+        let from = started
+            .last_unordered
+            .map_or(Bound::Unbounded, Bound::Excluded);
+        let unordered = self.ready_unordered.range((from, Bound::Unbounded)).next();
         let unordered = unordered.map(|(rank, concurrency)| (*rank, *concurrency));
         ordered.into_iter().chain(unordered).min()
     }

@@ -17,15 +17,15 @@ use crate::queue::{per_queue::QueueHash, stored};
 const RANK_BYTES: u64 = 4 << 10;
 
 /// Orders results by age.
-pub(in crate::queue) type Place = (Revision, JobNumber);
+pub(in crate::queue) type AgeKey = (Revision, JobNumber);
 /// The queue with the highest loses its oldest result first.
-pub(in crate::queue) type Rank = (u64, Option<Reverse<Place>>, QueueHash);
+pub(in crate::queue) type Rank = (u64, Option<Reverse<AgeKey>>, QueueHash);
 
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::queue) struct Results {
     /// For the evictions up to apply version 7.
-    pub(in crate::queue) oldest_first: BTreeSet<Place>,
-    by_queue: BTreeSet<(QueueHash, Place)>,
+    pub(in crate::queue) oldest_first: BTreeSet<AgeKey>,
+    by_queue: BTreeSet<(QueueHash, AgeKey)>,
     sizes: BTreeMap<QueueHash, u64>,
     ranks: BTreeSet<Rank>,
     bytes: u64,
@@ -33,14 +33,14 @@ pub(in crate::queue) struct Results {
 
 /// The results of one queue.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::queue) struct Holding {
+pub(in crate::queue) struct QueueUsage {
     pub(in crate::queue) queue: QueueHash,
     pub(in crate::queue) bytes: u64,
     /// The oldest that is indexed.
-    pub(in crate::queue) oldest: Option<Place>,
+    pub(in crate::queue) oldest: Option<AgeKey>,
 }
 
-impl Holding {
+impl QueueUsage {
     pub(in crate::queue) fn rank(self) -> Rank {
         (
             self.bytes / RANK_BYTES,
@@ -57,15 +57,15 @@ impl Results {
 
     pub(in crate::queue) fn insert(&mut self, queue: QueueHash, record: &Record) {
         self.change(queue, record.bytes().cast_signed(), |it| {
-            it.oldest_first.insert(place(record));
-            it.by_queue.insert((queue, place(record)));
+            it.oldest_first.insert(age_key(record));
+            it.by_queue.insert((queue, age_key(record)));
         });
     }
 
     pub(in crate::queue) fn remove(&mut self, queue: QueueHash, record: &Record) {
         self.change(queue, -record.bytes().cast_signed(), |it| {
-            it.oldest_first.remove(&place(record));
-            it.by_queue.remove(&(queue, place(record)));
+            it.oldest_first.remove(&age_key(record));
+            it.by_queue.remove(&(queue, age_key(record)));
         });
     }
 
@@ -83,19 +83,19 @@ impl Results {
         }
     }
 
-    pub(in crate::queue) fn of(&self, queue: QueueHash) -> Holding {
-        Holding {
+    pub(in crate::queue) fn of(&self, queue: QueueHash) -> QueueUsage {
+        QueueUsage {
             queue,
             bytes: self.sizes.get(&queue).copied().unwrap_or(0),
-            oldest: self.after(queue, Place::default()),
+            oldest: self.after(queue, AgeKey::default()),
         }
     }
 
     /// A queue's next newer result.
-    pub(in crate::queue) fn after(&self, queue: QueueHash, place: Place) -> Option<Place> {
-        let newer = (Bound::Excluded((queue, place)), Bound::Unbounded);
-        let (of, place) = self.by_queue.range(newer).next()?;
-        (*of == queue).then_some(*place)
+    pub(in crate::queue) fn after(&self, queue: QueueHash, age_key: AgeKey) -> Option<AgeKey> {
+        let newer = (Bound::Excluded((queue, age_key)), Bound::Unbounded);
+        let (of, age_key) = self.by_queue.range(newer).next()?;
+        (*of == queue).then_some(*age_key)
     }
 
     /// The highest rank below this one, or of all.
@@ -108,6 +108,6 @@ impl Results {
     }
 }
 
-fn place(record: &Record) -> Place {
+fn age_key(record: &Record) -> AgeKey {
     (record.create_revision, stored::number(&record.key))
 }

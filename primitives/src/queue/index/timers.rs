@@ -12,7 +12,7 @@ use crate::{primitive::earlier, queue::per_queue::QueueHash};
 
 /// This many queues take turns, or batches. Further ones wait until one of those is done, since
 /// each turn lists all that take part. Changing it needs a new apply version.
-pub(in crate::queue) const TURNS_MAX: usize = 32;
+pub(in crate::queue) const ROUND_ROBIN_MAX: usize = 32;
 
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::queue) struct Timers {
@@ -22,8 +22,8 @@ pub(in crate::queue) struct Timers {
     /// By the wall clock.
     pub(in crate::queue) schedules: BTreeSet<(u64, String)>,
     /// Jobs by log time, and by the wall clock.
-    delayed: ByQueue,
-    dated: ByQueue,
+    jobs_by_log_time: ByQueue,
+    jobs_by_wall_clock: ByQueue,
 }
 
 /// A timer. Of those with the same time, the lowest fires first.
@@ -34,7 +34,7 @@ pub(in crate::queue) enum Timer {
     /// A wait times out.
     Wait(Revision),
     /// A throttled queue resumes handing out jobs.
-    Rest(Arc<str>),
+    Throttle(Arc<str>),
     /// The retention of a finished job expires.
     Result(JobNumber),
     /// A schedule enqueues a job.
@@ -74,10 +74,12 @@ impl Timers {
     #[inline]
     pub(in crate::queue) fn set_job(&mut self, number: JobNumber, entry: &Entry, is_set: bool) {
         if let Some(due) = entry.due() {
-            self.delayed.set(&entry.queue, (due, number), is_set);
+            self.jobs_by_log_time
+                .set(&entry.queue, (due, number), is_set);
         }
         if let Some(due_ms) = entry.status.due_ms() {
-            self.dated.set(&entry.queue, (due_ms, number), is_set);
+            self.jobs_by_wall_clock
+                .set(&entry.queue, (due_ms, number), is_set);
         }
     }
 
@@ -89,7 +91,7 @@ impl Timers {
     ) -> impl Iterator<Item = JobNumber> {
         let queue = QueueHash::of(queue);
         let due = self
-            .delayed
+            .jobs_by_log_time
             .all
             .range((queue, timer)..=(queue, (timer.0, JobNumber::MAX)));
         due.map(|(_, (_, number))| *number)
@@ -102,13 +104,19 @@ impl Timers {
 
     #[inline]
     pub(in crate::queue) fn next_due(&self) -> Option<LogTime> {
-        let of_jobs = earlier(time_of(&self.delayed.heads), time_of(&self.results));
+        let of_jobs = earlier(
+            time_of(&self.jobs_by_log_time.heads),
+            time_of(&self.results),
+        );
         earlier(time_of(&self.of_workers), of_jobs)
     }
 
     #[inline]
     pub(in crate::queue) fn next_date(&self) -> Option<u64> {
-        earlier(time_of(&self.dated.heads), time_of(&self.schedules))
+        earlier(
+            time_of(&self.jobs_by_wall_clock.heads),
+            time_of(&self.schedules),
+        )
     }
 
     /// The earliest due timer. Those by log time come first.
@@ -118,24 +126,25 @@ impl Timers {
     }
 
     /// The due timers that take turns: the earliest of each kind and queue.
-    pub(in crate::queue) fn contending(
+    pub(in crate::queue) fn due_per_source(
         &self,
         now: LogTime,
         wall_ms: u64,
     ) -> impl Iterator<Item = Timer> {
-        let all = (self.by_log_time(now, TURNS_MAX)).chain(self.by_wall_clock(wall_ms, TURNS_MAX));
+        let all = (self.by_log_time(now, ROUND_ROBIN_MAX))
+            .chain(self.by_wall_clock(wall_ms, ROUND_ROBIN_MAX));
         all.map(|(_, timer)| timer)
     }
 
     fn by_log_time(&self, now: LogTime, queues: usize) -> impl Iterator<Item = (u64, Timer)> {
         let result = (self.results.first()).map(|(due, number)| (*due, Timer::Result(*number)));
-        let all = (self.delayed.first(queues)).chain(self.of_workers.first().cloned());
+        let all = (self.jobs_by_log_time.first(queues)).chain(self.of_workers.first().cloned());
         all.chain(result).filter(move |(due, _)| *due <= now)
     }
 
     fn by_wall_clock(&self, wall_ms: u64, queues: usize) -> impl Iterator<Item = (u64, Timer)> {
         let run = |(due, name): &(u64, String)| (*due, Timer::Schedule(name[..].into()));
-        let all = (self.dated.first(queues)).chain(self.schedules.first().map(run));
+        let all = (self.jobs_by_wall_clock.first(queues)).chain(self.schedules.first().map(run));
         all.filter(move |(due, _)| *due <= wall_ms)
     }
 }

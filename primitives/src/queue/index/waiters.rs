@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use conclave_core::{ids::Revision, planted};
 
 use super::ready::Ready;
-use crate::queue::suspects::Held;
+use crate::queue::suspects::SuspectLoad;
 
 /// The jobs that a wait can get.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::queue) enum Accepts {
     All,
     /// Its worker holds these [suspects](crate::queue::suspects), so it may not get every other one.
-    Beside(Held),
+    Limited(SuspectLoad),
     /// It is [parked](crate::queue::commands::parking).
     Nothing,
 }
@@ -22,7 +22,7 @@ pub(in crate::queue) enum Accepts {
 pub(in crate::queue) struct Waiters {
     all: BTreeSet<Revision>,
     /// With the number of suspects that their workers hold.
-    holders: BTreeMap<Revision, u32>,
+    with_suspects: BTreeMap<Revision, u32>,
     /// Those of them whose suspects allow another, by that number.
     with_room: BTreeSet<(u32, Revision)>,
     parked: BTreeSet<Revision>,
@@ -33,10 +33,10 @@ impl Waiters {
         self.remove(wait);
         match accepts {
             Accepts::All => drop(self.all.insert(wait)),
-            Accepts::Beside(held) => {
-                self.holders.insert(wait, held.count);
-                if !held.is_full() && !planted!(WaitForAFreeWorker) {
-                    self.with_room.insert((held.count, wait));
+            Accepts::Limited(load) => {
+                self.with_suspects.insert(wait, load.count);
+                if !load.is_full() && !planted!(WaitForAFreeWorker) {
+                    self.with_room.insert((load.count, wait));
                 }
             }
             Accepts::Nothing => drop(self.parked.insert(wait)),
@@ -46,7 +46,7 @@ impl Waiters {
     pub(in crate::queue) fn remove(&mut self, wait: Revision) {
         if !self.all.remove(&wait)
             && !self.parked.remove(&wait)
-            && let Some(count) = self.holders.remove(&wait)
+            && let Some(count) = self.with_suspects.remove(&wait)
         {
             self.with_room.remove(&(count, wait));
         }
@@ -58,28 +58,28 @@ impl Waiters {
 
     /// How many are not parked.
     pub(in crate::queue) fn open(&self) -> usize {
-        self.all.len() + self.holders.len()
+        self.all.len() + self.with_suspects.len()
     }
 
     /// Whether any wait accepts one of these jobs.
     #[inline]
     pub(in crate::queue) fn want(&self, ready: &Ready) -> bool {
         !self.all.is_empty() && !ready.is_empty()
-            || !self.holders.is_empty() && self.first_for(ready).is_some()
+            || !self.with_suspects.is_empty() && self.first_for(ready).is_some()
     }
 
     /// The oldest of those. If only suspects are ready, those with the fewest suspects come first.
     pub(in crate::queue) fn first_for(&self, ready: &Ready) -> Option<Revision> {
         if ready.len() > ready.suspects().len() {
-            let holder = self
-                .holders
+            let limited = self
+                .with_suspects
                 .keys()
                 .next()
                 .filter(|_| !planted!(WaitBehindASuspect));
-            return self.all.first().into_iter().chain(holder).min().copied();
+            return self.all.first().into_iter().chain(limited).min().copied();
         }
         let (_, limit) = ready.suspects().first_key_value()?;
-        let holder = self.with_room.first().filter(|(count, _)| count < limit);
-        self.all.first().copied().or_else(|| Some(holder?.1))
+        let limited = self.with_room.first().filter(|(count, _)| count < limit);
+        self.all.first().copied().or_else(|| Some(limited?.1))
     }
 }

@@ -43,13 +43,13 @@ pub(super) struct Finished {
     pub(super) groups: BTreeSet<String>,
     /// The indexes that the new jobs need for their queues, and for those groups. They replace
     /// others, which are freed only with their last job.
-    pub(super) moved_indexes: u64,
+    pub(super) replacement_index_bytes: u64,
     /// The labels of the new jobs.
-    pub(super) new_labels: u64,
+    pub(super) new_label_bytes: u64,
 }
 
 /// One resource, after a command has counted all of its follow-up jobs.
-struct Move<'a> {
+struct SpaceCheck<'a> {
     index: &'a Index,
     growth: &'a Growth,
     finished: &'a Finished,
@@ -86,8 +86,8 @@ impl Commands<'_, '_> {
         growth.finished = Some(Box::new(Finished {
             by_queue: growth.by_queue.clone(),
             groups,
-            moved_indexes: 0,
-            new_labels: 0,
+            replacement_index_bytes: 0,
+            new_label_bytes: 0,
         }));
         let numbers = self.put_all(jobs, growth)?;
         self.check_follow_ups(rooms, growth)?;
@@ -153,7 +153,7 @@ impl Commands<'_, '_> {
             return Ok(());
         };
         for (resource, room, shortage) in rooms {
-            let moved = Move {
+            let check = SpaceCheck {
                 index: self.index,
                 growth,
                 finished,
@@ -161,7 +161,7 @@ impl Commands<'_, '_> {
                 room,
             };
             for (queue, gained) in growth.by_queue.iter() {
-                if !moved.is_admitted(queue, gained) {
+                if !check.is_admitted(queue, gained) {
                     return Err(Error::Full(shortage, queue.to_owned()));
                 }
             }
@@ -170,7 +170,7 @@ impl Commands<'_, '_> {
     }
 }
 
-impl Move<'_> {
+impl SpaceCheck<'_> {
     fn is_admitted(&self, queue: &str, gained: &Gain) -> bool {
         let (room, resource) = (&self.room, self.resource);
         let (gain, total) = (resource.of_gain(gained), resource.of_command(self.growth));
@@ -182,9 +182,10 @@ impl Move<'_> {
         let size = self.size(queue);
         if room.is_small(size) {
             // A single label takes more than an eighth of a small job.
-            let added = total - self.in_memory(self.growth.new_indexes + self.finished.new_labels);
+            let added =
+                total - self.in_memory(self.growth.new_indexes + self.finished.new_label_bytes);
             return gain <= 0
-                || total <= self.in_memory(self.finished.moved_indexes)
+                || total <= self.in_memory(self.finished.replacement_index_bytes)
                 || room.admits_follow_ups(total)
                 || room.admits_moves(total) && added <= little(self.freed(|_| true));
         }
@@ -201,7 +202,8 @@ impl Move<'_> {
         let freed = self.freed(|it| self.size(it) >= size || planted!(LetAStuckStageGrow));
         let is_large = |queue: &str| !self.room.is_small(self.size(queue));
         let gained = self.growth.sum(is_large, |it| self.resource.of_gain(it));
-        let enqueued = gained + self.freed(is_large) - self.in_memory(self.finished.moved_indexes);
+        let enqueued =
+            gained + self.freed(is_large) - self.in_memory(self.finished.replacement_index_bytes);
         freed > 0 && enqueued <= freed + planted!(ForbidALongerName, 0, little(freed))
     }
 

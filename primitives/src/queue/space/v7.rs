@@ -121,19 +121,25 @@ impl Commands<'_, '_> {
         });
         // Otherwise results would fit one by one, but not when a client merges their reports.
         let needed = match self.has_version(EVICTIONS_BY_SIZE_SINCE) {
-            true => (self.turnover.added_bytes + bytes).div_ceil(limits::RECORD_OVERHEAD_BYTES),
+            true => {
+                (self.result_changes.added_bytes + bytes).div_ceil(limits::RECORD_OVERHEAD_BYTES)
+            }
             false => 0,
         };
         let evicted_max = limits::RESULTS_EVICTED_MAX + needed as usize;
-        let turnover = &mut self.turnover;
+        let result_changes = &mut self.result_changes;
         let fits = |it: &ResultChanges| {
             results.bytes() + it.added_bytes + bytes - it.freed_bytes <= budget
         };
-        let newer = (Bound::Excluded(turnover.last_evicted), Bound::Unbounded);
+        let newer = (
+            Bound::Excluded(result_changes.last_evicted),
+            Bound::Unbounded,
+        );
         for oldest in results.oldest_first.range(newer) {
             // A result that can never fit must not evict the others.
-            let is_in_vain = bytes > budget && results.bytes() - turnover.freed_bytes <= share;
-            if fits(turnover) || is_in_vain || turnover.evicted >= evicted_max {
+            let is_in_vain =
+                bytes > budget && results.bytes() - result_changes.freed_bytes <= share;
+            if fits(result_changes) || is_in_vain || result_changes.evicted >= evicted_max {
                 break;
             }
             let key = stored::result_key(oldest.1);
@@ -142,12 +148,12 @@ impl Commands<'_, '_> {
                 .records
                 .get(&key)
                 .expect("every indexed result has a record");
-            turnover.freed_bytes += results::size(&key, record.value.len());
-            turnover.evicted += 1;
-            turnover.last_evicted = *oldest;
+            result_changes.freed_bytes += results::size(&key, record.value.len());
+            result_changes.evicted += 1;
+            result_changes.last_evicted = *oldest;
             self.context.records.delete(&key);
         }
-        fits(turnover)
+        fits(result_changes)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests of what apply version 8 adds to slots: the bench, transfers and drains.
+//! Tests of what apply version 8 adds to slots: penalties, transfers and drains.
 
 mod limits;
 
@@ -20,7 +20,7 @@ use proptest::{collection::vec, prelude::*};
 use super::{NAME, join};
 use crate::harness::{Driver, leading::notices};
 
-const BENCH_MS: u64 = 20_000;
+const PENALTY_MS: u64 = 20_000;
 const VALUES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 struct Fleet {
@@ -270,13 +270,13 @@ fn a_restart_after_an_expiry_is_a_failure_too() {
     fleet.join("b");
     fleet.settle();
     assert_eq!(fleet.shares(), [6, 0]);
-    fleet.pass(BENCH_MS);
+    fleet.pass(PENALTY_MS);
     fleet.cooperate();
     assert_eq!(fleet.shares(), [3, 3]);
 }
 
 #[test]
-fn each_relapse_doubles_the_bench_even_at_the_quota() {
+fn each_relapse_doubles_the_penalty_even_at_the_quota() {
     let mut fleet = Fleet::new(8, 6, 2);
     fleet.driver.run(Body::Put(Put {
         key: "large".into(),
@@ -313,7 +313,7 @@ fn the_only_instance_gets_its_slot_back() {
 }
 
 #[test]
-fn a_rolling_deployment_with_reused_values_benches_nobody_and_moves_no_more_than_before() {
+fn a_rolling_deployment_with_reused_values_penalizes_nobody_and_moves_no_more_than_before() {
     for (count, way) in [
         (16, 0),
         (16, 1),
@@ -377,7 +377,7 @@ fn a_transferred_slot_stays_with_its_successor() {
 }
 
 #[test]
-fn an_owner_that_misses_the_deadline_is_benched_and_waited_for() {
+fn an_owner_that_misses_the_deadline_is_penalized_and_waited_for() {
     let mut fleet = Fleet::new(8, 2, 2);
     let index = fleet.member("a").slots[0];
     fleet.transfer(index, None).unwrap();

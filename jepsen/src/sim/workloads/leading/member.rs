@@ -1,6 +1,6 @@
 //! A member of slots. It polls its session's grants, as a client does whenever it reconnects, and
 //! resigns when it is asked to. It drains and leaves, and during faults crashes and resigns unasked.
-//! Its value is empty, so it is never benched, and all shares must be even.
+//! Its value is empty, so it is never penalized, and all shares must be even.
 
 use std::collections::BTreeMap;
 

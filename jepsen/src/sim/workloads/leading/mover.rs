@@ -17,7 +17,7 @@ pub(super) const COUNT: u32 = 6;
 /// The phases after the cluster's faults have stopped. First it recovers, and the operator goes on.
 pub(super) const CALM_US: u64 = 5_000_000;
 const WATCH_US: u64 = 12_000_000;
-/// Healthy instances restart in an orderly way, which ends the benches that all this has caused.
+/// Healthy instances restart in an orderly way, which ends the penalties that this has caused.
 pub(super) const REDEPLOY_US: u64 = 15_000_000;
 
 #[derive(Debug)]

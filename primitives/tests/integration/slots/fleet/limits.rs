@@ -1,4 +1,4 @@
-//! Tests of how apply version 9 limits the harm of the bench.
+//! Tests of how apply version 9 limits the harm of penalties.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use conclave_core::limits::{BENCH_MS_MAX, DRAIN_KEPT_MS};
 use conclave_primitives::contention::Command;
 use conclave_proto::internal::{RaiseApplyVersion, SlotsJoin, command::Body};
 
-use super::{BENCH_MS, Fleet, VALUES, join};
+use super::{Fleet, PENALTY_MS, VALUES, join};
 
 impl Fleet {
     /// At rest, no instance is above the limit, or has two slots more than the next receiver.
@@ -56,25 +56,25 @@ impl Fleet {
         }
     }
 
-    fn benched(&self) -> u32 {
+    fn penalized(&self) -> u32 {
         self.page().slots[0].benched
     }
 }
 
 #[test]
-fn only_a_second_expiry_within_ten_minutes_benches() {
+fn only_a_second_expiry_within_ten_minutes_penalizes() {
     let mut fleet = Fleet::new(9, 6, 3);
     fleet.crash("a");
     fleet.pass(BENCH_MS_MAX);
     VALUES[..3].iter().for_each(|it| fleet.crash(it));
-    assert_eq!((fleet.shares(), fleet.benched()), (vec![2, 2, 2], 0));
+    assert_eq!((fleet.shares(), fleet.penalized()), (vec![2, 2, 2], 0));
     fleet.crash("a");
     assert_eq!(fleet.shares(), [3, 3, 0]);
     assert_eq!(fleet.member("a").bench.reason, "its session expired");
     fleet.driver.close(fleet.member("a").session);
     fleet.join("a");
     fleet.crash("a");
-    assert_eq!(fleet.benched(), 0);
+    assert_eq!(fleet.penalized(), 0);
 }
 
 #[test]
@@ -87,25 +87,25 @@ fn a_session_with_two_members_expires_once() {
     };
     fleet.run(Command::SlotsJoin(second)).unwrap();
     fleet.crash("a");
-    assert_eq!(fleet.benched(), 0);
+    assert_eq!(fleet.penalized(), 0);
 }
 
 #[test]
-fn a_shared_failure_gives_the_survivor_twice_its_share_for_one_bench() {
+fn a_shared_failure_gives_the_survivor_twice_its_share_for_one_penalty() {
     let mut fleet = Fleet::new(9, 40, 5);
-    for bench_ms in [BENCH_MS, 2 * BENCH_MS] {
+    for penalty_ms in [PENALTY_MS, 2 * PENALTY_MS] {
         VALUES[1..].iter().for_each(|it| fleet.drop_all(it));
         fleet.cooperate();
         assert_eq!(fleet.shares(), [16, 6, 6, 6, 6]);
-        assert_eq!(fleet.member("b").bench.left_ms, bench_ms);
-        fleet.pass(bench_ms);
+        assert_eq!(fleet.member("b").bench.left_ms, penalty_ms);
+        fleet.pass(penalty_ms);
         fleet.settle();
         assert_eq!(fleet.shares(), [8; 5]);
     }
 }
 
 #[test]
-fn benched_owners_give_slots_to_newcomers_also_after_an_upgrade() {
+fn penalized_owners_give_slots_to_newcomers_also_after_an_upgrade() {
     for version in [8, 9] {
         let mut fleet = Fleet::new(version, 24, 2);
         VALUES[..2].iter().for_each(|it| fleet.drop_all(it));
@@ -116,7 +116,7 @@ fn benched_owners_give_slots_to_newcomers_also_after_an_upgrade() {
         fleet.join("c");
         fleet.join("d");
         fleet.settle();
-        assert_eq!((fleet.shares(), fleet.benched()), (vec![6; 4], 2));
+        assert_eq!((fleet.shares(), fleet.penalized()), (vec![6; 4], 2));
     }
 }
 
@@ -144,7 +144,7 @@ fn sessions_with_one_value_split_a_share_and_those_without_have_one_each() {
 }
 
 #[test]
-fn a_forced_release_benches_at_once() {
+fn a_forced_release_penalizes_at_once() {
     let mut fleet = Fleet::new(9, 4, 2);
     fleet.force(fleet.member("a").slots[0]).unwrap();
     fleet.settle();

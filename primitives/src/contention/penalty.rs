@@ -13,7 +13,7 @@
 //!   on the bench restarts it, and one after it doubles it. Eight slots that fail together thus cost
 //!   no more than two.
 //!
-//! A benched candidate waits without its priority. `slots::balance` says what a bench means for slots.
+//! A penalized candidate waits without its priority. `slots::balance` says what a bench means for slots.
 //! Planning has no clock, so a timer ends a bench by rewriting the [record](super::instances).
 
 pub(super) mod v8;
@@ -35,7 +35,7 @@ use conclave_proto::internal::{Instance, instance::Failure};
 use super::{
     Contenders,
     contenders::candidates,
-    instances::{self, InstanceId, Known, is_benched},
+    instances::{self, InstanceId, Known, is_penalized},
     rules::{live, remove},
     slots,
     ticket::Ticket,
@@ -53,14 +53,14 @@ type Named<'a> = (&'a Bytes, InstanceId);
 pub struct Bench {
     /// The time left.
     pub left_ms: u64,
-    /// Why the instance is benched, for people.
+    /// Why the instance is penalized, for people.
     pub reason: String,
 }
 
 impl Bench {
     pub(super) fn of(known: &Known, id: InstanceId, now: LogTime) -> Self {
-        let benched = known.get(&id).filter(|_| is_benched(known, id));
-        benched.map_or_else(Self::default, |it| Self {
+        let penalized = known.get(&id).filter(|_| is_penalized(known, id));
+        penalized.map_or_else(Self::default, |it| Self {
             // Its timer may be late.
             left_ms: it.bench_until_ms.saturating_sub(now + 1).max(1),
             reason: match it.failure() {
@@ -103,12 +103,12 @@ fn count(
     failure: (Failure, u32),
 ) {
     let (ttl_ms, now) = (ttl_ms(context, session), context.now());
-    let benches_at_once = failure.0 == Failure::LostSlot
+    let penalizes_at_once = failure.0 == Failure::LostSlot
         || version(context) < BENCH_LIMITS_SINCE
         || planted!(BenchAtTheFirstFailure);
     amend(context, instance, |it| {
-        match benches_at_once || it.forget_ms != 0 {
-            true => bench(it, failure, ttl_ms, now),
+        match penalizes_at_once || it.forget_ms != 0 {
+            true => penalize(it, failure, ttl_ms, now),
             false => it.forget_ms = now + limits::BENCH_MS_MAX,
         }
     });
@@ -228,7 +228,7 @@ pub(super) fn fire(
     });
 }
 
-fn bench(it: &mut Instance, (failure, slot): (Failure, u32), ttl_ms: u64, now: LogTime) {
+fn penalize(it: &mut Instance, (failure, slot): (Failure, u32), ttl_ms: u64, now: LogTime) {
     if it.bench_until_ms == 0 {
         it.bench_ms = it.bench_ms.saturating_mul(2).min(limits::BENCH_MS_MAX);
     }

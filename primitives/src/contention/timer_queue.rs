@@ -6,12 +6,12 @@ use bytes::Bytes;
 use conclave_core::ids::LogTime;
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct Timetable<Step> {
+pub(crate) struct TimerQueue<Step> {
     steps: BTreeMap<Bytes, (LogTime, Step)>,
     due: BTreeSet<(LogTime, Bytes)>,
 }
 
-impl<Step> Default for Timetable<Step> {
+impl<Step> Default for TimerQueue<Step> {
     fn default() -> Self {
         Self {
             steps: BTreeMap::new(),
@@ -20,7 +20,7 @@ impl<Step> Default for Timetable<Step> {
     }
 }
 
-impl<Step> Timetable<Step> {
+impl<Step> TimerQueue<Step> {
     /// Replaces the step of a name.
     pub(super) fn set(&mut self, name: &Bytes, next: Option<(LogTime, Step)>) {
         if let Some((name, (due, _))) = self.steps.remove_entry(name) {

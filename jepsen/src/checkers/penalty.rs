@@ -1,9 +1,9 @@
 //! Checks the limits on what failures cost the instances of a fleet in which no operator interferes.
 //!
-//! - Every bench follows two failures since the last orderly stop, so one outage benches nobody.
+//! - Every penalty follows two failures since the last orderly stop, so one outage causes none.
 //! - No grant takes an instance above twice its share, or passes over a healthy one below that.
 //! - At rest, no instance has two slots more than the one that would get the next. So the shares are
-//!   even once the last bench has ended.
+//!   even once the last penalty has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +22,11 @@ pub(crate) struct Instance {
     /// The slots that they have not been asked to give up.
     pub(crate) kept: BTreeSet<u32>,
     /// In log time; 0 if it is healthy.
-    pub(crate) benched_until_ms: u64,
+    pub(crate) penalty_until_ms: u64,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Bench {
+pub(crate) struct Penalties {
     pub(crate) count: usize,
     /// By value.
     pub(crate) instances: BTreeMap<Bytes, Instance>,
@@ -34,8 +34,8 @@ pub(crate) struct Bench {
     pub(crate) failures: BTreeMap<Bytes, u32>,
 }
 
-impl Bench {
-    pub(crate) fn benched(&self, value: &Bytes) -> Verdict {
+impl Penalties {
+    pub(crate) fn penalized(&self, value: &Bytes) -> Verdict {
         match self.failures.get(value) {
             Some(2..) => Ok(()),
             failures => broken(
@@ -51,7 +51,7 @@ impl Bench {
         instance.kept.insert(index);
         let checker = if instance.kept.len() > limit {
             LIMIT
-        } else if instance.benched_until_ms > now_ms && has_healthy_room {
+        } else if instance.penalty_until_ms > now_ms && has_healthy_room {
             PASSED_OVER
         } else {
             return Ok(());
@@ -71,7 +71,7 @@ impl Bench {
         let sizes = self.instances.values().map(|it| it.kept.len());
         let (healthy, fewest) = (self.fewest_healthy(), sizes.clone().min().unwrap_or(0));
         let has_too_many = |it: &Instance| {
-            let is_entitled = it.benched_until_ms == 0 && it.kept.len() <= self.limit();
+            let is_entitled = it.penalty_until_ms == 0 && it.kept.len() <= self.limit();
             let receiver = healthy.or_else(|| (!is_entitled).then_some(fewest));
             receiver.is_some_and(|receiver| it.kept.len() >= receiver + 2)
         };
@@ -90,7 +90,7 @@ impl Bench {
         let healthy = self
             .instances
             .values()
-            .filter(|it| it.benched_until_ms == 0);
+            .filter(|it| it.penalty_until_ms == 0);
         healthy
             .map(|it| it.kept.len())
             .min()

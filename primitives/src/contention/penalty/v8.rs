@@ -8,8 +8,8 @@ use std::mem;
 use conclave_core::{apply_version::BENCH_LIMITS_SINCE, ids::SessionId, limits, machine::Context};
 use conclave_proto::internal::instance::Failure;
 
-use super::{Named, amend, bench, forgive, ttl_ms, version};
-use crate::contention::{Contenders, instances::is_benched, succession, ticket::Ticket};
+use super::{Named, amend, forgive, penalize, ttl_ms, version};
+use crate::contention::{Contenders, instances::is_penalized, succession, ticket::Ticket};
 
 /// The other sessions with which an instance is a candidate, or a member that is not stopping.
 fn other_sessions<'a>(
@@ -37,7 +37,7 @@ pub(crate) fn start(
     let now = context.now();
     amend(context, instance, |it| {
         if mem::take(&mut it.has_expired) || others_ttl_ms.is_some() {
-            bench(it, (Failure::Restarted, 0), ttl_ms, now);
+            penalize(it, (Failure::Restarted, 0), ttl_ms, now);
         }
     });
 }
@@ -71,7 +71,7 @@ pub(super) fn expire(context: &mut Context<'_>, instance: Named<'_>, session: Se
     });
 }
 
-/// Leaves the key of a benched leader that stops to a later step, and returns whether it did.
+/// Leaves the key of a penalized leader that stops to a later step, and returns whether it did.
 /// Deleting it would elect the next candidate before the replacement has its place back.
 pub(super) fn defer_resignation(
     contenders: &Contenders,
@@ -80,7 +80,7 @@ pub(super) fn defer_resignation(
     ticket: &Ticket,
 ) -> bool {
     let defers = version(context) < BENCH_LIMITS_SINCE
-        && is_benched(contenders.instances.of(name), id)
+        && is_penalized(contenders.instances.of(name), id)
         && contenders.front(name) == Some(ticket);
     if defers {
         succession::amend(contenders, context, ticket, |it| it.resigned = true);

@@ -34,7 +34,7 @@ impl Driver {
 }
 
 #[test]
-fn the_backup_leads_after_a_crash_and_is_preempted_only_after_the_bench() {
+fn the_backup_leads_after_a_crash_and_is_preempted_only_after_the_penalty() {
     let (mut driver, [crashed, _, restarted]) = Driver::with_restarted_leader();
     driver.expire(crashed);
     assert_eq!(driver.order(), ["backup", "main"]);
@@ -86,7 +86,7 @@ fn a_replacement_with_the_same_value_leads_next_however_the_leader_stops() {
 }
 
 #[test]
-fn empty_values_and_apply_version_7_bench_nobody() {
+fn empty_values_and_apply_version_7_penalize_nobody() {
     for (version, value) in [(8, ""), (7, "main")] {
         let mut driver = Driver::at_version(version);
         let all = [(value, 9), ("backup", 0), (value, 9)];

@@ -8,13 +8,13 @@ use super::Contenders;
 use crate::contention::ticket::Ticket;
 
 #[derive(Default)]
-pub(super) struct Fronts {
+pub(super) struct ChangedLocks {
     /// Most commands change one lock, which then takes no allocation.
     first: Option<(Bytes, Option<Ticket>)>,
     others: BTreeMap<Bytes, Option<Ticket>>,
 }
 
-impl Fronts {
+impl ChangedLocks {
     /// Call this before each change to a lock. Returns who was at its front before the first one.
     pub(super) fn note(&mut self, lock: &Bytes, contenders: &Contenders) -> Option<&Ticket> {
         let front = || contenders.front(lock).cloned();

@@ -14,13 +14,13 @@ use crate::contention::{ticket::Ticket, value::ContenderKind};
 
 /// Tickets with their kinds, in order.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Rest {
+pub(super) struct Tails {
     lock_keys: BTreeMap<Ticket, ContenderKind>,
     /// Their kind is [`ContenderKind::Other`].
     ordinary: Ordinary,
 }
 
-impl Rest {
+impl Tails {
     pub(super) fn kind(&self, ticket: &Ticket) -> Option<ContenderKind> {
         let ordinary = || {
             self.ordinary
@@ -89,7 +89,7 @@ fn merge<'a>(
     })
 }
 
-impl FromIterator<(Ticket, ContenderKind)> for Rest {
+impl FromIterator<(Ticket, ContenderKind)> for Tails {
     /// Fast if the tickets are sorted.
     fn from_iter<I: IntoIterator<Item = (Ticket, ContenderKind)>>(tickets: I) -> Self {
         let (mut lock_keys, mut ordinary) = (Vec::new(), Ordinary::default());
