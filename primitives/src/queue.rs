@@ -26,9 +26,15 @@
 //! **Invariants.** A job has at most one claim and is never claimed before it is due. No worker
 //! waits while the limits allow a job to be claimed. A job stays until it is completed or deleted.
 //!
-//! **Layout.** The records in `stored` are the only state. `index` derives from them what can be
-//! claimed next, `commands` change them, and `queries` read them. `space` decides whether a queue may
-//! grow. The other modules hold rules and types that several of these share.
+//! **The end of a session.** A job has two records: one with its contents, and a small *state* that
+//! changes as the job is claimed and retried. A claim binds the state to the worker's session. When
+//! a session ends, core lets a primitive rewrite only the records that are bound to that session.
+//! A lost claim can therefore change its own state, but not the job's contents, another job or a
+//! batch. Several modules are designed around this restriction.
+//!
+//! **Layout.** The records in `stored` are the source of truth. `index` derives from them what can
+//! be claimed next, `commands` change them, and `queries` read them. `space` decides whether a
+//! queue may grow. The other modules hold rules and types that several of these share.
 
 mod access;
 mod announcements;
@@ -206,8 +212,8 @@ impl Queues {
         self.0.footprint()
     }
 
-    /// Reports take turns by queue, or many workers would outweigh another queue's one producer.
-    /// Those on unknown jobs share a flow.
+    /// Assigns a report to the flow of its job's queue. With a flow for each job, many workers
+    /// would outweigh another queue's one producer. Reports on unknown jobs share a flow.
     pub(crate) fn resolve_flow(&self, flow: Flow) -> Flow {
         match flow {
             Flow::OnJob(number) => Flow::report(self.0.entry(number).map_or("", |it| &it.queue)),

@@ -53,7 +53,7 @@ pub(super) struct Commands<'a, 'b> {
     pub(super) totals: TotalsDeltas<'a>,
     pub(super) result_changes: ResultChanges,
     pub(super) batches: BatchChanges,
-    /// The groups whose turn has left with a job.
+    /// The groups from which the command has removed the job that carried their [turn](turns).
     pub(super) groups_losing_turn: Vec<&'a Group>,
 }
 

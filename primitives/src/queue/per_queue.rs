@@ -5,7 +5,8 @@ use std::ops::Deref;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Stands for a queue where a collision only makes two queues share their turns.
+/// Stands for a queue where a collision is harmless: it only makes two queues count as one when
+/// timers or results are shared fairly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct QueueHash(u64);
 

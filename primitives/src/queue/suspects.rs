@@ -75,7 +75,7 @@ pub(super) struct Loss {
 }
 
 impl Loss {
-    /// What a claim without a session has stored.
+    /// Reads the counts that a claim without a session has stored; see [`super::commands::losses`].
     pub(super) fn stored_in(state: &JobState) -> Self {
         let losses = state.losses.unwrap_or_default();
         Self {
@@ -115,7 +115,7 @@ impl Loss {
     }
 }
 
-/// The suspects that count against a worker.
+/// The suspects that one worker has claimed, as far as they still count against its limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SuspectLoad {
     pub(super) count: u32,

@@ -1,12 +1,28 @@
-//! Batches, and the jobs that are held until they finish.
+//! Lets a job wait until a set of other jobs has finished (fan-in).
 //!
-//! A batch has a record while it has unfinished jobs. A name can be used again afterwards, and job
-//! numbers tell the batches apart: a job awaits only a batch that began before it was enqueued.
-//! Finishing thus changes one record, however many jobs wait. A timer then releases them one by one.
+//! A report must run after 1,000 import jobs. The producer puts those in the *batch* `import`, of
+//! which they are the *members*, and enqueues the report with `after: ["import"]`. The report is a
+//! *waiter*, and is *held* until every member is done or cancelled. A batch may have a million
+//! waiters, so the command that finishes it must not touch them all:
 //!
-//! Meanwhile another record says how the batch ended, and each waiter copies those counts. Such a
-//! record is also written once only dead members are left, for the waiters that accept failures. So
-//! a redrive between two of their releases does not hold the rest again.
+//! 1. The batch's record counts its members: 1,000 added, 999 done.
+//! 2. The last member completes. That command deletes the record, and writes an *end record* with
+//!    the final counts. The name is free for a new batch from then on.
+//! 3. A timer releases the waiters one by one, and copies the counts into each.
+//! 4. Another timer deletes the end record.
+//!
+//! A dead member keeps its batch unfinished, except for waiters with `even_if_failed`. For those,
+//! an end record is written as soon as only dead members are left. The record makes that outcome
+//! final: if an operator redrives a dead member after half of these waiters have been released, the
+//! other half is still released, with the same counts.
+//!
+//! **Cycles.** Batches that wait for each other would never finish. The job that closes a cycle
+//! always joins a batch that has waiters, and awaits a batch that has a held member. Every such job
+//! is rejected, which takes no search of the graph. It also rejects some harmless jobs, such as the
+//! middle stage of a long chain that is enqueued last. Enqueuing earlier stages first avoids that.
+//!
+//! [The index](crate::queue::index::batches) tells successive batches of one name apart. See also
+//! `docs/internals/decisions/ordered-queues.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +59,8 @@ pub(in crate::queue) enum Exit {
 }
 
 impl Commands<'_, '_> {
-    /// Counts new members before any job is enqueued, so that a waiter may precede them.
+    /// Counts all new members of a put before any of its jobs is enqueued, so that a waiter is held
+    /// even if it comes before the members in that put.
     pub(in crate::queue) fn join_batches(&mut self, jobs: &[NewJob], newest: JobNumber) {
         for job in jobs.iter().filter(|job| !job.batch.is_empty()) {
             self.batch_mut(&job.batch, newest).added += 1;
@@ -61,11 +78,11 @@ impl Commands<'_, '_> {
         }
     }
 
-    /// Reduces `job.after` to the unfinished batches, and checks that awaiting them forms no cycle.
+    /// Removes the finished batches from `job.after`, and rejects the job if it might close a
+    /// cycle.
     ///
-    /// The last job of any cycle joins an awaited batch and awaits one that has a held member. That
-    /// takes no search to test, at the price of rejecting some jobs that would close no cycle.
-    /// Returns whether the job is held and joins an awaited batch.
+    /// Returns whether the job [joins late](crate::queue::queries::deletion): it is held, and its
+    /// own batch already has waiters.
     pub(in crate::queue) fn hold(&mut self, job: &mut NewJob) -> Result<bool, Error> {
         job.after.sort_unstable();
         job.after.dedup();
@@ -125,7 +142,8 @@ impl Commands<'_, '_> {
         self.rewrite_unclaimed(number, state);
     }
 
-    /// Ends a batch of which only dead jobs are left, for the waiters that accept that.
+    /// Writes the end record of a batch that has only dead members left, which releases the waiters
+    /// with `even_if_failed`.
     pub(in crate::queue) fn end_failed_batch(&mut self, name: &str) {
         let record = self.context.records.get(&stored::batch_key(name));
         let batch = stored::batch(record.expect("a batch with jobs has a record"));
@@ -174,7 +192,8 @@ impl Commands<'_, '_> {
         }
     }
 
-    /// The batch as this command will write it. A new one begins after the job `since`.
+    /// The batch's record as this command will write it. `since` is the newest job number, and is
+    /// used only if the batch is new.
     fn batch_mut(&mut self, name: &str, since: JobNumber) -> &mut JobBatch {
         if !self.batches.records.contains_key(name) {
             let record = self.context.records.get(&stored::batch_key(name));

@@ -1,4 +1,21 @@
-//! Chooses the timer that fires next, and runs it.
+//! Chooses the timer that fires next, so that one queue's backlog cannot starve other timers.
+//!
+//! A million jobs in `mail` fall due at midnight, and one in `billing` a millisecond later. A log
+//! entry fires at most 1,024 timers. In the order of their times, the job in `billing` would wait
+//! for almost a thousand entries, and so would every worker whose wait times out.
+//!
+//! So only the first 512 timers of an entry fire in the order of their times. The steps that
+//! release the waiters of a batch come last among those. For the other 512, the coordinator serves
+//! the primitives round-robin, and this module does the same for the *sources* that have something
+//! due:
+//!
+//! - the jobs of each queue, separately for log time and for the wall clock;
+//! - all waits and throttled queues; all retained results; all schedules;
+//! - each batch that has ended.
+//!
+//! In the example, `mail` fires 512 timers and at most four more, and then `billing` fires its one.
+//! Core counts the firings within an entry, so no position is stored between entries. See "Time" in
+//! `docs/internals/decisions/isolation.md`.
 
 use super::Commands;
 use crate::queue::{
@@ -6,17 +23,19 @@ use crate::queue::{
     stored,
 };
 
-/// Each contender is offered as many turns in a row as there are primitives with timers, since the
-/// others may take all but one of those. Changing it needs a new apply version.
+/// How many consecutive firings are offered to each source. The primitives rotate on the same
+/// counter, so the queues may get only every second, third or fourth firing. If the source changed
+/// with each firing, two primitives and two sources would always select the same source. Changing
+/// it needs a new apply version.
 const FIRINGS_IN_A_ROW: usize = 4;
 
 impl Commands<'_, '_> {
-    /// Runs a due timer or the chore of a batch. There must be one.
+    /// Runs a due timer or the next step of a batch. At least one of them must be due.
     pub(in crate::queue) fn fire_next(&mut self) {
         let (timers, batches) = (&self.index.timers, &self.index.batches);
         let (now, wall_ms) = (self.context.now(), self.context.date_ms());
         let (timer, step) = match self.context.timer_turn() {
-            // Chores come last, so that many of them delay no timer.
+            // The steps of batches come last, so that many of them delay no timer.
             None => (timers.first_due(now, wall_ms), 0),
             Some(fired) => {
                 let due = Vec::from_iter(timers.due_per_source(now, wall_ms));

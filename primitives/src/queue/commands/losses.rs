@@ -1,14 +1,23 @@
 //! Ends the claims of a lost worker, and counts which jobs were lost together.
 //!
-//! [Suspects](crate::queue::suspects) depend on that count: a job that crashed alone is at fault, and one of
-//! eight probably is not. It is easy when a session ends. But a claim can also expire by itself,
-//! because one handler hangs, or because the worker has died and its session has yet to expire.
+//! A job can crash the worker that runs it, for example by exhausting its memory. If the worker ran
+//! only that job, the job is the likely cause. If it ran eight, each of them is probably innocent,
+//! and should not die for it. The rules for [suspects](crate::queue::suspects) therefore need to
+//! know how many jobs were lost with one worker.
+//!
+//! That is easy to count when a session ends. But a claim can also expire by itself, because one
+//! handler hangs, or because the worker has died and its session has yet to expire. For example, a
+//! worker takes eight jobs with a timeout of 5 s and crashes, and its session lasts another 10 s.
+//! Handling the eight timers one by one would blame each job as if it had run alone.
 //!
 //! **Rules.**
-//! - The claims of a session that ends are lost together.
-//! - Within a live session, so are those that expire in the same millisecond. Their worker took or
-//!   extended them together, and has reported on none.
-//! - A claim without a session has stored what its worker held.
+//! - The claims of a session that ends are lost together. Their new states are all that
+//!   [the end of a session](crate::queue) can write.
+//! - Within a live session, the claims of one queue that expire in the same millisecond are lost
+//!   together. Their worker took or extended them together, and has reported on none.
+//! - Without a session, nothing links the claims of a worker. So each take says how many jobs the
+//!   worker already has, and the total is stored in the state of each claim that is not a first
+//!   attempt. When such a claim expires, the stored count is used.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +55,8 @@ impl Queues {
         claims.into_iter().map(lost).collect()
     }
 
-    /// The same for one record, if it is a claim. Before apply version 9, the others do not matter.
+    /// The new state for one record, if it is a claim, counted as if it were lost alone. That is
+    /// exact before apply version 9, where the other claims do not matter.
     pub(crate) fn lost_claim(&self, record: &Record, system: &System) -> Option<Bytes> {
         let is_claim = record.key.starts_with(stored::STATES);
         is_claim.then(|| self.lost(record, system, count(&self.0, &[record])))
@@ -96,7 +106,8 @@ impl Commands<'_, '_> {
     }
 }
 
-/// An attempt that times out at the same time is an ordinary failure.
+/// Whether a claim expires at `end`. If its attempt times out at that same time, it is an ordinary
+/// failure instead, and is not counted as lost.
 fn expires_at(claim: &Record, end: LogTime) -> bool {
     let state = stored::state(claim).state;
     matches!(state, Some(State::Claimed(it)) if it.until_ms == end && it.deadline_ms != end)

@@ -1,8 +1,26 @@
-//! A wait for jobs is parked while no call is open for it. It keeps its position and its timeout.
+//! Keeps jobs away from a waiting worker whose connection has closed.
 //!
-//! The wait lists its open calls instead of trusting the newest one: a member that was hung may
-//! propose a call that its client has long replaced, and then report its end. A call at a member
-//! that crashed stays in the list, so that wait is not parked again.
+//! A take on an empty queue creates a *wait*, which is a record in the replicated state. A *call*
+//! is one RPC that awaits the outcome, and is identified by a number, its *tag*. If the take has a
+//! request ID, its wait outlives the call, so that a retry at another member finds it again. But
+//! the call may also have ended because the worker died. The wait would then get the next job,
+//! which nobody would run until the session expired, and which would lose an attempt.
+//!
+//! So a wait lists its open calls. While it has none, it is *parked*: it keeps its position and its
+//! timeout, but gets no jobs.
+//!
+//! ```text
+//! event                             open calls   gets jobs
+//! the worker takes, with tag 71     71           yes
+//! its connection closes             none         no
+//! it retries, with tag 85           85           yes
+//! ```
+//!
+//! Tracking only the newest call would not do. A member that hung with call 71 may propose it after
+//! call 85, and then report its end, which would park the wait of a live worker. A member that
+//! crashes never reports the end of its calls, so their waits are not parked again.
+//!
+//! See `docs/internals/decisions/parked-waits.md`.
 
 use conclave_core::{
     apply_version::PARKED_WAITS_SINCE,
@@ -15,12 +33,12 @@ use prost::Message as _;
 
 use crate::queue::stored;
 
-/// Open calls that a wait's record lists; it has several only after retries. Beyond this, it
-/// forgets them and is never parked, since any of them may be open. Changing it needs a new apply
-/// version.
+/// The most open calls that a wait lists; it has several only after retries. With one more, it
+/// forgets them all and is never parked again, since any of them may still be open. Changing it
+/// needs a new apply version.
 const CALLS_MAX: usize = 8;
 
-/// The open calls of a new wait. Without any, it is never parked.
+/// The list of open calls for a new wait. A wait that starts with an empty list is never parked.
 pub(in crate::queue) fn first_calls(context: &Context<'_>, request: u64, tag: u64) -> Vec<u64> {
     let can_park = context.view().system.apply_version() >= PARKED_WAITS_SINCE;
     Vec::from_iter((can_park && request != 0 && tag != 0).then_some(tag))
@@ -54,7 +72,7 @@ pub(in crate::queue) fn call_ended(context: &mut Context<'_>, park: QueuePark) {
     });
 }
 
-/// Rewrites a wait, if it is one for jobs and changes.
+/// Applies `change` to the wait at `place` if that is a wait for jobs, and writes any difference.
 fn change(context: &mut Context<'_>, place: &WaiterId, change: impl FnOnce(&mut JobWaiter)) {
     let record = context.records.get(&place.key);
     let Some(record) = record.filter(|_| place.key.starts_with(stored::WAITS)) else {

@@ -1,14 +1,28 @@
-//! Replacing the job that has a unique key.
+//! Gives a job with a unique key new contents, so that the latest body runs.
 //!
-//! The job's record is overwritten at once, even during a claim, whose state only notes a restart.
-//! So the end of a session, which can rewrite nothing but that state, adopts the new body like any
-//! other end of a claim. A worker that repeats its take meanwhile gets the new body one run early.
-//! For the same reason, it is the replacement that moves a claimed job to the back of its queue.
+//! A document is saved three times, and each save enqueues a job with the key `doc-7` to index it.
+//! Ordinary deduplication would drop the later puts, and index the first version. A put with
+//! `replace` overwrites the existing job instead. The hard case is a job that is running:
+//!
+//! ```text
+//! event                     contents   state
+//! a worker claims the job   v1         claimed
+//! a put replaces it         v2         claimed, `restart` is set
+//! the worker completes v1   v2         ready, with 0 attempts
+//! ```
+//!
+//! The contents are overwritten at once, and the claim stays valid. However that claim ends,
+//! [`restarted`] then turns the `restart` field into a fresh state. The new contents could not be
+//! kept elsewhere until then, because [the end of a session](crate::queue) can rewrite only the
+//! state. A job that is replaced during a claim also moves to the back of its queue.
+//!
+//! One side effect is accepted. If the worker retries its take after the replacement, because the
+//! response was lost, it reads v2, and v2 then runs a second time. Jobs run at least once anyway.
 
-use conclave_core::{ids::LogTime, planted};
+use conclave_core::{apply_version::GROUP_TURNS_SINCE, ids::LogTime, planted};
 use conclave_proto::internal::{
     Job, JobState, NewJob,
-    job_state::{Restart, State},
+    job_state::{Restart, State, Turn},
 };
 use prost::Message as _;
 
@@ -23,12 +37,14 @@ use crate::queue::{
 };
 
 impl Commands<'_, '_> {
-    /// Whether `new` takes the key of this job, which has finished and only retains it.
+    /// Whether `new` becomes a separate job that takes over the unique key of job `number`. That is
+    /// so if the old job is done, and is stored only to retain its key.
     pub(in crate::queue) fn is_superseded(&self, number: JobNumber, new: &NewJob) -> bool {
         new.replace && matches!(Status::of(&self.state(number)), Status::Done(_))
     }
 
-    /// Gives an unfinished job the contents of `new`. Fails before it writes.
+    /// Gives an unfinished job the contents of `new`. If there is no room, it fails without a
+    /// write.
     pub(in crate::queue) fn replace(
         &mut self,
         number: JobNumber,
@@ -73,7 +89,7 @@ impl Commands<'_, '_> {
         if !Status::of(&state).is_claimed() {
             self.write(number, &restarted(state), None);
         } else if !planted!(LoseAReplacement) {
-            // It cannot start before the claim ends, however long that takes.
+            // The new body must not expire while it waits for the current claim to end.
             state.expires_ms = LogTime::MAX;
             // A job that is replaced during each run would otherwise starve all others.
             state.turn = self.back_of_queue().or(state.turn);
@@ -81,9 +97,19 @@ impl Commands<'_, '_> {
         }
         Ok(())
     }
+
+    /// The logical time that ranks a job behind all existing ones; `None` if this apply version
+    /// does not move replaced jobs. The schema calls every such time a `Turn`.
+    fn back_of_queue(&self) -> Option<Turn> {
+        self.has_version(GROUP_TURNS_SINCE).then(|| Turn {
+            newest: self.newest(),
+            token: self.context.records.revision(),
+            position: 0,
+        })
+    }
 }
 
-/// The state in which a replaced job starts anew. Other states are unchanged.
+/// The state in which a job starts anew if it was replaced. Any other state is returned unchanged.
 pub(in crate::queue) fn restarted(state: JobState) -> JobState {
     let Some(restart) = state.restart else {
         return state;

@@ -32,12 +32,13 @@ pub(in crate::queue) struct ResultChanges {
     usages: Option<Box<UsageOverlay>>,
 }
 
-/// The queues whose results the command has changed or looked at.
+/// The usage of the queues whose results the command has changed or looked at. It takes precedence
+/// over the index, which does not change during a command.
 #[derive(Debug, Default)]
 struct UsageOverlay {
     by_queue: BTreeMap<QueueHash, QueueUsage>,
     ranks: BTreeSet<Rank>,
-    /// They include all with this rank in the index, or a higher one.
+    /// The overlay includes every queue that has at least this rank in the index.
     down_to: Option<Rank>,
 }
 
@@ -53,7 +54,7 @@ impl UsageOverlay {
         self.ranks.insert(usage.rank());
     }
 
-    /// Returns the usage as it was.
+    /// Adds bytes to a queue's usage, and returns the previous usage.
     fn add(&mut self, queue: QueueHash, bytes: u64, index: &Results) -> QueueUsage {
         let before = self.of(queue, index);
         let bytes = before.bytes + bytes;

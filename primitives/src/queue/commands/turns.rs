@@ -1,13 +1,31 @@
-//! Stores the turn of each group of a fair queue, which is the moment of its last claim.
+//! Remembers when each group of a fair queue was last served.
 //!
-//! A claim stamps the turn on its job. When the job with the latest stamp leaves, another job of the
-//! group inherits it. A turn thus needs no record or space of its own, and goes with the group's
-//! last job. Dead jobs count too, since the end of a session can kill a job but stamp no other.
+//! One customer enqueues a thousand jobs, and then another enqueues one. In FIFO order, the second
+//! would wait for all thousand. A fair queue therefore serves its groups round-robin. A group's
+//! *turn* is the logical time of its latest claim, and the group's next job ranks as if it had been
+//! enqueued no earlier than that. With jobs 1, 2 and 3 in group A, job 4 in B, and one worker:
+//!
+//! ```text
+//! event                 A's turn                      claim order
+//!                       none                          1, 4
+//! job 1 is claimed      after job 4, stored in job 1  4
+//! job 1 is completed    after job 4, stored in job 2  4, 2
+//! ```
+//!
+//! A record for each group would need reserved space and cleaning up. So a claim stores the turn in
+//! the state of the claimed job, as `group_turn`, and the latest one among a group's jobs counts.
+//! When the job that carries it leaves, the same command copies it to another job of the group. The
+//! turn disappears with the group's last job.
+//!
+//! A dead job stays in its group, and can carry the turn. A job may die when its session ends, and
+//! [the end of a session](crate::queue) cannot write to another job.
+//!
+//! See `docs/internals/decisions/ordered-queues.md`.
 
 use std::mem;
 
 use conclave_core::{apply_version::GROUP_TURNS_SINCE, ids::SessionId, planted};
-use conclave_proto::internal::{JobState, job_state::Turn};
+use conclave_proto::internal::JobState;
 
 use super::Commands;
 use crate::queue::{
@@ -31,16 +49,8 @@ impl<'a> Commands<'a, '_> {
         self.write(pick.number, state, session);
     }
 
-    /// The turn that puts a job behind all current ones, if this apply version moves jobs.
-    pub(in crate::queue) fn back_of_queue(&self) -> Option<Turn> {
-        self.has_version(GROUP_TURNS_SINCE).then(|| Turn {
-            newest: self.newest(),
-            token: self.context.records.revision(),
-            position: 0,
-        })
-    }
-
-    /// Notes a job that leaves its group for good.
+    /// Notes that a job is deleted or done. If it carries its group's turn, [`Self::pass_on_turns`]
+    /// finds another carrier at the end of the command.
     pub(in crate::queue) fn leave_group(&mut self, entry: &'a Entry) {
         if let Some(turn) = entry.group_turn() {
             let group = self.index.group_of(entry);
@@ -49,7 +59,8 @@ impl<'a> Commands<'a, '_> {
         }
     }
 
-    /// Stamps the groups that this command has deprived of their turn.
+    /// Copies the turn of each group that has lost its carrier to one of the group's remaining
+    /// jobs.
     pub(in crate::queue) fn pass_on_turns(&mut self) {
         for group in mem::take(&mut self.groups_losing_turn) {
             let stays = |number: &JobNumber| {

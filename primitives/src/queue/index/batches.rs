@@ -1,4 +1,22 @@
-//! The index over the members of batches and the jobs that wait for them.
+//! Indexes the members and waiters of [batches](crate::queue::commands::batches), and finds the
+//! waiters that can be released.
+//!
+//! Releasing many waiters takes many log entries, and a producer may meanwhile start a new batch
+//! with the same name. The remaining waiters must not wait for that one too. Job numbers tell the
+//! batches apart, because they only increase:
+//!
+//! ```text
+//! newest job   event
+//!    100       the first batch `import` begins       since = 100
+//!    104       job 104 waits for `import`
+//!    110       the batch ends                        end record: since = 100, up_to = 110
+//!    115       a second batch `import` begins        since = 115
+//!    117       job 117 waits for `import`
+//! ```
+//!
+//! A waiter belongs to the end record with `since < waiter <= up_to`, since it was enqueued while
+//! that batch was unfinished. So job 104 is released with the counts of the first batch. No end
+//! record covers job 117, and it is newer than the current batch's `since`, so it stays held.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,36 +29,42 @@ use crate::queue::{cost, status::Counts};
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::queue) struct Batches {
     by_name: BTreeMap<String, BatchSeries>,
-    /// About the size of their records.
+    /// The approximate size of the batches' records.
     pub(in crate::queue) record_bytes: u64,
+    /// The names that have a pending [`BatchStep`].
     with_steps: BTreeSet<String>,
-    /// The batches that [have failed](BatchSeries::has_failed). A timer records that right after the
-    /// command, so this is empty between commands.
+    /// The batches that [have failed](BatchSeries::has_failed). A timer records that right after
+    /// the command, so this is empty between commands.
     failed: BTreeSet<String>,
 }
 
-/// Everything under one name, which may span several batches in succession.
+/// The successive batches of one name: the current one, if any, and the end records of earlier ones
+/// whose waiters are still being released.
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::queue) struct BatchSeries {
-    /// As in the record of the current batch; `None` if there is none.
+    /// The newest job number when the current batch began; `None` if there is no current batch.
     since: Option<JobNumber>,
     /// The unfinished members.
     pub(in crate::queue) counts: Counts,
     pub(in crate::queue) dead: BTreeSet<JobNumber>,
-    /// The members that wait for other batches.
+    /// The number of members that are themselves held for other batches.
     pub(in crate::queue) held_members: usize,
-    /// The waiting members that another job's death can stop: held ones, and those of halting groups.
+    /// The waiting members that a dead job could keep from starting: held ones, and those of groups
+    /// that halt on a dead job.
     pub(in crate::queue) dependent: NumberSet,
-    /// By [`Entry::even_if_failed`]. Each kind is released oldest first.
+    /// The jobs that are held for this name, without and with [`Entry::even_if_failed`]. Each set
+    /// is released oldest first.
     waiters: [BTreeSet<JobNumber>; 2],
+    /// The end records, by the revision at which they were written.
     ends: BTreeMap<Revision, BatchEnd>,
 }
 
-/// What is left to do after a batch has ended.
+/// One step of the work that follows the end of a batch. A timer runs each step.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::queue) enum BatchStep {
+    /// Release this waiter.
     Release(JobNumber),
-    /// All of its waiters have copied this end.
+    /// Delete this end record, whose counts all of its waiters have copied.
     Forget(Revision),
 }
 
@@ -48,7 +72,7 @@ pub(in crate::queue) enum BatchStep {
 const KINDS: [bool; 2] = [false, true];
 
 impl BatchSeries {
-    /// Whether the batch that this job awaited under the name has ended for it.
+    /// Whether this waiter can stop waiting, because the batch that it awaited has ended.
     pub(in crate::queue) fn releases(&self, waiter: JobNumber, even_if_failed: bool) -> bool {
         let is_early = planted!(ReleaseAHeldJobEarly) && self.counts.sum() == 1;
         self.since.is_none_or(|since| waiter <= since)
@@ -56,7 +80,8 @@ impl BatchSeries {
             || is_early
     }
 
-    /// `None` also if the batch ended before such records existed.
+    /// The end record that releases this waiter. A batch that ended under an apply version without
+    /// end records has none.
     pub(in crate::queue) fn end_for(
         &self,
         waiter: JobNumber,
@@ -82,7 +107,8 @@ impl BatchSeries {
         newest.is_some_and(|waiter| !self.releases(*waiter, even_if_failed))
     }
 
-    /// Whether only dead members are left, and a job waits for no more than that.
+    /// Whether only dead members are left, and a waiter with `even_if_failed` has no end record
+    /// yet.
     fn has_failed(&self) -> bool {
         let is_over = self.counts.dead == self.counts.sum() || planted!(GiveUpOnABatchEarly);
         self.counts.dead > 0 && is_over && self.is_awaited_by(true)
@@ -94,7 +120,8 @@ impl BatchSeries {
         let Some((waiter, _)) = oldest.find(|(waiter, kind)| self.releases(*waiter, *kind)) else {
             return self.ends.keys().next().copied().map(BatchStep::Forget);
         };
-        // Forget early, so that ends do not pile up while a name is in constant use.
+        // Delete an end record as soon as no waiter needs it. Otherwise they would pile up while
+        // the name is in constant use.
         let is_past = |end: &BatchEnd| {
             let mut oldest = self.waiters.iter().filter_map(BTreeSet::first);
             oldest.all(|waiter| *waiter > end.up_to)
@@ -171,7 +198,7 @@ impl Batches {
         !self.with_steps.is_empty()
     }
 
-    /// The next chore of each batch that has any.
+    /// The next step of each name that has one.
     pub(in crate::queue) fn next_steps(&self) -> impl Iterator<Item = (&str, BatchStep)> {
         let names = self.with_steps.iter();
         names.filter_map(|name| Some((name.as_str(), self.by_name.get(name)?.next_step()?)))

@@ -19,7 +19,7 @@ pub(in crate::queue) struct Pick {
 }
 
 /// The jobs that a request with this token can claim, in order. `newest` is the newest job number.
-/// `load` are its worker's suspects; `None` lists all suspects.
+/// `load` describes the suspects that the worker already has; with `None`, no suspect is skipped.
 pub(in crate::queue) fn picks<'a>(
     index: &'a Index,
     queue: &'a QueueIndex,

@@ -1,4 +1,29 @@
-//! The index entry of a job.
+//! What the index knows about one job, and the order in which ready jobs are claimed.
+//!
+//! Decoding records to find the next job would be too slow, so each job has an [`Entry`] in memory.
+//! There may be millions, so the fields that most jobs do not use are in a separate allocation.
+//!
+//! # The claim order
+//!
+//! Ready jobs are claimed by ascending [`Rank`]: the highest priority first, then the earliest
+//! [`Arrival`], then the lowest job number. A job normally arrives when it is enqueued, and keeps
+//! that position through retries. Two things give it a later arrival, and so move it to the back:
+//!
+//! - **The job is [replaced](crate::queue::commands::replace) during a claim.** That moves only
+//!   this job. Its state stores the time as `turn`, and its entry as `requeued_at`. Up to apply
+//!   version 6, that field held the group's turn instead.
+//! - **Its group is served in a fair queue.** That moves whichever job of the group is next. The
+//!   time is the group's [turn](crate::queue::commands::turns), and is stored as `group_turn`.
+//!
+//! An arrival is a logical time: the newest job number, a revision, and a position in one take. If
+//! job 2 is moved at revision 70, when job 9 is the newest, the order within its priority is:
+//!
+//! ```text
+//! job 3       job 9       job 2        job 10
+//! (3, 0, 0)   (9, 0, 0)   (9, 70, 0)   (10, 0, 0)
+//! ```
+//!
+//! Of each [group](super::group), only the next job takes part in this order.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -35,7 +60,8 @@ struct Extras {
     released: u32,
     /// The job dies if it is still waiting at this log time.
     expires: LogTime,
-    /// When a claimed suspect stops counting, or the mark of apply version 8 lapses while it waits.
+    /// For a claimed suspect, when it stops counting against its worker's limit. For a waiting job
+    /// that became a suspect under apply version 8, when it stops being one.
     suspect_until: LogTime,
     suspect_limit: u32,
     failures: u32,
@@ -47,7 +73,9 @@ struct Extras {
     is_unordered: bool,
     even_if_failed: bool,
     joined_late: bool,
+    /// When a replacement moved this job to the back.
     requeued_at: Option<Box<Turn>>,
+    /// The turn of the job's group, as of when it was stored in this job.
     group_turn: Option<Box<Turn>>,
 }
 
@@ -59,13 +87,15 @@ pub(in crate::queue) struct Rank {
     pub(in crate::queue) number: JobNumber,
 }
 
-/// When a job was enqueued or a turn was taken, in a form that orders both.
+/// The logical time at which a job joined the back of its queue, by being enqueued or moved. The
+/// schema stores the time of a move as a [`Turn`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::queue) struct Arrival {
     /// The newest job number at the time.
     newest: JobNumber,
-    /// 0 for an enqueued job.
+    /// The revision of the move, which for a claim is its token; 0 for a job that was not moved.
     token: u64,
+    /// Orders the claims of one take, which share a token.
     position: u32,
 }
 
@@ -88,7 +118,7 @@ impl Arrival {
 }
 
 impl Rank {
-    /// The rank of a job that no turn has moved.
+    /// The rank of a job that is still where it was enqueued.
     pub(in crate::queue) fn unmoved(priority: Reverse<i32>, number: JobNumber) -> Self {
         Self {
             priority,
@@ -97,13 +127,13 @@ impl Rank {
         }
     }
 
-    /// The same rank, but no earlier than this turn.
+    /// The same rank, but with an arrival no earlier than `time`.
     pub(in crate::queue) fn after(self, time: Option<Turn>) -> Self {
         let arrival = time.map_or(self.arrival, |time| self.arrival.max(Arrival::of(time)));
         Self { arrival, ..self }
     }
 
-    /// Whether a turn has moved the job behind newer ones.
+    /// Whether the job has been moved to the back since it was enqueued.
     pub(in crate::queue) fn is_moved(self) -> bool {
         self.arrival != Arrival::of_job(self.number)
     }
@@ -160,13 +190,13 @@ impl Entry {
         if state.expires_ms != 0 || state.failures != 0 || state.deaths != 0 {
             self.extras.get_or_insert_default();
         }
-        // Only jobs with a group or key have turns, and only those with `after` are released.
+        // A job without extras has none of these fields. Only a job with a group or key is moved,
+        // only one with `after` is released, and a suspect has at least one failure.
         if let Some(extras) = &mut self.extras {
             if state.expires_ms != 0 {
                 extras.expires = state.expires_ms;
             }
             (extras.failures, extras.deaths) = (state.failures, state.deaths);
-            // A suspect has failed.
             extras.suspect_limit = suspects::limit(state);
             extras.suspect_until = match self.status.is_claimed() {
                 true => suspects::counts_until(state),
@@ -193,7 +223,8 @@ impl Entry {
         cost::reserved(self.state_bytes.into()) + self.extras.as_deref().map_or(0, labels)
     }
 
-    /// Only a job with a key is ever rewritten, so it has extras.
+    /// Adopts the contents of a job whose record was overwritten. Such a job has a unique key, and
+    /// so already has extras.
     pub(in crate::queue) fn rewrite(&mut self, job: &Job) {
         self.is_scheduled = !job.schedule.is_empty();
         self.payload_bytes = payload::bytes(job);
@@ -228,12 +259,12 @@ impl Entry {
         self.held_for().next().is_some()
     }
 
-    /// The job's own limit; 0 means its queue's.
+    /// The job's own limit on attempts; 0 means that its queue's limit applies.
     pub(in crate::queue) fn attempts_max(&self) -> u32 {
         self.extras.as_ref().map_or(0, |extras| extras.attempts_max)
     }
 
-    /// The job starts only while its group has fewer claims.
+    /// The job starts only while its group has fewer claims than this.
     pub(in crate::queue) fn group_concurrency(&self) -> u32 {
         let stored = self.extras.as_ref().map_or(0, |it| it.group_concurrency);
         stored.max(1)
@@ -280,8 +311,8 @@ impl Entry {
         self.extras.as_ref()?.group_turn.as_deref().copied()
     }
 
-    /// When the job dies if it is still waiting; 0 means never. A batch may take any time, and its
-    /// waiters must outlast it.
+    /// When the job dies if it is still waiting; 0 means never. A job that awaits a batch never
+    /// expires, since the batch may take any time.
     pub(in crate::queue) fn expires(&self) -> LogTime {
         let extras = self.extras.as_ref().filter(|it| it.after.is_empty());
         extras.map_or(0, |extras| extras.expires)

@@ -28,7 +28,8 @@ pub(in crate::queue) struct Group {
     exclusive: usize,
     /// The dead jobs among `waiting`.
     halting: BTreeSet<JobNumber>,
-    /// The other dead jobs, and the unordered ones that are not due. They may carry the turn.
+    /// The jobs that neither can start nor block others: dead ones that do not halt the group, and
+    /// unordered ones that are not due. They are listed because one of them may carry the turn.
     inactive: BTreeSet<JobNumber>,
     /// The latest turn in the states of its jobs; see [`crate::queue::commands::turns`].
     turn: Option<Turn>,
@@ -40,12 +41,12 @@ pub(in crate::queue) struct Group {
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::queue) struct Started {
     jobs: usize,
-    /// The last ordered one, and the last unordered one.
+    /// The last ordered job that it has started, and the last unordered one.
     last_ordered: JobNumber,
     last_unordered: Option<Rank>,
 }
 
-/// Which set of a [`Group`] has a job.
+/// Which collection of a [`Group`] contains a job.
 enum Subset {
     Waiting,
     ReadyUnordered,

@@ -31,12 +31,12 @@ pub(in crate::queue) struct Results {
     bytes: u64,
 }
 
-/// The results of one queue.
+/// The space that the results of one queue take.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::queue) struct QueueUsage {
     pub(in crate::queue) queue: QueueHash,
     pub(in crate::queue) bytes: u64,
-    /// The oldest that is indexed.
+    /// The queue's oldest result in the index.
     pub(in crate::queue) oldest: Option<AgeKey>,
 }
 

@@ -1,7 +1,8 @@
 //! The timers of all queues.
 //!
-//! They normally fire in the order of their times. Those of jobs can fall due by the
-//! million, so they are kept by queue, and can then take turns with all others.
+//! They normally fire in the order of their times. Those of jobs can fall due by the million, so
+//! they are kept by queue, which lets [`firing`](crate::queue::commands::firing) serve the queues
+//! round-robin.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -10,8 +11,9 @@ use conclave_core::ids::{LogTime, Revision};
 use super::{JobNumber, entry::Entry};
 use crate::{primitive::earlier, queue::per_queue::QueueHash};
 
-/// This many queues take turns, or batches. Further ones wait until one of those is done, since
-/// each turn lists all that take part. Changing it needs a new apply version.
+/// The most queues, and the most batches, that are served round-robin at once. Further ones wait
+/// until one of those is done, since each firing lists all that take part. Changing it needs a new
+/// apply version.
 pub(in crate::queue) const ROUND_ROBIN_MAX: usize = 32;
 
 #[derive(Debug, Default, PartialEq)]
@@ -21,7 +23,6 @@ pub(in crate::queue) struct Timers {
     pub(in crate::queue) results: BTreeSet<(LogTime, JobNumber)>,
     /// By the wall clock.
     pub(in crate::queue) schedules: BTreeSet<(u64, String)>,
-    /// Jobs by log time, and by the wall clock.
     jobs_by_log_time: ByQueue,
     jobs_by_wall_clock: ByQueue,
 }
@@ -125,7 +126,7 @@ impl Timers {
         Some(first.or_else(|| self.by_wall_clock(wall_ms, 1).min())?.1)
     }
 
-    /// The due timers that take turns: the earliest of each kind and queue.
+    /// The earliest due timer of each [source](crate::queue::commands::firing).
     pub(in crate::queue) fn due_per_source(
         &self,
         now: LogTime,

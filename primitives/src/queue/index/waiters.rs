@@ -11,7 +11,8 @@ use crate::queue::suspects::SuspectLoad;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::queue) enum Accepts {
     All,
-    /// Its worker holds these [suspects](crate::queue::suspects), so it may not get every other one.
+    /// Its worker already has [suspects](crate::queue::suspects), which limits the further ones
+    /// that it may get.
     Limited(SuspectLoad),
     /// It is [parked](crate::queue::commands::parking).
     Nothing,
@@ -21,7 +22,7 @@ pub(in crate::queue) enum Accepts {
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::queue) struct Waiters {
     all: BTreeSet<Revision>,
-    /// With the number of suspects that their workers hold.
+    /// The waits of workers that have suspects, with the number of those.
     with_suspects: BTreeMap<Revision, u32>,
     /// Those of them whose suspects allow another, by that number.
     with_room: BTreeSet<(u32, Revision)>,

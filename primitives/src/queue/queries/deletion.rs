@@ -1,25 +1,36 @@
-//! The order in which to delete jobs that do not fit in one step.
+//! Orders a large deletion so that it starts none of the jobs that it is about to delete.
 //!
-//! Workers run between the steps, so each job must go before all that may hold it back:
+//! A purge or a large cancel takes several commands, and workers run between them. Suppose that
+//! jobs 1, 2 and 3 form a group. If job 1 were deleted first, a worker could start job 2 just
+//! before its deletion. So each job must be deleted before all jobs that may hold it back:
 //!
-//! 1. Held jobs, newest first, apart from the next kind.
-//! 2. Held jobs that *joined late*, when their batch already had waiters, oldest first. The rule
-//!    against cycles ensures that the held jobs which they await are newer, and joined late too.
-//! 3. Other unclaimed jobs, newest first, since those of a group wait for older ones.
+//! 1. Jobs that are held for a batch, newest first, except for those of the next kind.
+//! 2. Held jobs that *joined late*, oldest first. Such a job joined its own batch when other jobs
+//!    were already waiting for that batch.
+//! 3. Other unclaimed jobs, newest first, since the jobs of a group wait for older ones.
 //! 4. Claimed jobs, which count against the concurrency of their group and queue.
 //!
-//! One case has no such order. An unordered job can be behind a newer one of a higher priority, and
-//! starts without that one if it has a higher group concurrency.
+//! The first two kinds order held jobs that wait for each other. If a job waits for a newer held
+//! job, the newer one has joined late, so "newest first" is safe for the first kind. And the
+//! [test for cycles](crate::queue::commands::batches) lets a job join late only while the batches
+//! that it awaits have no held members. Any held job that it waits for is thus newer, and has
+//! joined late too, so "oldest first" is safe for the second kind.
+//!
+//! One case has no safe order. In an unordered group, a job can wait behind a newer one that has a
+//! higher priority and a lower group concurrency. Deleting the newer job may let the older one
+//! start before its own deletion. This takes a change of the queue's group concurrency between the
+//! two puts, and `docs/reference/guarantees.md` lists it as an exception.
 
 use conclave_core::planted;
 
 use crate::queue::JobInfo;
 
-/// The ranks of one kind of jobs.
+/// The size of the range of ranks for each of the four kinds of jobs.
 const SPAN: u64 = 1 << 60;
 
 impl JobInfo {
-    /// Deleting jobs by ascending rank starts none of them. It is above 0, and below 2^63.
+    /// The job's position in a deletion: deleting jobs by ascending rank starts none of them. A
+    /// rank is above 0 and below 2^63.
     #[doc(hidden)]
     pub fn deletion_rank(&self) -> u64 {
         let number = self.number.min(SPAN - 1);

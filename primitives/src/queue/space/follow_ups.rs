@@ -1,16 +1,28 @@
 //! Lets a pipeline drain when the space for jobs has run out.
 //!
-//! A worker that finishes a job in `orders` may enqueue a follow-up job in `charge`, in the same
-//! command. If a full cluster rejected that, no job of `orders` could ever finish, and no space would
-//! return. So follow-up jobs may take a queue beyond its threshold in two cases:
+//! A worker that finishes a job in `orders` may enqueue a *follow-up job* in `charge`, in the same
+//! command. If a full cluster rejected that, no job of `orders` could ever finish, and no space
+//! would return. So follow-up jobs get exceptions from the rule in [`conclave_core::space`], whose
+//! terms are these, with the numbers for the default quota of 2,048 MiB:
 //!
-//! - **The queue is small**, as the next stage of a pipeline is while it has workers.
-//! - **They leave a queue that is at least as large, and grow little.** The largest queue of a cycle
-//!   can thus always move on. If jobs could move to any queue, a stage without workers would take
-//!   all the room, while the stage before it stays small and keeps accepting jobs.
+//! - New jobs stop when the total size reaches the *ceiling*, 1,920 MiB.
+//! - The *room* is what is left below the ceiling. The less room there is, the lower is the
+//!   *threshold*, which is the size up to which one queue may grow.
+//! - A *mark* is the total size at which one kind of write stops. The mark for follow-up jobs is
+//!   1,984 MiB.
 //!
-//! Both hold up to the mark for follow-up jobs, which lies above the ceiling. Beyond it, a report may
-//! use only the space that its finished jobs free, and an eighth more if the next queue is small.
+//! Suppose that the total is 1,930 MiB, of which `orders` has 1,600, so that all ordinary puts
+//! fail. Up to their mark, follow-up jobs may take a queue beyond its threshold in two cases:
+//!
+//! - **The queue is small**, here up to 15.5 MiB. `charge` stays small while it has workers.
+//! - **They leave a queue that is at least as large, and grow little.** If `charge` has 100 MiB, a
+//!   job of 1,000 bytes in `orders` may be followed by 1,125 bytes in `charge`, but not the other
+//!   way round. The largest queue of a cycle can thus always move on. If jobs could move to any
+//!   queue, a stage without workers would take all the space, while the stage before it stays small
+//!   and keeps accepting jobs.
+//!
+//! Beyond the mark, a report may use only the space that its finished jobs free, and an eighth more
+//! if the next queue is small. The state and the payloads on disk are checked separately.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,19 +48,21 @@ use crate::queue::{
 /// longer queue name or time, but not for real growth. Changing it needs a new apply version.
 const PARTS_LITTLE: i64 = 8;
 
-/// What a command has done before it enqueues its follow-up jobs.
+/// What a report has freed by finishing jobs, and the overhead that its follow-up jobs need.
 pub(super) struct Finished {
+    /// The change of each queue before any follow-up job was enqueued.
     by_queue: PerQueue<Arc<str>, Gain>,
-    /// The groups of the finished jobs that still have others.
+    /// The names of the finished jobs' groups, except for those that the report leaves empty.
     pub(super) groups: BTreeSet<String>,
-    /// The indexes that the new jobs need for their queues, and for those groups. They replace
-    /// others, which are freed only with their last job.
+    /// The size of the indexes that the follow-up jobs create for a new queue, or for one of
+    /// `groups` in another queue. This is not treated as growth: such an index takes the place of
+    /// the old queue's or group's, which is freed only when its last job has moved on.
     pub(super) replacement_index_bytes: u64,
-    /// The labels of the new jobs.
+    /// What the index needs for the follow-up jobs' labels: their groups, unique keys and batches.
     pub(super) new_label_bytes: u64,
 }
 
-/// One resource, after a command has counted all of its follow-up jobs.
+/// Checks the follow-up jobs of a report against one resource, after all of them have been counted.
 struct SpaceCheck<'a> {
     index: &'a Index,
     growth: &'a Growth,
@@ -72,8 +86,8 @@ impl Commands<'_, '_> {
         })
     }
 
-    /// Enqueues the jobs of a report that has finished these. Only the whole shows whether it has
-    /// room, since any of its jobs may use the space that it frees.
+    /// Enqueues the follow-up `jobs` of a report that has completed the jobs `finished`. They are
+    /// checked together at the end, since any of them may use the space that the report frees.
     pub(super) fn put_follow_ups(
         &mut self,
         rooms: Rooms,
@@ -91,13 +105,13 @@ impl Commands<'_, '_> {
         }));
         let numbers = self.put_all(jobs, growth)?;
         self.check_follow_ups(rooms, growth)?;
-        // The marks decide, also while the alarm waits for an operator.
+        // The check above has admitted the jobs, so the NOSPACE alarm must not reject them.
         self.context.gives_back();
         Ok(numbers)
     }
 
-    /// Counts the groups that these jobs leave empty, and the next ones do not join. Returns the names
-    /// of their other groups.
+    /// Counts as freed the index of each group that the `finished` jobs leave empty, unless one of
+    /// the `next` jobs joins it. Returns the names of the finished jobs' other groups.
     fn count_ended_groups(
         &self,
         finished: &[JobNumber],
@@ -176,12 +190,12 @@ impl SpaceCheck<'_> {
         let (gain, total) = (resource.of_gain(gained), resource.of_command(self.growth));
         let before = self.finished.by_queue.get(queue);
         if gain <= before.map_or(0, |it| resource.of_gain(it)) {
-            // It got no jobs that need this resource.
+            // The queue got no follow-up job that needs this resource.
             return true;
         }
         let size = self.size(queue);
         if room.is_small(size) {
-            // A single label takes more than an eighth of a small job.
+            // Indexes and labels are exempt, since one label exceeds an eighth of a small job.
             let added =
                 total - self.in_memory(self.growth.new_indexes + self.finished.new_label_bytes);
             return gain <= 0
@@ -189,7 +203,8 @@ impl SpaceCheck<'_> {
                 || room.admits_follow_ups(total)
                 || room.admits_moves(total) && added <= little(self.freed(|_| true));
         }
-        // A new payload is written even if it adds nothing, while the pack of the old one stays.
+        // On a full disk, even a payload that replaces one of the same size takes space, because
+        // the old one stays in its pack for a while.
         if room.is_only_for_small() && resource == Resource::Payloads {
             return false;
         }
@@ -197,7 +212,8 @@ impl SpaceCheck<'_> {
         room.admits(size, gain, total) || (has_room || total <= 0) && self.leaves_larger(size)
     }
 
-    /// Whether the jobs for large queues replace jobs of queues that are at least as large as this.
+    /// Whether the follow-up jobs for all large queues fit into the space, plus an eighth, that the
+    /// report has freed in queues of at least `size` bytes.
     fn leaves_larger(&self, size: u64) -> bool {
         let freed = self.freed(|it| self.size(it) >= size || planted!(LetAStuckStageGrow));
         let is_large = |queue: &str| !self.room.is_small(self.size(queue));
@@ -213,7 +229,7 @@ impl SpaceCheck<'_> {
         selected.map(|(_, it)| -self.resource.of_gain(it)).sum()
     }
 
-    /// What these bytes of an index take of the resource.
+    /// How much of this resource an index of this size takes. Indexes take no space for payloads.
     fn in_memory(&self, bytes: u64) -> i64 {
         match self.resource {
             Resource::State => bytes.cast_signed(),

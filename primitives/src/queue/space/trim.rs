@@ -1,4 +1,23 @@
-//! Drops the bodies of a put that the disks are [expected to reject](Forecast), before it is logged.
+//! Keeps the bodies of a put out of the log if the disks are expected to reject the put.
+//!
+//! A put is logged first, and is rejected only when it is applied. A producer that tries 300 jobs
+//! of 50 KB on a full disk would thus write another 15 MB to that disk. The member that receives a
+//! put cannot reject it by itself: the put may be the retry of a request that has succeeded, or its
+//! job may be a duplicate of a unique key. Both must succeed, and only applying can detect them.
+//!
+//! So the member logs the put, but first trims each job that the [`Forecast`] expects not to fit:
+//!
+//! - A job with a unique key may be a duplicate, which needs no space. It loses its body and
+//!   headers, and is marked `lacks_body`.
+//! - Any other job would fail the whole put. The put shrinks to one empty job with that mark.
+//! - A job that replaces an existing one may need no space either, and keeps its body.
+//!
+//! Once the log has no room even for such puts, [all of them](Forecast::rejects_all) shrink to one
+//! empty job. Applying never stores a job with the mark, and rejects the put instead.
+//!
+//! If the forecast is too pessimistic, a put that would just have fitted fails with `QUEUE_FULL`.
+//! If it is too optimistic, the put is logged whole and then rejected. Neither case loses an
+//! accepted job. See "Disks" in `docs/internals/decisions/isolation.md`.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +28,7 @@ use conclave_proto::internal::{NewJob, QueueCommand, queue_command::Command};
 use super::growth::Resource;
 use crate::queue::{Queues, index::Index, payload};
 
-/// What the earlier jobs of a put add.
+/// The payload bytes that the earlier jobs of a put add, for each queue and in total.
 #[derive(Default)]
 struct Added {
     payloads_by_queue: BTreeMap<String, i64>,
@@ -17,8 +36,8 @@ struct Added {
 }
 
 impl Queues {
-    /// Returns whether the command has changed. Only for the flow of new jobs, in which a report has
-    /// no claims, and so is just a put.
+    /// Trims a put, and returns whether it has changed. Core calls this only for commands in the
+    /// flow of a queue's new jobs. A report in that flow has no claims, so it is treated as a put.
     pub(crate) fn trim(&self, command: &mut QueueCommand, forecast: &Forecast) -> bool {
         let jobs = match &mut command.command {
             Some(Command::Put(put)) => &mut put.jobs,
@@ -53,13 +72,13 @@ impl Added {
         let queue = index.queue(&job.queue);
         let contents = payload::contents_bytes(&job.body, &job.headers);
         if job.replace && queue.is_some_and(|it| it.with_key(&job.key).is_some()) {
-            // It may need no room at all.
+            // A replacement may need no room at all.
             return !forecast.rejects_all();
         }
         let bytes = forecast.payload_bytes(contents);
         let gained = self.payloads_by_queue.entry(job.queue.clone()).or_default();
         let (gain, total) = (*gained + bytes, self.payloads + bytes);
-        // A job with a key may be a duplicate, which takes nothing from the later ones.
+        // A job with a key may be a duplicate, so it does not count against the later jobs.
         if job.key.is_empty() {
             (*gained, self.payloads) = (gain, total);
         }
