@@ -5,8 +5,11 @@
 //! `_conclave/`, are not contenders. For a native contender, `S` is its session ID in lowercase
 //! hex, followed by `:` and the percent-encoded owner if it has one.
 //!
-//! Data that does not fit into a contender's value goes into a companion key: `_conclave/elect/N/S`
-//! for a candidate, and `_conclave/lock/N/S` for a plain lock contender that has to wait.
+//! A native lock stores its request ID and options in the value of the contender's key. Other
+//! contenders cannot: a candidate's value is what it proclaims, and etcd's lock service leaves the
+//! value empty. Their metadata goes into a *companion key*, a second key that has the same session
+//! and is deleted together with the contender's. It is `_conclave/elect/N/S` for a candidate, and
+//! `_conclave/lock/N/S` for a contender of etcd's lock service that has to wait.
 
 use std::array;
 

@@ -1,7 +1,27 @@
-//! The events of locks and elections: grants that lasted or were lost, and all terms.
-//! Slots count as locks, since their many moves would evict the terms of elections.
+//! Decides which grants of locks and elections enter the history of events, and in which category.
 //!
-//! Any key with a `/` queues like a contender. Only one that is named after its session means to.
+//! An operator asks who held the lock `deploy` last night. But the history has a fixed size, and a
+//! lock that is taken 100 times per second would fill a megabyte in two minutes. So each
+//! [`Category`] has its own space, and drops only its own oldest events. A grant is recorded when
+//! it ends, under the first row that matches:
+//!
+//! | how the grant ended | category |
+//! |---|---|
+//! | an operator forced its release | `Administration` |
+//! | a transaction deleted the key of a native holder | `Deletes` |
+//! | it was the term of an election's leader | `Terms` |
+//! | it was released within a second | none |
+//! | it was released within a minute | `BriefGrants` |
+//! | it lasted longer, or was lost | `LongGrants` |
+//!
+//! The owner of a slot is the leader of an election, but its grant is recorded like that of a lock.
+//! One rebalancing can move thousands of slots, which would push all real terms out of `Terms`.
+//!
+//! The index treats any key with a `/` as a contender, so the ordinary key `config/a` "holds" the
+//! lock `config`. Such keys get no events. A grant is recorded only if its key is named after the
+//! session that it is bound to, as the keys of native and etcd lock clients are.
+//!
+//! See `docs/internals/decisions/history.md`.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -46,16 +66,16 @@ enum End<'a> {
     /// Its holder gave it up.
     Normal(&'static str),
     Expired,
-    /// With its native session.
+    /// Its session was revoked, and a native client held it.
     Revoked,
-    /// With its etcd lease. That is also how etcd's clients close a session.
+    /// The lease of an etcd client was revoked. That is also how those clients close a session.
     LeaseRevoked,
     Forced(&'a str),
     /// An etcd client unlocks by deleting its key, but anyone else may have made that call.
     Unlocked,
-    /// Through a delete of its key, which is not how a native client releases it.
+    /// A transaction deleted the key of a native holder, which is not how such a client releases.
     Deleted,
-    /// At the deadline of a transfer, which needs no administrator.
+    /// The leader missed the deadline of a transfer. Unlike `Forced`, this needs no administrator.
     Overdue,
 }
 
@@ -181,7 +201,8 @@ impl Contenders {
     }
 }
 
-/// Records those who were asked to step down by a deadline. A preemption has no caller.
+/// Records the leaders that were asked to step down by a deadline. The event of a preemption names
+/// no caller, since a timer starts it.
 #[cold]
 fn record_transfers(announcements: &[Announcement], recorder: &mut Recorder<'_>) {
     for it in announcements

@@ -43,7 +43,8 @@ impl Role {
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Instances {
     names: BTreeMap<Bytes, Known>,
-    /// By the record's key: when its penalty ends, or else when its failures or its drain are forgotten.
+    /// By the record's key: when its penalty ends, or else when its failures or its drain are
+    /// forgotten.
     pub(super) timers: TimerQueue<(Bytes, InstanceId)>,
     pub(super) penalized: usize,
 }

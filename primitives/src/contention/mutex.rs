@@ -352,9 +352,9 @@ impl Contenders {
     }
 }
 
-/// Whether a release undoes one of the acquires that share this key. `acquire_id` identifies the acquire;
-/// 0 means the newest. After a reentrant holder was lost, a release must identify one: without the
-/// session, a retried release would look like a second one.
+/// Whether a release undoes one of the acquires that share this key. `acquire_id` identifies the
+/// acquire; 0 means the newest. After a reentrant holder was lost, a release must identify one:
+/// without the session, a retried release would look like a second one.
 fn is_undone_by(
     contenders: &Contenders,
     context: &Context<'_>,

@@ -1,20 +1,35 @@
-//! The bench, which keeps work away from an instance that fails again and again.
+//! Keeps work away from an instance that fails again and again.
 //!
 //! A host with a broken disk gets a slot, fails, and then has the fewest slots, so it would get the
-//! same one again. But a failure proves little: after an outage of the cluster, the sessions of all
-//! instances expire, and none of them is at fault.
+//! same one again. But one failure proves little: after an outage of the cluster, the sessions of
+//! all instances expire, and none of them is at fault. So only repeated failures earn a *penalty*,
+//! a period in which the instance is the last choice. Users, the schemas and the released names
+//! call a penalty "the bench".
+//!
+//! For an instance whose sessions have a TTL of 10 s:
+//!
+//! ```text
+//! time    event                           effect
+//!   0 s   its session expires             the failure is remembered for ten minutes
+//!  30 s   it drops a slot                 a penalty of 20 s, until 50 s
+//!  31 s   it drops seven more slots       the penalty restarts, until 51 s
+//!  60 s   it fails after the penalty      a penalty of 40 s, until 100 s
+//! ```
 //!
 //! **Rules.** They apply to members of slots and to candidates with a priority.
-//! - An instance fails if its session expires, if it drops a slot, or if it resigns as a leader whose
-//!   work has failed. An orderly stop forgives all failures.
-//! - A first failure is only remembered. A second one benches the instance. So does losing a slot by
-//!   force, or the slot would return to its hung owner.
-//! - A bench lasts two TTLs, so a process that dies early on it has expired before it ends. A failure
-//!   on the bench restarts it, and one after it doubles it. Eight slots that fail together thus cost
-//!   no more than two.
+//! - An instance fails if its session expires, if it drops a slot, or if it resigns as a leader
+//!   whose work has failed. An orderly stop forgives all failures.
+//! - A first failure is only remembered, and a second one starts a penalty. Losing a slot by force
+//!   starts one at once, or the slot would return to its hung owner.
+//! - A penalty lasts at least two TTLs. If the process crashes during the first of them, its
+//!   session thus expires before the penalty ends.
+//! - A failure during a penalty restarts it with the same length. If each one doubled it, a single
+//!   fault that makes eight slots fail would cost ten minutes.
+//! - A failure within ten minutes after a penalty doubles the length, up to ten minutes.
 //!
-//! A penalized candidate waits without its priority. `slots::balance` says what a bench means for slots.
-//! Planning has no clock, so a timer ends a bench by rewriting the [record](super::instances).
+//! A penalized candidate waits without its priority, and `slots::balance` has the effect on slots.
+//! The index plans its steps without a clock, so a timer ends a penalty by rewriting the instance's
+//! [record](super::instances). See `docs/internals/decisions/succession.md`.
 
 pub(super) mod v8;
 
@@ -46,7 +61,7 @@ use crate::name::lock_of;
 /// A name, and an instance under it.
 type Named<'a> = (&'a Bytes, InstanceId);
 
-/// A bench in a list; the default if there is none.
+/// An instance's penalty for repeated failures, as lists show it; the default if it has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(hidden)]
@@ -61,7 +76,7 @@ impl Bench {
     pub(super) fn of(known: &Known, id: InstanceId, now: LogTime) -> Self {
         let penalized = known.get(&id).filter(|_| is_penalized(known, id));
         penalized.map_or_else(Self::default, |it| Self {
-            // Its timer may be late.
+            // At least 1, since 0 means no penalty and the timer that ends it may be late.
             left_ms: it.bench_until_ms.saturating_sub(now + 1).max(1),
             reason: match it.failure() {
                 Failure::Restarted => "restarted without an orderly stop".to_owned(),
@@ -159,7 +174,7 @@ fn withdraw(
     }
 }
 
-/// If this key is a slot, counts a failure of its owner. It works at the quota.
+/// If this key is a slot, counts a failure of its owner. The write is allowed above the quota.
 pub(super) fn drop_slot(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -179,7 +194,7 @@ pub(super) fn drop_slot(
     }
 }
 
-/// Notes how the instances of a session end.
+/// Counts the end of a session as a failure or as an orderly stop, for each of its instances.
 pub(super) fn before_end(
     contenders: &Contenders,
     context: &mut Context<'_>,
@@ -210,7 +225,8 @@ pub(super) fn before_end(
     }
 }
 
-/// Ends a bench, or else forgets the failures, or else ends the drain of an absent instance.
+/// Handles an instance's timer. It ends the penalty if there is one, or else forgets the failures
+/// if there are any, or else lets the drain lapse.
 pub(super) fn fire(
     contenders: &Contenders,
     context: &mut Context<'_>,

@@ -1,8 +1,9 @@
 //! The rules that locks and elections share: queueing, ending waits and grants, and loss events.
 //!
-//! A contender is identified by the ID or tag of the request that created its key. A native lock
-//! stores it in the key's value. Candidates (whose value is the proclaimed value) and waiting plain
-//! contenders store it in a companion key (see [`crate::name`]), created and deleted with theirs.
+//! A cancel or a release must say which acquire it undoes. It does so with the *acquire ID*: the
+//! acquire's request ID or, if it has none, the tag that a server assigned to the call. The schemas
+//! and the public fields call that ID `hold`. A native lock stores it in the key's value, and
+//! candidates and waiting plain contenders store it in their [companion key](crate::name).
 //!
 //! Only `settle` determines the holders, once per command, based on the changed keys.
 
@@ -607,7 +608,7 @@ pub(crate) fn handle_retry(
     }
 }
 
-/// The request's ID, or else the tag that a server assigned to it.
+/// The ID of an acquire or campaign: its request ID, or else the tag that a server assigned to it.
 pub(crate) fn acquire_id_of(request: Option<&conclave_proto::internal::Request>, tag: u64) -> u64 {
     match request.map_or(0, |request| request.number) {
         0 => tag,

@@ -27,7 +27,11 @@ use crate::name::contender_key;
 
 pub(super) const SETS: &[u8] = b"lock-set/";
 
-/// Whether a contender holds its lock. All keys of a set have the same standing.
+/// Whether a contender waits for its lock, holds it, or has lost it.
+///
+/// A request for several locks is granted and lost as a whole, so all of its keys have the same
+/// standing. This type is unrelated to the peer message `Standing`, which servers exchange while
+/// they form a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It waits, for this lock or for another of its set.

@@ -1,20 +1,41 @@
-//! Who leads next: the order of an election's waiters, preemption, and the deadlines of transfers.
+//! Decides who leads an election next: the order of waiters, preemption, and transfer deadlines.
 //!
-//! The key with the lowest create revision still leads, as etcd clients and observers expect, and a
-//! session's end elects it at once. So the waiters are kept sorted. A *move* sends one of them to
-//! the back, by creating its keys again. Each move takes its own revision, which keeps terms unique.
+//! Users want a candidate with a higher priority to lead next. But etcd clients and observers work
+//! out the leader for themselves, as the key with the lowest create revision, and the revision that
+//! deletes one leader's key elects the next. The server has no moment in which to pick a winner, so
+//! it keeps the waiters sorted in advance.
+//!
+//! The only way to reorder keys is a *move*, which deletes a waiter's keys and creates them again,
+//! at the back. The waiters at the start of the desired order stay for as long as their revisions
+//! ascend, and all others move in the desired order. Here B and C have priority 1, and D has 5:
+//!
+//! ```text
+//! revision   leader   waiters (with their create revisions)
+//!    13      A:10     B:11  C:12  D:13     D campaigns
+//!    14      A:10     C:12  D:13  B:14     B moves
+//!    15      A:10     D:13  B:14  C:15     C moves
+//! ```
+//!
+//! Each move takes its own revision, which keeps terms unique. One campaign can move every other
+//! waiter, so an election with priorities is limited to 256 candidates.
+//!
+//! An etcd client remembers its create revision, and believes that it leads once all older keys are
+//! gone. If B were one, its move would let both B and D lead after A. So a contender that is not
+//! [certainly a native candidate](is_movable) is *pinned*: it never moves, and nobody overtakes it.
 //!
 //! **Rules.**
 //! - A waiter that a transfer has chosen ranks first. Then the higher priority does, and then the
 //!   earlier campaign. A [penalized](super::penalty) waiter has no priority.
-//! - Only [movable](is_movable) candidates move. Any other contender is *pinned*, and nobody
-//!   overtakes it. Sorting leaves the waiters before it alone, since they would fall behind it.
+//! - Sorting leaves the waiters in front of a pinned one alone, since a move would put them behind
+//!   it.
 //! - The first waiter starts a transfer if it has waited for its `preempt_after_ms`, and has a
 //!   higher priority than a movable leader that no transfer chose.
 //! - A leader that has not resigned at a transfer's deadline is forced out, with a lock-delay.
 //!
-//! **Invariants.** Between commands, a chosen waiter is first, and the waiters behind the last pinned
-//! one are sorted if any candidate has a priority.
+//! **Invariants.** Between commands, a chosen waiter is first, and the waiters behind the last
+//! pinned one are sorted if any candidate has a priority.
+//!
+//! See `docs/internals/decisions/succession.md`.
 
 use std::cmp::Reverse;
 
@@ -112,7 +133,8 @@ impl Contenders {
             let began = wait_of((*ticket).clone(), campaign);
             (!campaign.chosen, Reverse(priority), began)
         });
-        // The waiters before this one are in order, and those after it will follow it to the back.
+        // `tail` is in the desired order. Find the first waiter whose ticket is older than that of
+        // its predecessor. It moves now, and the waiters after it follow in later steps.
         let misplaced = tail.windows(2).find(|pair| pair[1].0 < pair[0].0)?;
         Some(misplaced[1].0)
     }
@@ -190,7 +212,8 @@ pub(super) fn amend(
     put_companion(context, campaign_key(key), &campaign, lease);
 }
 
-/// The leader may still be stopping, so its key stays as a lock-delay of one TTL.
+/// Removes a leader that has missed its deadline. It may still be stopping its work, so its key
+/// stays as a lock-delay of one TTL.
 fn force_out(contenders: &Contenders, context: &mut Context<'_>, leader: &Ticket) {
     let key = &leader.waiter.key;
     let record = live(context.view().keyspace.get(key));
@@ -209,7 +232,8 @@ fn force_out(contenders: &Contenders, context: &mut Context<'_>, leader: &Ticket
         _ => ttl_ms.min(limits::LOCK_DELAY_MS_MAX),
     };
     let delay = value::leader_delay(context.now(), delay_ms);
-    // In this order, or removing a wait deadline could remove the delay's timer at the same time.
+    // The companion key goes first. Otherwise, if its wait deadline equalled the end of the delay,
+    // the index would remove the delay's timer together with that deadline.
     context.overlay.delete(&campaign_key(key));
     context.overlay.put_message(key, &delay, None);
 }

@@ -1,4 +1,9 @@
-//! A position in the queue of a lock or election.
+//! A contender's position in the queue of a lock or election.
+//!
+//! As in a ticket lock, each contender draws an increasing number when it arrives, and the lowest
+//! number is served. Here that number is the create revision of the contender's key, which also
+//! becomes its fencing token. A *ticket* is that revision together with the key. The key names the
+//! lock, and breaks the tie between contenders that one transaction has created.
 
 use std::cmp::Ordering;
 

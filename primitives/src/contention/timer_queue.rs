@@ -1,4 +1,4 @@
-//! The next step for each name, ordered by when it is due.
+//! A priority queue of timers, with at most one pending step for each name.
 
 use std::collections::{BTreeMap, BTreeSet};
 

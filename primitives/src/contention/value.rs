@@ -174,7 +174,8 @@ pub(crate) fn acquire_ids(value: &LockContender) -> impl Iterator<Item = u64> {
     std::iter::once(value.request).chain(value.inner.iter().copied())
 }
 
-/// Removes the acquire `acquire_id`, or the newest if `acquire_id` is 0. `None` if there is only one.
+/// Removes the acquire `acquire_id`, or the newest if `acquire_id` is 0. `None` if there is only
+/// one.
 pub(crate) fn without(mut value: LockContender, acquire_id: u64) -> Option<LockContender> {
     if value.inner.is_empty() {
         return None;

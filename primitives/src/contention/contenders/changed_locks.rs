@@ -1,4 +1,18 @@
-//! The locks that a command has changed, each with the contender that was at its front before.
+//! Remembers who was at the front of each lock's queue before a command changed it.
+//!
+//! The index applies a command's changes key by key, but clients must see only the net effect.
+//! Suppose that A holds a lock, B and C wait, and one transaction deletes the keys of A and B:
+//!
+//! ```text
+//! before the command   A B C
+//! A's key is deleted     B C     B is at the front, but never holds the lock
+//! B's key is deleted       C
+//! ```
+//!
+//! Judging by the current front would tell B that it has lost a grant, when only its wait has
+//! ended. So the front is saved before the first change to a lock. A removed contender was the
+//! holder only if it is that old front. After the last change, the new front gets a grant only if
+//! it differs from the old one, so a holder is not granted its lock again whenever a waiter joins.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +21,8 @@ use bytes::Bytes;
 use super::Contenders;
 use crate::contention::ticket::Ticket;
 
+/// The locks that one command has changed, each with its [front](Contenders::front) before the
+/// command.
 #[derive(Default)]
 pub(super) struct ChangedLocks {
     /// Most commands change one lock, which then takes no allocation.
@@ -15,7 +31,7 @@ pub(super) struct ChangedLocks {
 }
 
 impl ChangedLocks {
-    /// Call this before each change to a lock. Returns who was at its front before the first one.
+    /// Must be called before each change to a lock. Returns the lock's front before the command.
     pub(super) fn note(&mut self, lock: &Bytes, contenders: &Contenders) -> Option<&Ticket> {
         let front = || contenders.front(lock).cloned();
         match self.first.get_or_insert_with(|| (lock.clone(), front())) {

@@ -1,4 +1,4 @@
-//! The tickets that are not at the head of their queue.
+//! The tails of all queues: the tickets that are not at the head of their queue.
 //!
 //! Real waiters are few, and are looked at for each handoff. [Ordinary keys](super::ordinary) may be
 //! millions, and are stored in less memory. A queue can have both, so reads merge the two in order.

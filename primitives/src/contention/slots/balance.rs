@@ -1,8 +1,8 @@
 //! Who gets a free slot, and who gives one up.
 //!
-//! Slots should avoid [penalized](crate::contention::penalty) instances, but not at any price. If a shared
-//! database fails for a second, five of six instances may be penalized, and the sixth cannot carry all
-//! 48 slots. So it gets 16, twice its share, and the other 32 go back to the five.
+//! Slots should avoid [penalized](crate::contention::penalty) instances, but not at any price. If a
+//! shared database fails for a second, five of six instances may be penalized, and the sixth cannot
+//! carry all 48 slots. So it gets 16, twice its share, and the other 32 go back to the five.
 //!
 //! **Rules.** An instance is a value, or a member without one. Its share is the count divided by the
 //! number of instances, rounded up. Members that are drained or about to leave do not count.
@@ -91,7 +91,8 @@ impl<'a> Shares<'a> {
     /// The member that must give up a slot, if any.
     pub(super) fn giver(&self) -> Option<&'a Bytes> {
         let size = |it: &&Instance| (it.kept, Reverse(self.largest_member(it).1.joined));
-        // If the largest healthy or penalized instance may keep its slots, so may all others of its kind.
+        // If the largest healthy or penalized instance may keep its slots, so may all others of its
+        // kind.
         let largest = [false, true].map(|penalized| self.of_kind(penalized).max_by_key(size));
         let givers = largest
             .into_iter()

@@ -36,7 +36,8 @@ pub(crate) struct Slots {
     pub(super) ungranted_bytes: u64,
 }
 
-/// The slots of one name. A slot that is neither free nor owned has some other contender.
+/// The slots of one name, and the members that share them. A slot that is neither free nor owned
+/// has some other contender.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Pool {
     pub(super) count: u32,

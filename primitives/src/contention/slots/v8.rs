@@ -1,7 +1,7 @@
 //! The choices of apply version 8, which are frozen; see [`super::balance`] for the current ones.
 //!
-//! Each member had its own share, and a penalized one neither got slots nor gave any up. Version 7 has
-//! the same givers, since it penalizes nobody.
+//! Each member had its own share, and a penalized one neither got slots nor gave any up. Version 7
+//! has the same givers, since it penalizes nobody.
 
 use std::cmp::Reverse;
 
