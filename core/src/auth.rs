@@ -5,7 +5,7 @@
 //! whose permission has since been revoked.
 
 mod changes;
-mod spans;
+mod range_set;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use conclave_proto::internal;
 
 pub use self::changes::Refusal;
-use self::spans::Spans;
+use self::range_set::RangeSet;
 use crate::{keyspace::KeyRange, session::Session};
 
 /// The name of the administrator user and of the role that has all permissions.
@@ -113,8 +113,8 @@ pub enum Kind {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EffectivePermissions {
     is_root: bool,
-    reads: Spans,
-    writes: Spans,
+    reads: RangeSet,
+    writes: RangeSet,
 }
 
 /// A caller's effective permissions.
@@ -168,8 +168,8 @@ impl Auth {
     pub fn permit<'a>(&'a self, caller: &'a Caller) -> Result<Permit<'a>, Denied> {
         static NONE: EffectivePermissions = EffectivePermissions {
             is_root: false,
-            reads: Spans::NONE,
-            writes: Spans::NONE,
+            reads: RangeSet::NONE,
+            writes: RangeSet::NONE,
         };
         let login = match caller {
             _ if !self.is_enabled => return Ok(Permit { user: None }),

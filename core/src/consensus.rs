@@ -139,7 +139,7 @@ pub(crate) struct Prepared {
     /// All unsaved state must be synced immediately.
     pub(crate) is_urgent: bool,
     /// Messages to send only after all unsaved state, from this or earlier outputs, is durable.
-    pub(crate) bound: Vec<(NodeId, Bytes)>,
+    pub(crate) after_sync: Vec<(NodeId, Bytes)>,
     /// Pass this to [`Consensus::saved`] at that point.
     pub(crate) number: u64,
     /// Confirmed reads: the sequence number of each, and the index that must be applied first.
@@ -485,25 +485,25 @@ impl Consensus {
             }
             self.raw.mut_store().hard_state = hard_state.clone();
         }
-        let (mut messages, bound) = split_by_durability(&mut ready);
+        let (mut messages, after_sync) = split_by_durability(&mut ready);
         if self.leads() && self.unsaved_term.is_some() {
             // A sole voter leads before its term is durable. After a crash it would reuse that term
             // for entries other than those its learners received.
             messages.clear();
         }
-        let (messages, bound) = planted!(
+        let (messages, after_sync) = planted!(
             AckBeforeFsync,
-            ([messages, bound].concat(), Vec::new()),
-            (messages, bound)
+            ([messages, after_sync].concat(), Vec::new()),
+            (messages, after_sync)
         );
         let reads = ready.take_read_states();
         let prepared = Prepared {
             messages: encode(self.defer(messages, now_us)),
             is_urgent: mem::take(&mut self.is_urgent)
                 || self.leads()
-                || !bound.iter().all(can_wait),
+                || !after_sync.iter().all(can_wait),
             unsaved: ready.must_sync().then(|| self.unsaved(&entries)),
-            bound: encode(bound),
+            after_sync: encode(after_sync),
             number: ready.number(),
             reads: reads.iter().filter_map(|s| self.confirmed(s)).collect(),
         };
@@ -571,11 +571,11 @@ impl Consensus {
 /// Splits messages into those to send immediately and those that must wait for a sync. raft-rs
 /// holds back all of a follower's messages, but a ReadIndex request promises nothing.
 fn split_by_durability(ready: &mut Ready) -> (Vec<Message>, Vec<Message>) {
-    let (mut messages, bound) = (ready.take_messages(), ready.take_persisted_messages());
+    let (mut messages, after_sync) = (ready.take_messages(), ready.take_persisted_messages());
     let asks = |message: &Message| message.msg_type == MessageType::MsgReadIndex;
-    let (asking, bound): (Vec<_>, _) = bound.into_iter().partition(asks);
+    let (asking, after_sync): (Vec<_>, _) = after_sync.into_iter().partition(asks);
     messages.extend(asking);
-    (messages, bound)
+    (messages, after_sync)
 }
 
 /// Whether this message may wait for a lazy sync, as the leader's quorum does not depend on it.

@@ -4,10 +4,10 @@
 //! links carry without a long queue. On each link, [`Lanes`] let small messages pass the log's.
 //! Both are deterministic, so that the simulator runs them too.
 
+mod fair_queue;
 mod lanes;
 mod limit;
-mod pace;
-mod turns;
+mod rate_limiter;
 mod window;
 
 use conclave_proto::internal::{Txn, command::Body, guarded_write::Write, operation::Operation};
@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::{
     lanes::Lanes,
-    pace::{Rate, Rates},
+    rate_limiter::{Rate, Rates},
     window::{Admission, Window},
 };
 

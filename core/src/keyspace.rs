@@ -11,7 +11,6 @@
 //! Compacting at r drops only the versions that ended by r, so r and later revisions stay readable.
 //! Keys and values are reference-counted, so indexes hold handles rather than copies.
 
-mod bound;
 mod changes;
 mod chunks;
 mod cold;
@@ -20,14 +19,15 @@ mod counts;
 mod events;
 mod frozen;
 mod hash;
-mod history;
 mod key_map;
 mod live;
 mod order;
 mod overlay;
+mod past_versions;
 mod range;
 pub(crate) mod reach;
 mod select;
+mod session_keys;
 pub mod txn;
 
 use std::{cmp::Ordering, collections::BTreeMap, fmt};
@@ -37,11 +37,11 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use self::{
-    bound::Bound,
     changes::{Changes, Entry, Kind},
     frozen::KeysCursor,
-    history::{History, Past},
     live::Live,
+    past_versions::{Past, PastVersions},
+    session_keys::SessionKeys,
 };
 use crate::{
     dense::Keyed,
@@ -160,10 +160,10 @@ pub struct Keyspace {
     live: Live,
     live_bytes: u64,
     /// Replaced and deleted versions, except those created and ended in the same revision.
-    past: History,
+    past: PastVersions,
     /// Which keys each revision changed.
     changes: Changes,
-    bound: Bound,
+    session_keys: SessionKeys,
     digest: u64,
     cursor: InProgress<KeysCursor>,
     hashing: InProgress<Hashing>,
@@ -177,9 +177,9 @@ impl Keyspace {
             restored_at: 0,
             live: Live::default(),
             live_bytes: 0,
-            past: History::default(),
+            past: PastVersions::default(),
             changes: Changes::default(),
-            bound: Bound::default(),
+            session_keys: SessionKeys::default(),
             digest: 0,
             cursor: InProgress::default(),
             hashing: InProgress::default(),
@@ -357,12 +357,12 @@ impl Keyspace {
 
     /// The keys bound to a session, in order.
     pub fn keys_of(&self, session: SessionId) -> impl Iterator<Item = &Bytes> {
-        self.bound.keys_of(session)
+        self.session_keys.keys_of(session)
     }
 
     /// The number of keys bound to a session, without scanning them.
     pub fn keys_bound(&self, session: SessionId) -> usize {
-        self.bound.count(session)
+        self.session_keys.count(session)
     }
 
     /// Begins a command.
@@ -491,11 +491,11 @@ impl Keyspace {
         } = frozen;
         let live_bytes = live.iter().map(Record::bytes).sum();
         let live = Live::from(live);
-        let past = History::restore(compacted, past);
+        let past = PastVersions::restore(compacted, past);
         Self {
             revision,
             restored_at,
-            bound: Bound::restore(live.iter()),
+            session_keys: SessionKeys::restore(live.iter()),
             changes: Changes::restore(compacted, versions(&live, &past), &orders),
             live,
             live_bytes,
@@ -557,10 +557,10 @@ impl Keyspace {
             return;
         }
         if let Some(session) = before {
-            self.bound.remove(session, &change.key);
+            self.session_keys.remove(session, &change.key);
         }
         if let Some(session) = after {
-            self.bound.insert(session, change.key.clone());
+            self.session_keys.insert(session, change.key.clone());
         }
     }
 
@@ -589,7 +589,7 @@ impl PartialEq for Keyspace {
             live,
             live_bytes,
             past,
-            bound,
+            session_keys,
             digest,
             // Derived from the versions.
             changes: _,
@@ -606,7 +606,7 @@ impl PartialEq for Keyspace {
             )
             && *live == other.live
             && *past == other.past
-            && *bound == other.bound
+            && *session_keys == other.session_keys
     }
 }
 
@@ -625,7 +625,7 @@ impl fmt::Debug for Keyspace {
 /// All versions by key, then oldest first. Past versions include their end revision.
 fn versions<'a>(
     live: &'a Live,
-    past: &'a History,
+    past: &'a PastVersions,
 ) -> impl Iterator<Item = (Option<Revision>, &'a Record)> {
     let mut live = live.iter().peekable();
     let mut past = past.all().peekable();
@@ -812,7 +812,7 @@ mod tests {
         put(&mut keyspace, "b", None);
         assert_eq!((keyspace.keys_bound(ONE), keyspace.keys_bound(TWO)), (0, 1));
         delete(&mut keyspace, "a");
-        assert_eq!(keyspace.bound, Bound::default());
+        assert_eq!(keyspace.session_keys, SessionKeys::default());
     }
 
     #[test]

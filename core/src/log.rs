@@ -107,7 +107,7 @@ mod evicted;
 mod record;
 mod recovery;
 mod segments;
-mod spans;
+mod sparse_index;
 
 use std::{collections::VecDeque, mem, ops::Range};
 
@@ -116,14 +116,14 @@ pub use self::{
     error::LogError,
     evicted::Evicted,
     segments::Layout,
-    spans::Location,
+    sparse_index::Location,
 };
 use self::{
     body::LogState,
     record::{Link, Position},
     recovery::{Contents, FIRST_SEGMENT, Keep},
     segments::{Older, Padding, Tail, close, remove, segment_name, sync},
-    spans::Spans,
+    sparse_index::SparseIndex,
 };
 use crate::{
     disk::Disk,
@@ -192,7 +192,7 @@ pub struct Log<D> {
     is_marked: bool,
     /// All segments but the newest.
     older: VecDeque<Older>,
-    spans: Spans,
+    sparse_index: SparseIndex,
     /// Bytes of records written since the log was opened.
     written_bytes: u64,
     buffer: Vec<u8>,
@@ -251,7 +251,7 @@ impl<D: Disk> Log<D> {
             tail,
             is_marked: false,
             older: VecDeque::new(),
-            spans: Spans::default(),
+            sparse_index: SparseIndex::default(),
             written_bytes: 0,
             buffer: Vec::new(),
             ends_segment: false,
@@ -312,7 +312,7 @@ impl<D: Disk> Log<D> {
             synced: end,
             is_marked: found.is_marked,
             older: found.older,
-            spans: found.spans,
+            sparse_index: found.sparse_index,
             written_bytes: 0,
             state: found.state,
             buffer: Vec::new(),
@@ -336,7 +336,7 @@ impl<D: Disk> Log<D> {
     /// at least `bytes_max`. Finds none if the first is not in the log.
     pub fn locate(&self, indexes: Range<Index>, bytes_max: u64) -> Location {
         let end = indexes.end.min(self.state.next);
-        self.spans.locate(indexes.start..end, bytes_max)
+        self.sparse_index.locate(indexes.start..end, bytes_max)
     }
 
     /// Writes a batch, which is not durable until [`Log::sync`]. An empty batch writes nothing.
@@ -356,7 +356,7 @@ impl<D: Disk> Log<D> {
             return Err(invalid("a batch larger than 4 GiB"));
         }
         let at = self.attempt(Self::write_record)?;
-        self.spans
+        self.sparse_index
             .add(batch, self.state.next, at, self.tail.end.offset);
         self.is_marked = self.synced == at && self.state.is_expendable(batch);
         self.state.advance(batch, next);
@@ -438,7 +438,7 @@ impl<D: Disk> Log<D> {
         };
         if is_attested {
             let name = segment_name(oldest.number);
-            self.spans.remove(oldest.number);
+            self.sparse_index.remove(oldest.number);
             self.attempt(|log| remove(&mut log.disk, &name))?;
             self.older.pop_front();
             // The disk may have been too full until now.

@@ -26,7 +26,7 @@ pub const LEAD_MS_MAX: u64 = 10_000;
 /// counter's range. No load can therefore take them far ahead of the clock.
 const PER_US: u64 = 131;
 /// The most timestamps that an idle leader saves up, and the most that may be awaited. It is a
-/// second's worth, so the pace delays no request for longer than that.
+/// second's worth, so the rate limit delays no request for longer than that.
 pub(crate) const BURST: u64 = PER_US * 1_000_000;
 /// The highest that an operator may raise timestamps above. It leaves room for 500 years of them
 /// in the signed integers of Java and SQL.
@@ -47,12 +47,12 @@ pub fn ahead_ms(timestamp: u64, wall_ms: u64) -> u64 {
 
 /// How many timestamps a leader may issue. It goes by elapsed time, so wrong clocks stop nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
+pub(crate) struct RateLimiter {
     /// When the allowance was last empty, in units of the time for one timestamp.
     empty_at: u64,
 }
 
-impl Pace {
+impl RateLimiter {
     /// Starts without an allowance, since the previous leader may have used it up.
     pub(crate) fn new(now_us: u64) -> Self {
         let empty_at = now_us * PER_US;
@@ -151,13 +151,13 @@ mod tests {
 
     #[test]
     fn an_allowance_starts_empty_and_grows_for_one_second() {
-        let mut pace = Pace::new(7_000);
-        assert_eq!(pace.allowance(7_000), 0);
-        assert_eq!(pace.allows_at_us(1 << 17), 8_001);
-        assert_eq!(pace.allowance(60_000_000), BURST);
-        pace.spend(BURST - 5, 60_000_000);
-        assert_eq!(pace.allowance(60_000_000), 5);
-        assert_eq!(pace.allows_at_us(BURST), 61_000_000);
+        let mut rate_limiter = RateLimiter::new(7_000);
+        assert_eq!(rate_limiter.allowance(7_000), 0);
+        assert_eq!(rate_limiter.allows_at_us(1 << 17), 8_001);
+        assert_eq!(rate_limiter.allowance(60_000_000), BURST);
+        rate_limiter.spend(BURST - 5, 60_000_000);
+        assert_eq!(rate_limiter.allowance(60_000_000), 5);
+        assert_eq!(rate_limiter.allows_at_us(BURST), 61_000_000);
     }
 
     #[test]

@@ -35,7 +35,7 @@ mod upkeep;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) use self::intake::{Intake, Urge};
+pub(crate) use self::intake::{Intake, SealPolicy};
 // Releases up to 0.1.5 had it here.
 pub use crate::DiskRoom;
 

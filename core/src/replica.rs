@@ -25,7 +25,7 @@
 //!
 //! The others have no state of their own, or belong to a part:
 //! - `api`: inputs and outputs; `requests`: what the parts pass to each other;
-//! - `versions`: which commands all members know; `packing`: dividing commands into entries;
+//! - `versions`: which commands all members know; `splitting`: dividing commands into entries;
 //! - `outbox`, `audit`: messages to peers and the log of administrative calls, in `base`;
 //! - `divergence`: comparing the members' states, in `gossip`.
 
@@ -42,16 +42,16 @@ mod handover;
 mod hashing;
 mod inputs;
 mod leader;
-mod news;
 mod outbox;
-mod packing;
 mod payloads;
 mod queries;
 mod reads;
+mod recent_events;
 mod recovery;
 mod requests;
 mod saving;
 mod space;
+mod splitting;
 mod status;
 mod versions;
 
@@ -69,7 +69,7 @@ use self::{
     clients::Clients,
     gossip::Gossip,
     handover::Handover,
-    hashing::Hashings,
+    hashing::HashRequests,
     leader::{Leader, Leadership, Leading},
     payloads::Payloads,
     queries::Queries,
@@ -109,7 +109,7 @@ pub struct Replica<M: Machine> {
     reads: Reads<M>,
     /// Reads that this node can serve.
     queries: Queries<M>,
-    hashings: Hashings,
+    hash_requests: HashRequests,
     watchers: Hub,
     /// Batches that are not yet durable.
     saving: Saving,
@@ -184,7 +184,7 @@ impl<M: Machine> Replica<M> {
             leading: Leading::default(),
             reads: Reads::default(),
             queries: Queries::default(),
-            hashings: Hashings::default(),
+            hash_requests: HashRequests::default(),
             watchers: Hub::new(revision, base.config.watch_queue_bytes),
             saving,
             payloads: Payloads::default(),
@@ -312,7 +312,7 @@ impl<M: Machine> Replica<M> {
         self.take_confirmed();
         self.if_leading(|leader| leader.issue_timestamps());
         self.queries.serve(&mut self.base);
-        self.hashings.serve(&mut self.base);
+        self.hash_requests.serve(&mut self.base);
         self.base.state.drop_views();
     }
 
@@ -320,8 +320,9 @@ impl<M: Machine> Replica<M> {
     pub fn next_turn_us(&self) -> u64 {
         let (base, leadership) = (&self.base, self.leading.current());
         let is_delayed = leadership.is_some_and(Leadership::is_delaying_entry);
-        let has_reads =
-            self.watchers.has_work() || self.queries.has_readable() || !self.hashings.is_empty();
+        let has_reads = self.watchers.has_work()
+            || self.queries.has_readable()
+            || !self.hash_requests.is_empty();
         if (!is_delayed && self.next_to_apply().is_some())
             || (has_reads && self.has_state())
             || self.arrivals.has_commands()

@@ -52,18 +52,18 @@
 //!
 //! # The code
 //!
-//! `measurement` turns a member's disks into a report, and `disks` turns all reports into spare bytes.
+//! `measurement` turns a member's disks into a report, and `disks` turns all reports into headroom.
 //! From those, `marks` computes what the leader stamps on each entry, so applying reads no disk and no
 //! setting. `rules` chooses how an entry is judged: by `shares` and `room`, or by the frozen `v7`.
-//! Outside of applying, `forecast` keeps rejected bodies out of the log, `history` decides about early
-//! compaction, and `restrictions` explains it all to operators.
+//! Outside of applying, `forecast` keeps rejected bodies out of the log, `past_versions` decides
+//! about early compaction, and `restrictions` explains it all to operators.
 
 mod disk_room;
 mod disks;
 mod forecast;
-mod history;
 mod marks;
 mod measurement;
+mod past_versions;
 mod restrictions;
 mod room;
 mod rules;
@@ -73,8 +73,8 @@ pub(crate) mod v7;
 pub use self::{
     disk_room::DiskRoom,
     forecast::Forecast,
-    history::EarlyCompaction,
     measurement::{Measurement, Relief, Tightness, Volumes},
+    past_versions::EarlyCompaction,
     restrictions::{Cause, Effects, FullDisk, FullDisks, Restriction, Stopped},
     room::Room,
     rules::Rules,
@@ -82,9 +82,9 @@ pub use self::{
     v7::Space,
 };
 pub(crate) use self::{
-    disks::{Disks, Mark, Member, Spare},
-    history::is_in_the_way,
+    disks::{Disks, Headroom, Mark, Member},
     marks::{Limits, Settings},
+    past_versions::is_in_the_way,
     rules::{rejects_lease, rejects_session, rejects_writes},
 };
 use crate::{limits, machine::View};

@@ -6,7 +6,7 @@ use conclave_proto::internal::{
     RolePermission, UserRole, change_auth::Change, permission,
 };
 
-use super::{Auth, EffectivePermissions, Kind, ROOT, Role, User, spans::Spans};
+use super::{Auth, EffectivePermissions, Kind, ROOT, Role, User, range_set::RangeSet};
 
 /// Why a change to users or roles was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -214,14 +214,14 @@ impl Auth {
         };
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         let all: Vec<_> = roles.flat_map(|role| &role.permissions).collect();
-        let spans = |other: Kind| {
+        let permitted_keys = |other: Kind| {
             let permitted = all.iter().filter(|(_, kind)| **kind != other);
-            Spans::union(permitted.map(|((key, end), _)| (key, end)))
+            RangeSet::union(permitted.map(|((key, end), _)| (key, end)))
         };
         user.rights = EffectivePermissions {
             is_root: user.roles.contains(ROOT),
-            reads: spans(Kind::Write),
-            writes: spans(Kind::Read),
+            reads: permitted_keys(Kind::Write),
+            writes: permitted_keys(Kind::Read),
         };
     }
 

@@ -3,11 +3,11 @@
 //! Such a command is copied for each follower and for the disk, and delays every later command. So
 //! a member has only as many under way as the cluster commits without a long queue. The rest wait
 //! here, where their clients' requests already account for their memory. They also wait for the
-//! [`Pace`] that tight disks allow.
+//! [`RateLimiter`], which slows them down while the disks are nearly full.
 
 use std::{collections::VecDeque, mem};
 
-use super::{Flow, Rates, limit::Limit, pace::Pace, turns::Turns};
+use super::{Flow, Rates, fair_queue::FairQueue, limit::Limit, rate_limiter::RateLimiter};
 use crate::{
     allowance::Allowance,
     ids::{NodeId, RequestNumber},
@@ -19,7 +19,7 @@ use crate::{
 const CHECK_EVERY_US: u64 = 20_000;
 /// The jobs that wait for one queue may take 1/n of the bytes in flight, and so may its workers'
 /// reports. That leaves some for the requests to other queues.
-const PARTS_QUEUE: u64 = 3;
+const QUEUE_SHARE_DIVISOR: u64 = 3;
 /// Commands that may wait for one queue. It leaves a quarter of the backlog to other flows.
 const QUEUE_COMMANDS_MAX: usize = limits::QUEUED_REQUESTS_MAX / 4 * 3;
 /// How long a command may wait for the window before it is rejected. Clients repeat a call after a
@@ -46,13 +46,13 @@ pub struct Window<T> {
     /// The leader for which the limit has adapted.
     leader: Option<NodeId>,
     limit: Limit,
-    pace: Pace,
+    rate_limiter: RateLimiter,
     /// See [`Window::allow_for_syncs`].
     sync_us: u64,
     pending: VecDeque<Pending>,
     pending_bytes: u64,
     /// Each with the time at which it is rejected instead.
-    waiting: Turns<(T, u64)>,
+    waiting: FairQueue<(T, u64)>,
     next_check_us: u64,
 }
 
@@ -72,11 +72,11 @@ impl<T> Window<T> {
             allowance,
             leader: None,
             limit: Limit::new(allowance.pending_bytes()),
-            pace: Pace::default(),
+            rate_limiter: RateLimiter::default(),
             sync_us: 0,
             pending: VecDeque::new(),
             pending_bytes: 0,
-            waiting: Turns::new(),
+            waiting: FairQueue::new(),
             next_check_us: 0,
         }
     }
@@ -84,7 +84,7 @@ impl<T> Window<T> {
     /// Admits a command of a flow. It never overtakes a command of the same flow.
     pub fn admit(&mut self, flow: Flow, bytes: u64, command: T, now_us: u64) -> Admission<T> {
         match self.is_waiting() && self.is_backlog_full(flow, bytes)
-            || self.pace.rejects(flow, bytes)
+            || self.rate_limiter.rejects(flow, bytes)
         {
             true => Admission::Rejected(command),
             false => self.start_or_queue(flow, bytes, (command, now_us + WAIT_US_MAX)),
@@ -97,8 +97,8 @@ impl<T> Window<T> {
     }
 
     fn start_or_queue(&mut self, flow: Flow, bytes: u64, command: (T, u64)) -> Admission<T> {
-        if !self.is_waiting() && self.has_room() && self.pace.allows(flow, bytes) {
-            self.pace.spend(flow, bytes);
+        if !self.is_waiting() && self.has_room() && self.rate_limiter.allows(flow, bytes) {
+            self.rate_limiter.spend(flow, bytes);
             return Admission::Start(command.0);
         }
         self.waiting.push(flow, bytes, command);
@@ -108,7 +108,7 @@ impl<T> Window<T> {
     fn is_backlog_full(&self, flow: Flow, bytes: u64) -> bool {
         let bytes_max = self.allowance.in_flight_bytes();
         let is_over_share = |(commands, waiting): (usize, u64)| {
-            commands >= QUEUE_COMMANDS_MAX || waiting + bytes > bytes_max / PARTS_QUEUE
+            commands >= QUEUE_COMMANDS_MAX || waiting + bytes > bytes_max / QUEUE_SHARE_DIVISOR
         };
         self.waiting.len() >= limits::QUEUED_REQUESTS_MAX
             || self.waiting.bytes() + bytes > bytes_max
@@ -119,18 +119,19 @@ impl<T> Window<T> {
     /// Starts or rejects the waiting command whose turn it is, if there is room.
     pub fn pop(&mut self, now_us: u64) -> Option<Admission<T>> {
         let &(flow, bytes, (_, deadline_us)) = self.waiting.peek().filter(|_| self.has_room())?;
-        if now_us >= deadline_us || deadline_us != FORCED && self.pace.rejects(flow, bytes) {
+        if now_us >= deadline_us || deadline_us != FORCED && self.rate_limiter.rejects(flow, bytes)
+        {
             return self.waiting.pop().map(|it| Admission::Rejected(it.0));
-        } else if !self.pace.allows(flow, bytes) {
+        } else if !self.rate_limiter.allows(flow, bytes) {
             return None;
         }
-        self.pace.spend(flow, bytes);
+        self.rate_limiter.spend(flow, bytes);
         self.waiting.pop().map(|it| Admission::Start(it.0))
     }
 
     /// Sets how fast commands may start.
     pub fn set_rates(&mut self, rates: Rates) {
-        self.pace.set_rates(rates);
+        self.rate_limiter.set_rates(rates);
     }
 
     /// Starts anew if the leader has changed, since the next one is at another distance.
@@ -183,7 +184,7 @@ impl<T> Window<T> {
         let counts = |it: &Pending| now_us < it.counts_until_us || is_pending(it.number);
         // A window that was never full says nothing about a larger one.
         let was_full = self.can_start() || !self.has_room();
-        self.pace.now_us = now_us;
+        self.rate_limiter.now_us = now_us;
         while let Some(&ended) = self.pending.front()
             && !counts(&ended)
         {
@@ -211,9 +212,10 @@ impl<T> Window<T> {
         self.waiting.of(flow).is_some()
     }
 
-    /// Whether a waiting command may start. The pace advances with each iteration.
+    /// Whether a waiting command may start. The rate limiter's clock advances with each iteration.
     pub fn can_start(&self) -> bool {
-        let is_allowed = |(flow, bytes, _): &(Flow, u64, _)| self.pace.allows(*flow, *bytes);
+        let is_allowed =
+            |(flow, bytes, _): &(Flow, u64, _)| self.rate_limiter.allows(*flow, *bytes);
         self.has_room() && self.waiting.peek().is_some_and(is_allowed)
     }
 

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use super::{
     Keyspace, Record,
     changes::Changes,
-    history::{History, Past},
     live::Live,
     order::WriteOrder,
+    past_versions::{Past, PastVersions},
 };
 use crate::ids::Revision;
 
@@ -60,7 +60,7 @@ impl Walk {
     pub(super) fn advance(
         &mut self,
         live: &Live,
-        past: &History,
+        past: &PastVersions,
         max: usize,
         mut meet: impl FnMut(Revision, &Record) -> bool,
     ) -> bool {
@@ -137,7 +137,7 @@ impl KeysCursor {
     }
 
     /// Visits up to `max` versions. Returns whether it has finished.
-    pub(super) fn walk(&mut self, live: &Live, past: &History, max: usize) -> bool {
+    pub(super) fn walk(&mut self, live: &Live, past: &PastVersions, max: usize) -> bool {
         let frozen = &mut self.frozen;
         self.walk.advance(live, past, max, |ended, record| {
             frozen.take(ended, record);

@@ -1,7 +1,8 @@
 //! Log recovery: reads the segments at startup and repairs the effects of a crash.
 //!
-//! [`read`] validates everything without writing; [`Found::repair`] then makes the result durable.
-//! After a crash in between, recovery gives the same result, minus trailing unsynced batches.
+//! [`read`] validates everything without writing; [`ScannedLog::repair`] then makes the result
+//! durable. After a crash in between, recovery gives the same result, minus trailing unsynced
+//! batches.
 
 use std::collections::VecDeque;
 
@@ -12,7 +13,7 @@ use super::{
     body::{self, FORMAT_VERSION, LogState, Malformed},
     record::{self, Link, Position, Record},
     segments::{Older, close, segment_name},
-    spans::Spans,
+    sparse_index::SparseIndex,
 };
 use crate::{disk::Disk, ids::Index};
 
@@ -25,15 +26,15 @@ pub(super) enum Keep {
     Uncommitted,
 }
 
-/// A recovered log.
+/// A log that has been read and validated, but not yet repaired.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct ScannedLog {
     /// The state after all records, excluding entries.
     pub(super) state: LogState,
     pub(super) entries: Vec<LogEntry>,
     /// The entries before `entries`.
     pub(super) evicted: Evicted,
-    pub(super) spans: Spans,
+    pub(super) sparse_index: SparseIndex,
     /// The link for the next record. `attested` is what the last record attests.
     pub(super) tail: Link,
     /// Whether the newest record is a mark.
@@ -60,7 +61,7 @@ pub(super) enum Contents {
     Nothing,
     /// A first segment whose creation was interrupted.
     HalfCreated,
-    Log(Box<Found>),
+    Log(Box<ScannedLog>),
 }
 
 impl Contents {
@@ -78,12 +79,12 @@ pub(super) fn read(disk: &impl Disk, keep: Keep) -> Result<Contents, LogError> {
     let Some(&newest) = segment_numbers.last() else {
         return Ok(Contents::Nothing);
     };
-    let mut found: Option<Found> = None;
+    let mut found: Option<ScannedLog> = None;
     let mut torn = None;
     for &number in &segment_numbers {
         let segment = Segment::read(disk, number)?;
         match segment.record(0) {
-            Some(record) => found = Some(Found::enter(found, segment, &record)?.keep(keep)),
+            Some(record) => found = Some(ScannedLog::enter(found, segment, &record)?.keep(keep)),
             None if number == newest => torn = Some(segment),
             None => return Err(segment.damaged(0, "its header is corrupt")),
         }
@@ -138,7 +139,7 @@ fn segment_numbers(disk: &impl Disk) -> Result<Vec<u64>, LogError> {
     Ok(segment_numbers)
 }
 
-impl Found {
+impl ScannedLog {
     /// Continues with the next segment: validates its header and replays its records.
     fn enter(before: Option<Self>, segment: Segment, header: &Record) -> Result<Self, LogError> {
         let (state, layout) =
@@ -166,7 +167,7 @@ impl Found {
             state,
             entries: Vec::new(),
             evicted: Evicted::default(),
-            spans: Spans::default(),
+            sparse_index: SparseIndex::default(),
             tail: header.link,
             is_marked: false,
             length: segment.bytes.len() as u64,
@@ -240,7 +241,7 @@ impl Found {
                 .newest
                 .corrupt(offset, "the record marks later data as durable"));
         }
-        self.spans
+        self.sparse_index
             .add(&batch, self.state.next, record.link.at, record.end);
         let attests_all = record.link.attested == record.link.at;
         self.is_marked = batch.is_empty() || attests_all && self.state.is_expendable(&batch);
@@ -507,7 +508,7 @@ mod tests {
         }
     }
 
-    fn found(disk: &SimDisk) -> Found {
+    fn found(disk: &SimDisk) -> ScannedLog {
         match read(disk, Keep::All).unwrap() {
             Contents::Log(found) => *found,
             other => panic!("no log but {other:?}"),

@@ -127,7 +127,8 @@ impl<M: Machine> Request<M> {
     }
 }
 
-pub(super) struct Taken<M: Machine> {
+/// The part of the inbox that one iteration of the event loop processes.
+pub(super) struct InboxBatch<M: Machine> {
     pub(super) inbox: Inbox<M>,
     /// The next iteration must follow immediately, since queued requests do not wake the node.
     pub(super) is_more_left: bool,
@@ -323,7 +324,7 @@ impl<M: Machine> Shared<M> {
     }
 
     /// Takes one iteration's worth of requests, oldest first.
-    pub(super) fn take(&self) -> Taken<M> {
+    pub(super) fn take(&self) -> InboxBatch<M> {
         let mut inbox = unpoisoned(self.inbox.lock());
         let stopping = inbox.stopping;
         let taken = Inbox {
@@ -341,7 +342,7 @@ impl<M: Machine> Shared<M> {
             copies: mem::take(&mut inbox.copies),
             stopping,
         };
-        Taken {
+        InboxBatch {
             inbox: taken,
             is_more_left: !inbox.is_empty(),
         }

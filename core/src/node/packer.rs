@@ -14,7 +14,7 @@ use std::{
 
 use super::{
     Node, boot_us,
-    gauge::{Gauge, Sources},
+    disk_monitor::{DiskMonitor, Sources},
 };
 use crate::{
     disk::{Disk, is_full, is_transient},
@@ -29,7 +29,7 @@ use crate::{
 /// a loss soon, and spread the reads evenly.
 const TICK_US: u64 = 1_000_000;
 /// Looking for files takes at most 1/n of its time, since an unreadable one may be slow to fail.
-const TIME_PARTS_CHECKS: u64 = 16;
+const CHECK_TIME_DIVISOR: u64 = 16;
 /// Bytes of packs after which a tick stops verifying. It leaves most of a disk's bandwidth to the
 /// log, and still covers over a terabyte in `PASS_EVERY_US`.
 const VERIFIED_BYTES_PER_TICK: u64 = 32 << 20;
@@ -189,7 +189,7 @@ impl Worker {
         let began_us = boot_us();
         if began_us >= self.next_check_us {
             unless_passing(self.store.check_files())?;
-            self.next_check_us = began_us + TIME_PARTS_CHECKS * (boot_us() - began_us);
+            self.next_check_us = began_us + CHECK_TIME_DIVISOR * (boot_us() - began_us);
         }
         self.cut.take().map_or(Ok(()), |cut| self.settle(cut))?;
         self.store.verify_suspect();
@@ -241,7 +241,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             segment_bytes: self.segment_bytes,
             old_log_bytes: Arc::clone(&self.shared.old_log_bytes),
         };
-        self.gauge = Some(Gauge::start(sources, Arc::clone(&self.shared.wake))?);
+        self.disk_monitor = Some(DiskMonitor::start(sources, Arc::clone(&self.shared.wake))?);
         let ((cuts, received), (failed, failure)) = (channel(), channel());
         let space = Arc::default();
         let mut worker = Worker {
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
     use crate::{
         disk::SimDisk,
-        payloads::{Intake, Live, Payload, Urge},
+        payloads::{Intake, Live, Payload, SealPolicy},
     };
 
     #[test]
@@ -314,7 +314,7 @@ mod tests {
         let mut pass = Pass::default();
         let mut dead_bytes_after = |dead, is_current, now_us| {
             live.ids.remove(dead);
-            intake.cut((1, live.clone()), is_current, Urge::All);
+            intake.cut((1, live.clone()), is_current, SealPolicy::All);
             store.settle(&intake.take_cut(|_| true).unwrap()).unwrap();
             while pass.step(&store, now_us).is_some() {}
             while store.merge(Tolerance::Normal).unwrap() {}

@@ -1,4 +1,23 @@
 //! The event loop's side of the store: takes new payloads, and decides when they go to disk.
+//!
+//! Most jobs are finished moments after they were enqueued, so writing every payload to a pack
+//! would be wasted work. New payloads stay in memory instead, with the log as their durable copy.
+//! But memory is limited, and a checkpoint lets the log be deleted, so the survivors must reach a
+//! pack eventually. There are two steps:
+//!
+//! - A *cut* records which payloads are live after some entry, and frees the dead ones that are
+//!   only in memory. It happens every second while anything changes, and whenever a pack's worth of
+//!   payloads has arrived.
+//! - A cut may also *seal* the payloads that are left, which assigns them to the next pack. It does
+//!   so if they fill half a pack, or if the caller needs all of them on disk, as for a checkpoint.
+//!
+//! For example, a pack has 16 MiB with the default quota, so a cut is due when 16 MiB have arrived.
+//! If workers have finished 15 MiB of those jobs, the cut frees them, and the other 1 MiB stays in
+//! memory. If the workers are down, the cut seals all 16 MiB.
+//!
+//! The thread that writes the packs gets a cut only once the log has durably recorded that the
+//! cut's entry is committed. Otherwise it could delete a payload whose job is live again after a
+//! restart.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -16,12 +35,12 @@ pub struct Cut {
     pub(super) is_current: bool,
 }
 
-/// How much a cut is meant to seal.
+/// When a cut seals the live payloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Urge {
-    /// All payloads of the state.
+pub(crate) enum SealPolicy {
+    /// It seals them however few they are.
     All,
-    /// Those too, but only if they are worth a pack.
+    /// It seals them only if they fill at least half a pack.
     IfMany,
 }
 
@@ -31,9 +50,10 @@ pub(crate) struct Intake {
     sealed: PayloadId,
     /// The memory of the fresh payloads above `sealed`.
     unsealed_bytes: u64,
-    /// The number of payloads so far.
-    kept: u64,
-    /// Cuts whose entry the log does not yet know to be committed.
+    /// The number of payloads that have been created so far.
+    created: u64,
+    /// The cuts whose entries the durable log does not yet show as committed. There are at most
+    /// two.
     waiting: VecDeque<Cut>,
 }
 
@@ -43,20 +63,20 @@ impl Intake {
             store,
             sealed: 0,
             unsealed_bytes: 0,
-            kept: 0,
+            created: 0,
             waiting: VecDeque::new(),
         }
     }
 
     pub(crate) fn keep(&mut self, payloads: Vec<Payload>) {
-        self.kept += payloads.len() as u64;
+        self.created += payloads.len() as u64;
         self.unsealed_bytes += payloads.iter().map(fresh::cost).sum::<u64>();
         self.store.keep(payloads);
     }
 
     /// Changes whenever a payload is created.
-    pub(crate) fn kept(&self) -> u64 {
-        self.kept
+    pub(crate) fn created(&self) -> u64 {
+        self.created
     }
 
     /// The number of live payloads that the store lacks, if it knows that.
@@ -65,7 +85,7 @@ impl Intake {
         usage.knows_absent.then_some(usage.missing as u64)
     }
 
-    /// How much of this size of live payloads the store has, and so need not fetch.
+    /// Returns how many of the `live_bytes` of payloads the store has, and so need not fetch.
     pub(crate) fn held_bytes(&self, live_bytes: u64) -> u64 {
         let usage = self.store.usage();
         let stored = usage.intact_bytes + self.store.fresh_bytes();
@@ -96,13 +116,15 @@ impl Intake {
     }
 
     /// Frees the dead payloads of the state after entry `at`, and prepares a cut.
-    pub(crate) fn cut(&mut self, (at, live): (Index, Live), is_current: bool, urge: Urge) {
+    pub(crate) fn cut(&mut self, (at, live): (Index, Live), is_current: bool, policy: SealPolicy) {
         self.unsealed_bytes = self.store.sweep(self.sealed, &live);
-        if urge == Urge::All || self.unsealed_bytes >= self.store.pack_bytes / 2 {
+        if policy == SealPolicy::All || self.unsealed_bytes >= self.store.pack_bytes / 2 {
             self.sealed = self.sealed.max(live.newest);
             self.unsealed_bytes = 0;
         }
-        // A cut supersedes earlier ones, but under load the newest is never the one that is saved.
+        // A new cut supersedes the waiting ones, so it replaces the newest of them. The oldest
+        // stays: under load, each cut could otherwise be replaced before its commit index is
+        // durable, and none would ever reach the packs.
         if self.waiting.len() > 1 {
             self.waiting.pop_back();
         }

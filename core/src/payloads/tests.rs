@@ -41,7 +41,7 @@ impl Member {
         let mut member = Self::open(SimDisk::new(), Live::default());
         for _ in 0..packs {
             member.put(10);
-            member.settle(Urge::All).unwrap();
+            member.settle(SealPolicy::All).unwrap();
         }
         member
     }
@@ -65,8 +65,8 @@ impl Member {
         done.for_each(|id| self.live.ids.remove(id));
     }
 
-    fn settle(&mut self, urge: Urge) -> std::io::Result<bool> {
-        self.intake.cut((1, self.live.clone()), true, urge);
+    fn settle(&mut self, policy: SealPolicy) -> std::io::Result<bool> {
+        self.intake.cut((1, self.live.clone()), true, policy);
         self.store.settle(&self.intake.take_cut(|_| true).unwrap())
     }
 
@@ -105,7 +105,7 @@ fn a_short_queue_writes_nothing() {
         member.put(10);
         assert!(member.intake.is_cut_due());
         member.finish(|id| id <= 10 * round - 4);
-        member.settle(Urge::IfMany).unwrap();
+        member.settle(SealPolicy::IfMany).unwrap();
         assert_eq!((member.files(), member.store.fresh_bytes()), (0, 4_000));
         assert_eq!(member.lacks_live(), []);
     }
@@ -117,14 +117,14 @@ fn a_standing_backlog_is_not_rewritten_and_a_drained_one_leaves_its_dead_jobs() 
     assert_eq!((member.files(), member.store.fresh_bytes()), (20, 0));
     assert!(!member.store.merge(Tolerance::Normal).unwrap());
     member.finish(|id| id <= 18);
-    member.settle(Urge::IfMany).unwrap();
+    member.settle(SealPolicy::IfMany).unwrap();
     assert_eq!(member.files(), 19);
     assert!(
         !member.store.merge(Tolerance::High).unwrap(),
         "the head drains"
     );
     member.finish(|id| id % 50 != 0);
-    member.settle(Urge::IfMany).unwrap();
+    member.settle(SealPolicy::IfMany).unwrap();
     while member.store.merge(Tolerance::Normal).unwrap() {}
     assert_eq!((member.files(), member.store.usage().dead_bytes), (1, 0));
     assert_eq!(member.lacks(1..=200).len(), 196);
@@ -138,7 +138,7 @@ fn a_cut_waits_for_its_entry_and_a_later_one_cannot_keep_it_waiting() {
         member.put(1);
         member
             .intake
-            .cut((at, member.live.clone()), true, Urge::All);
+            .cut((at, member.live.clone()), true, SealPolicy::All);
     }
     assert!(member.intake.take_cut(|_| false).is_none());
     assert_eq!(member.intake.take_cut(|at| at < 5).unwrap().sealed, 1);
@@ -150,7 +150,7 @@ fn payloads_ahead_of_the_state_stay() {
     let mut member = Member::with_packs(3);
     member.live = Live::default();
     member.put(5);
-    member.settle(Urge::All).unwrap();
+    member.settle(SealPolicy::All).unwrap();
     assert_eq!(member.lacks(6..=30), []);
     assert_eq!(member.files(), 3, "replay writes nothing twice");
 }
@@ -162,7 +162,7 @@ fn replay_replaces_a_corrupt_copy() {
     member.live = Live::default();
     let mut member = member.restart(&mut || true);
     member.put(10);
-    member.settle(Urge::All).unwrap();
+    member.settle(SealPolicy::All).unwrap();
     assert_eq!(member.lacks_live(), []);
 }
 
@@ -193,11 +193,11 @@ fn a_pin_keeps_dead_payloads_until_it_is_dropped() {
     let pin = member.store.pin();
     pin.narrow(20);
     member.finish(|_| true);
-    member.settle(Urge::IfMany).unwrap();
+    member.settle(SealPolicy::IfMany).unwrap();
     while member.store.merge(Tolerance::Normal).unwrap() {}
     assert_eq!(member.lacks(1..=30), Vec::from_iter(21..=30));
     drop(pin);
-    member.settle(Urge::IfMany).unwrap();
+    member.settle(SealPolicy::IfMany).unwrap();
     assert_eq!(member.files(), 0);
 }
 
@@ -206,7 +206,7 @@ fn a_power_failure_at_any_step_of_a_merge_loses_nothing() {
     for (operations, period) in (0..12).flat_map(|it| (1..=4).map(move |period| (it, period))) {
         let mut member = Member::with_packs(3);
         member.finish(|id| id % 10 != 0);
-        member.settle(Urge::IfMany).unwrap();
+        member.settle(SealPolicy::IfMany).unwrap();
         member.disk.cut_power_after(operations);
         assert_eq!(
             member.store.merge(Tolerance::Normal).is_ok(),
@@ -215,7 +215,7 @@ fn a_power_failure_at_any_step_of_a_merge_loses_nothing() {
         let mut choices = (0..).map(|it| it % period == 1);
         let mut member = member.restart(&mut || choices.next().unwrap());
         assert_eq!(member.lacks_live(), []);
-        member.settle(Urge::All).unwrap();
+        member.settle(SealPolicy::All).unwrap();
         while member.store.merge(Tolerance::Normal).unwrap() {}
         assert_eq!(member.files(), 1);
     }
@@ -225,7 +225,7 @@ fn a_power_failure_at_any_step_of_a_merge_loses_nothing() {
 fn a_full_disk_fails_a_merge_and_leaves_no_file() {
     let mut member = Member::with_packs(2);
     member.finish(|id| id % 10 != 0);
-    member.settle(Urge::IfMany).unwrap();
+    member.settle(SealPolicy::IfMany).unwrap();
     member
         .disk
         .limit(Some(member.store.usage().file_bytes + 8_300));
@@ -244,13 +244,13 @@ fn a_corrupt_index_is_rewritten_in_time_or_its_file_is_kept_until_the_repair() {
     );
     member.disk.damage(&pack::name(1), |it| it[4_096 + 9] ^= 1);
     let mut restarted = Member::open(member.disk.fork(), member.live.clone());
-    restarted.settle(Urge::All).unwrap();
+    restarted.settle(SealPolicy::All).unwrap();
     assert_eq!(
         (restarted.store.usage().missing, restarted.files()),
         (10, 1)
     );
     restarted.repair();
-    restarted.settle(Urge::All).unwrap();
+    restarted.settle(SealPolicy::All).unwrap();
     assert_eq!((restarted.lacks_live(), restarted.files()), (vec![], 1));
 
     member.store.verify_after(0);
@@ -264,7 +264,7 @@ fn a_payload_of_another_cluster_is_not_returned_and_stays_missing() {
     let own = Payload::new(3, vec![9; BYTES].into()).reference();
     assert_eq!(member.store.read(&[own]), [Err(Missing::Lost)]);
     member.store.verify_after(0);
-    member.settle(Urge::All).unwrap();
+    member.settle(SealPolicy::All).unwrap();
     assert_eq!(member.store.missing_after(0), [3]);
 }
 
@@ -307,7 +307,7 @@ fn packs_that_are_unreadable_at_the_start_are_kept_and_found_later() {
     let mut member = Member::with_packs(2);
     member.disk.fail_reads(true);
     let mut member = member.restart(&mut || true);
-    member.settle(Urge::All).unwrap();
+    member.settle(SealPolicy::All).unwrap();
     member.store.check_files().unwrap();
     let wanted = [payload(1).reference()];
     assert_eq!(member.store.read(&wanted), [Err(Missing::Unreadable)]);
@@ -324,7 +324,7 @@ fn packs_that_are_unreadable_at_the_start_are_kept_and_found_later() {
 fn a_merge_keeps_what_it_cannot_read() {
     let mut member = Member::with_packs(2);
     member.finish(|id| id % 10 != 0);
-    member.settle(Urge::IfMany).unwrap();
+    member.settle(SealPolicy::IfMany).unwrap();
     member.disk.fail_reads(true);
     assert!(!member.store.merge(Tolerance::Normal).unwrap());
     member.disk.fail_reads(false);
@@ -338,10 +338,12 @@ fn a_pack_for_which_the_disk_had_no_room_is_written_later() {
     let mut member = Member::with_packs(0);
     member.put(10);
     member.disk.limit(Some(9_000));
-    assert!(crate::disk::is_full(&member.settle(Urge::All).unwrap_err()));
+    assert!(crate::disk::is_full(
+        &member.settle(SealPolicy::All).unwrap_err()
+    ));
     assert_eq!((member.files(), member.lacks_live()), (0, vec![]));
     member.disk.limit(None);
-    member.settle(Urge::All).unwrap();
+    member.settle(SealPolicy::All).unwrap();
     assert_eq!(member.restart(&mut || false).lacks_live(), []);
 }
 
@@ -349,7 +351,7 @@ fn a_pack_for_which_the_disk_had_no_room_is_written_later() {
 fn condemning_erases_single_dead_payloads_and_rewrites_no_other_pack() {
     let mut member = Member::with_packs(3);
     member.finish(|id| id == 15);
-    member.settle(Urge::IfMany).unwrap();
+    member.settle(SealPolicy::IfMany).unwrap();
     assert!(!member.store.merge(Tolerance::Low).unwrap());
     member.store.condemn(0..=3);
     assert!(member.store.has_condemned(0..=3));
@@ -368,7 +370,7 @@ fn absent_payloads_are_counted_only_from_a_current_cut_and_take_no_space() {
     member.disk.sync_directory().unwrap();
     let mut member = member.restart(&mut || true);
     assert_eq!(member.intake.missing(), None);
-    member.settle(Urge::All).unwrap();
+    member.settle(SealPolicy::All).unwrap();
     assert_eq!(member.intake.missing(), Some(10));
     assert_eq!(member.intake.held_bytes(live_bytes), live_bytes / 2);
     member.repair();
@@ -380,7 +382,7 @@ fn absent_payloads_are_counted_only_from_a_current_cut_and_take_no_space() {
 fn on_a_tight_disk_packs_that_are_mostly_live_are_merged_too() {
     let mut member = Member::with_packs(3);
     member.finish(|id| id % 5 == 0);
-    member.settle(Urge::IfMany).unwrap();
+    member.settle(SealPolicy::IfMany).unwrap();
     assert!(!member.store.merge(Tolerance::Normal).unwrap());
     while member.store.merge(Tolerance::Low).unwrap() {}
     assert_eq!(
@@ -416,7 +418,7 @@ proptest! {
         if restarts {
             member = member.restart(&mut || true);
         }
-        member.settle(Urge::All).unwrap();
+        member.settle(SealPolicy::All).unwrap();
         member.store.check_files().unwrap();
         member.store.verify_after(1);
         let missing = member.store.missing_after(0);

@@ -26,7 +26,7 @@ use crate::{
 const WASTED_PACKS_MAX: u64 = 4;
 /// A pack is small below 1/n of the usual size. Each checkpoint may add one, so these are merged to
 /// bound the number of files. Larger ones are not worth the copy.
-const PARTS_SMALL: u64 = 16;
+const SMALL_PACK_DIVISOR: u64 = 16;
 /// The number of small packs that are worth a merge. With fewer, the same payloads would be copied
 /// again after almost every checkpoint.
 const SMALL_PACKS_MAX: usize = 8;
@@ -246,7 +246,7 @@ impl Store {
         let packs = (catalog.packs.iter()).filter(|(number, _)| !corrupt.contains(**number));
         let eighths_live = if tolerance == Tolerance::Low { 7 } else { 4 };
         let is_sparse = |pack: &Pack| 8 * pack.live_bytes < eighths_live * pack.bytes;
-        let is_small = |pack: &Pack| pack.bytes < self.pack_bytes / PARTS_SMALL;
+        let is_small = |pack: &Pack| pack.bytes < self.pack_bytes / SMALL_PACK_DIVISOR;
         let sparse = packs.clone().filter(|(_, pack)| is_sparse(pack));
         let wasted: u64 = sparse.map(|(_, it)| it.bytes - it.live_bytes).sum();
         let wants_sparse =

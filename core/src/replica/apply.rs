@@ -4,12 +4,15 @@ use std::mem;
 
 use conclave_proto::internal::{CheckpointManifest, Origin};
 
-use super::{Fatal, Replica, news::News, recovery::delays_change_of_users, versions::log_switch};
+use super::{
+    Fatal, Replica, recent_events::RecentEvents, recovery::delays_change_of_users,
+    versions::log_switch,
+};
 use crate::{
     limits,
     log::LogEntry,
     machine::Machine,
-    payloads::Urge,
+    payloads::SealPolicy,
     state::{Applied, State},
 };
 
@@ -70,7 +73,7 @@ impl<M: Machine> Replica<M> {
         if (self.clients).settle(base, entry.term, outcomes, resolved, leads) {
             base.consensus.send_commit_to_all(entry.index);
         }
-        base.news.note(&events, base.now);
+        base.recent_events.note(&events, base.now);
         base.output.events.extend(events);
         self.if_leading(|leader| leader.track_sessions(entry.term, &lives));
         Ok(work)
@@ -133,15 +136,15 @@ impl<M: Machine> Replica<M> {
         }
         self.clients.set_waiters_aside(base);
         let version = base.apply_version();
-        base.news = News::new(state.system().log_time(), base.now);
+        base.recent_events = RecentEvents::new(state.system().log_time(), base.now);
         (base.state, base.is_loading) = (state, false);
         log_switch(base, version, self.recovery.is_replaying());
         self.recovery.installed(base);
         self.watchers.install(base.state.keyspace());
         let notices = &mut base.output.notices;
         self.watchers.enforce(base.state.system().auth(), notices);
-        self.hashings.restart();
-        (self.payloads).cut(base, self.recovery.is_behind(base), Urge::All);
+        self.hash_requests.restart();
+        (self.payloads).cut(base, self.recovery.is_behind(base), SealPolicy::All);
         base.clock.follow(base.state.system().log_time());
         // The checkpoint may be old.
         (base.wall_clock).resume(base.state.system().date_ms(), base.now);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use conclave_proto::internal::{Command, Origin, PublishMember, command, peer_message::Message};
 
 use super::{
-    Answer, AnswerBody, Config, Failure, Finished, Now, Status, audit::Audit, news::News,
-    outbox::Outbox,
+    Answer, AnswerBody, Config, Failure, Finished, Now, Status, audit::Audit, outbox::Outbox,
+    recent_events::RecentEvents,
 };
 use crate::{
     apply_version::APPLY_VERSION_FIRST,
@@ -34,7 +34,7 @@ pub(super) struct Base<M: Machine> {
     pub(super) state: State<M>,
     /// Whether `state` was discarded, and the next one is not yet installed.
     pub(super) is_loading: bool,
-    pub(super) news: News,
+    pub(super) recent_events: RecentEvents,
 
     pub(super) outbox: Outbox,
     pub(super) output: Finished<M>,
@@ -58,7 +58,7 @@ impl<M: Machine> Base<M> {
         Self {
             clock: Clock::new(now, config.heartbeat_ms * 1_000, state.system().log_time()),
             wall_clock: WallClock::starting_at(state.system().date_ms(), now),
-            news: News::new(state.system().log_time(), now),
+            recent_events: RecentEvents::new(state.system().log_time(), now),
             config,
             incarnation,
             now,
@@ -144,9 +144,14 @@ impl<M: Machine> Base<M> {
     }
 
     /// See [`Answer::has_news`].
-    pub(super) fn respond_renewed(&mut self, number: RequestNumber, ttl_ms: u64, has_news: bool) {
+    pub(super) fn respond_renewed(
+        &mut self,
+        number: RequestNumber,
+        ttl_ms: u64,
+        has_recent_event: bool,
+    ) {
         let mut response = self.response(AnswerBody::Renewed { ttl_ms });
-        response.has_waited = has_news;
+        response.has_waited = has_recent_event;
         self.output.answers.push((number, Ok(response)));
     }
 

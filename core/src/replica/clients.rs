@@ -33,7 +33,7 @@ pub(super) struct Clients {
     /// Renewals of sessions that the leader reports as ended. The reason is known at this index.
     renewals_ended: BTreeSet<(Index, RequestNumber)>,
     /// Timestamp requests to the leader, by the number of their first client request.
-    timestamps: BTreeMap<RequestNumber, (Pending, Shares)>,
+    timestamps: BTreeMap<RequestNumber, (Pending, TimestampCounts)>,
     waiters: Waiters,
     /// The leader and term at the end of the last iteration.
     served_under: Option<(NodeId, Term)>,
@@ -41,8 +41,8 @@ pub(super) struct Clients {
     settled_term: Term,
 }
 
-/// Client requests, and how many timestamps each wants.
-type Shares = Vec<(RequestNumber, u64)>;
+/// The client requests that share one request to the leader, and how many timestamps each wants.
+type TimestampCounts = Vec<(RequestNumber, u64)>;
 
 /// A request that was forwarded, or is being proposed here.
 #[derive(Debug)]
@@ -136,7 +136,7 @@ impl Clients {
         is_lost: impl Fn(&Pending) -> bool,
     ) {
         let lost = self.timestamps.extract_if(.., |_, (it, _)| is_lost(it));
-        for (number, _) in lost.flat_map(|(_, (_, shares))| shares) {
+        for (number, _) in lost.flat_map(|(_, (_, counts))| counts) {
             base.redirect(number);
         }
     }

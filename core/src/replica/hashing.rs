@@ -11,7 +11,7 @@ use crate::{
 
 /// Hash requests, served in order.
 #[derive(Debug, Default)]
-pub(super) struct Hashings {
+pub(super) struct HashRequests {
     asked: VecDeque<HashRequest>,
     /// Whether the first one has started.
     is_begun: bool,
@@ -25,7 +25,7 @@ struct HashRequest {
     deadline_us: u64,
 }
 
-impl Hashings {
+impl HashRequests {
     pub(super) fn is_empty(&self) -> bool {
         self.asked.is_empty()
     }

@@ -66,7 +66,7 @@ impl<M: Machine> Replica<M> {
                 query,
                 caller,
             } => self.read_locally(Read::new(number, query, caller)),
-            Input::Hash { number, revision } => self.hashings.enqueue(base, number, revision),
+            Input::Hash { number, revision } => self.hash_requests.enqueue(base, number, revision),
             Input::Watch(request) => self.watch(request),
             Input::Renew { number, of, caller } => {
                 arrivals.renewal(base, recovery, number, of, &caller);
@@ -221,7 +221,7 @@ impl<M: Machine> Replica<M> {
 
     /// Fails the requests whose deadline has passed, wherever they wait.
     pub(super) fn fail_timed_out(&mut self) {
-        self.hashings.fail_timed_out(&mut self.base);
+        self.hash_requests.fail_timed_out(&mut self.base);
         for late in self.reads.take_late(self.base.now.boot_us) {
             match late.body {
                 Unconfirmed::Read(Read { number, .. })

@@ -31,8 +31,9 @@ use conclave_proto::internal::{Forward, command::Body};
 
 pub use self::compaction::Retention;
 use self::{
-    batching::Batching, commits::Commits, compaction::Compactor, expiry::Expiry, forwarded::Taken,
-    liveness::Liveness, members::Followers, piggybacked::Piggybacked, timestamps::Timestamps,
+    batching::Batching, commits::Commits, compaction::Compactor, expiry::Expiry,
+    forwarded::AcceptedForwards, liveness::Liveness, members::Followers, piggybacked::Piggybacked,
+    timestamps::Timestamps,
 };
 use super::{
     Failure, Role,
@@ -57,7 +58,7 @@ const TIMER_RETRY_US: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct Leading {
     current: Option<Leadership>,
-    taken: Taken,
+    accepted_forwards: AcceptedForwards,
     #[cfg(feature = "plants")]
     old: Old,
 }
@@ -102,7 +103,7 @@ pub(super) struct Leadership {
 /// A member that leads, with the other parts that it uses.
 pub(super) struct Leader<'a, M: Machine> {
     own: &'a mut Leadership,
-    taken: &'a mut Taken,
+    accepted_forwards: &'a mut AcceptedForwards,
     #[cfg(feature = "plants")]
     old: &'a mut Old,
     base: &'a mut Base<M>,
@@ -127,7 +128,7 @@ impl Leading {
     ) -> Option<Leader<'a, M>> {
         Some(Leader {
             own: self.current.as_mut()?,
-            taken: &mut self.taken,
+            accepted_forwards: &mut self.accepted_forwards,
             #[cfg(feature = "plants")]
             old: &mut self.old,
             base,
@@ -169,7 +170,7 @@ impl Leading {
         }
         if leads {
             base.clock.raise(base.state.system().log_time());
-            self.taken = Taken::new(term);
+            self.accepted_forwards = AcceptedForwards::new(term);
             let leadership = self.current.insert(Leadership {
                 term,
                 since_us: base.now.boot_us,
@@ -186,7 +187,8 @@ impl Leading {
         forwarded: Vec<(NodeId, Forward)>,
     ) {
         for (from, forward) in forwarded {
-            self.taken.reject(&mut base.outbox, from, forward);
+            self.accepted_forwards
+                .reject(&mut base.outbox, from, forward);
         }
     }
 }
@@ -248,7 +250,7 @@ impl<M: Machine> Leader<'_, M> {
         }
         self.accept_clocks(&mut commands);
         let before = self.base.consensus.last_index();
-        self.propose_packed(commands);
+        self.propose_in_entries(commands);
         self.note_piggybacked(before);
         self.expire();
         if let Some(publication) = self.base.publication() {

@@ -1,4 +1,28 @@
-//! Tracks unsynced batches and the messages that wait for them.
+//! Decides what is written to the log and when, and holds back the messages that depend on it.
+//!
+//! A vote or an acknowledgement is a promise. A member that sent one and then lost the write in a
+//! crash could vote twice in a term, or forget an entry that the leader has counted as committed.
+//! So **no vote or acknowledgement leaves before its write is synced.** Yet the event loop does not
+//! wait for the disk. Each iteration produces at most one *batch* of writes, whose messages are
+//! held until that batch and all earlier ones are durable.
+//!
+//! For example, a follower has entries up to 10 on disk when a new leader is elected:
+//!
+//! ```text
+//! batch  writes                            holds back              durable() once it is synced
+//! 1      the vote                          the vote response       7, since 8 to 10 are replaced
+//! 2      a new entry 8, replacing 8 to 10  the acknowledgement     8
+//! ```
+//!
+//! This part also decides:
+//!
+//! - **When to sync.** Most batches are due at once. Entries that the leader does not need for its
+//!   quorum may wait for 10 ms, so that one sync covers several batches.
+//! - **When to save the commit index**, which tells a restarted member how far it can replay. It is
+//!   saved along with entries, or alone after 50 ms without writes. Applying can also wait for it,
+//!   as before a change to users.
+//! - **What else a batch carries**: a changed membership record, or the point at which the log
+//!   restarts after a checkpoint from another member has been installed.
 
 use std::{collections::VecDeque, mem};
 
@@ -27,43 +51,47 @@ const SAVE_COMMIT_AFTER_US: u64 = 50_000;
 #[derive(Debug, Default)]
 pub(super) struct Saving {
     /// The next batch must include the commit index.
-    has_new_commit: bool,
+    must_save_commit: bool,
     membership: Membership,
-    /// The next batch must include that record.
-    has_new_membership: bool,
+    /// The next batch must include `membership`.
+    must_save_membership: bool,
     /// The index and term of an installed checkpoint, after which the next batch restarts the log.
     last_included: Option<(Index, Term)>,
     /// Messages held until the next batch is durable.
-    messages: Vec<(NodeId, PeerMessage)>,
-    /// The total number of batches returned.
-    given: u64,
-    /// When an iteration first found all of them durable.
+    after_next_sync: Vec<(NodeId, PeerMessage)>,
+    /// The number of batches that have been returned for writing.
+    batches_issued: u64,
+    /// When an iteration first found all batches durable.
     idle_since_us: Option<u64>,
-    /// One per unsynced batch, in order.
-    bound: VecDeque<UnsyncedBatch>,
-    /// The durable log matches memory up to here, except for entries that `bound` batches replace.
+    /// The batches that are not durable yet, oldest first.
+    unsynced: VecDeque<UnsyncedBatch>,
+    /// The durable log matches memory up to here, except for entries that `unsynced` batches
+    /// replace.
     durable: Index,
     /// The commit index in the durable log.
     durable_commit: Index,
     /// Nothing is applied until `durable_commit` reaches this.
     awaited_commit: Index,
-    /// Whether the member is about to stop, and so applies nothing beyond that commit index either.
+    /// Whether the member is about to stop, and so applies nothing more, even once `awaited_commit`
+    /// is durable.
     is_last_commit: bool,
 }
 
 /// The work that waits until a batch and all earlier ones are durable.
 #[derive(Debug)]
 struct UnsyncedBatch {
-    batch: u64,
+    /// The position of this batch among all that were issued, counting from 1.
+    ordinal: u64,
     /// The deadline for starting the write.
     due_us: u64,
-    /// The last earlier entry that the batch does not replace, and the last entry after the batch.
-    kept: Index,
+    /// The last earlier entry that the batch does not replace.
+    last_unchanged: Index,
+    /// The last entry in the log after the batch.
     last: Index,
     /// The commit index in the log after the batch.
     commit: Index,
-    /// The number to report to consensus then.
-    number: u64,
+    /// The number of raft-rs's `Ready`, to pass to [`Consensus::saved`] once the batch is durable.
+    ready_number: u64,
     messages: Vec<(NodeId, PeerMessage)>,
 }
 
@@ -85,16 +113,16 @@ impl Saving {
 
     /// The last entry up to which the durable log matches memory.
     pub(super) fn durable(&self) -> Index {
-        let kept = self.bound.iter().map(|bound| bound.kept);
-        kept.fold(self.durable, Index::min)
+        let last_unchanged = self.unsynced.iter().map(|it| it.last_unchanged);
+        last_unchanged.fold(self.durable, Index::min)
     }
 
     /// Whether the next batch must be synced immediately: it has more than entries, or so many
     /// acknowledgements are held that the leader may soon reach its in-flight limit.
     fn is_urgent(&self) -> bool {
-        let held: usize = self.bound.iter().map(|bound| bound.messages.len()).sum();
-        self.has_new_membership
-            || self.has_new_commit
+        let held: usize = self.unsynced.iter().map(|it| it.messages.len()).sum();
+        self.must_save_membership
+            || self.must_save_commit
             || self.last_included.is_some()
             || held >= limits::APPENDS_INFLIGHT_MAX / 2
     }
@@ -111,12 +139,14 @@ impl Saving {
 
     /// Whether all batches are durable.
     pub(super) fn is_done(&self) -> bool {
-        self.bound.is_empty()
+        self.unsynced.is_empty()
     }
 
     fn next_done(&mut self, batches: u64) -> Option<UnsyncedBatch> {
-        self.bound.front().filter(|first| first.batch <= batches)?;
-        let done = self.bound.pop_front()?;
+        self.unsynced
+            .front()
+            .filter(|first| first.ordinal <= batches)?;
+        let done = self.unsynced.pop_front()?;
         self.durable = done.last;
         self.durable_commit = done.commit;
         Some(done)
@@ -124,20 +154,20 @@ impl Saving {
 
     /// Handles the report that the first `batches` batches are durable.
     pub(super) fn saved<M: Machine>(&mut self, base: &mut Base<M>, batches: u64) {
-        while let Some(bound) = self.next_done(batches) {
-            base.consensus.saved(bound.number);
-            base.outbox.extend(bound.messages);
+        while let Some(done) = self.next_done(batches) {
+            base.consensus.saved(done.ready_number);
+            base.outbox.extend(done.messages);
         }
     }
 
     /// The deadline for starting to write the unsynced batches, if any.
     pub(super) fn save_by_us(&self) -> Option<u64> {
-        self.bound.iter().map(|bound| bound.due_us).min()
+        self.unsynced.iter().map(|it| it.due_us).min()
     }
 
-    /// The log's membership record, which the next batch will include.
+    /// Returns the log's membership record for changing, and makes the next batch include it.
     pub(super) fn edit_membership(&mut self) -> &mut Membership {
-        self.has_new_membership = true;
+        self.must_save_membership = true;
         &mut self.membership
     }
 
@@ -152,7 +182,7 @@ impl Saving {
 
     /// Sends a message once the next batch is durable.
     pub(super) fn send_when_durable(&mut self, to: NodeId, message: Message) {
-        self.messages.push(addressed(to, message));
+        self.after_next_sync.push(addressed(to, message));
     }
 
     /// Saves the current commit index without delay, and applies nothing meanwhile.
@@ -172,7 +202,8 @@ impl Saving {
         self.is_last_commit
     }
 
-    /// When the commit index needs a batch of its own, unless another one takes it along.
+    /// Returns when the commit index needs a batch of its own, unless another batch includes it
+    /// first.
     pub(super) fn commit_due_us<M: Machine>(&self, base: &Base<M>) -> Option<u64> {
         let saved = base.consensus.saved_commit();
         if self.awaited_commit > saved {
@@ -187,7 +218,7 @@ impl Saving {
             self.idle_since_us.get_or_insert(base.now.boot_us);
         }
         let due_us = self.commit_due_us(base);
-        self.has_new_commit = due_us.is_some_and(|due_us| due_us <= base.now.boot_us);
+        self.must_save_commit = due_us.is_some_and(|due_us| due_us <= base.now.boot_us);
     }
 
     /// Takes the consensus output. Returns the batch to persist, if any.
@@ -205,23 +236,24 @@ impl Saving {
         let is_urgent = prepared.is_urgent || self.is_urgent();
         let due_us = base.now.boot_us + if is_urgent { 0 } else { LAZY_SYNC_US };
         let batch = self.batch(&mut base.consensus, prepared.unsaved);
-        let mut messages = mem::take(&mut self.messages);
-        messages.extend(prepared.bound.into_iter().map(raft_message));
+        let mut messages = mem::take(&mut self.after_next_sync);
+        messages.extend(prepared.after_sync.into_iter().map(raft_message));
         if let Some(batch) = &batch {
-            self.given += 1;
+            self.batches_issued += 1;
             self.idle_since_us = None;
-            self.bound.push_back(UnsyncedBatch {
-                batch: self.given,
+            self.unsynced.push_back(UnsyncedBatch {
+                ordinal: self.batches_issued,
                 due_us,
-                kept: kept(batch),
+                last_unchanged: last_unchanged(batch),
                 last: base.consensus.last_index(),
                 commit: base.consensus.saved_commit(),
-                number: prepared.number,
+                ready_number: prepared.number,
                 messages,
             });
-        } else if let Some(last) = self.bound.back_mut() {
+        } else if let Some(last) = self.unsynced.back_mut() {
+            // There is nothing new to write, but the messages may depend on the earlier batches.
             last.due_us = last.due_us.min(due_us);
-            last.number = last.number.max(prepared.number);
+            last.ready_number = last.ready_number.max(prepared.number);
             last.messages.extend(messages);
         } else {
             base.consensus.saved(prepared.number);
@@ -231,10 +263,10 @@ impl Saving {
     }
 
     fn batch(&mut self, consensus: &mut Consensus, unsaved: Option<Unsaved>) -> Option<Batch> {
-        let membership = mem::take(&mut self.has_new_membership).then(|| self.membership.clone());
+        let membership = mem::take(&mut self.must_save_membership).then(|| self.membership.clone());
         let last_included = self.last_included.take();
         // A log that restarts after a checkpoint needs a commit index that includes it.
-        let needs_commit = mem::take(&mut self.has_new_commit) || last_included.is_some();
+        let needs_commit = mem::take(&mut self.must_save_commit) || last_included.is_some();
         if unsaved.is_none() && membership.is_none() && !needs_commit {
             return None;
         }
@@ -253,7 +285,7 @@ impl Saving {
 }
 
 /// The last earlier entry that a batch does not replace.
-fn kept(batch: &Batch) -> Index {
+fn last_unchanged(batch: &Batch) -> Index {
     match (batch.last_included, batch.entries.first()) {
         (Some(_), _) => 0,
         (None, Some(first)) => first.index - 1,
@@ -267,20 +299,20 @@ mod tests {
 
     #[test]
     fn replaced_entries_do_not_count_as_saved_until_the_new_ones_are() {
-        let bound = |batch, kept, last| UnsyncedBatch {
-            batch,
+        let unsynced = |ordinal, last_unchanged, last| UnsyncedBatch {
+            ordinal,
             due_us: 0,
-            kept,
+            last_unchanged,
             last,
             commit: 0,
-            number: 0,
+            ready_number: 0,
             messages: Vec::new(),
         };
         let mut saving = Saving::new(10, 0, Membership::default());
         // A vote, and then entries of a new leader that replace those from 8 on.
         saving
-            .bound
-            .extend([bound(1, Index::MAX, 10), bound(2, 7, 8)]);
+            .unsynced
+            .extend([unsynced(1, Index::MAX, 10), unsynced(2, 7, 8)]);
         assert!(saving.reaches(7) && !saving.reaches(8));
         assert!(saving.next_done(1).is_some() && saving.next_done(1).is_none());
         assert!(saving.reaches(7) && !saving.reaches(8));

@@ -1,10 +1,31 @@
-//! What the members' disks have room for, taken together.
+//! Combines the members' disk reports into one figure per mark: how much more may be stored.
 //!
-//! New work follows the tightest member. The other marks follow a majority, so that a disk which
-//! another program has filled costs only its member. They also follow the size of each voter's disk,
-//! so that the cluster's own data never outgrows the smallest.
+//! Every member stores the same data, but their disks differ. If the fullest disk decided
+//! everything, a runaway log file on one machine would stop the whole cluster. If a majority
+//! decided everything, the cluster's own data could outgrow the smallest disk. So there are three
+//! ways to combine the reports:
 //!
-//! A member that is down may keep writes waiting, but is never a reason to discard data.
+//! - **New jobs use the minimum** of all members (`of_tightest`).
+//! - **Keys and follow-up jobs use a quorum**: the most that a majority of the voters has room for
+//!   (`of_majority`). No voter's disk may be too small for that even without other programs' files.
+//! - **Data that would be discarded**, such as results, is judged as if the fullest minority of the
+//!   voters had no files of other programs (`ignoring_minority`).
+//!
+//! For example, the state needs 500 MiB on each disk. New jobs must leave 256 MiB free, and keys
+//! 64 MiB. Another program has filled the disk of member A. The *headroom* is what is left below a
+//! mark, in MiB:
+//!
+//! | | A | B | C | cluster | cluster while B is down |
+//! |---|---|---|---|---|---|
+//! | capacity | 500 | 1,000 | 2,000 | | |
+//! | headroom for new jobs | -256 | 244 | 1,244 | -256 | -256 |
+//! | headroom for keys | -64 | 436 | 1,436 | 436 | -64 |
+//! | headroom for results | ample | 244 | 1,244 | 244 | 1,244 |
+//!
+//! The last column shows why the last two ways both exist. While B is down, every commit needs A,
+//! so keys must stop. A client can repeat a rejected write later, but a dropped result is gone for
+//! good. So a member that is down can be the reason for rejecting writes, but never for discarding
+//! data.
 
 use conclave_proto::internal::VolumeReport;
 use smallvec::SmallVec;
@@ -18,15 +39,16 @@ use crate::{
 
 /// Bulk data may take 1/n of the free space per second through each member. Disks are measured once
 /// per second, so even all voters together cannot fill one between two measurements.
-const FREE_PARTS_PER_SECOND: u64 = 16;
+const RATE_DIVISOR: u64 = 16;
 /// Bulk data may always take 1/n of a log segment per second: 2 MiB. That exceeds a command of the
 /// default maximum size, so queues can still drain on a nearly full disk.
-const SEGMENT_PARTS_PER_SECOND: u64 = 8;
-/// Without room for follow-up jobs, a pipeline's next stage may have 1/n of the reserve: 4 MiB.
-/// That is enough for a stage with workers, while one without them takes little of the disk.
-const RESERVE_PARTS_STAGE: u64 = 64;
+const RATE_MIN_DIVISOR: u64 = 8;
+/// While a disk has no room for follow-up jobs, they may enlarge only queues below 1/n of the
+/// reserve: 4 MiB. That is enough for a queue with workers, and a queue without workers takes
+/// little of the disk.
+const SMALL_QUEUE_DIVISOR: u64 = 64;
 
-/// A limit that disks can lower.
+/// The kinds of limit that disks can lower: for new jobs, for follow-up jobs, and for keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     Ceiling,
@@ -35,7 +57,7 @@ pub(crate) enum Mark {
 }
 
 impl Mark {
-    /// Where it is on ample disks.
+    /// The value of this mark if the disks have ample space.
     pub(crate) fn of_quota(self, quota: u64) -> u64 {
         match self {
             Self::Ceiling => quota - quota / limits::QUOTA_PARTS_FREE,
@@ -55,12 +77,12 @@ impl Mark {
 
 /// The bytes on disk that are left below a mark; negative beyond it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Spare {
+pub(crate) struct Headroom {
     pub(crate) checkpoints: i64,
     pub(crate) payloads: i64,
 }
 
-impl Spare {
+impl Headroom {
     pub(super) fn least(self) -> i64 {
         self.checkpoints.min(self.payloads)
     }
@@ -77,7 +99,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(super) fn spare(&self, mark: Mark, need: Need) -> Spare {
+    pub(super) fn headroom(&self, mark: Mark, need: Need) -> Headroom {
         let left = |volume: VolumeReport, needed: u64| {
             let taken = mark.kept_free(volume).saturating_add(needed);
             signed(volume.capacity_bytes) - signed(taken)
@@ -87,13 +109,13 @@ impl Member {
             Some(packs) => (left(self.volumes.data, state), left(packs, need.payloads)),
             None => [left(self.volumes.data, state + need.payloads); 2].into(),
         };
-        Spare {
+        Headroom {
             checkpoints,
             payloads,
         }
     }
 
-    /// The same member if its disks had no other files.
+    /// This member as it would be if other programs had no files on its disks.
     fn unshared(&self) -> Self {
         let volumes = self.volumes.map(|it| VolumeReport {
             slack_bytes: it.slack_bytes.saturating_add(it.foreign_bytes),
@@ -104,7 +126,7 @@ impl Member {
     }
 }
 
-/// The latest reports. A member without one sets no limit, and is no part of a majority.
+/// The latest reports. A member without a report sets no limit, and is not part of any majority.
 #[derive(Debug, Default)]
 pub(crate) struct Disks {
     pub(crate) members: Vec<Member>,
@@ -116,32 +138,32 @@ pub(crate) struct Disks {
 
 impl Disks {
     /// What is left below a mark, for a state with this need.
-    pub(crate) fn spare(&self, mark: Mark, need: Need) -> Spare {
-        let of = |part: fn(Spare) -> i64| match mark {
-            Mark::Ceiling => self.of_tightest(|it| part(it.spare(mark, need))),
-            Mark::FollowUps | Mark::Keys => self.of_majority(|it| part(it.spare(mark, need))),
+    pub(crate) fn headroom(&self, mark: Mark, need: Need) -> Headroom {
+        let of = |part: fn(Headroom) -> i64| match mark {
+            Mark::Ceiling => self.of_tightest(|it| part(it.headroom(mark, need))),
+            Mark::FollowUps | Mark::Keys => self.of_majority(|it| part(it.headroom(mark, need))),
         };
-        Spare {
+        Headroom {
             checkpoints: of(|it| it.checkpoints),
             payloads: of(|it| it.payloads),
         }
     }
 
     /// The size up to which follow-up jobs may enlarge a queue, if any disk is beyond their mark.
-    pub(crate) fn stage_bytes(&self, need: Need) -> Option<u64> {
+    pub(crate) fn small_queue_bytes(&self, need: Need) -> Option<u64> {
         let limit = |member: &Member| {
-            let spare = member.spare(Mark::FollowUps, need);
-            let bytes = member.volumes.of_packs().reserve_bytes / RESERVE_PARTS_STAGE;
-            (spare.least() < 0).then_some(bytes.max(1))
+            let headroom = member.headroom(Mark::FollowUps, need);
+            let bytes = member.volumes.of_packs().reserve_bytes / SMALL_QUEUE_DIVISOR;
+            (headroom.least() < 0).then_some(bytes.max(1))
         };
         self.members.iter().filter_map(limit).min()
     }
 
-    /// The voters' disks, as if other programs had no files on the fullest of them. Those are as
-    /// many as cannot make a majority: one of three, or two of five.
+    /// Returns the voters' disks as if other programs had no files on the fullest minority of them:
+    /// one of three, or two of five.
     pub(crate) fn ignoring_minority(&self, need: Need) -> Self {
         let mut members = Vec::from_iter(self.members.iter().copied().filter(|it| it.votes));
-        members.sort_by_key(|it| it.spare(Mark::Ceiling, need).least());
+        members.sort_by_key(|it| it.headroom(Mark::Ceiling, need).least());
         for member in members.iter_mut().take(self.voters / 2) {
             *member = member.unshared();
         }
@@ -150,9 +172,9 @@ impl Disks {
 
     /// How fast one member may add bulk data to the logs, which also store rejected commands.
     pub(crate) fn rates(&self, segment_bytes: u64) -> Rates {
-        let slowest = segment_bytes / SEGMENT_PARTS_PER_SECOND;
+        let slowest = segment_bytes / RATE_MIN_DIVISOR;
         let rate = |for_log: i64, for_all: i64| Rate {
-            bytes_per_second: (for_all.unsigned_abs() / FREE_PARTS_PER_SECOND).max(slowest),
+            bytes_per_second: (for_all.unsigned_abs() / RATE_DIVISOR).max(slowest),
             is_exhausted: for_log < signed(segment_bytes),
         };
         let for_log = |it: &Member| signed(it.volumes.data.slack_bytes);
@@ -169,7 +191,9 @@ impl Disks {
         self.members.iter().map(figure).min().unwrap_or(i64::MAX)
     }
 
-    /// What the best majority of the reporting voters has, and each voter's disk would have if unshared.
+    /// Returns the highest value of `figure` that a majority of the voters reaches, or the lowest
+    /// value if fewer have reported. It is capped at what each voter would have without other
+    /// programs' files.
     fn of_majority(&self, figure: impl Fn(&Member) -> i64) -> i64 {
         let voters = self.members.iter().filter(|it| it.votes);
         let mut figures = SmallVec::<[i64; 8]>::from_iter(voters.clone().map(&figure));
@@ -219,15 +243,15 @@ mod tests {
         }
     }
 
-    fn spare(disks: &Disks) -> [i64; 3] {
-        [Mark::Ceiling, Mark::FollowUps, Mark::Keys].map(|it| disks.spare(it, NEED).checkpoints)
+    fn headroom(disks: &Disks) -> [i64; 3] {
+        [Mark::Ceiling, Mark::FollowUps, Mark::Keys].map(|it| disks.headroom(it, NEED).checkpoints)
     }
 
     #[test]
     fn a_disk_that_another_program_has_filled_stops_only_jobs() {
         let disks = disks(&[(500, 9_000), (1_000, 0), (2_000, 0)]);
-        assert_eq!(spare(&disks), [-256, 372, 436]);
-        assert_eq!(disks.stage_bytes(NEED), Some(4));
+        assert_eq!(headroom(&disks), [-256, 372, 436]);
+        assert_eq!(disks.small_queue_bytes(NEED), Some(4));
         let Rates { jobs, others } = disks.rates(16);
         let rates = [jobs, others].map(|it| (it.bytes_per_second, it.is_exhausted));
         assert_eq!(rates, [(2, true), (31, false)]);
@@ -236,7 +260,7 @@ mod tests {
     #[test]
     fn data_is_discarded_only_for_a_majority_or_a_disk_that_is_too_small() {
         let (filled, ample) = ((500, 9_000), (2_000, 0));
-        let lacks_room = |reported: &[_]| spare(&disks(reported).ignoring_minority(NEED))[0] < 0;
+        let lacks_room = |reported: &[_]| headroom(&disks(reported).ignoring_minority(NEED))[0] < 0;
         assert!(!lacks_room(&[ample, filled, ample]) && !lacks_room(&[ample, filled]));
         assert!(lacks_room(&[filled, ample, filled]) && lacks_room(&[(500, 0), ample, ample]));
     }
@@ -246,8 +270,8 @@ mod tests {
         let too_small = disks(&[(500, 0), (1_000, 0), (2_000, 0)]);
         let needed = disks(&[(500, 9_000), (2_000, 0)]);
         for disks in [too_small, needed] {
-            assert_eq!(spare(&disks), [-256, -128, -64]);
+            assert_eq!(headroom(&disks), [-256, -128, -64]);
         }
-        assert_eq!(spare(&disks(&[])), [i64::MAX; 3]);
+        assert_eq!(headroom(&disks(&[])), [i64::MAX; 3]);
     }
 }

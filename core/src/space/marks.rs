@@ -1,13 +1,32 @@
-//! Turns the leader's settings and the members' disks into the marks of an entry.
+//! Turns the leader's settings and the members' disks into the marks that it stamps on an entry.
 //!
-//! Applying must not look at a disk, so the leader expresses the disks as sizes of the state. If the
-//! state takes 100 MiB, and a disk has 30 MiB to spare above its reserve, the state may grow by
-//! 10 MiB, since it is in three checkpoints. The ceiling is then 110 MiB, unless the quota allows less.
+//! Applying must give the same result on every member, so it cannot look at a disk. The leader
+//! therefore expresses the disks as *marks*: sizes of the state at which a kind of write stops.
+//! Suppose that the state takes 100 MiB, and the fullest disk has 30 MiB of headroom above its
+//! reserve. The state is in three checkpoints, so it may grow by 10 MiB. The ceiling is then
+//! 110 MiB, unless the quota allows less.
+//!
+//! | type | what it is |
+//! |---|---|
+//! | [`Mark`] | names a kind of mark: the ceiling, that for follow-up jobs, or that for keys |
+//! | [`Limits`] | the calculator in this file, which holds the state, the settings and the disks |
+//! | [`Marks`] | in an entry: the marks above the ceiling, which has a field of its own |
+//! | [`MajorityMarks`] | in [`Marks`]: a second set, for data that is dropped if it does not fit |
+//! | [`QueueDisk`] | in an entry: the ceiling for payloads, and what determines it |
+//! | [`DiskRoom`] | a [`QueueDisk`] together with the current size of the payloads |
+//!
+//! Zero never means that there is no space, so a mark that a full disk sets is at least 1:
+//!
+//! - A size of 0 in [`Marks`] means that no disk has lowered that mark, so that its default
+//!   applies.
+//! - A ceiling of 0 for payloads means that payloads are turned off, and job bodies stay in the
+//!   state.
+//! - A ceiling of 0 for the state identifies an entry from before apply version 7.
 
 use conclave_proto::internal::{MajorityMarks, Marks, QueueDisk, queue_disk::Bound};
 
 use super::{
-    CHECKPOINTS, DiskRoom, Disks, Footprint, Mark, Need, Report, Spare, is_short, kept_bytes,
+    CHECKPOINTS, DiskRoom, Disks, Footprint, Headroom, Mark, Need, Report, is_short, kept_bytes,
 };
 use crate::{limits, machine::View};
 
@@ -25,7 +44,7 @@ pub(crate) struct Settings {
     pub(crate) payloads: Option<QueueDisk>,
 }
 
-/// The limits that a member would stamp now.
+/// Computes the limits that this member would stamp on an entry now.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits<'a> {
     pub(super) state: View<'a>,
@@ -33,8 +52,8 @@ pub(crate) struct Limits<'a> {
     pub(super) settings: Settings,
     pub(super) disks: &'a Disks,
     pub(super) need: Need,
-    /// Below the ceiling.
-    pub(super) spare: Spare,
+    /// The headroom below the ceiling.
+    pub(super) headroom: Headroom,
 }
 
 impl<'a> Limits<'a> {
@@ -44,14 +63,14 @@ impl<'a> Limits<'a> {
         disks: &'a Disks,
     ) -> Self {
         let need = Need::of(&state, footprint);
-        let spare = disks.spare(Mark::Ceiling, need);
+        let headroom = disks.headroom(Mark::Ceiling, need);
         Self {
             state,
             footprint,
             settings,
             disks,
             need,
-            spare,
+            headroom,
         }
     }
 
@@ -73,7 +92,7 @@ impl<'a> Limits<'a> {
     }
 
     pub(crate) fn disks_reject_keys(&self) -> bool {
-        self.spare.checkpoints < 0 && self.disks.spare(Mark::Keys, self.need).checkpoints < 0
+        self.headroom.checkpoints < 0 && self.disks.headroom(Mark::Keys, self.need).checkpoints < 0
     }
 
     fn is_disk_short(&self) -> bool {
@@ -82,14 +101,14 @@ impl<'a> Limits<'a> {
 
     /// Whether some disk stops the largest queues, or is about to.
     pub(super) fn is_free_space_short(&self) -> bool {
-        let (ceiling, room) = (self.lowered(Mark::Ceiling, self.spare), self.disk_room());
+        let (ceiling, room) = (self.lowered(Mark::Ceiling, self.headroom), self.disk_room());
         // Even an empty queue is too large if a single put takes half of the room.
-        self.spare.least() <= 2 * limits::COMMAND_BYTES_MAX as i64
+        self.headroom.least() <= 2 * limits::COMMAND_BYTES_MAX as i64
             || ceiling.is_some_and(|it| is_short(self.projected_bytes(), it))
             || room.is_bound_by_free_space() && self.are_payloads_near(room.limit_bytes())
     }
 
-    /// Whether the operator's limit for payloads does.
+    /// Whether the operator's limit for payloads stops the largest queues, or is about to.
     pub(super) fn is_setting_short(&self) -> bool {
         (self.settings.payloads).is_some_and(|it| self.are_payloads_near(it.limit_bytes))
     }
@@ -107,21 +126,21 @@ impl<'a> Limits<'a> {
 
     /// The ceiling for the projected size. Never 0.
     pub(crate) fn ceiling(&self) -> u64 {
-        let lowered = self.lowered(Mark::Ceiling, self.spare);
+        let lowered = self.lowered(Mark::Ceiling, self.headroom);
         lowered.unwrap_or_else(|| Mark::Ceiling.of_quota(self.settings.quota).max(1))
     }
 
     /// The ceiling for payloads.
     pub(crate) fn queue_disk(&self) -> Option<QueueDisk> {
         let setting = self.settings.payloads?;
-        let limit_bytes = self.payloads_mark(self.spare);
+        let limit_bytes = self.payloads_mark(self.headroom);
         // With a setting of 0, bodies are part of the state.
         let is_lowered = match setting.limit_bytes {
-            0 => self.lowered(Mark::Ceiling, self.spare).is_some(),
+            0 => self.lowered(Mark::Ceiling, self.headroom).is_some(),
             setting => limit_bytes < setting,
         };
         let bound = match is_lowered {
-            _ if self.spare.checkpoints <= 0 => Bound::Full,
+            _ if self.headroom.checkpoints <= 0 => Bound::Full,
             true => Bound::FreeSpace,
             false => Bound::Setting,
         };
@@ -135,15 +154,16 @@ impl<'a> Limits<'a> {
     /// The marks above the ceilings.
     pub(crate) fn marks(&self) -> Marks {
         let disks = self.disks;
-        let [follow_ups, keys] = [Mark::FollowUps, Mark::Keys].map(|it| disks.spare(it, self.need));
+        let [follow_ups, keys] =
+            [Mark::FollowUps, Mark::Keys].map(|it| disks.headroom(it, self.need));
         let payloads = Some(self.payloads_mark(follow_ups));
-        let payloads = payloads.filter(|it| *it != self.payloads_mark(self.spare));
+        let payloads = payloads.filter(|it| *it != self.payloads_mark(self.headroom));
         Marks {
             counts_history: self.settings.counts_history,
             follow_ups_bytes: self.lowered(Mark::FollowUps, follow_ups).unwrap_or(0),
             keys_bytes: self.lowered(Mark::Keys, keys).unwrap_or(0),
             follow_up_payloads_bytes: payloads.unwrap_or(0),
-            stage_bytes: disks.stage_bytes(self.need).unwrap_or(0),
+            stage_bytes: disks.small_queue_bytes(self.need).unwrap_or(0),
             of_majority: None,
         }
     }
@@ -151,7 +171,7 @@ impl<'a> Limits<'a> {
     /// The marks for [`Disks::ignoring_minority`], unless they would make no difference.
     pub(crate) fn majority_marks(&self) -> Option<MajorityMarks> {
         // Far from the ceilings, the threshold admits any command.
-        if self.spare.least() > AMPLE_BYTES && !self.is_disk_short() {
+        if self.headroom.least() > AMPLE_BYTES && !self.is_disk_short() {
             return None;
         }
         let disks = self.disks.ignoring_minority(self.need);
@@ -159,24 +179,25 @@ impl<'a> Limits<'a> {
         let marks = limits.marks();
         Some(MajorityMarks {
             ceiling_bytes: limits.ceiling(),
-            payloads_bytes: limits.payloads_mark(limits.spare),
+            payloads_bytes: limits.payloads_mark(limits.headroom),
             follow_ups_bytes: marks.follow_ups_bytes,
             stage_bytes: marks.stage_bytes,
         })
     }
 
     /// The mark for the projected size, if the disks allow less than the quota. Never 0.
-    fn lowered(&self, mark: Mark, spare: Spare) -> Option<u64> {
-        let growth = spare.checkpoints.div_euclid(CHECKPOINTS.cast_signed());
+    fn lowered(&self, mark: Mark, headroom: Headroom) -> Option<u64> {
+        let growth = headroom.checkpoints.div_euclid(CHECKPOINTS.cast_signed());
         let on_disk = self.projected_bytes().saturating_add_signed(growth).max(1);
         (on_disk < mark.of_quota(self.settings.quota)).then_some(on_disk)
     }
 
-    /// It is 0 only if the setting is, since that keeps new bodies in memory.
-    fn payloads_mark(&self, spare: Spare) -> u64 {
+    /// The mark for the total size of the payloads. It is 0 only if the setting is 0, because that
+    /// value turns payloads off.
+    fn payloads_mark(&self, headroom: Headroom) -> u64 {
         let used = self.footprint.payload_bytes;
         let setting = self.settings.payloads.map_or(0, |it| it.limit_bytes);
-        setting.min(used.saturating_add_signed(spare.payloads).max(1))
+        setting.min(used.saturating_add_signed(headroom.payloads).max(1))
     }
 
     pub(super) fn projected_bytes(&self) -> u64 {

@@ -1,4 +1,26 @@
-//! What a member concludes from measuring its own disks.
+//! Turns a measurement of this member's disks into the report that it sends to the other members.
+//!
+//! Free space alone would mislead the leader. Some of it is already spoken for by the next
+//! checkpoint, while some of the used space is old log that can be deleted. A member that is behind
+//! also has small files, and would seem to have more room than it will once it has caught up.
+//!
+//! For example, a member has a disk of 8,000 MiB, with 1,000 MiB free. Its log takes 192 MiB, of
+//! which 160 MiB are old segments. Its packs take 600 MiB, of which 500 MiB are live. Its
+//! checkpoints take 200 MiB, and will need 300 MiB for the current state.
+//!
+//! | term | meaning | MiB |
+//! |---|---|---|
+//! | owed | how much the member's files have yet to grow for the current state | 300 - 200 = 100 |
+//! | slack | the free space less what is owed; the log can grow into it | 1,000 - 100 = 900 |
+//! | usable | the member's files that hold live data or can be freed | 160 + 500 + 200 = 860 |
+//! | capacity | free plus usable: the most that the state can take on disk | 1,000 + 860 = 1,860 |
+//! | foreign | the files of other programs | 8,000 - 1,000 - 992 = 6,008 |
+//! | reserve | what new jobs must leave free | 256 |
+//! | floor | what even keys must leave free, so that the log can get another segment | 20 |
+//!
+//! The leader subtracts what its own state needs from the capacity, to find how much more may be
+//! stored (see `disks`). The slack determines how fast the log may grow. Once the slack is down to
+//! the reserve, the member also tries to free space by itself (see [`Relief`]).
 
 use conclave_proto::internal::VolumeReport;
 
@@ -9,16 +31,16 @@ use crate::{disk::Volume, planted};
 /// keys and locks go on, and the log grow until a checkpoint shortens it.
 const RESERVE_SEGMENTS: u64 = 16;
 /// The reserve is at most 1/n of the disk, so that a small disk still has room for jobs.
-const DISK_PARTS_RESERVE: u64 = 4;
+const RESERVE_MAX_DIVISOR: u64 = 4;
 /// The log has allocated its current segment and the next.
 const ALLOCATED_SEGMENTS: u64 = 2;
 
 /// A figure for the file system with the log and the checkpoints, and for that with the packs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Volumes<T> {
-    /// The one of the data directory.
+    /// The figure for the file system of the data directory.
     pub data: T,
-    /// `None` unless the operator has given the packs their own.
+    /// `None` unless the operator has given the packs a file system of their own.
     pub packs: Option<T>,
 }
 
@@ -27,7 +49,7 @@ pub struct Volumes<T> {
 pub struct Measurement {
     /// The file systems.
     pub volumes: Volumes<Volume>,
-    /// The size of a segment of the log, to which the reserve and the slowest pace are proportional.
+    /// The size of a log segment. The reserve and the lowest rate limit are proportional to it.
     pub segment_bytes: u64,
     /// The segments before the current one.
     pub old_log_bytes: u64,
@@ -35,7 +57,7 @@ pub struct Measurement {
     pub checkpoint_bytes: u64,
     /// The files of the packs.
     pub pack_bytes: u64,
-    /// The payloads in them that are not known to be dead.
+    /// The payloads in the packs that are not known to be dead.
     pub packed_bytes: u64,
 }
 
@@ -45,19 +67,21 @@ pub enum Tightness {
     /// More than its reserve.
     #[default]
     Ample,
-    /// At least half of that.
+    /// Between half of the reserve and the whole reserve.
     InReserve,
-    /// Even less.
+    /// Less than half of the reserve.
     Full,
 }
 
 /// How a member with a tight disk frees space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relief {
-    /// It writes a checkpoint. With writes rejected, too little may be logged for one to become due.
+    /// The member writes a checkpoint, after which it can delete old log segments. While writes are
+    /// rejected, too little may be logged for a checkpoint to become due otherwise.
     Checkpoint,
-    /// None fits, so the log would grow until the member ends. It gives up its older checkpoint and
-    /// the log before the newer, which only serve in case that one is corrupt.
+    /// No checkpoint fits, so the log would grow until the member has to exit. The member deletes
+    /// its older checkpoint and the log before the newer one. Both are needed only if the newer
+    /// checkpoint is corrupt.
     DropFallback,
 }
 
@@ -88,11 +112,11 @@ impl<T: Copy> Volumes<T> {
 /// One kind of a member's files.
 #[derive(Clone, Copy)]
 struct Files {
-    /// What they take now.
+    /// What the files take now.
     bytes: u64,
-    /// The part of that which holds live data, or can be freed.
+    /// The part of `bytes` that holds live data, or can be freed.
     usable: u64,
-    /// What they have yet to grow by for the current state.
+    /// How much the files have yet to grow for the current state.
     owed: u64,
 }
 
@@ -112,13 +136,19 @@ impl Measurement {
         }
     }
 
-    /// `None` unless the disk is tight, and new checkpoints would free enough to be worth writing.
+    /// Returns how to free space, or `None` if the disk is not tight or too little would be freed.
     pub(crate) fn relief(&self, need: Need) -> Option<Relief> {
         let data = self.report(need).data;
         let outdated = self.checkpoint_bytes.saturating_sub(need.checkpoints());
+        // `worth` is the least that a checkpoint must free to be worth writing.
         let worth = match self.segment_bytes.checked_sub(data.slack_bytes) {
-            // That much lets new work in again.
+            // The log has no room for another segment, so the rate limiter rejects large commands
+            // until the lacking bytes are freed. The lower bound, usually 1 MiB, prevents a
+            // checkpoint for every few bytes. The upper bound, usually 8 MiB, is the least that the
+            // next case demands, so that a fuller disk never waits for a larger gain.
             Some(lacking) => lacking.clamp(self.segment_bytes / 16, self.segment_bytes / 2),
+            // The checkpoint must free as much as it writes or double the slack, and in either case
+            // free at least half a segment.
             None => (need.encoded.min(data.slack_bytes)).max(self.segment_bytes / 2),
         };
         let is_needed = Tightness::of(data) > Tightness::Ample
@@ -135,7 +165,7 @@ impl Measurement {
         let freeable = self.checkpoint_bytes + self.old_log_bytes;
         Files {
             bytes: freeable + ALLOCATED_SEGMENTS * self.segment_bytes,
-            // Only another checkpoint frees anything.
+            // Old files can be deleted only after a new checkpoint, so they count only if one fits.
             usable: match need.encoded.min(owed) < self.volumes.data.free_bytes {
                 true => freeable,
                 false => self.checkpoint_bytes.min(need.checkpoints()),
@@ -145,7 +175,8 @@ impl Measurement {
     }
 
     fn pack_files(&self, need: Need) -> Files {
-        // The packs learn of deaths later, and a snapshot may keep those payloads for long.
+        // The packs may still count payloads that have died: they learn of that with a delay, and a
+        // snapshot in progress can keep such payloads for long.
         let usable = self.packed_bytes.min(need.payloads);
         Files {
             bytes: self.pack_bytes,
@@ -157,7 +188,8 @@ impl Measurement {
     fn report_on(&self, volume: Volume, files: &[Files]) -> VolumeReport {
         let sum = |bytes: fn(&Files) -> u64| files.iter().map(bytes).sum::<u64>();
         let (free, total) = (volume.free_bytes, volume.total_bytes);
-        let reserve_bytes = (RESERVE_SEGMENTS * self.segment_bytes).min(total / DISK_PARTS_RESERVE);
+        let reserve_bytes =
+            (RESERVE_SEGMENTS * self.segment_bytes).min(total / RESERVE_MAX_DIVISOR);
         VolumeReport {
             slack_bytes: free.saturating_sub(sum(|it| it.owed)),
             reserve_bytes,

@@ -4,7 +4,9 @@
 //! rejected, say, because the disks of `a` and `b` lack 200 MiB. Every member has the disks' reports, so
 //! it can work that out for the status, the log and the text of an error. No decision depends on it.
 
-use super::{CHECKPOINTS, EarlyCompaction, Limits, Mark, Member, history, kept_bytes, locks_share};
+use super::{
+    CHECKPOINTS, EarlyCompaction, Limits, Mark, Member, kept_bytes, locks_share, past_versions,
+};
 use crate::ids::NodeId;
 
 /// The threshold always leaves some room. With less than this, it admits no job even to a new queue.
@@ -144,9 +146,9 @@ impl Limits<'_> {
     fn stopped_by_disks(&self) -> Option<Stopped> {
         if self.disks_reject_keys() {
             Some(Stopped::Keys)
-        } else if self.spare.checkpoints <= (CHECKPOINTS * ROOM_BYTES_MIN).cast_signed() {
+        } else if self.headroom.checkpoints <= (CHECKPOINTS * ROOM_BYTES_MIN).cast_signed() {
             Some(Stopped::Jobs)
-        } else if self.spare.payloads <= ROOM_BYTES_MIN.cast_signed() {
+        } else if self.headroom.payloads <= ROOM_BYTES_MIN.cast_signed() {
             Some(Stopped::LargeJobs)
         } else {
             self.is_free_space_short().then_some(Stopped::LargeQueues)
@@ -155,18 +157,18 @@ impl Limits<'_> {
 
     fn full_disks(&self) -> FullDisks {
         let describe = |member: &Member| {
-            let spare = member.spare(Mark::Ceiling, self.need);
+            let headroom = member.headroom(Mark::Ceiling, self.need);
             FullDisk {
                 member: member.id,
-                lacking_bytes: spare.least().min(0).unsigned_abs(),
-                is_of_payloads: spare.payloads < spare.checkpoints,
+                lacking_bytes: headroom.least().min(0).unsigned_abs(),
+                is_of_payloads: headroom.payloads < headroom.checkpoints,
                 refuses_writes: member.refuses_writes,
             }
         };
-        let of_state = self.spare.checkpoints == self.spare.least();
-        let history = u64::from(of_state) * history::bytes_on_disk(self.state.keyspace);
+        let of_state = self.headroom.checkpoints == self.headroom.least();
+        let history = u64::from(of_state) * past_versions::bytes_on_disk(self.state.keyspace);
         // Near the ceiling, this asks for at least as much as is left.
-        let needed = self.spare.least().unsigned_abs();
+        let needed = self.headroom.least().unsigned_abs();
         let reporting = self.disks.members.iter().filter(|it| it.votes).count();
         FullDisks {
             disks: self.fullest().into_iter().map(describe).collect(),
@@ -179,10 +181,10 @@ impl Limits<'_> {
     /// The members whose disks are beyond the ceiling, or else the one that comes closest.
     fn fullest(&self) -> Vec<&Member> {
         let all = self.disks.members.iter();
-        let spare = |it: &&Member| it.spare(Mark::Ceiling, self.need).least();
-        match self.spare.least() <= 0 {
-            true => Vec::from_iter(all.filter(|it| spare(it) <= 0)),
-            false => Vec::from_iter(all.min_by_key(spare)),
+        let headroom = |it: &&Member| it.headroom(Mark::Ceiling, self.need).least();
+        match self.headroom.least() <= 0 {
+            true => Vec::from_iter(all.filter(|it| headroom(it) <= 0)),
+            false => Vec::from_iter(all.min_by_key(headroom)),
         }
     }
 }

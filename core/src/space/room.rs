@@ -1,24 +1,54 @@
-//! The threshold that decides whether a consumer may grow, and its exceptions for follow-up jobs.
+//! The threshold that stops the largest queue first as space runs out.
+//!
+//! If all queues could grow up to one common ceiling, a queue without workers would take all the
+//! space, and healthy queues would stop with it. A fixed share for each queue would waste most of
+//! the space when there is only one. So the size that a *consumer*, such as a queue, may reach
+//! depends on the *room*, which is the space that is still left below the ceiling:
+//!
+//! ```text
+//! size <= max(room, 64 × room² / ceiling)
+//! ```
+//!
+//! With a ceiling of 1,920 MiB, three queues that lose their workers one after the other stop like
+//! this:
+//!
+//! | queue | stops at | room left | room left if the rule were `size <= 8 × room` |
+//! |---|---|---|---|
+//! | first | 1,695 MiB | 225 MiB | 213 MiB |
+//! | second | 157 MiB | 69 MiB | 24 MiB |
+//! | third | 36 MiB | 33 MiB | 3 MiB |
+//!
+//! The last column shows why the threshold is quadratic. A stuck queue never returns its space, so
+//! under a linear rule each one would take 8/9 of what is left. Here the multiple of the room falls
+//! with the room, down to 1. The first queue can use most of the space, and later ones still leave
+//! some for healthy queues.
+//!
+//! Follow-up jobs may exceed the threshold, since a full pipeline could otherwise never drain.
+//! [`Room`] has their limits too, and `primitives/src/queue/space/follow_ups.rs` has the rule that
+//! uses them.
 
 use super::DiskRoom;
 use crate::planted;
 
-/// A consumer is small up to 1/n of the space. Follow-up jobs have about 1/32 of it beyond the
-/// ceiling, so a few stages of a pipeline fit there. Changing it needs a new apply version.
-const PARTS_SMALL: u64 = 128;
+/// A consumer is small up to 1/n of the space. Follow-up jobs may use about 1/32 of the space
+/// beyond the ceiling, so a few small queues of a pipeline fit there. Changing it needs a new apply
+/// version.
+const SMALL_CONSUMER_DIVISOR: u64 = 128;
 
-/// The limits for one resource, and its use before a command. In all methods, `total` is what the
-/// whole command adds to that use.
+/// The limits for one resource, either the state or the payloads, and its use before a command. In
+/// all methods, `total` is what the whole command adds to that use.
 #[derive(Clone, Copy, Debug)]
 pub struct Room {
     pub(super) used: u64,
     pub(super) ceiling: u64,
+    /// The mark for follow-up jobs.
     pub(super) follow_ups: u64,
     /// The limit even for follow-up jobs that add little to a small queue. No disk lowers it.
     pub(super) hard_limit: u64,
-    /// While some disk is beyond the mark for follow-up jobs, they may go only to a queue below this
-    /// size, usually 4 MiB. That is enough for a pipeline's next stage if it has workers. Otherwise 0.
-    pub(super) stage: u64,
+    /// While some disk is beyond the mark for follow-up jobs, only a queue below this size counts
+    /// as small. It is usually 4 MiB, which is enough for a pipeline's next queue if that has
+    /// workers. 0 while all disks have room for follow-up jobs.
+    pub(super) small_below: u64,
     pub(super) factor: u64,
 }
 
@@ -39,7 +69,7 @@ impl Room {
             ceiling: limit.limit_bytes(),
             follow_ups: limit.limit_bytes(),
             hard_limit: u64::MAX,
-            stage: 0,
+            small_below: 0,
             factor: Self::PAYLOADS_FACTOR,
         }
     }
@@ -58,15 +88,15 @@ impl Room {
 
     /// Whether a consumer is so small that follow-up jobs may pass its threshold.
     pub fn is_small(&self, size: u64) -> bool {
-        match self.stage {
-            0 => size <= self.follow_ups.max(self.used) / PARTS_SMALL,
-            stage => size < stage,
+        match self.small_below {
+            0 => size <= self.follow_ups.max(self.used) / SMALL_CONSUMER_DIVISOR,
+            small_below => size < small_below,
         }
     }
 
     /// Whether some disk is so full that only small consumers may write to it.
     pub fn is_only_for_small(&self) -> bool {
-        self.stage != 0
+        self.small_below != 0
     }
 
     /// Whether the command stays below the mark of follow-up jobs.
@@ -74,7 +104,11 @@ impl Room {
         self.after(total) <= self.follow_ups
     }
 
-    /// Whether it leaves at least half of the locks' share.
+    /// Whether the command stays below the limit for moving jobs along a pipeline.
+    ///
+    /// A worker *moves* a job when it finishes the job and enqueues a follow-up job of about the
+    /// same size. A move to a small queue may exceed even the mark for follow-up jobs, but must
+    /// leave half of the space that locks have beyond the quota.
     pub fn admits_moves(&self, total: i64) -> bool {
         self.after(total) <= self.hard_limit
     }
@@ -96,7 +130,7 @@ mod tests {
             ceiling,
             follow_ups: ceiling,
             hard_limit: ceiling,
-            stage: 0,
+            small_below: 0,
             factor,
         }
     }

@@ -1,7 +1,26 @@
-//! Today's rule for space: compares what is stored with the marks of the entry that is applied.
+//! The current rule for space: decides, while an entry is applied, whether a command's data fits.
 //!
 //! Members have different disks and may have different settings, yet all must reject the same
-//! commands. So this reads only the replicated state, and the marks that the leader has stamped.
+//! commands, or their states would diverge. So [`Shares`] reads only the replicated state and the
+//! marks that the leader has stamped on the entry. It compares each kind of write with its share of
+//! the space:
+//!
+//! | write | method | size that is compared |
+//! |---|---|---|
+//! | jobs | `state`, `payloads` | the projected size, and the payloads |
+//! | results, errors, scheduled jobs | `state_of_majority`, `payloads_of_majority` | the same |
+//! | keys | `admits_keys` | the projected size |
+//! | locks, elections, slots, sessions | `admits_locks` | only what is stored now |
+//!
+//! The projected size includes the space that is reserved for stored jobs to be claimed and to
+//! fail. Keys must not take that space. Locks ignore the reservation, so that a backlog cannot stop
+//! them. For example, an operator lowers the quota to 1,024 MiB while 900 MiB are stored and
+//! 200 MiB are reserved. Keys stop, since 1,100 MiB exceed their mark of 1,024 MiB. Locks go on,
+//! since 900 MiB are below their mark of 1,088 MiB.
+//!
+//! The `_of_majority` methods are for data that is dropped if it does not fit, because no client
+//! could send it again. They differ from the plain ones only if other programs fill a minority of
+//! the disks, or a learner's disk is the fullest.
 
 use conclave_proto::internal::Marks;
 
@@ -35,7 +54,7 @@ impl<'a> Shares<'a> {
             ceiling: self.state.system.ceiling_bytes,
             follow_ups: or(self.marks.follow_ups_bytes, Mark::FollowUps.of_quota(quota)),
             hard_limit: quota.saturating_add(locks_share(quota) / 2),
-            stage: self.marks.stage_bytes,
+            small_below: self.marks.stage_bytes,
             factor: Room::STATE_FACTOR,
         }
     }
@@ -46,13 +65,13 @@ impl<'a> Shares<'a> {
         let limit = DiskRoom::new(self.state.system.queue_disk, self.footprint.payload_bytes);
         Room {
             follow_ups: or(self.marks.follow_up_payloads_bytes, limit.limit_bytes()),
-            stage: self.marks.stage_bytes,
+            small_below: self.marks.stage_bytes,
             ..Room::of_payloads(limit)
         }
     }
 
-    /// Like [`Shares::state`], for data that is lost if it does not fit, since no caller could send it
-    /// again. It does not matter here if other programs have filled a minority of the disks.
+    /// Like [`Shares::state`], but for data that is lost if it does not fit, such as a job's
+    /// result. It ignores the files of other programs on a minority of the disks.
     pub fn state_of_majority(self) -> Room {
         self.marks.of_majority.map_or_else(
             || self.state(),
@@ -62,13 +81,14 @@ impl<'a> Shares<'a> {
                     marks.follow_ups_bytes,
                     Mark::FollowUps.of_quota(self.quota()),
                 ),
-                stage: marks.stage_bytes,
+                small_below: marks.stage_bytes,
                 ..self.state()
             },
         )
     }
 
-    /// The same for the ceiling of [`Shares::payloads`].
+    /// Like [`Shares::payloads`], but with a ceiling that ignores the files of other programs on a
+    /// minority of the disks.
     pub fn payloads_of_majority(self) -> Room {
         let room = self.payloads();
         let ceiling = (self.marks.of_majority).map_or(room.ceiling, |it| it.payloads_bytes);
@@ -80,22 +100,23 @@ impl<'a> Shares<'a> {
         self.state.system.ceiling_bytes < Mark::Ceiling.of_quota(self.quota())
     }
 
-    /// Whether locks stay within their mark with these further bytes. What jobs have reserved does
-    /// not count, so locks also go on beside a backlog that has reserved too much.
+    /// Whether locks stay within their mark if they add `bytes`. The space that is reserved for
+    /// jobs does not count, so that locks go on even if a backlog has reserved too much.
     #[inline]
     pub fn admits_locks(self, bytes: u64) -> bool {
         let size = kept_bytes(self.state, self.marks.counts_history);
         size + bytes <= self.quota().saturating_add(locks_share(self.quota()))
     }
 
-    /// Whether keys may grow. The write that crosses their mark passes, and may raise the alarm.
+    /// Whether keys may grow. This checks the size before the write, so the write that crosses the
+    /// mark still passes, and may raise the NOSPACE alarm.
     #[inline]
     pub(super) fn admits_keys(self) -> bool {
         self.projected_bytes() <= or(self.marks.keys_bytes, self.quota())
             || planted!(LetKeysTakeTheReserve)
     }
 
-    /// Whether the puts among these writes are beyond the mark of their tier.
+    /// Whether the puts among these writes must be rejected at the mark of their tier.
     #[inline]
     pub(super) fn stops(self, tier: Tier, writes: &[&Writes]) -> bool {
         let is_alarmed = self.state.system.is_out_of_space();
@@ -131,6 +152,7 @@ impl<'a> Shares<'a> {
     }
 }
 
+/// A mark of 0 means that no disk has lowered it, so that its default applies.
 fn or(stamped: u64, default: u64) -> u64 {
     if stamped == 0 { default } else { stamped }
 }

@@ -5,7 +5,7 @@
 
 use super::{
     State,
-    restored::{LARGE_REVISIONS_PER_S, beyond, by_clock_and_leap},
+    restored::{LARGE_REVISIONS_PER_S, beyond, by_clock_and_margin},
 };
 use crate::{
     auth::{Denied, Permit},
@@ -38,6 +38,6 @@ impl<M: Machine> State<M> {
 
 /// The revision at which a restored cluster continues.
 pub(super) fn first_revision_v4(saved: Revision, wall_ms: u64) -> Revision {
-    let (by_clock, leap) = by_clock_and_leap(wall_ms, LARGE_REVISIONS_PER_S);
-    beyond(saved, by_clock, leap)
+    let (by_clock, margin) = by_clock_and_margin(wall_ms, LARGE_REVISIONS_PER_S);
+    beyond(saved, by_clock, margin)
 }

@@ -1,7 +1,26 @@
-//! The first command on a state restored from a snapshot.
+//! Finishes a restore from a snapshot, so that the new cluster repeats no token, timestamp or
+//! session.
 //!
-//! The old cluster may have issued unknown tokens and timestamps after the snapshot, and the file
-//! may have been restored before. So both continue from the wall clock, which advances faster.
+//! The old cluster may have run on after the snapshot was taken. If the snapshot is at revision
+//! 1,000, a client may hold the fencing token 1,500. A new cluster that continued at 1,001 would
+//! issue tokens that storage systems reject as stale, and later issue 1,500 a second time. Nothing
+//! in the snapshot says how far the old cluster got, or whether the same file has been restored
+//! before.
+//!
+//! So the new cluster takes its first revision from the wall clock, at 65,536 revisions for each
+//! second since 2020. On 1 January 2027, that gives about 14.5 trillion. A cluster uses fewer
+//! revisions per second on average, so this number is above all that any earlier cluster has
+//! issued, even one that was itself restored. [`first_revision`] covers snapshots that are ahead of
+//! the clock.
+//!
+//! The first command after a restore therefore does the following:
+//!
+//! - It moves the revision forward in this way, unless the operator has chosen to keep the
+//!   revisions. Session IDs continue from the clock's revision in either case.
+//! - It moves the timestamps ahead of the clock.
+//! - It ends all native sessions, and so releases their locks and claims. Their clients may have
+//!   seen later state than the snapshot has. etcd's leases survive, as they do in etcd.
+//! - It replaces the key that signs login tokens, and records the lost interval in the history.
 
 use std::sync::Arc;
 
@@ -95,7 +114,8 @@ impl<M: Machine> State<M> {
         self.record(Category::Administration, restored);
     }
 
-    /// The old cluster may have continued after the snapshot. Returns from when on, if that is known.
+    /// Records in the history that the events between the snapshot and `until_ms` may be lost.
+    /// Returns the start of that interval, or 0 if it is not known.
     fn note_lost_time(&mut self, until_ms: u64) -> u64 {
         let since_ms = std::mem::take(&mut self.system.backup_ms);
         match self.system.apply_version() >= HISTORY_GAPS_SINCE {
@@ -123,8 +143,9 @@ fn revisions_per_s(revision: Revision) -> u64 {
     }
 }
 
-/// An operator's floor replaces the guess of how far the old cluster went, unless the snapshot
-/// itself shows that it is too low.
+/// Returns the first timestamp after a restore. `saved` is the end of the snapshot's reserved
+/// timestamps. A `floor` from the operator replaces the guess of how far the old cluster got,
+/// unless `saved` shows that the floor is too low.
 fn first_timestamp(saved: u64, floor: u64, wall_ms: u64) -> u64 {
     let lead = oracle::first_of(oracle::LEAD_MS_MAX);
     let by_clock = oracle::first_of(wall_ms) + lead;
@@ -134,22 +155,37 @@ fn first_timestamp(saved: u64, floor: u64, wall_ms: u64) -> u64 {
     }
 }
 
+/// Returns the first revision after restoring a snapshot whose revision is `saved`.
+///
+/// The result must exceed all revisions of the old cluster. It should also grow with time, so that
+/// a second restore of the same snapshot starts above the first. `by_clock` is the revision that
+/// the wall clock gives, and `margin` is one day's worth of revisions.
+///
+/// 1. Normally the snapshot is behind the clock, and `by_clock` meets both needs.
+/// 2. If the snapshot is ahead, some clock was wrong or the cluster outran the assumed rate. The
+///    snapshot is then assumed to be a day old, so the result must be at least `saved + margin`.
+///    That sum does not grow with time. If the snapshot is at most a day ahead,
+///    `by_clock + 2 * margin` does, and is high enough.
+/// 3. If the snapshot is further ahead, adding `by_clock` to that sum makes it grow with time. This
+///    skips years' worth of revisions, which is why the second case exists.
+///
+/// A second restore can still start lower if the clock has meanwhile come so close to the snapshot
+/// that another case applies.
 fn first_revision(saved: Revision, wall_ms: u64, apply_version: u32) -> Revision {
     if apply_version < RESTORE_NUMBERING_SINCE {
         return legacy::first_revision_v4(saved, wall_ms);
     }
-    let (by_clock, leap) = by_clock_and_leap(wall_ms, revisions_per_s(saved));
-    // Each case increases with time, so a second restore of the snapshot starts higher, unless the
-    // wall clock has meanwhile approached or passed the snapshot.
+    let (by_clock, margin) = by_clock_and_margin(wall_ms, revisions_per_s(saved));
     match saved.checked_sub(by_clock) {
         None => by_clock,
-        Some(ahead) if ahead <= leap => by_clock + 2 * leap,
-        Some(_) => saved + by_clock + leap,
+        Some(ahead) if ahead <= margin => by_clock + 2 * margin,
+        Some(_) => saved + by_clock + margin,
     }
 }
 
-/// At this rate, the revision that the wall clock has reached, and the revisions of [`ASSUMED_AGE_MS`].
-pub(super) fn by_clock_and_leap(wall_ms: u64, per_s: u64) -> (Revision, u64) {
+/// Returns the revision that the wall clock has reached at `per_s` revisions per second, and the
+/// number of revisions in [`ASSUMED_AGE_MS`].
+pub(super) fn by_clock_and_margin(wall_ms: u64, per_s: u64) -> (Revision, u64) {
     let in_ms = |ms: u64| ms.saturating_mul(per_s) / 1_000;
     (
         in_ms(wall_ms.saturating_sub(EPOCH_MS)),
@@ -157,10 +193,12 @@ pub(super) fn by_clock_and_leap(wall_ms: u64, per_s: u64) -> (Revision, u64) {
     )
 }
 
-pub(super) fn beyond(saved: u64, by_clock: u64, leap: u64) -> u64 {
+/// Returns the number that the clock gives, or `saved + margin` if the snapshot has reached that
+/// number.
+pub(super) fn beyond(saved: u64, by_clock: u64, margin: u64) -> u64 {
     match by_clock > saved {
         true => by_clock,
-        false => saved.saturating_add(leap),
+        false => saved.saturating_add(margin),
     }
 }
 

@@ -14,8 +14,8 @@ use crate::{
     replica::{
         AnswerBody, Failure,
         base::Base,
-        packing::packed,
         requests::{Arrived, LeaderRequest, ReplyTo, TimestampDemand},
+        splitting::split_commands,
     },
 };
 
@@ -32,7 +32,7 @@ impl Clients {
             return reject(base, arrived);
         };
         let commands = self.admit(base, leader, arrived.commands);
-        for (commands, _) in packed(commands, |_| 0) {
+        for (commands, _) in split_commands(commands, |_| 0) {
             // Each message lists the renewed sessions, since any one of them may be lost.
             send_commands(base, leader, commands, &arrived.piggybacked);
         }
@@ -76,22 +76,22 @@ impl Clients {
         leader: NodeId,
         arrived: Vec<TimestampDemand>,
     ) {
-        let mut shares = Vec::new();
+        let mut counts = Vec::new();
         for demand in arrived {
             match demand.from {
-                ReplyTo::Here(number) => shares.push((number, demand.count)),
+                ReplyTo::Here(number) => counts.push((number, demand.count)),
                 ReplyTo::There { .. } => demand.from.reply_timestamps(base, None),
             }
         }
-        let Some((number, _)) = shares.first().copied() else {
+        let Some((number, _)) = counts.first().copied() else {
             return;
         };
         let request = TimestampRequest {
             boot: base.config.boot,
             number,
-            count: shares.iter().map(|(_, count)| count).sum(),
+            count: counts.iter().map(|(_, count)| count).sum(),
         };
-        (self.timestamps).insert(number, (Pending::new(base, leader), shares));
+        (self.timestamps).insert(number, (Pending::new(base, leader), counts));
         base.outbox.send(leader, Message::TimestampRequest(request));
     }
 
@@ -155,11 +155,11 @@ impl Clients {
         if reply.boot != base.config.boot {
             return;
         }
-        let Some((_, shares)) = self.timestamps.remove(&reply.number) else {
+        let Some((_, counts)) = self.timestamps.remove(&reply.number) else {
             return;
         };
         let mut next = reply.first;
-        for (number, count) in shares {
+        for (number, count) in counts {
             let to = ReplyTo::Here(number);
             match reply.is_overloaded {
                 true => to.shed_timestamps(base),

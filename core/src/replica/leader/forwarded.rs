@@ -15,13 +15,13 @@ use crate::{
 /// The latest forwarded request that a leader accepted from each peer process. Retained until this
 /// process leads again, so that an accepted request is never reported as rejected.
 #[derive(Debug, Default)]
-pub(super) struct Taken {
+pub(super) struct AcceptedForwards {
     /// The last term in which this node led.
     term: Term,
     newest: BTreeMap<(NodeId, u64), RequestNumber>,
 }
 
-impl Taken {
+impl AcceptedForwards {
     pub(super) fn new(term: Term) -> Self {
         Self {
             term,
@@ -36,7 +36,7 @@ impl Taken {
         newest.is_none_or(|newest| number > *newest)
     }
 
-    fn take(&mut self, node: NodeId, boot: u64, number: RequestNumber) -> bool {
+    fn accept(&mut self, node: NodeId, boot: u64, number: RequestNumber) -> bool {
         let is_new = self.is_new(node, boot, number);
         if is_new {
             self.newest.insert((node, boot), number);
@@ -69,7 +69,7 @@ impl<M: Machine> Leader<'_, M> {
             commands,
             renewed,
         } = forward;
-        if term != self.taken.term {
+        if term != self.accepted_forwards.term {
             // From another term. The sender rejects the requests once it applies a later one.
             return;
         }
@@ -80,7 +80,7 @@ impl<M: Machine> Leader<'_, M> {
                 continue;
             }
             let number = command.origin.as_ref().map(|origin| origin.number);
-            if number.is_none_or(|number| self.taken.take(from, boot, number)) {
+            if number.is_none_or(|number| self.accepted_forwards.accept(from, boot, number)) {
                 accepted.push(command);
             }
         }

@@ -10,12 +10,12 @@ use crate::{ids::SessionId, session::Sessions};
 /// Deadlines on the node's [`Clock`](crate::clock::Clock), in microseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
-    sessions: BTreeMap<SessionId, Life>,
+    sessions: BTreeMap<SessionId, TrackedSession>,
     by_deadline: BTreeSet<(u64, SessionId)>,
 }
 
 #[derive(Debug)]
-struct Life {
+struct TrackedSession {
     ttl_us: u64,
     deadline_us: u64,
     /// Renewals that wait for a quorum to confirm this leader.
@@ -36,11 +36,11 @@ impl Liveness {
     /// Planted bug: keeps the deadlines of the previous leadership.
     #[cfg(feature = "plants")]
     pub(crate) fn with_deadlines_of(mut self, old: &Self) -> Self {
-        for (id, life) in &mut self.sessions {
+        for (id, tracked) in &mut self.sessions {
             if let Some(old) = old.sessions.get(id) {
-                self.by_deadline.remove(&(life.deadline_us, *id));
-                life.deadline_us = old.deadline_us;
-                self.by_deadline.insert((life.deadline_us, *id));
+                self.by_deadline.remove(&(tracked.deadline_us, *id));
+                tracked.deadline_us = old.deadline_us;
+                self.by_deadline.insert((tracked.deadline_us, *id));
             }
         }
         self
@@ -51,7 +51,7 @@ impl Liveness {
         let deadline_us = now_us.saturating_add(ttl_us);
         self.sessions.insert(
             id,
-            Life {
+            TrackedSession {
                 ttl_us,
                 deadline_us,
                 renewals: 0,
@@ -62,40 +62,44 @@ impl Liveness {
     }
 
     pub(crate) fn ended(&mut self, id: SessionId) {
-        if let Some(life) = self.sessions.remove(&id) {
-            self.by_deadline.remove(&(life.deadline_us, id));
+        if let Some(tracked) = self.sessions.remove(&id) {
+            self.by_deadline.remove(&(tracked.deadline_us, id));
         }
     }
 
     /// Records a renewal, which blocks expiry while it awaits confirmation. If expiry is already
     /// proposed, the renewal gets its outcome instead. Returns whether the session exists.
     pub(crate) fn renewal_arrived(&mut self, id: SessionId) -> bool {
-        let life = self.sessions.get_mut(&id);
-        life.map(|life| life.renewals += 1).is_some()
+        let tracked = self.sessions.get_mut(&id);
+        tracked.map(|tracked| tracked.renewals += 1).is_some()
     }
 
     /// Finishes a renewal: confirmed (with its arrival time) or abandoned.
     pub(crate) fn finish_renewal(&mut self, id: SessionId, confirmed_arrival_us: Option<u64>) {
-        let Some(life) = self.sessions.get_mut(&id) else {
+        let Some(tracked) = self.sessions.get_mut(&id) else {
             return;
         };
-        life.renewals = life.renewals.saturating_sub(1);
+        tracked.renewals = tracked.renewals.saturating_sub(1);
         if let Some(arrived_us) = confirmed_arrival_us {
-            let deadline_us = arrived_us.saturating_add(life.ttl_us).max(life.deadline_us);
-            self.by_deadline.remove(&(life.deadline_us, id));
+            let deadline_us = arrived_us
+                .saturating_add(tracked.ttl_us)
+                .max(tracked.deadline_us);
+            self.by_deadline.remove(&(tracked.deadline_us, id));
             self.by_deadline.insert((deadline_us, id));
-            life.deadline_us = deadline_us;
+            tracked.deadline_us = deadline_us;
         }
     }
 
     pub(crate) fn left_us(&self, id: SessionId, now_us: u64) -> u64 {
-        let life = self.sessions.get(&id);
-        life.map_or(0, |life| life.deadline_us.saturating_sub(now_us))
+        let tracked = self.sessions.get(&id);
+        tracked.map_or(0, |tracked| tracked.deadline_us.saturating_sub(now_us))
     }
 
     /// Whether this session's expiry is proposed but not yet applied.
     pub(crate) fn is_expiring(&self, id: SessionId) -> bool {
-        self.sessions.get(&id).is_some_and(|life| life.expiring)
+        self.sessions
+            .get(&id)
+            .is_some_and(|tracked| tracked.expiring)
     }
 
     /// Takes expired sessions until their total `work` reaches `max`. Each is returned once.
@@ -111,13 +115,13 @@ impl Liveness {
             if *deadline_us >= now_us || left == 0 {
                 break;
             }
-            let life = self
+            let tracked = self
                 .sessions
                 .get_mut(id)
                 .expect("both maps hold the same sessions");
-            if life.renewals == 0 && !life.expiring {
+            if tracked.renewals == 0 && !tracked.expiring {
                 left = left.saturating_sub(work(*id));
-                life.expiring = true;
+                tracked.expiring = true;
                 due.push(*id);
             }
         }
@@ -127,8 +131,8 @@ impl Liveness {
     /// Records that the expiry of these sessions could not be proposed.
     pub(crate) fn expiry_dropped(&mut self, ids: &[SessionId]) {
         for id in ids {
-            if let Some(life) = self.sessions.get_mut(id) {
-                life.expiring = false;
+            if let Some(tracked) = self.sessions.get_mut(id) {
+                tracked.expiring = false;
             }
         }
     }

@@ -18,8 +18,8 @@ use crate::{
     replica::{
         Failure, Role,
         base::{Base, own},
-        packing::packed,
         space,
+        splitting::split_commands,
         versions::next_version,
     },
     space::Mark,
@@ -49,8 +49,8 @@ impl Leadership {
 
 impl<M: Machine> Leader<'_, M> {
     /// Proposes clients' commands, in as few entries as their reach allows.
-    pub(super) fn propose_packed(&mut self, commands: Vec<Command>) {
-        for (commands, keys) in packed(commands, |it| reach_of(&self.base.state, it)) {
+    pub(super) fn propose_in_entries(&mut self, commands: Vec<Command>) {
+        for (commands, keys) in split_commands(commands, |it| reach_of(&self.base.state, it)) {
             if self.propose(commands) && keys > limits::ENTRY_KEYS_MAX {
                 self.mark_slow_entry();
             }
@@ -154,7 +154,7 @@ impl<M: Machine> Leader<'_, M> {
 
     fn awaits_shorter_logs(&self) -> bool {
         let (rates, need) = (self.payloads.rates(), self.base.state.need());
-        let has_room = |mark| self.payloads.disks().spare(mark, need).checkpoints >= 0;
+        let has_room = |mark| self.payloads.disks().headroom(mark, need).checkpoints >= 0;
         rates.jobs.is_exhausted && has_room(Mark::Ceiling)
             || rates.others.is_exhausted && has_room(Mark::Keys)
     }

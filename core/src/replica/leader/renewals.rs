@@ -66,7 +66,10 @@ impl<M: Machine> Leader<'_, M> {
                 liveness.finish_renewal(id, Some(renewal.arrived_us));
                 RenewalReply {
                     ttl_ms: session.ttl_ms,
-                    has_news: self.base.news.concerns(id, session, self.base.now),
+                    has_news: self
+                        .base
+                        .recent_events
+                        .has_recent_event(id, session, self.base.now),
                     ..renewal_reply(Outcome::Renewed)
                 }
             }

@@ -8,7 +8,7 @@ use super::{Leader, TIMER_RETRY_US, wall_clock::wall_ms};
 use crate::{
     ids::Index,
     machine::Machine,
-    oracle::{BURST, Oracle, Pace},
+    oracle::{BURST, Oracle, RateLimiter},
     planted,
     replica::{base::own, reads::Unconfirmed, requests::TimestampDemand},
     system::System,
@@ -19,8 +19,8 @@ use crate::{
 pub(super) struct Timestamps {
     /// Set once the first entry of the term is applied.
     oracle: Option<Oracle>,
-    pace: Pace,
-    /// Confirmed requests that wait for the pace, or until more timestamps are reserved.
+    rate_limiter: RateLimiter,
+    /// Confirmed requests that wait for the rate limit, or until more timestamps are reserved.
     waiting: VecDeque<TimestampDemand>,
     /// The sum of their counts.
     awaited: u64,
@@ -36,7 +36,7 @@ pub(super) struct Timestamps {
 impl Timestamps {
     /// Starts issuing timestamps from `end`. Earlier leaders may have issued any below it.
     pub(super) fn begin(&mut self, end: u64, now_us: u64) {
-        self.pace = Pace::new(now_us);
+        self.rate_limiter = RateLimiter::new(now_us);
         self.oracle = Some(Oracle::new(end));
     }
 
@@ -59,7 +59,7 @@ impl Timestamps {
         if may_reserve && self.is_used {
             return Some(now_us);
         }
-        match self.pace.allows_at_us(self.waiting.front()?.count) {
+        match self.rate_limiter.allows_at_us(self.waiting.front()?.count) {
             allowed_us if allowed_us > now_us => Some(allowed_us),
             _ => may_reserve.then_some(now_us + TIMER_RETRY_US),
         }
@@ -98,7 +98,7 @@ impl<M: Machine> Leader<'_, M> {
         timestamps.waiting.push_back(demand);
     }
 
-    /// Serves waiting requests while the pace allows it, and enough timestamps are reserved.
+    /// Serves waiting requests while the rate limit allows it, and enough timestamps are reserved.
     pub(crate) fn issue_timestamps(&mut self) {
         let (timestamps, base) = (&mut self.own.timestamps, &mut *self.base);
         if timestamps.waiting.is_empty() {
@@ -107,14 +107,14 @@ impl<M: Machine> Leader<'_, M> {
         let (wall_ms, now_us) = (wall_ms(base), base.now.boot_us);
         while let Some(oracle) = &mut timestamps.oracle
             && let Some(demand) = timestamps.waiting.front().copied()
-            && demand.count <= timestamps.pace.allowance(now_us)
+            && demand.count <= timestamps.rate_limiter.allowance(now_us)
         {
             timestamps.is_used = true;
             follow(oracle, base.state.system());
             let Some(first) = oracle.issue(demand.count, wall_ms) else {
                 return;
             };
-            timestamps.pace.spend(demand.count, now_us);
+            timestamps.rate_limiter.spend(demand.count, now_us);
             timestamps.awaited -= demand.count;
             timestamps.waiting.pop_front();
             base.status.timestamps += demand.count;
@@ -135,8 +135,8 @@ impl<M: Machine> Leader<'_, M> {
         timestamps.is_used = false;
         follow(oracle, self.base.state.system());
         let wanted = mem::take(&mut timestamps.arriving) + timestamps.awaited;
-        // A successor skips all that is reserved, so that must keep to the pace too.
-        let count = wanted.min(timestamps.pace.allowance(self.base.now.boot_us));
+        // A successor skips all that is reserved, so that must keep to the rate limit too.
+        let count = wanted.min(timestamps.rate_limiter.allowance(self.base.now.boot_us));
         if let Some(end) = oracle.next_reservation(count, wall_ms) {
             let reserve = own(command::Body::ReserveTimestamps(ReserveTimestamps { end }));
             self.propose_once(vec![reserve], |it| &mut it.timestamps.entry);

@@ -138,15 +138,15 @@ impl Payloads {
     }
 
     fn missing(&self, is_behind: bool) -> Option<u64> {
-        self.kept.as_ref().filter(|_| !is_behind)?.intake.missing()
+        self.local.as_ref().filter(|_| !is_behind)?.intake.missing()
     }
 
     fn report<M: Machine>(&mut self, base: &mut Base<M>, is_behind: bool) {
-        let (Some(measured), Some(kept)) = (self.reports.measured, &self.kept) else {
+        let (Some(measured), Some(local)) = (self.reports.measured, &self.local) else {
             return;
         };
         let measured_room = || {
-            let (capacity_bytes, is_full) = v7::room(base, kept, measured.volumes);
+            let (capacity_bytes, is_full) = v7::room(base, local, measured.volumes);
             let Volumes { data, packs } = measured.report(base.state.need());
             DiskReport {
                 capacity_bytes,
@@ -176,7 +176,7 @@ impl Payloads {
     }
 
     fn lags(&self) -> bool {
-        self.kept.as_ref().is_some_and(|it| it.intake.lags())
+        self.local.as_ref().is_some_and(|it| it.intake.lags())
     }
 
     /// Whether new jobs should wait, because this member's packs or the leader's have fallen behind.

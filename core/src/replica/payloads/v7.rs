@@ -3,27 +3,27 @@
 
 use conclave_proto::internal::{DiskReport, QueueDisk, queue_disk::Bound};
 
-use super::{Kept, Payloads, live_bytes};
+use super::{LocalStore, Payloads, live_bytes};
 use crate::{disk::Volume, machine::Machine, replica::base::Base, space::Volumes};
 
 /// Stays free for the log and for merges, besides room for two checkpoints.
 const RESERVE_BYTES: u64 = 256 << 20;
 /// On a small disk, only 1/n stays free.
-const DISK_PARTS_RESERVE: u64 = 4;
+const RESERVE_MAX_DIVISOR: u64 = 4;
 /// For a while, a payload is in the log too.
 const COPIES: u64 = 2;
 
 /// The fields `capacity_bytes` and `is_full` of a report.
 pub(super) fn room<M: Machine>(
     base: &Base<M>,
-    kept: &Kept,
+    local: &LocalStore,
     volumes: Volumes<Volume>,
 ) -> (u64, bool) {
     let reserve_bytes = RESERVE_BYTES + 2 * base.state.bytes();
-    let reserve = |it: Volume| reserve_bytes.min(it.total_bytes / DISK_PARTS_RESERVE);
+    let reserve = |it: Volume| reserve_bytes.min(it.total_bytes / RESERVE_MAX_DIVISOR);
     let is_full = |it: Volume| it.free_bytes < reserve(it) / 2;
     let (live_bytes, packs) = (live_bytes(base), volumes.of_packs());
-    let to_fetch = live_bytes - kept.intake.held_bytes(live_bytes);
+    let to_fetch = live_bytes - local.intake.held_bytes(live_bytes);
     let room = packs.free_bytes.saturating_sub(reserve(packs) + to_fetch);
     (
         live_bytes + room / COPIES,

@@ -13,7 +13,7 @@ use crate::ids::SessionId;
 const RECENT_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Bound {
+pub(super) struct SessionKeys {
     /// Only sessions that have keys.
     sessions: BTreeMap<SessionId, Keys>,
 }
@@ -28,14 +28,14 @@ struct Keys {
     rest: Option<Box<KeyMap<(Bytes, ())>>>,
 }
 
-impl Bound {
+impl SessionKeys {
     /// Builds the index from records sorted by key.
     pub(super) fn restore<'a>(live: impl Iterator<Item = &'a Record>) -> Self {
-        let bound = live.filter_map(|record| Some((record.lease?, record.key.clone())));
-        let mut bound: Vec<_> = bound.collect();
+        let pairs = live.filter_map(|record| Some((record.lease?, record.key.clone())));
+        let mut pairs: Vec<_> = pairs.collect();
         // A stable sort preserves key order without comparing keys.
-        bound.sort_by_key(|(session, _)| *session);
-        let chunks = bound.chunk_by(|(one, _), (other, _)| one == other);
+        pairs.sort_by_key(|(session, _)| *session);
+        let chunks = pairs.chunk_by(|(one, _), (other, _)| one == other);
         let keys = |chunk: &[(SessionId, Bytes)]| {
             let keys = chunk.iter().map(|(_, key)| key.clone());
             (chunk[0].0, Keys::restore(keys))
@@ -140,23 +140,23 @@ mod tests {
     proptest! {
         #[test]
         fn the_keys_of_a_session_match_a_model_set(picked in prop::collection::vec(0u8..60, 0..400)) {
-            let mut bound = Bound::default();
+            let mut index = SessionKeys::default();
             let mut set = BTreeSet::new();
             for pick in picked {
                 let key = Bytes::from(vec![pick]);
                 match set.remove(&key) {
-                    true => bound.remove(SESSION, &key),
+                    true => index.remove(SESSION, &key),
                     false => {
-                        bound.insert(SESSION, key.clone());
+                        index.insert(SESSION, key.clone());
                         set.insert(key);
                     }
                 }
-                prop_assert!(bound.keys_of(SESSION).eq(&set));
-                prop_assert_eq!(bound.count(SESSION), set.len());
+                prop_assert!(index.keys_of(SESSION).eq(&set));
+                prop_assert_eq!(index.count(SESSION), set.len());
             }
             let restored = Keys::restore(Vec::from_iter(set.clone()).into_iter());
-            prop_assert_eq!(bound.sessions.len(), usize::from(!set.is_empty()));
-            prop_assert!(bound.sessions.into_values().all(|keys| keys == restored));
+            prop_assert_eq!(index.sessions.len(), usize::from(!set.is_empty()));
+            prop_assert!(index.sessions.into_values().all(|keys| keys == restored));
         }
     }
 }

@@ -5,33 +5,33 @@ use prost::Message as _;
 
 use crate::limits;
 
-/// Packs commands, in order, into as few entries as the limits allow, and returns each with its key
-/// count. `touched` gives the key count of one command.
-pub(super) fn packed(
+/// Splits commands, in order, into as few entries as the limits allow, and returns each entry with
+/// its key count. `touched` gives the key count of one command.
+pub(super) fn split_commands(
     commands: Vec<Command>,
     touched: impl Fn(&Command) -> usize,
 ) -> Vec<(Vec<Command>, usize)> {
-    let mut lots: Vec<(Vec<Command>, usize)> = Vec::new();
+    let mut groups: Vec<(Vec<Command>, usize)> = Vec::new();
     let mut bytes = 0;
     for command in commands {
         let (size, its_keys) = (command.encoded_len(), touched(&command));
         bytes += size;
-        match lots.last_mut() {
-            Some((lot, keys))
-                if lot.len() < limits::ENTRY_COMMANDS_MAX
+        match groups.last_mut() {
+            Some((group, keys))
+                if group.len() < limits::ENTRY_COMMANDS_MAX
                     && bytes <= limits::ENTRY_BYTES_MAX
                     && *keys + its_keys <= limits::ENTRY_KEYS_MAX =>
             {
-                lot.push(command);
+                group.push(command);
                 *keys += its_keys;
             }
             _ => {
                 bytes = size;
-                lots.push((vec![command], its_keys));
+                groups.push((vec![command], its_keys));
             }
         }
     }
-    lots
+    groups
 }
 
 #[cfg(test)]
@@ -54,10 +54,10 @@ mod tests {
             let number = command.origin.as_ref().map_or(0, |origin| origin.number);
             keys[usize::try_from(number).unwrap_or_default()]
         };
-        let lots = packed((0..6).map(command).collect(), touched);
-        let lots: Vec<(Vec<usize>, usize)> = lots
+        let groups = split_commands((0..6).map(command).collect(), touched);
+        let groups: Vec<(Vec<usize>, usize)> = groups
             .iter()
-            .map(|(lot, keys)| (lot.iter().map(touched).collect(), *keys))
+            .map(|(group, keys)| (group.iter().map(touched).collect(), *keys))
             .collect();
         let expected = [
             (vec![4_000, 96, 0], 4_096),
@@ -65,6 +65,6 @@ mod tests {
             (vec![5_000], 5_000),
             (vec![0], 0),
         ];
-        assert_eq!(lots, expected);
+        assert_eq!(groups, expected);
     }
 }

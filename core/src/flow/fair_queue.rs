@@ -1,7 +1,10 @@
-//! Waiting commands, in an order that gives each flow an equal share of the bytes.
+//! Orders the commands that wait for the window, so that each flow gets an equal share of the
+//! bytes.
 //!
-//! This is fair queueing. A command's turn is that of its flow's previous command, or
-//! else the current one, plus its size. So a small command passes the backlog of other flows.
+//! In order of arrival, a put of 1 KiB to one queue would wait behind 10 MiB of jobs for another.
+//! Fair queueing prevents that. Each command gets a virtual finish time, called its *turn* here,
+//! and the lowest turn goes first. A command's turn is its size plus the turn of the previous
+//! command of its flow, or plus the current virtual time if that is later.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -12,7 +15,7 @@ use super::Flow;
 use crate::planted;
 
 #[derive(Debug)]
-pub(super) struct Turns<T> {
+pub(super) struct FairQueue<T> {
     /// By turn, and then by arrival.
     waiting: BTreeMap<(u64, u64), (Flow, u64, T)>,
     flows: BTreeMap<Flow, Backlog>,
@@ -30,7 +33,7 @@ struct Backlog {
     last_turn: u64,
 }
 
-impl<T> Turns<T> {
+impl<T> FairQueue<T> {
     pub(super) fn new() -> Self {
         Self {
             waiting: BTreeMap::new(),

@@ -4,34 +4,34 @@ use bytes::Bytes;
 
 /// Sorted ranges. An end of `None` is unbounded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Spans(Vec<(Bytes, Option<Bytes>)>);
+pub(super) struct RangeSet(Vec<(Bytes, Option<Bytes>)>);
 
-impl Spans {
+impl RangeSet {
     pub(super) const NONE: Self = Self(Vec::new());
 
     /// The union of ranges given in wire format.
     pub(super) fn union<'a>(ranges: impl Iterator<Item = (&'a Bytes, &'a Bytes)>) -> Self {
-        let mut all: Vec<_> = ranges.map(|(key, end)| span(key, end)).collect();
+        let mut all: Vec<_> = ranges.map(|(key, end)| half_open(key, end)).collect();
         all.sort();
-        let mut spans: Vec<(Bytes, Option<Bytes>)> = Vec::new();
+        let mut merged: Vec<(Bytes, Option<Bytes>)> = Vec::new();
         for (start, end) in all {
-            match spans.last_mut() {
+            match merged.last_mut() {
                 Some((_, None)) => break,
                 Some((_, Some(last))) if start <= *last => {
                     let longer = end.as_ref().is_none_or(|end| end > last);
                     if longer {
-                        spans.last_mut().expect("spans is not empty").1 = end;
+                        merged.last_mut().expect("spans is not empty").1 = end;
                     }
                 }
-                _ => spans.push((start, end)),
+                _ => merged.push((start, end)),
             }
         }
-        Self(spans)
+        Self(merged)
     }
 
     /// Whether the set contains the entire range. An empty range counts as its start key.
     pub(super) fn cover(&self, key: &Bytes, end: &Bytes) -> bool {
-        let (start, end) = span(key, end);
+        let (start, end) = half_open(key, end);
         let next = self.0.partition_point(|(first, _)| *first <= start);
         let Some((_, last)) = next.checked_sub(1).map(|at| &self.0[at]) else {
             return false;
@@ -52,7 +52,7 @@ impl Spans {
 }
 
 /// Converts a range in wire format to `[start, end)`.
-fn span(key: &Bytes, end: &Bytes) -> (Bytes, Option<Bytes>) {
+fn half_open(key: &Bytes, end: &Bytes) -> (Bytes, Option<Bytes>) {
     // Keys are never empty.
     let key = if key.is_empty() {
         &Bytes::from_static(b"\0")
@@ -71,18 +71,18 @@ fn span(key: &Bytes, end: &Bytes) -> (Bytes, Option<Bytes>) {
 mod tests {
     use super::*;
 
-    fn union(ranges: &[(&'static str, &'static str)]) -> Spans {
+    fn union(ranges: &[(&'static str, &'static str)]) -> RangeSet {
         let ranges: Vec<(Bytes, Bytes)> = ranges
             .iter()
             .map(|(key, end)| ((*key).into(), (*end).into()))
             .collect();
-        Spans::union(ranges.iter().map(|(key, end)| (key, end)))
+        RangeSet::union(ranges.iter().map(|(key, end)| (key, end)))
     }
 
     #[test]
     fn the_union_of_permitted_ranges_covers_a_range() {
-        let spans = union(&[("b", "c"), ("a", "b"), ("k", ""), ("k1", "k2"), ("x", "\0")]);
-        let covers = |key: &'static str, end: &'static str| spans.cover(&key.into(), &end.into());
+        let set = union(&[("b", "c"), ("a", "b"), ("k", ""), ("k1", "k2"), ("x", "\0")]);
+        let covers = |key: &'static str, end: &'static str| set.cover(&key.into(), &end.into());
         for (key, end) in [
             ("a", "c"),
             ("a", ""),

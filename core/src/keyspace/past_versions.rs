@@ -20,7 +20,7 @@ const SAMPLES_MAX: usize = 4_096;
 /// A compaction makes old revisions unreadable immediately, but drops their versions incrementally
 /// to avoid stalling the node. Both happen at the same entries on every node.
 #[derive(Clone, Debug, Default)]
-pub(super) struct History {
+pub(super) struct PastVersions {
     compacted: Revision,
     /// Sorted by end revision, then key, so compactions always drop from the front.
     versions: Chunks<Past>,
@@ -36,7 +36,7 @@ pub(super) struct Past {
     pub(super) record: Record,
 }
 
-impl History {
+impl PastVersions {
     /// Builds the history from (end revision, version) pairs. They are almost sorted by (key, end),
     /// so sorting is fast.
     pub(super) fn restore(compacted: Revision, mut past: Vec<(Revision, Record)>) -> Self {
@@ -223,7 +223,7 @@ impl History {
     }
 }
 
-impl PartialEq for History {
+impl PartialEq for PastVersions {
     fn eq(&self, other: &Self) -> bool {
         (self.compacted, self.bytes) == (other.compacted, other.bytes)
             && self.versions == other.versions

@@ -39,7 +39,7 @@ const BLOCK_BYTES: u64 = 512;
 
 /// A handle to the thread, which ends once this is dropped.
 #[derive(Debug)]
-pub(super) struct Gauge {
+pub(super) struct DiskMonitor {
     /// Each with the free inodes of the data directory.
     readings: Receiver<(Measurement, Option<u64>)>,
     /// The lowest of those counts since it was last [`INODES_MIN`] or more.
@@ -101,7 +101,7 @@ fn bytes_below(directory: &Path) -> u64 {
     fs::read_dir(directory).map_or(0, |entries| entries.flatten().map(bytes).sum())
 }
 
-impl Gauge {
+impl DiskMonitor {
     /// Starts the thread. It calls `wake` after each reading.
     pub(super) fn start(sources: Sources, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
         let ((running, stopped), (sender, readings)) = (channel(), channel());
@@ -143,8 +143,9 @@ impl Gauge {
 
 impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Passes the newest reading to the replica, and frees space if needed.
-    pub(super) fn read_gauge(&mut self) {
-        let Some((mut measurement, lacks_inodes)) = self.gauge.as_mut().and_then(Gauge::read)
+    pub(super) fn read_disk_monitor(&mut self) {
+        let Some((mut measurement, lacks_inodes)) =
+            self.disk_monitor.as_mut().and_then(DiskMonitor::read)
         else {
             return;
         };

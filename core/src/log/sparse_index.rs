@@ -18,7 +18,7 @@ const SPAN_BYTES: u64 = 256 << 10;
 /// A sparse index of the log. Each span holds the entries from its first to the next span's first;
 /// any further ones in its records have been overwritten.
 #[derive(Debug, Default)]
-pub(super) struct Spans(VecDeque<Span>);
+pub(super) struct SparseIndex(VecDeque<Span>);
 
 /// Consecutive records of one segment.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ pub struct Location {
     spans: Vec<(Span, Range<Index>)>,
 }
 
-impl Spans {
+impl SparseIndex {
     /// Adds the record from `at` to `end`. Before its batch, the log's next index was `next`.
     pub(super) fn add(&mut self, batch: &Batch, next: Index, at: Position, end: u64) {
         if batch.begins_anew() {

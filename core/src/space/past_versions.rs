@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// History below 1/n of a disk's reserve frees too little to be worth the revisions of watchers.
-const RESERVE_PARTS_NEGLIGIBLE: u64 = 64;
+const NEGLIGIBLE_DIVISOR: u64 = 64;
 
 /// A compaction that a leader has proposed for lack of disk space.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,12 +47,12 @@ pub(super) fn bytes_on_disk(keyspace: &Keyspace) -> u64 {
 /// ends once no checkpoint fits.
 fn is_filled_by(member: &Member, history: u64, need: Need) -> bool {
     let reserve = member.volumes.data.reserve_bytes;
-    let spare = |mark| i128::from(member.spare(mark, need).checkpoints);
+    let headroom = |mark| i128::from(member.headroom(mark, need).checkpoints);
     // Smaller checkpoints would free no inodes.
     !member.refuses_writes
-        && history > reserve / RESERVE_PARTS_NEGLIGIBLE
-        && (is_in_the_way(history, spare(Mark::Ceiling), reserve)
-            || spare(Mark::Keys) < history.min(reserve).into())
+        && history > reserve / NEGLIGIBLE_DIVISOR
+        && (is_in_the_way(history, headroom(Mark::Ceiling), reserve)
+            || headroom(Mark::Keys) < history.min(reserve).into())
 }
 
 /// Whether history takes more than half of what the live data leaves, and less than `ample` is free.
