@@ -33,7 +33,11 @@ pub struct Answer<M: Machine> {
 }
 
 impl<M: Machine> Answer<M> {
-    /// Whether this renews a session that may have had an event within its last TTL.
+    /// Whether this answers the renewal of a session that may have had an event within its last
+    /// TTL.
+    ///
+    /// The client may have missed that event, so the server can add the session's current grants
+    /// and claims to its response.
     #[doc(hidden)]
     pub fn has_news(&self) -> bool {
         // Programs build this struct and match on its body, so neither can gain a field.

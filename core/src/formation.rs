@@ -161,7 +161,7 @@ impl Candidate {
         }
     }
 
-    /// Notes that a member with this roster has dialled this server.
+    /// Notes that a member with this cluster configuration has dialled this server.
     pub fn greeted(&mut self, roster: &Roster) {
         let mut seats = roster.seats.values();
         if seats.any(|it| it.peer_url == self.own.peer_url) && !planted!(IgnoreAFormerPeer) {
@@ -184,7 +184,7 @@ impl Candidate {
         }
         let roster = |cluster| clusters.get(&cluster).map(|it| &it.roster);
         match &self.directory {
-            // Nobody can remove a sole voter, so such a roster is not that of its cluster.
+            // Nobody can remove a sole voter, so such a configuration is not that of its cluster.
             Directory::Member(own)
                 if !own.is_sole_voter()
                     && roster(own.cluster).is_some_and(|it| it.removed.contains(&own.node)) =>
@@ -297,8 +297,8 @@ fn repeated(processes: &[u64]) -> Option<(usize, usize)> {
     })
 }
 
-/// The best view of each cluster. A leader counts for more than a newer roster, which may be that
-/// of a waiting server with the same cluster ID but another history.
+/// The best view of each cluster. A leader counts for more than a newer cluster configuration,
+/// which may be that of a waiting server with the same cluster ID but another history.
 fn clusters_in(round: &[Presence]) -> BTreeMap<u64, View> {
     let rank = |view: &View| (view.leader, view.roster.version);
     let mut clusters = BTreeMap::new();

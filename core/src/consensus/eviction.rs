@@ -1,9 +1,25 @@
-//! Keeps only the newest entries in memory, and has the others read from disk when they are needed.
+//! Keeps only the newest entries in memory, and has older ones read from disk when they are needed.
 //!
-//! raft-rs can wait for an entry only when it sends an append; it panics if it misses one while it
-//! returns committed entries or campaigns. So it gets all committed entries as "applied" at once,
-//! and only those are evicted. The state follows at its own pace, like a follower: after a restart,
-//! or if it applies slowly, it too is served from disk.
+//! The log is retained for followers that are down, so it can be far larger than the memory. But
+//! raft-rs can wait for an entry to be read only when it sends an append. It panics if an entry is
+//! missing while it returns committed entries or campaigns, and in both cases it reads the entries
+//! above its applied index.
+//!
+//! So there are **two applied indexes**. raft-rs is told that every committed entry is applied at
+//! once, and never looks at those entries again except to send them. The state machine has its own,
+//! true applied index, which may be far lower, as after a restart:
+//!
+//! ```text
+//!                  the state has applied 300          raft-rs has "applied" 990
+//!                  v                                  v
+//! entries  1 ..... 300 ............. 900 | 901 ...... 990 ...... 1,000
+//!          evicted, only on disk         | in memory      not committed
+//! ```
+//!
+//! An entry may be evicted once it is durable and at or below the applied index of raft-rs. If the
+//! state machine or a follower needs an evicted entry next, such as 301 here, the replica returns a
+//! [`LogRead`], and gets the entries as a later input. See also
+//! `docs/internals/decisions/log-cache.md`.
 
 use std::ops::Range;
 
@@ -25,7 +41,7 @@ use crate::{
 pub struct LogRead {
     /// The member that needs them: a follower, or this one.
     pub member: NodeId,
-    /// The entries. Any part that starts with the first one will do.
+    /// The entries to read. The reader may return fewer, as long as they start with the first one.
     pub indexes: Range<Index>,
 }
 
@@ -42,8 +58,8 @@ impl Consensus {
         self.raw.store().resident_bytes()
     }
 
-    /// Returns the reads to start, at most one per member, and frees the entries of earlier ones
-    /// that have been used. The state has applied the entries up to `applied`.
+    /// Returns the reads to start, at most one per member, and frees the entries of earlier reads
+    /// that are no longer needed. `applied` is the state machine's applied index.
     pub(crate) fn take_reads(&mut self, applied: Index) -> Vec<LogRead> {
         let mut needs = self.needs(applied);
         let log = self.raw.mut_store();
@@ -77,7 +93,8 @@ impl Consensus {
             .collect()
     }
 
-    /// Takes the result of a read. Without entries, it is repeated after the next tick.
+    /// Takes the result of a read. If it has no entries, the read has failed, and is repeated after
+    /// the next tick.
     pub(crate) fn reload(&mut self, member: NodeId, entries: Vec<LogEntry>) {
         self.reading.remove(&member);
         let Some(last) = entries.last().map(|entry| entry.index) else {

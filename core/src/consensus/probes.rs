@@ -1,7 +1,25 @@
-//! Finds out whether appends were lost, without sending more entries.
+//! Finds out whether appends to a follower were lost, without sending it more entries.
 //!
-//! raft-rs lets every heartbeat response release another append, however many are in flight. Reads
-//! cause heartbeats, so they would fill a slow link. An empty append reveals a loss as well.
+//! A leader pauses a follower that has too many unacknowledged appends. If those appends were lost,
+//! no acknowledgement would ever end the pause. raft-rs solves that by sending one more append for
+//! each heartbeat response. A follower that has missed the earlier ones rejects it, and the leader
+//! then sends them again.
+//!
+//! But reads cause heartbeats too. With 200 heartbeats per second and appends of 64 KiB, that would
+//! add 12.5 MiB per second to a link that is already too slow. An empty append reveals a loss just
+//! as well, because it also names the entry that it follows:
+//!
+//! ```text
+//! leader -> follower    entries 11 to 42          lost, and the follower is now paused
+//! leader <- follower    heartbeat response
+//! leader -> follower    no entries, after 42      the probe
+//! leader <- follower    rejected, log ends at 10  the leader sends again from 11
+//! ```
+//!
+//! So a paused follower gets such a *probe* instead, at most once per tick. raft-rs must still see
+//! the heartbeat response, which confirms reads and shows that the follower is alive. To keep
+//! raft-rs from sending its own append, the follower is put into the `Snapshot` state for that one
+//! call. No snapshot is involved.
 
 use raft::{
     ProgressState,
@@ -17,17 +35,17 @@ impl Consensus {
         let Some(probe) = self.probe_for(&response) else {
             return self.step_quietly(response);
         };
-        // The only state in which raft-rs sends nothing.
+        // `Snapshot` is the only state in which a heartbeat response makes raft-rs send no append.
         let state = self.replace_state(follower, ProgressState::Snapshot);
         self.step_quietly(response);
         self.replace_state(follower, state);
-        // It queues behind the appends, where one for each read would pile up.
+        // A probe queues behind the appends on the link, so one probe for each read would pile up.
         if self.probed.insert(follower) {
             self.raw.raft.msgs.push(probe);
         }
     }
 
-    /// An empty append that follows those in flight, if the follower may get no more of them.
+    /// Returns an empty append that follows the appends in flight, if the follower is paused.
     fn probe_for(&mut self, response: &Message) -> Option<Message> {
         if !self.leads() || response.term != self.term() {
             return None;
@@ -65,8 +83,9 @@ impl Consensus {
         })
     }
 
-    /// Passes an append response to raft-rs. It ignores one that acknowledges nothing new, although
-    /// that shows where the log of a probed follower ends.
+    /// Passes an append response to raft-rs. A successful response to a probe may acknowledge
+    /// nothing new, and raft-rs ignores such a response. It does show where the follower's log
+    /// ends, so replication resumes here.
     pub(super) fn step_append_response(&mut self, response: Message) {
         let (follower, index) = (response.from, response.index);
         let is_accepted = self.leads() && response.term == self.term() && !response.reject;

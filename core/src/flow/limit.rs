@@ -1,4 +1,25 @@
-//! Adapts the size of the window to the latency of its commands.
+//! A delay-based congestion controller, which sets the size of the window for bulk data.
+//!
+//! A window that is too small leaves a fast or distant link idle. One that is too large builds a
+//! queue on a slow link, and every lock request waits behind that queue. The right size is not
+//! known in advance, so it is found from the latency of the commands, much as in TCP Vegas or
+//! LEDBAT. The lowest recent latency stands for an idle link, and whatever a command takes beyond
+//! that is its *delay*.
+//!
+//! For example, the window is 1,024 KiB and full, and the lowest recent latency is 10 ms:
+//!
+//! | commands take | delay | the window |
+//! |---|---|---|
+//! | 30 ms | 20 ms | grows by a quarter per round trip |
+//! | 90 ms, once | 80 ms | stays, since a disk or CPU may just have paused |
+//! | 90 ms, for a whole round trip | 80 ms | shrinks to 256 KiB |
+//! | 300 ms, once | 290 ms | shrinks to 256 KiB at once |
+//!
+//! A command is *late* if its delay exceeds 50 ms. The window grows while it is full and commands
+//! are not late. It shrinks to a quarter if they are late for a round trip, or if one delay reaches
+//! 250 ms. Slow disks raise both limits (see `replica/handover/latency.rs`).
+//!
+//! See also `docs/internals/decisions/isolation.md`.
 
 use crate::planted;
 
@@ -11,13 +32,15 @@ const BYTES_INITIAL: u64 = 64 << 10;
 /// The queueing delay from which the window shrinks, and so about what bulk data may add to a
 /// lock's latency. With much less, ordinary jitter would keep the window small.
 const DELAY_US_MAX: u64 = 50_000;
-/// Below this delay, a command that started afterwards must be late too. Otherwise each pause of a
-/// disk or CPU would shrink the window, which takes long to regrow over a distance.
+/// A single delay of this length shrinks the window. A shorter one does so only if a command that
+/// started afterwards is late too. Otherwise each pause of a disk or CPU would shrink the window,
+/// which takes long to regrow over a distant link.
 const DELAY_US_CERTAIN: u64 = 250_000;
-/// It then shrinks to 1/n. A half would leave so much queued that the lowest latency creeps up.
+/// The window shrinks to 1/n of its size. Halving it would leave so much data queued that the
+/// lowest latency would creep up, and hide the delay.
 const SHRINKS_BY: u64 = 4;
-/// A full window without such a delay grows by 1/n per round trip. Faster growth would overshoot
-/// further before the delay shows.
+/// A full window grows by 1/n per round trip while no command is late. Faster growth would
+/// overshoot further before the delay shows.
 const GROWS_BY: u64 = 4;
 /// The highest latency that counts as that of an idle link. Without this cap, a lasting queue would
 /// become the baseline, and the window would not shrink.
@@ -35,9 +58,10 @@ pub(super) struct Limit {
     /// The lowest latency of the current and the previous period.
     lowest_us: [u64; 2],
     period_ends_us: u64,
-    /// Commands that started earlier say nothing about the current size.
+    /// When the window last shrank. Commands that started earlier say nothing about its current
+    /// size.
     shrunk_us: u64,
-    /// Since when all commands have been late.
+    /// When the first of the current run of late commands ended.
     late_since_us: Option<u64>,
 }
 
@@ -57,8 +81,11 @@ impl Limit {
         self.bytes
     }
 
-    /// Adapts to a command that has ended. `pending` includes it, and `growth` is its size if the
-    /// window was full. A sync takes `sync_us`, however little is written.
+    /// Adapts the window to a command that started at `started_us` and has just ended.
+    ///
+    /// - `sync_us` is the fixed latency of a sync.
+    /// - `pending` is the size of all commands under way, including this one.
+    /// - `growth` is the size of this command if the window was full, and otherwise 0.
     pub(super) fn ended(
         &mut self,
         (started_us, now_us): (u64, u64),
@@ -68,14 +95,20 @@ impl Limit {
     ) {
         let syncs_us = planted!(BlameTheLinks, 0, sync_us.saturating_mul(SYNCS_TOLERATED));
         let delay_us = self.observe(now_us.saturating_sub(started_us), now_us);
+        // If the syncs explain more than the usual limit, the excess does not count as delay.
         let delay_us = delay_us.saturating_sub(syncs_us.saturating_sub(DELAY_US_MAX));
         if delay_us <= DELAY_US_MAX || planted!(FixTheWindow) {
+            // The command was on time. A whole window of such commands ends per round trip, so
+            // their contributions add up to 1/`GROWS_BY` of the window.
             self.late_since_us = None;
             self.bytes = (self.bytes + growth / GROWS_BY).min(self.bytes_max);
         } else if started_us >= self.shrunk_us {
+            // The command was late, and the last shrinking has not yet accounted for it. If it
+            // started after an earlier late command had ended, the delay has lasted a round trip.
             let since_us = *self.late_since_us.get_or_insert(now_us);
             if started_us >= since_us || delay_us >= DELAY_US_CERTAIN {
                 (self.shrunk_us, self.late_since_us) = (now_us, None);
+                // A window that was not full shrinks from the part that was in use.
                 self.bytes = (self.bytes.min(pending) / SHRINKS_BY).max(BYTES_MIN);
             }
         }

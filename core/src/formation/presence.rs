@@ -4,8 +4,8 @@
 //! DNS record still gives that name the address of a machine in production. A cluster responds, but
 //! the servers of staging must neither join it nor wait for it.
 //!
-//! So a member sends its own list and its roster, and counts as silent unless one of them has an
-//! entry of the asker's list; see [`View::is_related_to`].
+//! So a member sends its own list and its cluster configuration, and counts as silent unless one of
+//! them has an entry of the asker's list; see [`View::is_related_to`].
 
 use crate::{ids::NodeId, planted, roster::Roster};
 
@@ -33,7 +33,8 @@ pub enum Presence {
 }
 
 impl Presence {
-    /// Whether a member that finds this at an address may grant a request for the seat there.
+    /// Whether a member that finds this at an address may grant a request to join as the member
+    /// there.
     ///
     /// A machine that was replaced may boot again, and ask for the removal of its healthy successor.
     /// Silence is not enough either, since the successor may be restarting. `process` is that of
@@ -93,15 +94,15 @@ impl View {
         self.leader != Leader::Absent
     }
 
-    /// Whether this member calls [`Presence::confirms_request_of`] before it grants a seat.
+    /// Whether this member calls [`Presence::confirms_request_of`] before it lets a server join.
     pub fn confirms_requests(&self) -> bool {
         self.process != 0
     }
 
     /// Whether this can be the cluster that `list` means.
     ///
-    /// A member that sends no list gets the benefit of the doubt, because its roster may have the
-    /// name or the address of its first start.
+    /// A member that sends no list gets the benefit of the doubt, because its cluster configuration
+    /// may have the name or the address of its first start.
     pub fn is_related_to(&self, list: &[Listed]) -> bool {
         let mut seats = self.roster.seats.values();
         let is_seated = seats.any(|seat| {

@@ -27,7 +27,7 @@ pub struct Identity {
     pub cluster: u64,
     /// Its member ID.
     pub node: NodeId,
-    /// The newest roster that it knows.
+    /// The newest cluster configuration that it knows.
     pub roster: Roster,
 }
 
@@ -40,7 +40,7 @@ impl Identity {
     /// Whether another process with this view belongs to another cluster.
     ///
     /// Only a sole voter can tell by the member ID. It has taken part in every change of its
-    /// roster, whereas any other member may have missed an addition.
+    /// cluster configuration, whereas any other member may have missed an addition.
     pub fn is_foreign(&self, view: &View) -> bool {
         let Roster { seats, removed, .. } = &self.roster;
         let is_known = seats.contains_key(&view.node) || removed.contains(&view.node);
@@ -61,10 +61,10 @@ impl Identity {
     }
 
     /// Whether this directory has lost writes, as when a machine is reverted to an old image, given
-    /// that a peer which knows this very directory has a roster of this version.
+    /// that a peer which knows this very directory has a cluster configuration of this version.
     ///
-    /// [`Identity::roster`] must be the newest in the log. No roster can follow it without the sole
-    /// voter.
+    /// [`Identity::roster`] must be the newest in the log. No configuration can follow it without
+    /// the sole voter.
     pub fn is_outdated_by(&self, version: u64) -> bool {
         self.is_sole_voter() && version > self.roster.version && !planted!(IgnoreANewerRoster)
     }

@@ -1,5 +1,21 @@
-//! The events of one category. Those of busy sources are kept apart, and use the space that the
-//! others leave free. In a full category they get a quarter, and push out only old events of the others.
+//! Stores the events of one category, so that a flood from one source does not evict all others.
+//!
+//! A category has a fixed size. With a single ring buffer, a queue that fails a million jobs
+//! overnight would overwrite the one failure in another queue that an operator looks for in the
+//! morning. So there are two ring buffers that share that size: one for the events of busy sources,
+//! as `sources` defines them, and one for the events of all other, *quiet* sources.
+//!
+//! In a full category of 3 MiB, in which the busy queue `mail` keeps failing:
+//!
+//! | quiet events of the last week | kept of those | left for `mail` |
+//! |---|---|---|
+//! | 0.1 MiB | all | 2.9 MiB |
+//! | 2 MiB | all | 1 MiB |
+//! | 5 MiB | the newest 2.25 MiB | 0.75 MiB |
+//!
+//! When the category is full, its oldest block of events is dropped, with one exception. A quiet
+//! block that is less than a week old is *protected* while busy events take more than a quarter of
+//! the category, and the oldest busy block is dropped in its place.
 
 use std::iter;
 
@@ -47,7 +63,8 @@ impl Section {
         }
     }
 
-    /// No event of this source, or of any, is missing after this time.
+    /// Returns the time after which no event of `source` is missing. With `None`, no event of any
+    /// source is missing after that time.
     pub(super) fn complete_since_ms(&self, source: Option<Source>) -> u64 {
         let busy_until_ms = source.map_or(u64::MAX, |it| self.sources.busy_until_ms(it));
         let dropped_ms = self.busy.complete_since_ms.min(busy_until_ms);

@@ -1,15 +1,31 @@
-//! Tells which sources of events are busy, in constant time and space.
+//! Detects the sources that flood the history with events, in constant time and space.
 //!
-//! A name is busy once it has exceeded the rate at which it would fill a quarter of its category in
-//! a day, by more than a sixteenth of the category. A client may cause four times as much with names
-//! that are not busy, which catches one that uses a new name each time.
+//! Each category of the history has a fixed size. A queue that fails a million jobs overnight would
+//! push out the one failure in another queue that an operator looks for in the morning. To prevent
+//! that, `section` stores the events of *busy* sources apart, and limits how much they can push
+//! out.
 //!
-//! Each source is charged to two leaky buckets, which it shares with others, and is busy only if both
-//! are full. So a quiet source is rarely taken for a busy one, and then only loses its protection.
-//! A client that has used half of its allowance has its names charged to a second table, so that
-//! endless names fill none of the buckets of other clients.
+//! Every event has two *sources*: the name that it is about, such as a lock or a queue, and the
+//! client that caused it. Each source has a leaky bucket, and an event counts as busy if the bucket
+//! of either source is full. For failed attempts, whose category has 3 MiB, the limits are:
 //!
-//! These constants are part of apply version 7.
+//! | source | burst | sustained rate |
+//! |---|---|---|
+//! | a name | 192 KiB, a sixteenth of the category | 768 KiB per day, a quarter of the category |
+//! | a client, for its names that are not busy | four times as much | four times as much |
+//!
+//! The limit for clients catches one that uses a new name each time, such as `order-1`, `order-2`.
+//!
+//! There can be any number of sources, so they share a fixed table of buckets, as in a count-min
+//! sketch. A source is hashed to two buckets, and is busy only if both are full. A quiet source is
+//! thus rarely mistaken for a busy one, and the only harm is that its events may be dropped sooner.
+//!
+//! A client with endless names would still fill every bucket, and make all other names look busy.
+//! So once a client has used half of its burst, its names are charged to a second table, except for
+//! those that are busy in the first table already.
+//!
+//! The constants in this file are part of apply version 7. See also
+//! `docs/internals/decisions/history.md`.
 
 use conclave_proto::internal::CheckpointHistorySources;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -29,7 +45,7 @@ const NAMES_PER_CLIENT: u64 = 4;
 const TABLE: usize = 2 * 256;
 const SLOTS: usize = 2 * TABLE;
 
-/// An event's part of its category, as the time in which a bucket leaks it.
+/// The cost of an event: the time in which a bucket leaks the size of that event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Share(u64);
 
@@ -51,7 +67,8 @@ impl Source {
         Self(xxh3_64(slots.unwrap_or(name)))
     }
 
-    /// The holder, or else the caller. An etcd lease has neither a user nor an address.
+    /// The event's holder, or else its caller. An etcd lease as a holder has neither a user nor an
+    /// address, so the caller is used then too.
     fn client_of(event: &Event) -> Self {
         let (user, address) = match &event.holder {
             Some(it) if !it.user.is_empty() || !it.address.is_empty() => (&it.user, &it.address),
@@ -63,7 +80,8 @@ impl Source {
         ))
     }
 
-    /// Sessions and ranges of keys rarely repeat their names, so their client stands in.
+    /// The name that an event is about. The names of sessions and key ranges rarely repeat, so
+    /// those events are grouped by client instead, and key ranges also by top directory.
     fn name_of(event: &Event) -> Self {
         let of_client = |name| Self(xxh3_64_with_seed(name, Self::client_of(event).0));
         match event.subject() {
@@ -74,7 +92,7 @@ impl Source {
         }
     }
 
-    /// Its buckets in the first table.
+    /// The positions of this source's two buckets in the first table.
     fn slots(self) -> [usize; 2] {
         let [first, second, ..] = self.0.to_le_bytes().map(usize::from);
         [first, TABLE / 2 + second]
@@ -88,20 +106,21 @@ pub(crate) fn top_directory(key: &[u8]) -> &[u8] {
     parts.find(|it| !it.is_empty()).unwrap_or_default()
 }
 
-/// The buckets of one category; none before its first event.
+/// Both tables of one category, one after the other. Empty until the first event.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Sources(Vec<Bucket>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Bucket {
-    /// When it will be empty.
+    /// The time at which the bucket will be empty.
     drained_ms: u64,
-    /// The time of its names' last event that counted as busy.
+    /// The time of the last busy event of any name that is hashed to this bucket.
     busy_ms: u64,
 }
 
 impl Sources {
-    /// Charges an event to its sources. Returns whether one is busy.
+    /// Charges an event to its name and, unless that name is busy, to its client. Returns whether
+    /// the event counts as busy.
     pub(super) fn charge(&mut self, event: &Event, Share(cost_ms): Share) -> bool {
         self.0.resize(SLOTS, Bucket::default());
         let (name, client) = (Source::name_of(event), Source::client_of(event).slots());

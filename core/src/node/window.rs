@@ -1,7 +1,24 @@
-//! Decides which requests pass through the [`Window`].
+//! Decides which requests must wait for the [`Window`], and which start at once.
 //!
-//! Small commands without jobs pass it by, so that uploads do not delay locks. The exception are
-//! those of the member itself: they undo abandoned calls, and must not overtake them.
+//! Nothing overtakes within the log, so a lock request that followed 10 MB of jobs into it would
+//! wait until all of them are replicated. The window therefore keeps bulk data waiting in front of
+//! the log. That helps only if small requests do not wait there too, so a request needs the window
+//! only if it belongs to a [`Flow`]:
+//!
+//! | request | waits for the window | can be rejected by it |
+//! |---|---|---|
+//! | a read, a renewal, or a lock request of 100 bytes | no | no |
+//! | a put of jobs, of any size | yes | yes |
+//! | any other command above 1 KiB, such as a put of 5 KiB | yes | yes |
+//! | a release of up to 64 KiB | only if it names a flow | no |
+//! | a larger release | yes | yes |
+//!
+//! The member's own commands are never rejected. They undo calls that clients have abandoned, and
+//! must not overtake those calls. So even a small one waits if commands are waiting in
+//! [`Flow::Other`].
+//!
+//! When a disk is full, [`trim`] and [`reject`] may *change* a command, by removing job bodies that
+//! cannot fit. See `space/forecast.rs` for why such a command is still proposed.
 
 use super::{Request, inbox::Queued};
 use crate::{
@@ -15,7 +32,8 @@ use crate::{
 /// above the limit for other commands, so that uploads do not hold up releases.
 const SMALL_PRIORITY_BYTES: usize = 64 << 10;
 
-/// The flow of a request that names none, and has `bytes` bytes.
+/// Returns the flow of a request of `bytes` bytes whose caller has named none, or `None` if the
+/// request bypasses the window.
 pub(super) fn flow_of<M: Machine>(request: &Request<M>, bytes: usize) -> Option<Flow> {
     match request {
         Request::Command(command) => Flow::by_size(&command.body, bytes),
@@ -24,7 +42,7 @@ pub(super) fn flow_of<M: Machine>(request: &Request<M>, bytes: usize) -> Option<
     }
 }
 
-/// See [`Replica::trim`].
+/// Removes from a command what the disks are expected to reject; see [`Replica::trim`].
 pub(super) fn trim<M: Machine>(replica: &Replica<M>, queued: &mut Queued<M>) {
     if let (Some(flow), Request::Command(command)) = (queued.flow, &mut queued.request)
         && replica.trim(flow, &mut command.body)
@@ -33,7 +51,8 @@ pub(super) fn trim<M: Machine>(replica: &Replica<M>, queued: &mut Queued<M>) {
     }
 }
 
-/// See [`Replica::reject`].
+/// Returns the response to a request that was not admitted. `None` means that the command was cut
+/// down to a few bytes instead, and that the caller must start it now; see [`Replica::reject`].
 pub(super) fn reject<M: Machine>(
     replica: &Replica<M>,
     queued: &mut Queued<M>,

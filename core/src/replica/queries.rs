@@ -35,7 +35,7 @@ struct Sweep {
 }
 
 impl<M: Machine> Query<M> {
-    /// A renewal with news waits for such a read, so other reads must not crowd it out.
+    /// A renewal after a recent event waits for such a read, so others must not crowd it out.
     pub(crate) fn is_about_a_session(&self) -> bool {
         match self {
             // A stream of events asks for both, and needs the responses in order.

@@ -171,7 +171,7 @@ fn members_changed(change: &ChangeMembers, before: &System) -> Option<Event> {
         (None, None) => ("", ""),
     };
     let name = before.members().get(&node).map_or(name, |it| &it.name);
-    // The roster has this scheme for members with TLS too.
+    // The cluster configuration has this scheme for members with TLS too.
     let address = url.strip_prefix("http://").unwrap_or(url);
     let known = [name, address].into_iter().filter(|it| !it.is_empty());
     Some(Event {

@@ -1,18 +1,32 @@
-//! Estimates how long the members' syncs take however little they write, for the
-//! [window](crate::flow::Window::allow_for_syncs).
+//! Estimates the fixed latency of the members' syncs: how long an fsync takes however little it
+//! writes.
 //!
-//! A small sync measures that latency. A large one gives only bounds for it, since any part of its
-//! time may be due to the disk's bandwidth. So the estimate is kept within the bounds of the latest
-//! syncs, and otherwise decays until a smaller window leads to smaller syncs.
+//! The window for bulk data shrinks when commands are delayed by more than 50 ms, which it takes
+//! for a sign of a saturated link (see `flow/limit.rs`). But a command also waits for up to four
+//! syncs. On disks that need 100 ms for each, the window would shrink to its minimum of 32 KiB and
+//! throttle producers, although that makes no sync faster. So the window is [told this
+//! latency](crate::flow::Window::allow_for_syncs), and tolerates it.
+//!
+//! Only a small sync measures the latency directly. A large one may be slow because the disk lacks
+//! bandwidth, and then the window should shrink. So each sync only gives bounds. If 100 KB take
+//! 30 ms, the latency is at most 30 ms. It is at least 20 ms, since even a slow disk writes 100 KB
+//! in 10 ms.
+//!
+//! Each member keeps its estimate within the bounds from its latest second of syncs. Within those
+//! bounds the estimate decays, so an estimate that is too high does not last. If it gets too low,
+//! the window shrinks, and the smaller syncs raise it again. The members exchange their estimates,
+//! and the window uses the voters' median.
 
 use std::collections::BTreeMap;
 
 use crate::{ids::NodeId, roster::Roster};
 
-/// Disks are assumed to write at least 10 MB per second. The figure is low on purpose: on a slower
-/// disk, lack of bandwidth passes for latency, and lets the window grow.
+/// Disks are assumed to write at least 10 MB per second. The figure is low on purpose: on a disk
+/// that is slower than assumed, a lack of bandwidth is mistaken for latency, and lets the window
+/// grow.
 const BYTES_PER_US_MIN: u64 = 10;
-/// A larger sync proves no latency, or the window could grow without end on a yet slower disk.
+/// A sync of more bytes gives no lower bound. Otherwise, on a disk below the assumed bandwidth,
+/// larger syncs would raise the estimate, which would allow yet larger syncs.
 const PROOF_BYTES_MAX: u64 = 1 << 20;
 /// The estimate loses 1/n per second of writing, and so halves in about 45 s. A busy member has no
 /// small syncs to renew it, so a faster decay would shrink its window every few seconds.
@@ -35,8 +49,8 @@ pub(super) fn unexplained_us(took_us: u64, bytes: u64) -> u64 {
 }
 
 impl Latencies {
-    /// Takes the bounds from a second of syncs, and returns this member's estimate.
-    pub(super) fn bound(&mut self, at_least_us: u64, at_most_us: u64) -> u64 {
+    /// Updates this member's estimate with the bounds from one second of syncs, and returns it.
+    pub(super) fn update_own(&mut self, at_least_us: u64, at_most_us: u64) -> u64 {
         let decayed_us = self.own_us - self.own_us / DECAYS_BY;
         self.own_us = decayed_us.max(at_least_us).min(at_most_us);
         self.own_us
@@ -69,7 +83,7 @@ mod tests {
 
     fn after(latencies: &mut Latencies, took_ms: u64, bytes: u64) -> u64 {
         let took_us = took_ms * 1_000;
-        latencies.bound(unexplained_us(took_us, bytes), took_us) / 1_000
+        latencies.update_own(unexplained_us(took_us, bytes), took_us) / 1_000
     }
 
     #[test]

@@ -92,7 +92,7 @@ impl SyncTimes {
             self.followers.clear();
         }
         let unexplained_us = window.mean(window.sum_of_unexplained);
-        Some(self.latencies.bound(unexplained_us, self.recent_us))
+        Some(self.latencies.update_own(unexplained_us, self.recent_us))
     }
 
     /// How long a majority takes to sync even a small write.

@@ -1,7 +1,23 @@
-//! Moves leadership away from a member that waits for a thread which hangs or has no disk space.
+//! Moves the leadership away from a member whose background disk I/O hangs.
 //!
-//! Such a leader still sends heartbeats, so no election happens. But it renews no session, since an
-//! entry that it has not applied may end that session.
+//! Two threads use the disk without blocking the event loop: one writes job bodies to packs, and
+//! one reads evicted log entries. If either hangs, or the packs have no disk space, the leader
+//! still sends heartbeats, so no election happens. Yet the cluster cannot work, and this module
+//! watches for the two ways in which that shows:
+//!
+//! - **Applying has stopped.** The member is *stalled* once it has applied none of its committed
+//!   entries for two election timeouts, which is one second by default. Such a leader renews no
+//!   session, since an entry that it has not applied may end that session. Within a TTL, all
+//!   clients would lose their locks.
+//! - **The packs lag.** The leader holds back the new jobs of the whole cluster while too many
+//!   payloads wait in its memory. That may keep applying from ever stopping, so it is timed
+//!   separately. The limit is five seconds for one pack, or two election timeouts if that is
+//!   longer.
+//!
+//! In both cases the leader hands over to a voter whose log is up to date. For lagging packs alone,
+//! it does so only if that voter's packs keep up. All members may have the same trouble, so the
+//! pause between one member's transfers doubles, up to 30 s. See also
+//! `docs/internals/decisions/slow-disks.md`.
 
 use crate::{
     ids::NodeId,
@@ -25,7 +41,9 @@ const FORGET_AFTER_US: u64 = 60_000_000;
 /// Whether this member is stuck, and when it may next hand over for that reason.
 #[derive(Debug, Default)]
 pub(crate) struct Stalls {
+    /// How long the applied index has stood still although committed entries are waiting.
     applying: Wait,
+    /// How long the same payload has been the oldest to wait for a pack, while the packs lag.
     packing: Wait,
     is_stalled: bool,
     /// Whether the current stall was logged.
@@ -69,7 +87,7 @@ impl Stalls {
         let is_due = base.consensus.has_state() && applied < base.consensus.committed();
         let waited_us = (self.applying).tick(is_due.then_some(applied), base.tick_us());
         self.is_stalled = waited_us >= patience_us;
-        // New jobs wait for a leader's packs, so these may never get to hold up applying.
+        // New jobs wait for the leader's packs, so lagging packs may never get to stop applying.
         let packing_us = self.packing.tick(payloads.lagging_from(), base.tick_us());
         let cause = match payloads.lagging_from() {
             Some(_) => "job bodies are not being written",
@@ -82,7 +100,7 @@ impl Stalls {
         }
         let to = next_voter(base, leadership?, payloads)?;
         if !self.is_stalled && payloads.lags_at(to) {
-            // It would hold back new jobs too, and might renew nothing.
+            // That voter would hold back new jobs too, and might even stall.
             return None;
         }
         tracing::warn!(%to, cause, "this leader waits for its disk; transferring leadership");
@@ -108,8 +126,9 @@ impl Stalls {
     }
 }
 
-/// Prefers those whose packs keep up. Otherwise in the order of IDs, so that two stalled members do
-/// not pass the leadership back and forth.
+/// Chooses the voter to hand over to, preferring those whose packs keep up. Among equals it takes
+/// the next one in the order of IDs, so that two stalled members do not pass the leadership back
+/// and forth.
 fn next_voter<M: Machine>(
     base: &Base<M>,
     leadership: &Leadership,

@@ -170,7 +170,8 @@ impl<M: Machine> Leader<'_, M> {
     }
 }
 
-/// A change that no client has asked for. Without `change`, a server takes its vacant seat.
+/// A change that no client has asked for. Without `change`, it admits the first data directory of a
+/// member that was added earlier.
 fn own_change(NodeId(node): NodeId, change: Option<Change>) -> Command {
     own(Body::ChangeMembers(ChangeMembers {
         node,
