@@ -44,7 +44,8 @@ const TAKEN_MAX: usize = 2 * RUNNING_MAX;
 /// Frames to read before yielding to other tasks. A frame holds up to a few hundred calls.
 const FRAMES_MAX: usize = 4;
 /// Maximum responses per frame. Sharing a frame saves work for each, but the first waits until the
-/// last has been collected.
+/// last has been collected. tokio's coop budget usually ends a frame sooner, so this bounds only
+/// the calls that use none of that budget, such as those that fail validation.
 const REPLIES_MAX: usize = 512;
 /// Size at which a frame is full, so that it needs no reservation from the budget. A larger
 /// response gets a frame of its own.
@@ -110,8 +111,9 @@ impl Stream for Replies {
         let this = &mut *self;
         this.take_calls(cx)?;
         let (mut replies, mut bytes) = (Vec::new(), 0);
-        // Stop when tokio's coop budget (128 responses) is exhausted. Finished calls then appear
-        // pending, and polling them all each time would take quadratic time.
+        // Each response from the node uses one of the 128 units of tokio's coop budget. Stop when
+        // that is exhausted: finished calls then appear pending, and polling them all each time
+        // would take quadratic time.
         while replies.len() < REPLIES_MAX
             && bytes < REPLIES_BYTES_MAX
             && this.large_reply.is_none()

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
-use conclave_core::replica::Failure;
+use conclave_core::{limits, replica::Failure};
 use conclave_primitives::queue::{End, JobInfo, JobNumber, Query, Status, TIMED_OUT};
 use conclave_proto::v1::{self, wait_claim_response::State, wait_job_response::Outcome};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
@@ -17,7 +17,7 @@ use crate::node::{
 };
 
 /// Claims that one call waits for: as many as one take can return.
-const CLAIMS_MAX: usize = 1_000;
+const CLAIMS_MAX: usize = limits::JOBS_TAKEN_MAX;
 
 /// A job or, if it no longer exists, how it ended (if known).
 type Seen = Result<JobInfo, Option<End>>;
