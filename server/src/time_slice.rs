@@ -1,13 +1,34 @@
-//! Shares a thread between the node and its clients, and between small calls and bulk work.
+//! Runs client tasks in time slices, so that they cannot starve the node on a shared thread.
 //!
-//! tokio runs a thread's tasks in order, so the node and its peer links would wait behind
-//! thousands of client tasks. Once [`sliced`] tasks have used up a time slice, they queue here
-//! instead, and the runtime's queue stays short. Bulk work also waits for a [`step`], of which each
-//! slice has one, so that it hardly delays renewals and other small calls.
+//! tokio polls a thread's tasks in the order in which they were woken. If 50,000 calls are ready
+//! and each takes 20 µs, the node and the peer links wait a second for the thread. That is twice
+//! the default election timeout, so a leader that is merely busy would be replaced.
 //!
-//! Tasks that [carry renewals](prioritize) have a line of their own, so that a flood of other calls costs
-//! nobody a session. The clients in a flood may have leases too, so those that were there before it
-//! have a third.
+//! Every client task is therefore wrapped in [`sliced`], which measures how long it runs. Once such
+//! tasks have used up a *slice* of 5 ms, further ones wait in a [`RunQueue`], outside the runtime.
+//! [`run`] wakes them in *batches* of up to 128, so the runtime's own queue stays short, and the
+//! node gets the thread between two batches:
+//!
+//! ```text
+//! |-------------- one slice ---------------|-------------- the next ----------------|
+//!  I/O  step  batch  node  batch  node      I/O  step  batch  node  batch  node
+//! ```
+//!
+//! A renewal that waited behind those 50,000 calls could cost its client a session. So there are
+//! three run queues, one per [`Priority`], and each may use 5 ms of every slice:
+//!
+//! | queue | tasks |
+//! |---|---|
+//! | `Others` | all that have not called [`prioritize`] |
+//! | `Renewals` | those that began to carry renewals during the current congestion |
+//! | `Established` | those that carried renewals before it |
+//!
+//! *Congestion* means that some queue has held more than a batch within the last second. The
+//! clients that cause it may renew sessions too, which is why the earlier ones are kept apart.
+//!
+//! Bulk work, such as compressing a large response, is divided into *steps* of up to a millisecond.
+//! Each slice permits one [`step`] in all, so that many large responses hardly delay small calls.
+//! See also "One thread" in `docs/internals/decisions/speed.md`.
 
 use std::{
     cell::RefCell,
@@ -25,14 +46,14 @@ use tokio::{sync::oneshot, task};
 /// How long client tasks may run before the node and the peer links get the thread. It is far below
 /// the default heartbeat interval, while much shorter slices reduce throughput.
 pub(crate) const SLICE: Duration = Duration::from_millis(5);
-/// Tasks of each line that are resumed together. The node runs between batches, so with few tasks in
-/// each, fewer requests would share an iteration.
+/// The most tasks of one queue that are woken together. The node runs between batches, so with
+/// smaller ones, fewer requests would share an iteration of its event loop.
 const BATCH: usize = 128;
-/// A batch may overrun its slice, but its other tasks wait again once it has taken this many.
-/// Otherwise a batch of slow tasks could delay heartbeats.
+/// A batch may overrun its slice. But once its queue has used the time of this many slices, the
+/// rest of the batch waits for the next slice, or slow tasks could delay heartbeats.
 const SLICES_PER_BATCH: u32 = 2;
-/// A flood lasts until no line has had more than a batch for this long, so that its clients do not
-/// count as established after a brief lull.
+/// Congestion lasts until no queue has held more than a batch for this long, so that the clients
+/// that cause it do not count as established after a brief lull.
 const CONGESTION_ENDS_AFTER: Duration = Duration::from_secs(1);
 
 thread_local! {
@@ -43,13 +64,14 @@ thread_local! {
 struct Scheduler {
     /// `None` unless [`run`] serves this thread.
     slice: Option<Duration>,
-    /// By [`Priority`].
+    /// Indexed by [`Priority`].
     run_queues: [RunQueue; 3],
     congested_until: Option<Instant>,
-    /// That of the running task.
+    /// The priority of the task that is being polled.
     running: Priority,
-    /// It has called [`prioritize`], and has spawned no task since.
+    /// Whether that task has called [`prioritize`] in this poll, and has spawned no task since.
     next_task_inherits: bool,
+    /// The callers of [`step`] that wait for their turn.
     steps: VecDeque<oneshot::Sender<()>>,
     /// Set while [`run`] is idle.
     idle: Option<Waker>,
@@ -57,21 +79,24 @@ struct Scheduler {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
-    /// It has carried renewals while there was no flood.
+    /// The task has carried renewals at a time without congestion.
     Established,
+    /// The task carries renewals, but so far only during congestion.
     Renewals,
     #[default]
     Others,
 }
 
-/// Tasks that run in order. Each line has a whole slice, so none can starve another.
+/// The waiting tasks of one priority. Each queue has a whole slice, so none can starve another.
 #[derive(Default)]
 struct RunQueue {
+    /// How long tasks of this priority have run in the current slice.
     spent: Duration,
-    /// Resumed tasks that found the time used up.
+    /// Tasks that were woken, but found the time used up. They lead the next batch.
     deferred: Vec<Waker>,
     tasks: VecDeque<Waker>,
-    /// The number of tasks resumed so far, and thus the ticket of the first in `tasks`.
+    /// The number of tasks resumed so far. Positions count from the first task that ever waited, so
+    /// this is also the position of the front of `tasks`.
     resumed: u64,
 }
 
@@ -80,7 +105,8 @@ impl RunQueue {
         self.tasks.is_empty() && self.deferred.is_empty()
     }
 
-    /// Whether a task may run now. If not, it has a ticket and will be woken.
+    /// Whether a task may run now. If not, the task has a `position` in this queue, and will be
+    /// woken in its turn.
     fn admit(&mut self, slice: Duration, position: &mut Option<u64>, waker: &Waker) -> bool {
         match *position {
             Some(waiting) if waiting >= self.resumed => {}
@@ -165,7 +191,8 @@ impl Scheduler {
     }
 }
 
-/// Serves this thread's queues forever.
+/// Begins slices and resumes batches on this thread, forever. On a thread without this task, client
+/// tasks never wait.
 pub(crate) async fn run(slice: Duration) {
     SCHEDULER.with_borrow_mut(|scheduler| scheduler.slice = Some(slice));
     loop {
@@ -211,8 +238,11 @@ pub(crate) async fn step() {
     }
 }
 
-/// Declares that the running task carries renewals from now on, and so does the next that it spawns
-/// before it yields. For HTTP/2, those are the tasks of the connection and of the call.
+/// Declares that the running task carries renewals from now on.
+///
+/// The next task that the caller wraps in [`sliced`] before it yields inherits the priority. With
+/// HTTP/2, the connection's task sees the path of a call, and hyper then spawns a task for that
+/// call. A renewal needs both tasks to run soon.
 pub(crate) fn prioritize() {
     SCHEDULER.with_borrow_mut(|scheduler| {
         scheduler.running = scheduler.running.min(Priority::Renewals);
@@ -225,7 +255,7 @@ pub(crate) fn deprioritize() {
     SCHEDULER.with_borrow_mut(|scheduler| scheduler.running = Priority::Others);
 }
 
-/// Wraps the whole of a task that works for clients.
+/// Makes a task that works for clients run in time slices. It must wrap the whole task.
 pub(crate) fn sliced<F>(task: F) -> Sliced<F> {
     let priority =
         SCHEDULER.with_borrow_mut(

@@ -1,5 +1,35 @@
-//! Handles a peer's first frame, on both sides of a connection: rejects members from a different
-//! history, learns from the others, and detects that this member has lost its data.
+//! Decides from a peer's first frame whether to reject the peer, and whether this member must stop.
+//!
+//! Raft assumes that equal IDs mean the same cluster and the same disk, but IDs can repeat. Suppose
+//! that `a` bootstraps a cluster alone, and `b` and `c` are added. Then `a` loses its disk, and
+//! restarts with the same flags. It bootstraps again with the same IDs, and would grant locks by
+//! itself, beside `b` and `c`. But when `b` dials it, `b`'s lineage has the incarnation (the random
+//! number) of `a`'s former directory. So `a` rejects `b`, and stops.
+//!
+//! Both sides of a connection apply the first row that matches:
+//!
+//! | the peer | is | and this member |
+//! |---|---|---|
+//! | has another cluster ID | rejected | stops if it is a sole founder that was replaced (1) |
+//! | has a conflicting lineage | rejected | stops if it is new and was replaced (2) |
+//! | has a later configuration than this sole voter | rejected | stops if it lost entries (3) |
+//! | is registered with another data directory | rejected | goes on |
+//! | is anything else | passed | merges its lineage and cluster configuration (4) |
+//!
+//! A member was *replaced* if the peer knows it with another incarnation. A *sole founder* began a
+//! cluster alone because its directory was empty, and the members have not changed since.
+//!
+//! 1. Only the dialled side checks this. The peer must have meant a member of this name, and must
+//!    have a leader, unless this member started empty within the last 10 seconds.
+//! 2. *New* means a sole founder, or a member that is still joining. A member that an operator has
+//!    restored never stops, since the peer is probably left over from the old cluster. A joining
+//!    member that the peer lists as removed learns of that removal instead.
+//! 3. The peer must know this very directory. `server::halt` then checks whether the log has the
+//!    later configuration, as it may after a crash.
+//! 4. Only if the peer's configuration lists this member, as a present or a removed one.
+//!
+//! `accept` makes the remaining checks, such as whether the peer is a member at all. See also
+//! `lineage.md` and `identity.md` in `docs/internals/decisions/`.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +51,8 @@ use super::{
 };
 use crate::{config::options::Url, storage};
 
-/// For this long after its first start, a member loses almost nothing by stopping.
+/// For this long after its first start, a member loses almost nothing by stopping. So it then stops
+/// even for a peer of another cluster that has no leader.
 const NEW_FOR: Duration = Duration::from_secs(10);
 
 impl Peers {
@@ -42,7 +73,7 @@ impl Peers {
         let (own, theirs) = (NodeId(self.greeting.node), Lineage::of_sender(frame));
         let is_removed = frame.roster.iter().any(|it| it.removed.contains(&own.0));
         if !self.lineage().get().is_compatible(&theirs) {
-            // A restored member never yields: the peer is probably left from the old cluster.
+            // A restored member never stops: the peer is probably left from the old cluster.
             let is_joining = !self.is_restored && handle.status().role == Role::Joining;
             if is_joining && is_removed {
                 deliver_membership(handle, from, frame);
@@ -78,10 +109,11 @@ impl Peers {
         Ok(())
     }
 
-    /// Notes the sender's roster, and returns true, if it is newer than that of this sole voter.
+    /// Whether this member is the only voter, and yet the sender has a newer cluster configuration.
+    /// If so, its version is published to [`Peers::newer_configurations`].
     ///
-    /// It counts only if the sender knows this very directory. Two restores of one snapshot have the
-    /// same IDs, and a machine that is left over from the first must not stop the second.
+    /// The sender counts only if it knows this very directory. Two restores of one snapshot have
+    /// the same IDs, and a machine that is left over from the first must not stop the second.
     pub(super) fn note_newer_configuration(&self, frame: &PeerFrame) -> bool {
         let own = NodeId(self.greeting.node);
         let version = frame.roster.as_ref().map_or(0, |it| it.version);
@@ -133,11 +165,13 @@ impl Peers {
         !self.is_restored && membership.version == 0 && membership.seats.len() == 1
     }
 
+    /// Makes [`Peers::replaced`] resolve if the peer knows `node` with another data directory.
     fn stop_if_replaced(&self, node: NodeId, theirs: &Lineage) {
         if !theirs.contradicts(node, self.greeting.incarnation) {
             return;
         }
-        // Other members serve nothing until they are admitted, so they may try again.
+        // Only a sole founder would serve after a restart, so only its directory is marked. Other
+        // members serve nothing until they are admitted, and may try again.
         let mark = |data_dir| storage::mark_replaced(data_dir, node);
         if self.is_sole_founder()
             && let Err(error) = self.directory.checked_path().and_then(mark)
@@ -162,7 +196,8 @@ impl Peers {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A random number for the process that runs as this member, or that last responded as a peer.
+    /// The random ID of a member's process, which changes at each start. For a peer, it is that of
+    /// the process that last responded.
     pub(crate) fn boot_of(&self, member: NodeId) -> Option<u64> {
         match member.0 == self.greeting.node {
             true => Some(self.greeting.boot),

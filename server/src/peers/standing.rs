@@ -1,4 +1,30 @@
-//! Converts between a [`Presence`] and the response to a request for the roster.
+//! Converts between a [`Presence`] and the frame in which a server describes itself.
+//!
+//! A server that starts with `--members` must decide whether to found a cluster, join one, or wait.
+//! So it asks every address on that list for the cluster configuration. The configuration alone is
+//! not enough: an empty server has none, and an address may lead to an unexpected process. The
+//! response therefore also has the message [`Standing`], with the sender's process ID and its own
+//! list, whose entries are [`Listed`] names and addresses. That message is unrelated to a lock's
+//! `Standing`, which is the state of a contender.
+//!
+//! A [`Presence`] is what the asking server has found at one address:
+//!
+//! | response | presence |
+//! |---|---|
+//! | none | `Silent` |
+//! | only a `Standing` | an [`Outsider`]: a server that is empty, or was removed from its cluster |
+//! | a greeting and a configuration | `Member`, with that member's [`View`] of its cluster |
+//!
+//! `process` is random for each start. With the list `a, b, c`, the server `a` founds a cluster
+//! only if it finds its own process ID at `a`, and the same three outsiders in two rounds. And a
+//! member grants a membership request only if it finds the sender's ID at the sender's address.
+//!
+//! Only a voter's word makes a leader [`Leader::Reported`]. A learner does not notice that its
+//! leader has gone silent, and a member before 0.1.5 sends no `Standing` and does not say, so their
+//! leader is [`Leader::Presumed`]. That is enough for a starting server to join their cluster, or
+//! to wait because of it, but not to stop a sole voter that is running.
+//!
+//! The rules themselves are in [`conclave_core::formation`].
 
 use conclave_core::{
     formation::{Leader, Listed, Outsider, Presence, View},
@@ -9,7 +35,7 @@ use conclave_proto::internal::{PeerFrame, PeerGreeting, Seat, Standing};
 
 use super::dial::LinkError;
 
-/// Fails if the sender is too old to describe itself.
+/// Fails if the frame has neither a `Standing` nor a cluster configuration, as from an old release.
 pub(super) fn read(frame: PeerFrame) -> Result<Presence, LinkError> {
     let is_current = frame.standing.is_some();
     let standing = frame.standing.unwrap_or_default();
@@ -69,7 +95,7 @@ pub(super) fn write(presence: Presence) -> Option<PeerFrame> {
     }
 }
 
-/// The fields that every server sends.
+/// A `Standing` with the fields that both members and outsiders send.
 pub(super) fn of(process: u64, list: &[Listed]) -> Standing {
     let entry = |it: &Listed| Seat {
         name: it.name.clone(),

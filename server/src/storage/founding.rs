@@ -1,11 +1,29 @@
-//! The data directory of a server that founds a cluster with `--members`.
+//! Prepares the data directory of a server that founds a cluster with `--members`.
 //!
-//! It is staged like a restore, even without a snapshot, so that its tokens exceed those of any
-//! cluster that these servers had before. The file `founding` has the cluster's ID and the number
-//! of voters that it awaits. It tells the leftovers of an interrupted attempt from those of an
-//! operator's restore. Servers that join meanwhile have it too. The file `founder` has
-//! the same ID, and stays. So does `beside-backups`, which has the ID and the time if the cluster
-//! began empty although its folder of backups had other snapshots.
+//! If all servers have lost their disks, they found a cluster again, but databases still remember
+//! the fencing tokens of the former one. Those tokens are revisions, so a cluster that began at
+//! revision 1 would grant locks whose tokens are rejected. A new cluster is therefore staged like a
+//! restore, even without a snapshot. Its revisions then continue from the wall clock, unless
+//! `--keep-revisions` is set.
+//!
+//! The directory now looks as if an operator had restored it, so three files record the difference:
+//!
+//! | file | contents | removed |
+//! |---|---|---|
+//! | `founding` | the cluster ID, and the number of voters to await | once those have joined |
+//! | `founder` | the cluster ID | only if the founding is abandoned |
+//! | `beside-backups` | the cluster ID, and the time of founding | likewise |
+//!
+//! - `founding` keeps the new cluster from serving too early, also after a restart. With three
+//!   listed servers, it says that two must vote. Servers that join meanwhile write the file too. It
+//!   also tells [`abandon`] that staged files are from a founding, and not an operator's restore.
+//! - `founder` says that no operator has ordered this restore. A restored member never stops for a
+//!   peer that knows it with another data directory, but a founder must; see `peers::handshake`.
+//! - `beside-backups` exists only if the cluster began empty although the folder of
+//!   `--restore-from` had other snapshots. That may be a mistake, so a metric reports the time.
+//!
+//! A file with another cluster's ID counts as absent when its contents are read. The rules for when
+//! a server may found are in `docs/internals/decisions/formation.md`.
 
 use std::{fs, io, path::Path};
 
@@ -31,6 +49,7 @@ const BESIDE_BACKUPS: &str = "beside-backups";
 pub(crate) enum Seed<'a> {
     Nothing {
         keeps_revisions: bool,
+        /// Whether the folder of `--restore-from` has snapshots, none of which match.
         is_beside_backups: bool,
     },
     Snapshot(&'a Snapshot),
@@ -79,7 +98,7 @@ pub(crate) fn stage(
     staged.map(drop)
 }
 
-/// Makes the staged cluster the directory's own.
+/// Moves the staged files into place. From then on, the directory is that of a member.
 pub(crate) fn commit(data_dir: &Path) -> Result<(), StorageError> {
     restore::commit(data_dir, restore::UNSTARTED).map_err(failed(data_dir))
 }
@@ -97,7 +116,7 @@ pub(crate) fn abandon(data_dir: &Path) -> Result<(), StorageError> {
         .map_err(failed(data_dir))
 }
 
-/// Records how many voters a cluster awaits, which is 0 once it serves.
+/// Writes how many voters a cluster awaits to the file `founding`. 0 removes the file.
 pub(crate) fn record(data_dir: &Path, cluster: u64, voters_needed: usize) -> io::Result<()> {
     write_number(data_dir, FILE, cluster, voters_needed as u64)
 }
@@ -107,12 +126,12 @@ pub(crate) fn is_founder(data_dir: &Path, cluster: u64) -> bool {
     fs::read_to_string(data_dir.join(FOUNDER)).is_ok_and(|it| it == format!("{cluster:x}"))
 }
 
-/// What [`record`] has recorded for this cluster.
+/// How many voters this cluster awaits before it serves, or 0.
 pub(crate) fn voters_needed(data_dir: &Path, cluster: u64) -> usize {
     read_number(data_dir, FILE, cluster) as usize
 }
 
-/// When this server founded the cluster empty beside other snapshots, in Unix milliseconds, or 0.
+/// The time in the file `beside-backups`, in Unix milliseconds, or 0.
 pub(crate) fn beside_backups_ms(data_dir: &Path, cluster: u64) -> u64 {
     read_number(data_dir, BESIDE_BACKUPS, cluster)
 }

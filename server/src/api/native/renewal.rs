@@ -1,4 +1,17 @@
-//! `Session.Renew`, which repeats a session's recent events to a client that asks for them.
+//! `Session.Renew`, which also tells a client what it holds if it may have missed an event.
+//!
+//! A client learns on its session's event stream that it was granted a slot, has lost a lock, or
+//! should step down. That stream can hang without an error, while renewals still succeed over
+//! another connection. The client would then go on trusting a lost lock, or never serve its slot.
+//!
+//! For example, a session with a TTL of 10 s loses a lock by force at 12:00:00, and the event never
+//! arrives. To keep the session, the client must get a response to some renewal by 12:00:10. Every
+//! response until then lists what the session holds, so the client sees that the lock is gone.
+//!
+//! The rule: for one TTL after a session's event, the leader flags its responses to renewals. If
+//! the client has sent the header `conclave-renewal-events: 1`, this member then reads the
+//! session's grants, waits, claims and requests to step down, and adds them as `attached`. The
+//! events themselves are not repeated. See `docs/internals/decisions/succession.md`.
 
 use conclave_core::{ids::Attachment, replica::AnswerBody};
 use conclave_primitives::contention::Query;
@@ -19,7 +32,8 @@ tokio::task_local! {
     pub(super) static WANTS_EVENTS: bool;
 }
 
-/// Released clients do not ask, and their renewals must not depend on a read.
+/// Whether the client has asked for `attached`. Older clients would ignore it, so their renewals
+/// must not depend on the read that it needs.
 pub(super) fn wants_events<T>(request: &Request<T>) -> bool {
     (request.metadata().get(RENEWAL_EVENTS_HEADER)).is_some_and(|it| it == "1")
 }

@@ -1,4 +1,22 @@
-//! Carries out the steps of a [`Candidate`], until the data directory is that of a member.
+//! Runs a server that is not a member yet, or no longer, until it may start as one.
+//!
+//! Such a server cannot take part in Raft, but it must find its cluster, and the other servers must
+//! be able to see that it is empty. [`Candidate`] has the rules for that, without any I/O. The
+//! applicant asks all listed servers in a [`Round`], passes the responses to the candidate, carries
+//! out the [`Step`] that it gets back, and repeats that after 250 ms. Meanwhile, its [`Lobby`]
+//! responds to the other servers.
+//!
+//! For example, `c` of the list `a, b, c` starts with a new disk:
+//!
+//! | the round finds that the cluster has | step |
+//! |---|---|
+//! | a member `c` that has run before | `Request`: have that former member removed |
+//! | no member `c` | `Request`: have one added at this address |
+//! | a member `c` that has never started | `Take`: assign the directory to it, and start |
+//!
+//! Each step follows from the latest round, so a restart in between does no harm. A server with a
+//! member's data usually resumes after one round of at most 2 seconds. [`super::member`] describes
+//! how a member becomes an applicant again.
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -56,7 +74,8 @@ impl<'a> Applicant<'a> {
         })
     }
 
-    /// Returns when the server may start as a member, which an idle one never may.
+    /// Returns when the server may start as a member. `last` is how its previous run as a member
+    /// ended; after [`End::Removed`], this never returns successfully.
     pub(super) async fn run(mut self, last: &End) -> Result<StartParameters, ServerError> {
         let (directory, rivals) = match last {
             End::Removed => return self.stay_idle().await,
@@ -73,7 +92,8 @@ impl<'a> Applicant<'a> {
             tracing::warn!("{hint}");
             lobby.add_to_waits(hint);
         }
-        // A probe that succeeded now would not expect the long silence of reading a log.
+        // A resuming member opens no lobby. A probe that succeeded there would not expect the long
+        // silence while the member reads its log.
         if !may_resume {
             lobby.open(&self.local.settings)?;
             while !self.advance(&lobby).await? {
@@ -83,7 +103,8 @@ impl<'a> Applicant<'a> {
         StartParameters::new(self.local, self.founder.staged)
     }
 
-    /// Ignores its directory, since deleting that is no reason to join again.
+    /// Responds as a removed member until the server is stopped. It does not check the data
+    /// directory, since an operator who deletes that does not want the server to join again.
     async fn stay_idle(self) -> Result<StartParameters, ServerError> {
         let lobby = Lobby::new(self.candidate(Directory::Removed(0, NodeId(0))), None);
         self.await_addresses(&lobby).await?;
@@ -131,7 +152,8 @@ impl<'a> Applicant<'a> {
         }
     }
 
-    /// Asks all servers. If its own name resolves to loopback, this one counts as found.
+    /// Asks all servers. If this server's name resolves to loopback, it assumes that the name leads
+    /// the others to it.
     async fn ask(&self, lobby: &Lobby) -> Round {
         let round = Round::ask(&self.dialler, &self.local, ROUND_WITHIN);
         let (mut round, own) = tokio::join!(round, own_name::on_loopback(&self.local));
@@ -156,7 +178,7 @@ impl<'a> Applicant<'a> {
         }
         let attempt = match step {
             Step::Resume => return Ok(true),
-            // Staging takes time, so it needed this round to confirm that all are still empty.
+            // Staging takes time, so only a later round may commit: all must still be empty.
             Step::Found if self.founder.staged.is_some() => {
                 founding::commit(data_dir)?;
                 return Ok(true);
@@ -196,7 +218,8 @@ impl<'a> Applicant<'a> {
         }
     }
 
-    /// Whether the server is to be a learner. Notes that on the disk if its former member tells.
+    /// Whether the server joins as a learner, which it does if its former member was one. The
+    /// cluster forgets that with the removal, so it is first recorded on the disk.
     fn is_learner(&self, cluster: u64, request: Request) -> Result<bool, String> {
         let path = &self.local.settings.data_dir;
         let known = match request {
@@ -218,7 +241,7 @@ impl<'a> Applicant<'a> {
     ) -> Result<(), String> {
         self.check_room()?;
         let (grantors, is_learner) = (round.grantors(cluster), self.is_learner(cluster, request)?);
-        // At random, since one of them may be sick.
+        // Chosen at random, so that one unhealthy member cannot block every attempt.
         let Some(chosen) = (random() as usize).checked_rem(grantors.len()) else {
             return self.request_as_client(round, request, is_learner).await;
         };

@@ -1,4 +1,24 @@
-//! What a server knows before it asks anybody: its settings, its list and its data directory.
+//! What a server knows before it asks any other: its settings, its list and its data directory.
+//!
+//! A server with `--members` decides by itself whether to found a cluster, join one, or resume. It
+//! must first be sure of its own side. If it took a directory with a half-finished restore for an
+//! empty one, it might help to found a second cluster. And if it were added as a voter, and only
+//! then found its port in use, the cluster would have a member that never starts.
+//!
+//! [`LocalState::open`] therefore does more than read. It locks the directory, finishes a restore
+//! that was interrupted after its commit point, and discards a founding that was interrupted before
+//! its own. It then classifies the directory, and checks the settings and the addresses:
+//!
+//! | the directory has | [`Directory`] |
+//! |---|---|
+//! | the file `replaced` | `Removed`: its data can no longer act as any member |
+//! | a `members.json` that lists this member as removed | `Removed` |
+//! | any other `members.json` | `Member` |
+//! | other data of a member, but no `members.json` | none: the server starts without asking |
+//! | only job bodies, whose volume has outlived the other | `Removed`, from an unknown cluster |
+//! | nothing | `Empty` |
+//!
+//! A forced start does not ask the other servers either, whatever the directory has.
 
 use std::{
     fs::{self, File},
@@ -21,27 +41,33 @@ use crate::{
     },
 };
 
-/// The cluster of job bodies without a state. They count as those of the next one that is joined.
+/// Stands for the cluster ID of a directory that has files, such as job bodies, but no record of
+/// their cluster. They are set aside under the ID of the cluster that the server joins next.
 const UNKNOWN_CLUSTER: u64 = 0;
 
 #[derive(Debug)]
 pub(super) struct LocalState {
-    /// With the defaults that follow from the list.
+    /// The given options, with the defaults that follow from the list.
     pub(super) options: Options,
-    /// Their topology is the recorded one, or else the list.
+    /// The validated options. The topology is that of `members.json`, or else that of the list.
     pub(super) settings: Settings,
+    /// The names and addresses of `--members`.
     pub(super) list: Vec<(String, Url)>,
-    /// `None` if the others have no say: the start is forced, or the directory names no cluster.
+    /// `None` if the server starts without asking the others: the start is forced, or the directory
+    /// has data but names no cluster.
     pub(super) directory: Option<Directory>,
     pub(super) data: Arc<DataDirectory>,
+    /// This server's own host on the list. If that does not lead to this machine yet, as when its
+    /// DNS record is late, the server waits instead of failing.
     pub(super) awaited_host: AwaitedHost,
-    /// Whether one of those addresses is missing.
+    /// Whether the server cannot listen yet, and must wait for `awaited_host`.
     pub(super) lacks_address: bool,
     _lock: Option<File>,
 }
 
 impl LocalState {
-    /// Locks the directory, and checks all that could make the start fail after a seat was taken.
+    /// Creates and locks the directory, cleans up after a crash, and checks all that could make the
+    /// start fail after the server has been added to a cluster.
     pub(super) fn open(
         given: &Options,
         extra: &ExtraOptions,
@@ -84,7 +110,8 @@ impl LocalState {
             checked => checked.map(|()| false)?,
         };
         storage::make_durable(&data_dir).map_err(failed(&data_dir))?;
-        // What was read counts only if the directory was open, since a volume may have come since.
+        // The directory did not exist at first, so a volume that was mounted meanwhile would go
+        // unnoticed. Now that it exists, open it and read everything again.
         let Some(opened) = opened else {
             fs::read_dir(&data_dir).map_err(failed(&data_dir))?;
             return Self::open(given, extra, plan);
@@ -106,7 +133,7 @@ impl LocalState {
         self.list.iter().position(|it| it.0 == self.settings.name)
     }
 
-    /// Its address according to the list.
+    /// This server's address according to the list.
     pub(super) fn listed_url(&self) -> Option<&Url> {
         self.position().map(|it| &self.list[it].1)
     }
@@ -127,7 +154,8 @@ impl LocalState {
         self.list.iter().map(entry).collect()
     }
 
-    /// Assigns the directory to a vacant member.
+    /// Makes the directory that of member `id`, which was added to the cluster but has never
+    /// started. The files of a former member are set aside.
     pub(super) fn assign_to(&self, id: NodeId, view: &View) -> Result<(), ServerError> {
         let Settings {
             data_dir, topology, ..

@@ -1,4 +1,28 @@
 //! Runs the server as a member, and finishes founding or joining.
+//!
+//! A member may find out only while it runs that it must not: an operator has removed it, or its
+//! data is not the real cluster's. A server with `--members` must then stop serving, but may be
+//! able to join again without an operator. So it does not exit. It goes back to being an applicant,
+//! which is a server that is not running as a member, and [`End`] tells the applicant why:
+//!
+//! ```text
+//! LocalState::open ---> applicant --- StartParameters ---> member
+//!        ^                                                   |
+//!        +----------------------- End -----------------------+
+//! ```
+//!
+//! For example, `c` is removed while it is down. If no listed server responds when it restarts, it
+//! resumes as a member. A peer later tells it of its removal, so it ends with [`End::Rejected`].
+//! The applicant then has `c` added as a new member, and sets the old files aside. A member that a
+//! peer knows with another data directory ends likewise, after marking its own as `replaced`.
+//!
+//! Some steps of founding and joining need a running member, so they happen here, in this order:
+//!
+//! 1. A sole voter looks for [`rivals`] before it serves.
+//! 2. A founder creates the user root, if it was told to, before any other server may join.
+//! 3. A new cluster serves once a majority of the list votes. The file `founding` is then removed.
+//! 4. Once the member votes, is ready and has all job bodies, it deletes the files that were set
+//!    aside. Until then, they might be the last copy of something.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -41,28 +65,33 @@ use crate::{
 /// start together join sooner.
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
-/// All that is needed to start the member.
+/// What the applicant hands over once the server may start as a member.
 #[derive(Debug)]
 pub(super) struct StartParameters {
     options: Options,
     extra: ExtraOptions,
     list: Vec<(String, Url)>,
+    /// What the cluster begins with, if this server has just founded it.
     founded: Option<Staged>,
 }
 
-/// Why a member has ended without an error, unless it was stopped.
+/// Why a member has ended, other than by an error or a shutdown. It decides what the applicant does
+/// next.
 #[derive(Debug)]
 pub(super) enum End {
-    /// It was removed while it served. Joining again would undo what the operator wants.
+    /// The member was removed while it served. Joining again would undo what the operator wants, so
+    /// the server stays idle.
     Removed,
-    /// It had lost its seat before it started.
+    /// The member had been removed before it saw a leader, or the cluster knows it with another
+    /// data directory. The server applies afresh, as it does at its first start.
     Rejected,
-    /// It was a sole voter, and has stopped for these.
+    /// The member was the only voter, and has stopped because another cluster serves on its list,
+    /// or because its data is outdated. The server keeps its files, and waits while that holds.
     Yielded(Rivals),
 }
 
 impl StartParameters {
-    /// Unlocks the directory.
+    /// Consumes `local`, which unlocks the data directory so that the member can lock it.
     pub(super) fn new(local: LocalState, founded: Option<Staged>) -> Result<Self, ServerError> {
         let (mut options, mut extra) = (local.options.clone(), local.settings.extra.clone());
         let data_dir = local.data.unreplaced()?;
@@ -173,7 +202,8 @@ fn report_restore(context: &ServiceContext, snapshot: &str, saved_at: SystemTime
     );
 }
 
-/// A founder creates root while it is alone, so no member ever serves without authentication.
+/// Runs before this member adds any starting server. A founder thus creates root while it is alone,
+/// so that no member ever serves without authentication.
 async fn prepare(context: Arc<ServiceContext>, root_password: Option<String>) {
     context.peers.started().await;
     let is_founder = context.peers.voters_needed() > 0 && context.settings.topology.version == 0;
@@ -212,7 +242,8 @@ async fn finish_founding(context: &ServiceContext) {
     context.peers.finish_founding();
 }
 
-/// Waits until this member votes and has all that its former self had.
+/// Deletes the files of the former member on this server, once this member votes, is ready and has
+/// all job bodies.
 async fn delete_former_files(context: &ServiceContext) {
     let has_bodies = || context.bodies.store.usage().missing == 0;
     while !(context.votes() && http::is_ready(context).await.is_ok() && has_bodies()) {

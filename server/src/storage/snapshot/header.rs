@@ -1,4 +1,19 @@
-//! What a few pages tell about a snapshot, without a check of its hash.
+//! Reads the few facts about a snapshot that are needed without reading all of it.
+//!
+//! After each backup, `retention` decides which old ones may be deleted, and age is not enough for
+//! that. If a cluster loses its data and starts empty, its next backups would push out the only
+//! ones that have the data. Reading ten files of 1 GiB to find that out would be slow, above all
+//! from a bucket. So these facts are looked up in a few pages of the database:
+//!
+//! | fact | use |
+//! |---|---|
+//! | the cluster ID | `retention` keeps the last backup of another cluster |
+//! | the [`revision`] | `retention` keeps a backup that is ahead of the newest one |
+//! | lost job bodies | `retention` keeps a backup that lacks fewer; the CLI warns of them |
+//! | possibly stale | the CLI warns that acknowledged writes may be missing |
+//!
+//! The header is not a block at the start of the file: its fields are keys in the database. Reading
+//! them does not check the file's hash, so a file with a header may still be damaged.
 
 use std::io;
 
@@ -10,7 +25,10 @@ use super::{bolt::Reader, first_format, import, medium::Medium, schema};
 pub(super) struct Header {
     /// The ID of the cluster that saved it; `None` for etcd, and for releases up to 0.1.4.
     pub(super) cluster: Option<u64>,
+    /// Whether no quorum confirmed that the state was up to date when it was saved, as with
+    /// `--allow-stale` on a member that is cut off.
     pub(super) is_possibly_stale: bool,
+    /// The number of job bodies that were already lost when the file was written.
     pub(super) lost_bodies: u64,
 }
 
@@ -36,7 +54,8 @@ impl Header {
     }
 }
 
-/// The newest revision.
+/// The newest revision. It is not part of [`Header`], since a file of version 0.1.0 must be read in
+/// full for it.
 pub(super) fn revision(file: &dyn Medium) -> io::Result<Revision> {
     match first_format::is_one(file) {
         true => first_format::read(file, &mut |_| Ok(())),

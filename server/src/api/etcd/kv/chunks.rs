@@ -1,9 +1,23 @@
-//! Reads a range in chunks, over many event loop iterations. The first chunk pins the revision; the
-//! rest are read locally at that revision.
+//! Reads a range in chunks, over many iterations of the event loop.
 //!
-//! Chunks come in key order. A request for the *last* keys, such as the newest of a sequence, would get
-//! a million records only to drop them. So after its first chunk, the rest is only counted, which is
-//! quick once the member has done it before, and reading goes on shortly before the end.
+//! Scanning a million keys in one step would block the node for about as long as an election
+//! timeout. So one query visits at most 4,096 keys, and [`ChunkReader`] asks for one such *chunk*
+//! after the other. The first chunk fixes the revision. The others are read locally at that
+//! revision, so the result is consistent although writes go on.
+//!
+//! Chunks come in ascending key order, which is wasteful for a request for the *last* keys, such as
+//! the newest 10 of a million. It would get all records only to drop them. So after its first
+//! chunk, the reader only counts the rest, and then reads from the last chunk that leaves enough:
+//!
+//! ```text
+//! | 4,096 | 4,096 | 4,096 |  ...  | 4,096 | 576 |
+//!   read   <-------- only counted ------->  read
+//! ```
+//!
+//! A member caches the number of keys in each chunk that it has counted
+//! (`core/src/keyspace/counts.rs`), so the next such request need not even visit most keys. A
+//! request that filters by revisions skips nothing, since any of its last keys may fail the filter.
+//! See `docs/internals/decisions/chunked-range-reads.md`.
 
 use bytes::Bytes;
 use conclave_core::{
@@ -64,7 +78,7 @@ pub(super) struct Seen {
 
 #[derive(Clone)]
 pub(super) struct ChunkReader {
-    /// The range from the start of the last chunk.
+    /// The part of the range from the start of the chunk that was read last.
     range: KeyRange,
     /// The start of the next chunk; `None` after the last.
     next: Option<Bytes>,
@@ -72,7 +86,8 @@ pub(super) struct ChunkReader {
     pub(super) at: Option<Revision>,
     consistency: Consistency,
     pub(super) seen: Seen,
-    /// How many keys at the end of the range are enough, until the others have been skipped.
+    /// How many keys at the end of the range the request needs. `None` if it is not a request for
+    /// the last keys, and once the others have been skipped.
     last_keys: Option<u64>,
 }
 
@@ -88,7 +103,7 @@ impl ChunkReader {
         }
     }
 
-    /// Starts the next chunk at this key, which must not precede the last chunk.
+    /// Starts the next chunk at this key, which must not precede the chunk that was read last.
     pub(super) fn seek(&mut self, key: Bytes) {
         self.next = Some(key);
     }
@@ -109,8 +124,9 @@ impl ChunkReader {
         }
     }
 
-    /// Goes on at the latest chunk after whose start there are this many keys. Returns a chunk without
-    /// records for those before it.
+    /// Counts the rest of the range, and skips as many whole chunks as possible while leaving at
+    /// least `keys` keys to read. Returns a chunk without records, whose count is that of the
+    /// skipped keys.
     async fn skip_to_last(&mut self, etcd: &Etcd, keys: u64) -> Result<Piece, Error> {
         let (mut counting, mut starts, mut count) = (self.clone(), Vec::new(), 0);
         while let Some(start) = counting.next.clone()
@@ -166,14 +182,15 @@ pub(super) fn is_sorted(range: &internal::Range) -> bool {
     range.by() != By::Key || range.order() == Order::Descend
 }
 
-/// For a request in descending key order: its limit, and one key more to show that there are more.
+/// How many keys at the end of the range a request in descending key order needs: its limit, and
+/// one extra key, which decides the response's `more`.
 fn last_keys(range: &internal::Range) -> Option<u64> {
     let is_descending = (range.by(), range.order()) == (By::Key, Order::Descend);
     (is_descending && range.limit > 0 && !range.count_only).then(|| range.limit.unsigned_abs() + 1)
 }
 
-/// The records to ask for if the limit leaves room for `left`. One more shows that there are more,
-/// unless that is known or does not matter.
+/// How many records to ask for if the request's limit leaves room for `left`. One extra record
+/// decides the response's `more`, unless `has_more` is already known or only a count is wanted.
 pub(super) fn wanted(range: &internal::Range, left: usize, has_more: bool) -> usize {
     left.saturating_add(usize::from(!has_more && !range.count_only))
 }
