@@ -5,6 +5,7 @@ use crate::{
     ids::{Index, NodeId},
     machine::{Context, Machine},
     node::{Handle, Sent},
+    replica::Replica,
     session::Session,
     space::{Rules, Shares, Space},
 };
@@ -14,6 +15,13 @@ impl<M: Machine> Handle<M> {
     #[deprecated(since = "0.1.3", note = "use `keep_log_for`")]
     pub fn keep_log_behind(&self, at: Index) -> Sent {
         self.keep_log_for(NodeId::UNKNOWN, at)
+    }
+}
+
+impl<M: Machine> Replica<M> {
+    /// Reports how long the driver took to write and sync some batches.
+    pub fn sync_took(&mut self, took_us: u64) {
+        self.save_took(took_us, u64::MAX);
     }
 }
 

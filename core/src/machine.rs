@@ -38,6 +38,71 @@ pub use crate::ids::WaiterId;
 const CHANGES_REUSED_MAX: usize = 1_024;
 
 /// The replicated state machine. See the module for the contract.
+///
+/// Core knows nothing about locks or queues, so it asks the machine whenever a command's meaning
+/// matters. The methods form these groups, in which they are also declared.
+///
+/// # Decoding and versions
+///
+/// The log holds commands as bytes, which [`decode`](Self::decode) reads. Old and new members share
+/// one log during an upgrade, so core accepts a command only once the cluster has reached the apply
+/// version that [`known_since`](Self::known_since) names for it.
+///
+/// # Running a command
+///
+/// [`execute`](Self::execute) turns a command into writes. A command may have a *guard*, which
+/// makes it depend on a lock that the client believes it holds. etcd clients write keys without
+/// such a command, so [`check_guard`](Self::check_guard) checks the guards of those writes, and
+/// [`follow`](Self::follow) adds whatever must change along with them.
+///
+/// # The index
+///
+/// Finding the next holder of a lock must not scan keys, so a machine keeps an index.
+/// [`settle`](Self::settle) updates it after each commit, and [`rebuild`](Self::rebuild) creates it
+/// when a checkpoint is loaded.
+///
+/// # Running a request only once
+///
+/// A client that gets no response sends its request again, with the ID that
+/// [`request`](Self::request) extracts. Core stores the first response as [`keep`](Self::keep)
+/// encodes it, and answers the retry with what [`recall`](Self::recall) decodes. If the request is
+/// still waiting, core calls [`retried`](Self::retried) instead. A `place` identifies such a wait.
+///
+/// # Timers
+///
+/// A machine has no clock. It says when it next needs to act, in log time with
+/// [`next_due`](Self::next_due) or in wall-clock time with [`next_date`](Self::next_date). The
+/// leader then logs an entry, at which every member calls [`fire`](Self::fire).
+///
+/// # The end of a session or of its client
+///
+/// When a session ends, core deletes the keys and records that are bound to it. A claimed job must
+/// survive that, so [`outlives`](Self::outlives) and [`record_outlives`](Self::record_outlives) can
+/// give a new value instead. If the session goes on with a new client process,
+/// [`withdraw`](Self::withdraw) ends what only the old process knew of.
+///
+/// # Queries
+///
+/// [`query`](Self::query) and [`holdings`](Self::holdings) read the state between entries. They
+/// share a thread with applying, so [`work`](Self::work) reports their cost, by which core limits
+/// the queries of one event loop iteration.
+///
+/// # Permissions
+///
+/// Only the machine knows which names a command touches, so the methods that begin with `permits`
+/// check them. Core itself checks the sessions that [`sessions`](Self::sessions) and
+/// [`queried_session`](Self::queried_session) return.
+///
+/// # Hints for scheduling
+///
+/// [`reach`](Self::reach), [`can_wait`](Self::can_wait) and
+/// [`may_be_awaited`](Self::may_be_awaited) help the leader to decide which commands share an entry
+/// and how soon to send it. A wrong hint costs time, but does not change what an entry does.
+///
+/// # Space
+///
+/// Hidden methods tell core how much memory the index takes and which job bodies are on disk, for
+/// the quota and the disk limits.
 pub trait Machine: fmt::Debug + PartialEq + Sized {
     /// A decoded command.
     type Command: fmt::Debug;
@@ -54,45 +119,141 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     /// The result of a query.
     type QueryResult: fmt::Debug + Clone + PartialEq;
 
-    /// The highest apply version that this machine supports, by default [`APPLY_VERSION`]. A cluster
-    /// with such a member goes no higher.
-    fn apply_version_max() -> u32 {
-        APPLY_VERSION
-    }
-
-    /// What the index knows about the machine's size.
-    #[doc(hidden)]
-    fn footprint(&self) -> Footprint {
-        Footprint::default()
-    }
-
-    /// The payloads that the records refer to.
-    #[doc(hidden)]
-    fn payloads(&self, _records: &Records) -> Live {
-        Live::default()
-    }
-
-    /// The flow in which a command waits, given the one that follows from the command alone.
-    #[doc(hidden)]
-    fn resolve_flow(&self, flow: Flow) -> Flow {
-        flow
-    }
-
-    /// The command without the data that the disks are [expected to reject](Forecast), if it has any.
-    /// Applying that must never store anything incomplete.
-    #[doc(hidden)]
-    fn trim(&self, _state: View<'_>, _command: &Bytes, _forecast: &Forecast) -> Option<Bytes> {
-        None
-    }
-
-    /// Builds the index from keys and records. Must equal the incrementally maintained index.
-    fn rebuild(keyspace: &Keyspace, records: &Records) -> Self;
+    // Decoding and versions.
 
     /// Decodes a command. Returns `None`, which stops the node, if any part or field is unknown.
     fn decode(bytes: Bytes) -> Option<Self::Command>;
 
     /// The apply version that added this command. Members reject it until that version is active.
     fn known_since(command: &Self::Command) -> u32;
+
+    /// The highest apply version that this machine supports, by default [`APPLY_VERSION`]. A cluster
+    /// with such a member goes no higher.
+    fn apply_version_max() -> u32 {
+        APPLY_VERSION
+    }
+
+    // Running a command.
+
+    /// Runs a command against `context`. On `Err`, its writes are dropped.
+    fn execute(
+        &self,
+        context: &mut Context<'_>,
+        command: Self::Command,
+    ) -> Result<Executed<Self::Reply, Self::Note>, Self::Rejection>;
+
+    /// The guard of a command.
+    fn guard(_command: &Self::Command) -> Option<&Guard> {
+        None
+    }
+
+    /// Checks that the grant guarding a write to plain keys is still held.
+    fn check_guard(&self, context: &Context<'_>, guard: Guard) -> Result<(), Self::Rejection>;
+
+    /// Adds the writes that must accompany a transaction on plain keys.
+    fn follow(&self, overlay: &mut Overlay<'_>);
+
+    // The index.
+
+    /// Updates the index with these changes, and returns the resolved waits and resulting events.
+    fn settle(
+        &mut self,
+        changes: &Changes,
+        cause: Cause<'_, Self::Note>,
+    ) -> Settled<Self::Reply, Self::Rejection, Self::Event>;
+
+    /// Replaces [`Machine::settle`] once the cluster has a history, and adds to it.
+    fn settle_and_record(
+        &mut self,
+        changes: &Changes,
+        cause: Cause<'_, Self::Note>,
+        _recorder: &mut Recorder<'_>,
+    ) -> Settled<Self::Reply, Self::Rejection, Self::Event> {
+        self.settle(changes, cause)
+    }
+
+    /// Builds the index from keys and records. Must equal the incrementally maintained index.
+    fn rebuild(keyspace: &Keyspace, records: &Records) -> Self;
+
+    // Running a request only once.
+
+    /// The sending session and request ID. Core runs a command with an ID at most once.
+    fn request(command: &Self::Command) -> Option<(SessionId, &Request)>;
+
+    /// Compactly encodes the response to a command with a request ID, for storage.
+    fn keep(response: &Result<Self::Reply, Self::Rejection>) -> Bytes;
+
+    /// Decodes a stored response.
+    fn recall(kept: &Bytes) -> Result<Self::Reply, Self::Rejection>;
+
+    /// Handles a retry of the request that waits at `place`. Must not end any wait.
+    fn retried(&self, _context: &mut Context<'_>, _command: &Self::Command, _place: &WaiterId) {}
+
+    /// The response to a request that was withdrawn before it arrived.
+    fn withdrawn() -> Self::Rejection;
+
+    /// Ends one wait, if it is still pending.
+    fn end_wait(&self, context: &mut Context<'_>, place: &WaiterId);
+
+    // Timers.
+
+    /// The log time at which the next timer is due. A timer due at 0 fires right after the command
+    /// that set it, so any change can trigger follow-up changes.
+    fn next_due(&self) -> Option<LogTime>;
+
+    /// The wall-clock time at which the next timer is due, in milliseconds since the Unix epoch.
+    fn next_date(&self) -> Option<u64> {
+        None
+    }
+
+    /// Runs the first due timer. Called only once the time from `next_due` or `next_date` has
+    /// passed, and must advance that time.
+    fn fire(&self, context: &mut Context<'_>) -> Self::Note;
+
+    // The end of a session or of its client.
+
+    /// Runs just before a session ends. Its writes, and the timers that they make due at 0, take
+    /// revisions of their own.
+    #[doc(hidden)]
+    fn before_end(&self, _context: &mut Context<'_>, _session: SessionId, _reason: EndReason) {}
+
+    /// The new value of a key that outlives its session and becomes unbound. `None` deletes it.
+    fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes>;
+
+    /// The same for a record without history.
+    fn record_outlives(&self, _record: &Record, _system: &System) -> Option<Bytes> {
+        None
+    }
+
+    /// The same for all records of a session, by key. Core calls only this, so that a new value can
+    /// depend on what else the session held.
+    #[doc(hidden)]
+    fn outliving_records(&self, state: View<'_>, session: SessionId) -> BTreeMap<Bytes, Bytes> {
+        let records = state.records.of_session(session);
+        let value = |it: &Record| Some((it.key.clone(), self.record_outlives(it, state.system)?));
+        records.filter_map(value).collect()
+    }
+
+    /// Handles a takeover of the session by another client process: ends the waits whose request
+    /// IDs `ends` selects, and drops state that only the previous process could use.
+    fn withdraw(&self, context: &mut Context<'_>, session: SessionId, ends: &dyn Fn(u64) -> bool);
+
+    /// Runs at the end of a restore. Log time has stood still for the age of the snapshot.
+    #[doc(hidden)]
+    fn after_restore(&self, _context: &mut Context<'_>, _age_ms: u64) {}
+
+    // Queries.
+
+    /// Runs a query, in bounded time.
+    fn query(&self, state: View<'_>, query: Self::Query) -> Self::QueryResult;
+
+    /// A session's holdings and waits.
+    fn holdings(&self, state: View<'_>, session: SessionId) -> Self::QueryResult;
+
+    /// The cost of a query result, in key lookups.
+    fn work(result: &Self::QueryResult) -> usize;
+
+    // Permissions.
 
     /// Authorizes a command. Core has already checked that the caller may use its session.
     fn permits(
@@ -101,6 +262,24 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         state: View<'_>,
         command: &Self::Command,
     ) -> Result<(), Denied>;
+
+    /// Authorizes a query.
+    fn permits_query(
+        &self,
+        permit: &Permit<'_>,
+        state: View<'_>,
+        query: &Self::Query,
+    ) -> Result<(), Denied>;
+
+    /// Checks that the caller may learn whether this guard holds.
+    fn permits_guard(permit: &Permit<'_>, _guard: &Guard) -> Result<(), Denied> {
+        permit.administer()
+    }
+
+    /// Checks that the caller has the permission needed to bind this record to a session.
+    fn permits_record(&self, permit: &Permit<'_>, _record: &Record) -> Result<(), Denied> {
+        permit.administer()
+    }
 
     /// The sessions that a command refers to. Core checks that the caller may use them.
     fn sessions(command: &Self::Command) -> NamedSessions {
@@ -115,47 +294,7 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         None
     }
 
-    /// The guard of a command.
-    fn guard(_command: &Self::Command) -> Option<&Guard> {
-        None
-    }
-
-    /// Checks that the caller may learn whether this guard holds.
-    fn permits_guard(permit: &Permit<'_>, _guard: &Guard) -> Result<(), Denied> {
-        permit.administer()
-    }
-
-    /// Checks that the caller has the permission needed to bind this record to a session.
-    fn permits_record(&self, permit: &Permit<'_>, _record: &Record) -> Result<(), Denied> {
-        permit.administer()
-    }
-
-    /// Authorizes a query.
-    fn permits_query(
-        &self,
-        permit: &Permit<'_>,
-        state: View<'_>,
-        query: &Self::Query,
-    ) -> Result<(), Denied>;
-
-    /// The sending session and request ID. Core runs a command with an ID at most once.
-    fn request(command: &Self::Command) -> Option<(SessionId, &Request)>;
-
-    /// Compactly encodes the response to a command with a request ID, for storage.
-    fn keep(response: &Result<Self::Reply, Self::Rejection>) -> Bytes;
-
-    /// Decodes a stored response.
-    fn recall(kept: &Bytes) -> Result<Self::Reply, Self::Rejection>;
-
-    /// Runs a command against `context`. On `Err`, its writes are dropped.
-    fn execute(
-        &self,
-        context: &mut Context<'_>,
-        command: Self::Command,
-    ) -> Result<Executed<Self::Reply, Self::Note>, Self::Rejection>;
-
-    /// Handles a retry of the request that waits at `place`. Must not end any wait.
-    fn retried(&self, _context: &mut Context<'_>, _command: &Self::Command, _place: &WaiterId) {}
+    // Hints for scheduling.
 
     /// Roughly how many keys and records the command changes, if it can be many.
     fn reach(_command: &Self::Command) -> usize {
@@ -181,86 +320,32 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         true
     }
 
-    /// The log time at which the next timer is due. A timer due at 0 fires right after the command
-    /// that set it, so any change can trigger follow-up changes.
-    fn next_due(&self) -> Option<LogTime>;
+    /// The flow in which a command waits, given the one that follows from the command alone.
+    #[doc(hidden)]
+    fn resolve_flow(&self, flow: Flow) -> Flow {
+        flow
+    }
 
-    /// The wall-clock time at which the next timer is due, in milliseconds since the Unix epoch.
-    fn next_date(&self) -> Option<u64> {
+    // Space.
+
+    /// What the index knows about the machine's size.
+    #[doc(hidden)]
+    fn footprint(&self) -> Footprint {
+        Footprint::default()
+    }
+
+    /// The payloads that the records refer to.
+    #[doc(hidden)]
+    fn payloads(&self, _records: &Records) -> Live {
+        Live::default()
+    }
+
+    /// The command without the data that the disks are [expected to reject](Forecast), if it has any.
+    /// Applying that must never store anything incomplete.
+    #[doc(hidden)]
+    fn trim(&self, _state: View<'_>, _command: &Bytes, _forecast: &Forecast) -> Option<Bytes> {
         None
     }
-
-    /// Checks that the grant guarding a write to plain keys is still held.
-    fn check_guard(&self, context: &Context<'_>, guard: Guard) -> Result<(), Self::Rejection>;
-
-    /// Runs the first due timer. Called only once the time from `next_due` or `next_date` has
-    /// passed, and must advance that time.
-    fn fire(&self, context: &mut Context<'_>) -> Self::Note;
-
-    /// Runs just before a session ends. Its writes, and the timers that they make due at 0, take
-    /// revisions of their own.
-    #[doc(hidden)]
-    fn before_end(&self, _context: &mut Context<'_>, _session: SessionId, _reason: EndReason) {}
-
-    /// The new value of a key that outlives its session and becomes unbound. `None` deletes it.
-    fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes>;
-
-    /// The same for a record without history.
-    fn record_outlives(&self, _record: &Record, _system: &System) -> Option<Bytes> {
-        None
-    }
-
-    /// The same for all records of a session, by key. Core calls only this, so that a new value can
-    /// depend on what else the session held.
-    #[doc(hidden)]
-    fn outliving_records(&self, state: View<'_>, session: SessionId) -> BTreeMap<Bytes, Bytes> {
-        let records = state.records.of_session(session);
-        let value = |it: &Record| Some((it.key.clone(), self.record_outlives(it, state.system)?));
-        records.filter_map(value).collect()
-    }
-
-    /// Runs at the end of a restore. Log time has stood still for the age of the snapshot.
-    #[doc(hidden)]
-    fn after_restore(&self, _context: &mut Context<'_>, _age_ms: u64) {}
-
-    /// Handles a takeover of the session by another client process: ends the waits whose request
-    /// IDs `ends` selects, and drops state that only the previous process could use.
-    fn withdraw(&self, context: &mut Context<'_>, session: SessionId, ends: &dyn Fn(u64) -> bool);
-
-    /// Ends one wait, if it is still pending.
-    fn end_wait(&self, context: &mut Context<'_>, place: &WaiterId);
-
-    /// The response to a request that was withdrawn before it arrived.
-    fn withdrawn() -> Self::Rejection;
-
-    /// A session's holdings and waits.
-    fn holdings(&self, state: View<'_>, session: SessionId) -> Self::QueryResult;
-
-    /// Adds the writes that must accompany a transaction on plain keys.
-    fn follow(&self, overlay: &mut Overlay<'_>);
-
-    /// Updates the index with these changes, and returns the resolved waits and resulting events.
-    fn settle(
-        &mut self,
-        changes: &Changes,
-        cause: Cause<'_, Self::Note>,
-    ) -> Settled<Self::Reply, Self::Rejection, Self::Event>;
-
-    /// Replaces [`Machine::settle`] once the cluster has a history, and adds to it.
-    fn settle_and_record(
-        &mut self,
-        changes: &Changes,
-        cause: Cause<'_, Self::Note>,
-        _recorder: &mut Recorder<'_>,
-    ) -> Settled<Self::Reply, Self::Rejection, Self::Event> {
-        self.settle(changes, cause)
-    }
-
-    /// Runs a query, in bounded time.
-    fn query(&self, state: View<'_>, query: Self::Query) -> Self::QueryResult;
-
-    /// The cost of a query result, in key lookups.
-    fn work(result: &Self::QueryResult) -> usize;
 }
 
 /// The sessions that a command refers to.

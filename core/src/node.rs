@@ -12,7 +12,8 @@
 mod backlog;
 mod checkpoints;
 mod copies;
-mod gauge;
+mod deprecated;
+mod disk_monitor;
 mod handle;
 mod inbox;
 mod log_reader;
@@ -37,8 +38,8 @@ use rustix::time::{ClockId, clock_gettime};
 use self::{
     backlog::Decision,
     checkpoints::{Attempts, DeletionPause},
-    gauge::Gauge,
-    inbox::{Inbox, Queued, Taken},
+    disk_monitor::DiskMonitor,
+    inbox::{Inbox, InboxBatch, Queued},
     log_reader::LogReader,
     packer::Packer,
     responders::Responders,
@@ -196,7 +197,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         replica: Replica::bounded(config, allowance, evicted, recovered, state, now),
         written_bytes: log.written_bytes(),
         packer: None,
-        gauge: None,
+        disk_monitor: None,
         segment_bytes: log.segment_bytes(),
         log: Some(log),
         log_reader: None,
@@ -235,7 +236,7 @@ pub struct Node<M: Machine, D: Disk> {
     replica: Replica<M>,
     /// Dropped before the log, whose lock keeps other processes out of the data directory.
     packer: Option<Packer>,
-    gauge: Option<Gauge>,
+    disk_monitor: Option<DiskMonitor>,
     /// `None` while a [`Save`] has it.
     log: Option<Log<D>>,
     /// `None` if the whole log stays in memory.
@@ -334,7 +335,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     pub fn begin_turn(&mut self) -> Result<Option<Save<D>>, Fatal> {
         let now = now();
         self.iteration_us = now.boot_us;
-        let Taken {
+        let InboxBatch {
             inbox,
             is_more_left,
         } = self.shared.take();
@@ -464,7 +465,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             }
             None => {}
         }
-        self.read_gauge();
+        self.read_disk_monitor();
         self.drive_checkpoints();
         self.drive_packer()?;
         self.start_log_reads();

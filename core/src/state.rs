@@ -13,6 +13,7 @@
 mod access;
 mod dedup;
 mod deletions;
+mod deprecated;
 mod frozen;
 mod legacy;
 pub(crate) mod query;
@@ -56,7 +57,8 @@ use crate::{
 };
 
 pub use self::{
-    deletions::{deletes_keys, deletes_range, describe_deleted},
+    deletions::{deletes_keys, describe_deleted},
+    deprecated::deletes_range,
     frozen::{FrozenState, Part},
     recorded::describe_range,
     restored::{LARGE_REVISIONS_FROM, revisions_ahead_ms},

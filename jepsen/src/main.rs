@@ -10,7 +10,8 @@
 //!   delay. Some are lost, duplicated or reordered. Partitions split the cluster, isolate the
 //!   leader, or block one direction. Connections break.
 //! - **disk**: unsynced writes may be lost, sector by sector. Syncs take time, and may be slow or
-//!   fail, which ends the process. Checkpoints and logs may be corrupted at rest.
+//!   fail, which ends the process. Checkpoints and logs may be corrupted at rest. In some seeds,
+//!   disks are small and fill up.
 //! - **processes**: one server or all crash and restart, or pause while messages queue up.
 //! - **clocks**: each server and client has its own rate, within 5 % of true time, and its own
 //!   offset. A server's clock may reset when its machine restarts.

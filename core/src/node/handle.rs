@@ -9,9 +9,7 @@ use std::{
 
 use conclave_proto::internal::PeerMessage;
 
-use super::{
-    Inspector, Responder, Shared, TimedResponder, inbox::Request, responders::Respond, unpoisoned,
-};
+use super::{Inspector, Shared, TimedResponder, inbox::Request, responders::Respond, unpoisoned};
 use crate::{
     auth::Caller,
     checkpoint::Part,
@@ -43,47 +41,13 @@ impl<M: Machine> fmt::Debug for Handle<M> {
 }
 
 impl<M: Machine> Handle<M> {
-    /// Submits a request. `respond` is called exactly once, on the node's thread.
+    /// Submits a request from a caller and its address, which a command takes into the log for the
+    /// history. A command with jobs names its flow, which saves decoding it. `respond` is called
+    /// exactly once, on the node's thread.
     ///
     /// # Errors
     ///
     /// Fails without calling `respond` if the queue is full or the node is stopping.
-    pub fn ask(&self, request: Request<M>, respond: Responder<M>) -> Result<(), Failure> {
-        self.ask_as(Caller::Nobody, request, respond)
-    }
-
-    /// Like [`Handle::ask`], on behalf of a caller.
-    ///
-    /// # Errors
-    ///
-    /// The same as `ask`. Authorization failures are reported in the response.
-    pub fn ask_as(
-        &self,
-        caller: Caller,
-        request: Request<M>,
-        respond: Responder<M>,
-    ) -> Result<(), Failure> {
-        self.shared
-            .request((request, None), (caller, None), Respond::Plain(respond))
-    }
-
-    /// Like [`Handle::ask_as`], and reports where the request spent its time. A command takes the
-    /// client's `address` into the log, for the history.
-    ///
-    /// # Errors
-    ///
-    /// The same as `ask`.
-    pub fn ask_timed(
-        &self,
-        caller: Caller,
-        address: Option<Arc<str>>,
-        request: Request<M>,
-        respond: TimedResponder<M>,
-    ) -> Result<(), Failure> {
-        self.ask_in_flow((caller, address), (request, None), respond)
-    }
-
-    /// Like [`Handle::ask_timed`]. A command with jobs names its flow, which saves decoding it.
     #[doc(hidden)]
     pub fn ask_in_flow(
         &self,

@@ -11,7 +11,7 @@ use crate::{
     ids::{Index, LogTime, NodeId, RequestNumber},
     log::LogEntry,
     machine::Machine,
-    payloads::{Cut, Store, Urge},
+    payloads::{Cut, SealPolicy, Store},
     roster::Roster,
     space::{self, Measurement, Relief, Tightness, Volumes},
     state::State,
@@ -76,7 +76,7 @@ impl<M: Machine> Replica<M> {
         self.clients.wait_for_leader()
             || self.reads.is_awaited()
             || !self.queries.is_empty()
-            || !self.hashings.is_empty()
+            || !self.hash_requests.is_empty()
     }
 
     /// Whether this command was accepted, and has neither been applied nor failed.
@@ -235,7 +235,8 @@ impl<M: Machine> Replica<M> {
     #[doc(hidden)]
     pub fn keep_payloads(&mut self, store: Arc<Store>, limit_bytes: u64, inline_bytes_max: u32) {
         self.payloads.keep_in(store, limit_bytes, inline_bytes_max);
-        self.payloads.cut(&self.base, self.is_behind(), Urge::All);
+        self.payloads
+            .cut(&self.base, self.is_behind(), SealPolicy::All);
     }
 
     /// The next cut for [`Store::settle`]. An iteration should follow once that is done.
@@ -295,12 +296,7 @@ impl<M: Machine> Replica<M> {
 
 /// Which member should lead.
 impl<M: Machine> Replica<M> {
-    /// Reports how long the driver took to write and sync some batches.
-    pub fn sync_took(&mut self, took_us: u64) {
-        self.save_took(took_us, u64::MAX);
-    }
-
-    /// Like [`Replica::sync_took`], with the size of the batches.
+    /// Reports how long the driver took to write and sync some batches, and their size.
     #[doc(hidden)]
     pub fn save_took(&mut self, took_us: u64, bytes: u64) {
         (self.handover.sync_times).record(took_us, bytes, self.base.now.boot_us);

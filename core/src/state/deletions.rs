@@ -98,18 +98,13 @@ pub fn describe_deleted(event: &Event) -> String {
     }
 }
 
-/// Whether a command may delete a range of keys. Only released programs use this.
-pub fn deletes_range(body: &Body) -> bool {
-    has_delete(body, &|delete| !delete.end.is_empty())
-}
-
 /// Whether a command may delete keys, which the history may record with the client's address.
 #[doc(hidden)]
 pub fn deletes_keys(body: &Body) -> bool {
     has_delete(body, &|_| true)
 }
 
-fn has_delete(body: &Body, is_meant: &impl Fn(&DeleteRange) -> bool) -> bool {
+pub(super) fn has_delete(body: &Body, is_meant: &impl Fn(&DeleteRange) -> bool) -> bool {
     match body {
         Body::DeleteRange(delete) => is_meant(delete),
         Body::Txn(txn) => txn_has_delete(txn, is_meant),
