@@ -217,16 +217,38 @@ impl Jobs {
     pub(crate) fn check_final(&self, left: &BTreeMap<u64, u64>) -> Verdict {
         let reported = self.jobs.values().filter_map(|job| job.body);
         let bodies: BTreeSet<u64> = reported.chain(left.values().copied()).collect();
+        let mut unseen = self.finished_unseen(left);
         for (body, put) in &self.puts {
-            self.nothing_is_lost(put, left, bodies.contains(body))?;
+            self.nothing_is_lost(put, left, bodies.contains(body), &mut unseen)?;
         }
         self.in_order()?;
         self.in_groups()?;
         self.keys_are_unique()
     }
 
-    /// `is_put`: the job appeared in a response or in `left`.
-    fn nothing_is_lost(&self, put: &Put, left: &BTreeMap<u64, u64>, is_put: bool) -> Verdict {
+    /// The jobs that were finished although no client saw their bodies, which the response to a
+    /// repeated claim omits. Each may have come from any one put that got no response.
+    fn finished_unseen(&self, left: &BTreeMap<u64, u64>) -> BTreeSet<u64> {
+        let finished = self.jobs.iter().filter(|(number, job)| {
+            let may_be_acked = job.acked.is_some() || job.may_be_acked > 0;
+            job.body.is_none() && may_be_acked && !left.contains_key(number)
+        });
+        let mut unseen: BTreeSet<u64> = finished.map(|(number, _)| *number).collect();
+        for (number, _) in self.puts.values().filter_map(|put| put.done) {
+            unseen.remove(&number);
+        }
+        unseen
+    }
+
+    /// `is_put`: the job appeared in a response or in `left`. A follow-up job that did not appear
+    /// uses up one of the `unseen` jobs.
+    fn nothing_is_lost(
+        &self,
+        put: &Put,
+        left: &BTreeMap<u64, u64>,
+        is_put: bool,
+        unseen: &mut BTreeSet<u64>,
+    ) -> Verdict {
         if let Some((number, _)) = put.done {
             let job = &self.jobs[&number];
             let is_left = left.contains_key(&number);
@@ -253,21 +275,14 @@ impl Jobs {
             );
             return broken(NEXT, what);
         }
-        let is_missing = !is_put && !self.has_finished_unseen(after.number, left);
-        if is_missing && !goes_on && before.acked.is_none() && before.may_be_acked == 1 {
+        let must_exist =
+            !put.is_rejected && !goes_on && before.acked.is_none() && before.may_be_acked == 1;
+        let mut newer = unseen.extract_if(after.number + 1.., |_| true);
+        if must_exist && !is_put && newer.next().is_none() {
             let what = format!("job {} is gone, but its follow-up is missing", after.number);
             return broken(NEXT, what);
         }
         Ok(())
-    }
-
-    /// Whether a newer job than this one was claimed and is gone, although no client saw its body. The
-    /// response to a repeated claim omits it, so that job may have been any put without a response.
-    fn has_finished_unseen(&self, after: u64, left: &BTreeMap<u64, u64>) -> bool {
-        let mut newer = self.jobs.range(after + 1..);
-        newer.any(|(number, job)| {
-            job.body.is_none() && !job.claims.is_empty() && !left.contains_key(number)
-        })
     }
 
     /// All jobs whose specification is known, in order of number.
@@ -486,15 +501,48 @@ mod tests {
         assert_eq!(checker(jobs.check_final(&[(2, 2)].into())), NEXT);
     }
 
+    /// Acks job n with the follow-up job 100 + n, and gets no response.
+    fn ack_with_follow_up(jobs: &mut Jobs, number: u64) {
+        take(jobs, number, 20 + number, 1).unwrap();
+        jobs.begins(0, 100 + number, PLAIN, Some(claim(number, 20 + number)));
+        jobs.begins_to_ack(claim(number, 20 + number));
+    }
+
+    fn finish_unseen(jobs: &mut Jobs, number: u64) {
+        jobs.taken(0, claim(number, 90 + number), None).unwrap();
+        ack(jobs, number, 90 + number).unwrap();
+    }
+
     #[test]
-    fn a_follow_up_job_may_be_finished_without_anybody_seeing_its_body() {
+    fn each_job_whose_body_nobody_saw_may_be_one_follow_up_job() {
+        let mut jobs = put(&[PLAIN; 2]);
+        ack_with_follow_up(&mut jobs, 1);
+        ack_with_follow_up(&mut jobs, 2);
+        finish_unseen(&mut jobs, 3);
+        assert_eq!(checker(jobs.check_final(&BTreeMap::new())), NEXT);
+        finish_unseen(&mut jobs, 4);
+        assert_eq!(jobs.check_final(&BTreeMap::new()), Ok(()));
+    }
+
+    #[test]
+    fn a_job_from_another_put_or_without_an_ack_excuses_nothing() {
         let mut jobs = put(&[PLAIN]);
-        take(&mut jobs, 1, 20, 1).unwrap();
-        jobs.begins(0, 2, PLAIN, Some(claim(1, 20)));
-        jobs.begins_to_ack(claim(1, 20));
-        jobs.taken(0, claim(2, 22), None).unwrap();
-        jobs.begins_to_ack(claim(2, 22));
-        jobs.acked(claim(2, 22)).unwrap();
+        ack_with_follow_up(&mut jobs, 1);
+        jobs.taken(0, claim(2, 90), None).unwrap();
+        assert_eq!(checker(jobs.check_final(&BTreeMap::new())), NEXT);
+        jobs.begins(0, 7, Spec { key: 1, ..PLAIN }, None);
+        jobs.put(7, 9, 80).unwrap();
+        finish_unseen(&mut jobs, 9);
+        assert_eq!(checker(jobs.check_final(&BTreeMap::new())), NEXT);
+    }
+
+    #[test]
+    fn a_rejected_follow_up_job_is_not_missing_after_a_plain_ack() {
+        let mut jobs = put(&[PLAIN]);
+        ack_with_follow_up(&mut jobs, 1);
+        jobs.not_acked(claim(1, 21));
+        jobs.rejected(101);
+        jobs.begins_to_ack(claim(1, 21));
         assert_eq!(jobs.check_final(&BTreeMap::new()), Ok(()));
     }
 }
