@@ -28,9 +28,11 @@ static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
 /// How far the reported size may be below the allocated memory.
 const OVER_PERCENT_MAX: u64 = 25;
-/// How far it may be above. Overestimating only fills the quota early. The worst case is a
-/// backlog, which uses about half its reported size: released versions fix what a job counts.
-const UNDER_PERCENT_MAX: u64 = 105;
+/// How far it may be above. Overestimating only fills the quota early. The worst case is many
+/// versions of few keys, which use little more than half their reported size.
+const UNDER_PERCENT_MAX: u64 = 65;
+/// The same for a backlog, which uses about half: released versions fix what a job counts.
+const UNDER_PERCENT_OF_JOBS_MAX: u64 = 105;
 /// The memory of a waiting job with a body of 100 bytes.
 const WAITING_JOB_BYTES_MAX: usize = 240;
 /// Commands per entry.
@@ -319,7 +321,11 @@ fn the_reported_state_size_is_close_to_the_allocated_memory() {
         let counts = made.state.bytes() + made.state.machine().footprint().uncounted_bytes;
         measured.push(format!("{name}: takes {takes} bytes, counts for {counts}"));
         is_off |= takes.saturating_sub(counts) * 100 > takes * OVER_PERCENT_MAX;
-        is_off |= counts.saturating_sub(takes) * 100 > takes * UNDER_PERCENT_MAX;
+        let under_percent_max = match made.state.machine().footprint().job_bytes {
+            0 => UNDER_PERCENT_MAX,
+            _ => UNDER_PERCENT_OF_JOBS_MAX,
+        };
+        is_off |= counts.saturating_sub(takes) * 100 > takes * under_percent_max;
     }
     let before = ALLOCATOR.allocated();
     let backlog = jobs(|_| ("thumbnails".into(), String::new()));

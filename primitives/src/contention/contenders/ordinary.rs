@@ -238,7 +238,11 @@ mod tests {
     /// Some keys are too long to be encoded, and a few of the others fill a run.
     fn ticket() -> impl Strategy<Value = Ticket> {
         let parts = (
-            select(vec!["a", "a/b"]),
+            select(vec![
+                "a".to_owned(),
+                "a/b".to_owned(),
+                "n".repeat(KEY_BYTES_MAX - 58),
+            ]),
             1..8_u64,
             select(vec![0, 1, 55, 60, 63, 64]),
         );

@@ -33,10 +33,10 @@ pub(super) fn open(
     request: RangeRequest,
 ) -> Result<BoxStream<'static, Result<Message, Status>>, Error> {
     let consistency = Consistency::of(&request);
-    let (names_an_order, is_filtered) = (names_an_order(&request), is_filtered(&request));
+    let (needs_another_order, is_filtered) = (needs_another_order(&request), is_filtered(&request));
     let range = convert::range(request);
     rules::check_range(&range)?;
-    if names_an_order {
+    if needs_another_order {
         return Err(Error::StreamSorted);
     }
     if is_filtered {
@@ -57,7 +57,7 @@ pub(super) fn open(
 }
 
 /// Whether the request needs an order other than by key. A target without an order is ignored.
-fn names_an_order(request: &RangeRequest) -> bool {
+fn needs_another_order(request: &RangeRequest) -> bool {
     match SortOrder::try_from(request.sort_order) {
         Ok(SortOrder::None) => false,
         Ok(SortOrder::Ascend) => request.sort_target != i32::from(SortTarget::Key),
