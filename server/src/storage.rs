@@ -16,6 +16,7 @@
 //!     fixtures/       self-signed certificates
 //! ```
 
+mod deprecated;
 pub(crate) mod founding;
 pub mod inspect;
 pub(crate) mod learner;

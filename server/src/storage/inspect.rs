@@ -25,11 +25,11 @@ use conclave_core::{
 pub use conclave_core::log;
 use tempfile::TempDir;
 
+pub use super::deprecated::save_snapshot;
 #[doc(hidden)]
 pub use crate::storage::payloads::BodyCheck;
 use crate::storage::{
-    self, CHECKPOINTS, StorageError, members, payloads, restore,
-    snapshot::{Export, PartFile},
+    self, CHECKPOINTS, StorageError, members, payloads, restore, snapshot::Export,
 };
 
 /// The contents of a data directory.
@@ -200,14 +200,7 @@ fn has_other_voters(log: &log::Recovered) -> bool {
     log.membership.has_other_voters(log.identity.node)
 }
 
-/// Writes a snapshot of a stopped member, marked as possibly stale. It includes the whole log,
-/// committed or not. Like [`inspect`], this leaves the directory unchanged and needs space for a
-/// checkpoint in `TMPDIR`.
-pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), restore::RestoreError> {
-    write_snapshot(data_dir, &mut to.file)
-}
-
-/// Like [`save_snapshot`], for any writer.
+/// Writes a snapshot of a stopped member to any writer; see [`save_snapshot`].
 #[doc(hidden)]
 pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore::RestoreError> {
     let (path, directory) = (data_dir.to_owned(), data_dir.join(CHECKPOINTS));

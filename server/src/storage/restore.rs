@@ -34,6 +34,7 @@ use conclave_proto::internal::checkpoint_record::Record;
 
 #[doc(hidden)]
 pub use self::unhashed::from_file_while_hashing;
+pub use super::deprecated::{from_snapshot, from_snapshot_with};
 use crate::{
     config::{
         error::OptionsError,
@@ -126,30 +127,8 @@ pub fn check(options: &Options) -> Result<(), RestoreError> {
     }
 }
 
-/// Restores a snapshot into one member's empty data directory. Uses only the name, the directory
-/// and the `initial_` options. Members that restore the same file with the same member list and
-/// token form one cluster.
-pub fn from_snapshot(
-    snapshot: &Snapshot,
-    options: &Options,
-) -> Result<(Topology, Contents), RestoreError> {
-    from_snapshot_with(snapshot, options, Revisions::default())
-}
-
-/// Like [`from_snapshot`], with a choice of revisions.
-pub fn from_snapshot_with(
-    snapshot: &Snapshot,
-    options: &Options,
-    revisions: Revisions,
-) -> Result<(Topology, Contents), RestoreError> {
-    let numbering = Numbering {
-        revisions,
-        ..Numbering::default()
-    };
-    from_snapshot_numbered(snapshot, options, numbering)
-}
-
-/// Like [`from_snapshot`], with a choice of revisions and timestamps.
+/// Restores a snapshot into one member's empty data directory; see [`from_snapshot`]. `numbering`
+/// chooses the revisions and timestamps with which the cluster continues.
 #[doc(hidden)]
 pub fn from_snapshot_numbered(
     snapshot: &Snapshot,

@@ -10,6 +10,7 @@
 
 mod audit;
 mod bolt;
+mod deprecated;
 mod draft;
 mod export;
 mod first_format;
@@ -46,10 +47,10 @@ use conclave_proto::internal::checkpoint_record::Record;
 pub(crate) use self::export::Export;
 #[doc(hidden)]
 pub use self::{
+    deprecated::Excess,
     draft::{Draft, Saved},
     pipe::{Piped, link_target},
     read_back::Published,
-    retention::Excess,
     series::Series,
     store::Store,
 };

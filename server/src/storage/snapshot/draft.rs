@@ -91,9 +91,4 @@ impl Draft {
         };
         Ok(Published { saved, object })
     }
-
-    /// Publishes and checks the snapshot. Only programs written for 0.1.5 use it.
-    pub fn finish(self) -> io::Result<Saved> {
-        Ok(self.publish()?.check()?.0)
-    }
 }

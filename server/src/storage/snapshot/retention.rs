@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, ErrorKind},
-    iter,
     num::NonZeroUsize,
     path::{Path, PathBuf},
 };
@@ -86,34 +85,6 @@ impl<'a> Backup<'a> {
             Some(IS_LAST)
         } else {
             None
-        }
-    }
-}
-
-/// The snapshots of a series beyond the number to keep. Only programs written for 0.1.4 use it.
-#[derive(Debug)]
-pub struct Excess {
-    /// Those that may be deleted.
-    pub files: Vec<PathBuf>,
-    /// Those that must stay, since each may have data that all newer ones lack.
-    pub more_complete: Vec<PathBuf>,
-}
-
-impl Excess {
-    /// Keeps the snapshot that was just `saved`, and the first of the `others`, which are newest
-    /// first.
-    pub fn of(saved: &Path, others: impl Iterator<Item = PathBuf>, keep: NonZeroUsize) -> Self {
-        let all = Vec::from_iter(iter::once(saved.to_owned()).chain(others));
-        let verdicts = judge(&Store::Disk, &all, keep).unwrap_or_default();
-        let [files, more_complete] = [false, true].map(|stays| {
-            let chosen = verdicts
-                .iter()
-                .filter(|(_, reason)| reason.is_some() == stays);
-            chosen.map(|(path, _)| path.clone()).collect()
-        });
-        Self {
-            files,
-            more_complete,
         }
     }
 }
