@@ -1,8 +1,9 @@
 //! The index over the records of all queues, which spares a claim from reading every job.
 //!
-//! [`Index`] has an `entry` for each job, by its number. `queues_by_name` finds the index of a queue,
-//! and that, `jobs_of_queue`, sorts the numbers of its jobs by what can happen to them next. The
-//! `batches`, the retained `results` and the `timers` span all queues.
+//! [`Index`] has an `entry` for each job, by its number. Each queue also has an index of its own,
+//! in `jobs_of_queue`, which sorts the numbers of its jobs by what can happen to them next.
+//! `queues_by_name` finds that index. The `batches`, the retained `results` and the `timers` span
+//! all queues.
 //!
 //! Only the next job of a group is indexed as ready. So a claim costs O(log n) however many
 //! jobs are queued, and a stalled group does not block others.

@@ -34,8 +34,9 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Maximum open streams per connection, including blocked calls. At least the replica's limit on
 /// pending commands, since one client may have sent them all.
 const STREAMS_MAX: u32 = 1 << 17;
-/// Maximum calls that a client may cancel in one burst before h2 closes its connection. That guards
-/// against floods of resets, but a client may well cancel thousands of waits at once.
+/// Maximum calls that a client may cancel before the server has accepted them. With more, h2 closes
+/// the connection. That guards against floods of resets, but a client may well start and cancel
+/// thousands of calls while the server is busy. Calls that are already running do not count.
 const RESETS_MAX: usize = 4_096;
 /// Maximum calls per connection lifetime that may fail while the client is still sending. Clients
 /// that retry while there is no leader reach thousands.

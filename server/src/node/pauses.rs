@@ -10,8 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The thread's step, and so the most that is missed of one pause: a tenth of
-/// `limits::SLOW_SYNC_US`.
+/// The thread's step. Oversleeping by up to one step is ignored, so at most two steps of a pause
+/// are missed. That is a fifth of `limits::SLOW_SYNC_US`.
 const STEP: Duration = Duration::from_millis(5);
 /// How long the thread runs after a slow sync. It must exceed the minute for which the replica
 /// remembers one.

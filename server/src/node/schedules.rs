@@ -17,14 +17,14 @@ use tokio::time;
 use self::cron::{CronLine, translate};
 use crate::node::{context::ServiceContext, status::ApiError};
 
-/// How often the leader checks for schedules that need run times. Below `EVERY_MS_MIN`, so that
-/// even the most frequent schedule gets more before it runs out.
+/// How often the leader checks for schedules that need run times. Even the most frequent schedule
+/// needs them seconds before it runs out, which leaves time for several checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum schedules extended concurrently: enough to share log entries, without crowding out
 /// clients' commands.
 const EXTENDING_MAX: usize = 32;
-/// The minimum interval of a schedule. It matches the resolution of cron expressions, and shorter
-/// ones could use up their run times between two checks.
+/// The minimum interval of a schedule. It matches the resolution of cron expressions. The shorter
+/// the interval, the sooner a schedule runs out of run times while there is no leader to add more.
 const EVERY_MS_MIN: u64 = 1_000;
 
 /// A page of schedules, and the wall-clock time of the newest log entry.

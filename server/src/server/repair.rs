@@ -9,8 +9,8 @@ use crate::node::context::ServiceContext;
 /// How often the count of missing bodies is checked. The check is cheap, and verifying the packs
 /// finds new damage only once per second.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The pause after a pass that left some missing doubles, up to this. Lost bodies then cause little
-/// traffic, and a member that returns with them is asked within a minute.
+/// The pause doubles after each pass that recovers no body, up to this. Lost bodies then cause
+/// little traffic, and a member that returns with them is asked within a minute.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// Missing bodies are logged as an error once the pause has reached this, after three passes
 /// without success. A member that has just caught up lacks bodies whose jobs are about to finish.

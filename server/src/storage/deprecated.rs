@@ -34,8 +34,8 @@ pub fn from_snapshot_with(
 }
 
 /// Writes a snapshot of a stopped member, marked as possibly stale. It includes the whole log,
-/// committed or not. Like [`inspect`](super::inspect::inspect), this leaves the directory unchanged and needs space for a
-/// checkpoint in `TMPDIR`.
+/// committed or not. Like [`inspect`](super::inspect::inspect), this leaves the directory unchanged
+/// and needs space for a checkpoint in `TMPDIR`.
 pub fn save_snapshot(data_dir: &Path, to: &mut PartFile) -> Result<(), RestoreError> {
     write_snapshot(data_dir, &mut to.file)
 }

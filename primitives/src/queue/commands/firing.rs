@@ -24,9 +24,9 @@ use crate::queue::{
 };
 
 /// How many consecutive firings are offered to each source. The primitives rotate on the same
-/// counter, so the queues may get only every second, third or fourth firing. If the source changed
-/// with each firing, two primitives and two sources would always select the same source. Changing
-/// it needs a new apply version.
+/// counter, so if n of them have due timers, the queues get only every nth firing. If the source
+/// changed with each firing, two primitives and two sources would always select the same source.
+/// This value reaches every source for n up to 4. Changing it needs a new apply version.
 const FIRINGS_IN_A_ROW: usize = 4;
 
 impl Commands<'_, '_> {

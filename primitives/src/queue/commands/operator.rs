@@ -218,8 +218,9 @@ impl Commands<'_, '_> {
         Ok(reply)
     }
 
-    /// One step's worth of the jobs that must [go before](crate::queue::queries::deletion) those of the others that
-    /// hold them back: held jobs, and then all unclaimed ones if claimed ones are purged too.
+    /// One step's worth of the jobs that must be [deleted before](crate::queue::queries::deletion)
+    /// the jobs that hold them back: held jobs, and then all unclaimed ones if claimed ones are
+    /// purged too.
     fn purged_first(
         &self,
         purge: &QueuePurge,

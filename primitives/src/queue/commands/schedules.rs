@@ -22,8 +22,8 @@ use crate::{
     },
 };
 
-/// How many future run times a schedule can hold. It leaves room for a batch of new ones, but each
-/// run rewrites the record with all of them. Changing it needs a new apply version.
+/// How many future run times a schedule can hold. It leaves room for those that `calendar` adds at
+/// once, but each run rewrites the record with all of them. Changing it needs a new apply version.
 const RUN_TIMES_MAX: usize = 64;
 
 impl Commands<'_, '_> {

@@ -300,8 +300,8 @@ impl QueueIndex {
         between(jobs, after, up_to)
     }
 
-    /// The held jobs with numbers in `(after, up_to]`, in the [order](crate::queue::queries::deletion) in which to
-    /// delete them.
+    /// The held jobs with numbers in `(after, up_to]`, in the
+    /// [order](crate::queue::queries::deletion) in which to delete them.
     pub(in crate::queue) fn held_between(
         &self,
         after: JobNumber,

@@ -15,14 +15,15 @@
 //! fail. Up to their mark, follow-up jobs may take a queue beyond its threshold in two cases:
 //!
 //! - **The queue is small**, here up to 15.5 MiB. `charge` stays small while it has workers.
-//! - **They leave a queue that is at least as large, and grow little.** If `charge` has 100 MiB, a
-//!   job of 1,000 bytes in `orders` may be followed by 1,125 bytes in `charge`, but not the other
-//!   way round. The largest queue of a cycle can thus always move on. If jobs could move to any
-//!   queue, a stage without workers would take all the space, while the stage before it stays small
-//!   and keeps accepting jobs.
+//! - **They come from a queue that is at least as large, and grow little.** If `charge` has 100
+//!   MiB, a job of 1,000 bytes in `orders` may be followed by 1,125 bytes in `charge`. A job in
+//!   `charge` may not be followed by one in `orders`. The largest queue of a cycle can thus always
+//!   move on. If jobs could move to any queue, a stage without workers would take all the space,
+//!   while the stage before it stays small and keeps accepting jobs.
 //!
-//! Beyond the mark, a report may use only the space that its finished jobs free, and an eighth more
-//! if the next queue is small. The state and the payloads on disk are checked separately.
+//! Beyond the mark, a report may use only the space that its finished jobs free. If the next queue
+//! is small, it may use an eighth more, up to a [hard limit](Room::admits_moves). The state and the
+//! payloads on disk are checked separately.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -7,10 +7,10 @@
 //!
 //! So the member logs the put, but first trims each job that the [`Forecast`] expects not to fit:
 //!
-//! - A job with a unique key may be a duplicate, which needs no space. It loses its body and
-//!   headers, and is marked `lacks_body`.
-//! - Any other job would fail the whole put. The put shrinks to one empty job with that mark.
+//! - A job with a unique key and without `replace` may be a duplicate, which needs no space. It
+//!   loses its body and headers, and is marked `lacks_body`.
 //! - A job that replaces an existing one may need no space either, and keeps its body.
+//! - Any other job would fail the whole put. The put shrinks to one empty job with that mark.
 //!
 //! Once the log has no room even for such puts, [all of them](Forecast::rejects_all) shrink to one
 //! empty job. Applying never stores a job with the mark, and rejects the put instead.

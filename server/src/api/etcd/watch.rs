@@ -51,8 +51,7 @@ const NO_WATCHER: i64 = -1;
 /// Maximum pending watcher creations per stream. Reading pauses at the limit. Many can share an
 /// iteration, but one stream cannot fill the node's queue.
 const CREATING_MAX: usize = 1_024;
-/// Backoff when the node is overloaded: about one full iteration, after which its queue has room
-/// again. The stream is blocked meanwhile.
+/// Backoff when the node is overloaded. Short, since the stream is blocked meanwhile.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";

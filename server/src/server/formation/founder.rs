@@ -26,7 +26,8 @@ use crate::{
 /// time, which is their longest reconnect backoff plus a connect timeout.
 const FORMER_PEERS_WITHIN: Duration = Duration::from_millis(1_500);
 /// How long a founder waits before it serves a restored state. Clients of the lost cluster trust
-/// their locks for a TTL, and no default TTL is longer.
+/// their locks for a TTL, and no native client has a longer one by default. This does not cover
+/// etcd's lock clients, whose default is 60 s.
 const FORMER_HOLDERS_WITHIN: Duration = Duration::from_secs(30);
 /// An attempt may be a large download. So the pause after it is as long as all failed ones
 /// together, up to this.

@@ -6,8 +6,8 @@
 //! then found its port in use, the cluster would have a member that never starts.
 //!
 //! [`LocalState::open`] therefore does more than read. It locks the directory, finishes a restore
-//! that was interrupted after its commit point, and discards a founding that was interrupted before
-//! its own. It then classifies the directory, and checks the settings and the addresses:
+//! that was interrupted after it committed, and discards a founding that had not committed yet. It
+//! then classifies the directory, and checks the settings and the addresses:
 //!
 //! | the directory has | [`Directory`] |
 //! |---|---|
@@ -15,7 +15,7 @@
 //! | a `members.json` that lists this member as removed | `Removed` |
 //! | any other `members.json` | `Member` |
 //! | other data of a member, but no `members.json` | none: the server starts without asking |
-//! | only job bodies, whose volume has outlived the other | `Removed`, from an unknown cluster |
+//! | only job bodies, as when they have their own volume | `Removed`, from an unknown cluster |
 //! | nothing | `Empty` |
 //!
 //! A forced start does not ask the other servers either, whatever the directory has.

@@ -9,8 +9,8 @@ use tokio::time;
 use super::local_state::LocalState;
 use crate::peers::{Dialler, membership};
 
-/// The longest that silent servers delay each of the two rounds of a restarting member. Short,
-/// since after a full outage the others may all be down.
+/// The longest that silent servers delay a restarting member. A sole voter may wait this long again
+/// when it looks for rivals. Short, since after a full outage the others may all be down.
 pub(super) const RESUME_WITHIN: Duration = Duration::from_secs(2);
 
 /// The responses, in the order of the list.

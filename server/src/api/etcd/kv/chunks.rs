@@ -6,7 +6,7 @@
 //! revision, so the result is consistent although writes go on.
 //!
 //! Chunks come in ascending key order, which is wasteful for a request for the *last* keys, such as
-//! the newest 10 of a million. It would get all records only to drop them. So after its first
+//! the highest 10 of a million. It would get all records only to drop them. So after its first
 //! chunk, the reader only counts the rest, and then reads from the last chunk that leaves enough:
 //!
 //! ```text
