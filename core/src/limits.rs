@@ -10,7 +10,6 @@ pub const NAME_BYTES_MAX: usize = 1_024;
 /// key, where percent-encoding can triple it. Changing it needs a new apply version.
 pub const OWNER_BYTES_MAX: usize = 256;
 /// The maximum size of a value proclaimed through the native API, since every observer receives it.
-/// Changing it needs a new apply version.
 pub const ELECTION_VALUE_BYTES_MAX: usize = 64 << 10;
 /// The maximum length of an operator's reason, in bytes: a few sentences, since the state retains
 /// it with each forced release. Changing it needs a new apply version.
@@ -189,7 +188,7 @@ pub const EXPIRY_WORK_PER_COMMAND_MAX: usize = 256;
 pub const EXPIRY_PAUSE_US: u64 = 8_000;
 
 /// Revisions that automatic compaction retains, so that a watcher can resume after a disconnection.
-/// Each costs memory: at least `RECORD_OVERHEAD_BYTES` of the quota if it replaces a key.
+/// More would cost memory, since each version that they have replaced stays in the state.
 pub const REVISIONS_KEPT: u64 = 1_000_000;
 /// How long automatic compaction keeps old revisions readable, in milliseconds. That lets a watcher
 /// resume after a restart or a short outage, while the old versions stay in memory.
@@ -214,15 +213,15 @@ pub const SESSION_OVERHEAD_BYTES: u64 = 640;
 /// The default quota, as in etcd: above this state size, commands that would grow the state are
 /// rejected.
 pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
-/// Queues, counters and sequences leave 1/n of the quota to sessions, locks and elections, which
-/// need little: 128 MiB by default. The leader starts to drop history once less is free. Changing
-/// it needs a new apply version.
+/// Queues, counters and sequences leave 1/n of the quota to follow-up jobs and keys: 128 MiB by
+/// default. Locks may exceed the quota by as much. Once less than that is free, the leader may drop
+/// history early. Changing it needs a new apply version.
 pub const QUOTA_PARTS_FREE: u64 = 16;
 /// Entries between comparisons of the members' states. Each costs a message to every peer, and a
 /// longer interval lets a diverged member serve for longer. All members must use the same value.
 pub const DIGEST_EVERY: u64 = 128;
-/// Comparisons retained for lagging members. A member that is more than this many times
-/// `DIGEST_EVERY` entries behind is not checked until it catches up.
+/// Comparisons retained for lagging members. They span 8,192 entries. A member whose log lags by
+/// more than half of that ignores the others' digests until it catches up.
 pub const DIGESTS_KEPT: usize = 64;
 
 /// Commands and reads queued for the node's thread: 32 iterations of `REQUESTS_PER_TURN_MAX`. That
@@ -373,9 +372,9 @@ pub const JOB_RESULT_BYTES_MAX: usize = 64 << 10;
 /// Retained jobs and results may use 1/n of the quota, so that finished work leaves most of it to
 /// waiting jobs and keys. Changing it needs a new apply version.
 pub const QUOTA_PARTS_RESULTS: u64 = 8;
-/// At the quota, sessions can still be opened while they use less than 1/n of it. Workers need
-/// sessions to drain a queue, and the bound keeps the excess small. Changing it needs a new apply
-/// version.
+/// When there is no space for locks, sessions can still be opened while they use less than 1/n of
+/// the quota. Workers need sessions to drain a queue, and the bound keeps the excess small.
+/// Changing it needs a new apply version.
 pub const QUOTA_PARTS_SESSIONS: u64 = 16;
 /// The minimum retention of a job that was cancelled while claimed, so that its worker can tell the
 /// cancellation from an ack even if it asks minutes later. Changing it needs a new apply version.

@@ -84,8 +84,8 @@ impl Consensus {
     }
 
     /// Passes an append response to raft-rs. A successful response to a probe may acknowledge
-    /// nothing new, and raft-rs ignores such a response. It does show where the follower's log
-    /// ends, so replication resumes here.
+    /// nothing new, and raft-rs ignores such a response. But it shows where the follower's log
+    /// ends, so this function resumes replication itself.
     pub(super) fn step_append_response(&mut self, response: Message) {
         let (follower, index) = (response.from, response.index);
         let is_accepted = self.leads() && response.term == self.term() && !response.reject;

@@ -15,7 +15,8 @@ use crate::{
 };
 
 /// How often a full window checks all of its commands, and not only the oldest. That is too costly
-/// for every iteration, but in between, a lost command keeps later ones counted.
+/// for every iteration. But if the oldest was lost, later ones that have ended take up the window
+/// until the next such check.
 const CHECK_EVERY_US: u64 = 20_000;
 /// The jobs that wait for one queue may take 1/n of the bytes in flight, and so may its workers'
 /// reports. That leaves some for the requests to other queues.

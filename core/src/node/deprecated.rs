@@ -1,5 +1,5 @@
-//! Ways to submit a request that only programs written for earlier releases use. The server calls
-//! `Handle::ask_in_flow`.
+//! Ways to submit a request that are kept for programs written for earlier releases. The server
+//! calls `Handle::ask_in_flow`, except for the reads of its event streams, which use `ask_as`.
 
 use std::sync::Arc;
 

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The pause between measurements. Each walks the member's files, but the rules for space need
-/// recent figures, since bulk data is paced by a share of the free space per second.
+/// recent figures, since bulk data may take a share of the free space every second.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often a measurement is tried, if files are written or deleted during it. A busy disk may
 /// never be still, so the last attempt is used as it is.

@@ -6,7 +6,8 @@
 //! wait for the disk. Each iteration produces at most one *batch* of writes, whose messages are
 //! held until that batch and all earlier ones are durable.
 //!
-//! For example, a follower has entries up to 10 on disk when a new leader is elected:
+//! For example, a follower has entries up to 10 on disk when a new leader is elected. It issues two
+//! batches before the first is synced:
 //!
 //! ```text
 //! batch  writes                            holds back              durable() once it is synced

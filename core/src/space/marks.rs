@@ -30,8 +30,8 @@ use super::{
 };
 use crate::{limits, machine::View};
 
-/// With more spare space than this on every disk, entries need no majority marks. It is far more
-/// than all commands that can be under way need on disk.
+/// With more headroom than this on every disk, entries need no majority marks, unless a ceiling is
+/// near all the same. It is far more than all commands that can be under way need on disk.
 const AMPLE_BYTES: i64 = 1 << 30;
 
 /// What the operator has set on one member.

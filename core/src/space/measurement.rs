@@ -16,7 +16,7 @@
 //! | capacity | free plus usable: the most that the state can take on disk | 1,000 + 860 = 1,860 |
 //! | foreign | the files of other programs | 8,000 - 1,000 - 992 = 6,008 |
 //! | reserve | what new jobs must leave free | 256 |
-//! | floor | what even keys must leave free, so that the log can get another segment | 20 |
+//! | floor | the least that any mark leaves free, so that the log can get another segment | 20 |
 //!
 //! The leader subtracts what its own state needs from the capacity, to find how much more may be
 //! stored (see `disks`). The slack determines how fast the log may grow. Once the slack is down to

@@ -23,11 +23,12 @@ const FRESH: u64 = 3;
 /// How long a member must be fit before it takes over, and a leader must lead before it yields.
 /// Each transfer blocks writes briefly, but a preferred member should return soon after a restart.
 const STABLE: u64 = 10;
-/// How long a member must be fit while it is on probation, and how long it abstains. One that fails
-/// more often than this never takes over again.
+/// How long a member must be fit while it is on probation, and how long it abstains. A member that
+/// keeps failing at shorter intervals thus stops causing transfers.
 const PROBATION: u64 = 600;
 /// A member that has been fit for this long has a clean record again, so that occasional restarts
-/// do not add up. Well above `PROBATION`, or serving that would erase the record.
+/// do not add up. It is well above `PROBATION`, so that a member which fails soon after it has
+/// taken over again is still on probation.
 const FORGIVEN: u64 = 3_600;
 /// A member is on probation from this many failures. One may be a planned restart.
 const FAILURES_FOR_PROBATION: u32 = 2;

@@ -34,8 +34,8 @@ const ELECTIONS_STALLED: u64 = 2;
 const PACK_US_MAX: u64 = 5_000_000;
 /// The pause between two transfers by one member doubles up to this, since all may be stalled.
 const PAUSE_US_MAX: u64 = 30_000_000;
-/// After this long without a transfer, the pause starts anew. It exceeds `PAUSE_US_MAX`, so a
-/// lasting stall keeps the long pause. The warning is repeated as often.
+/// If no transfer follows within this time after a pause has ended, the next pause is the shortest
+/// again. The warning is repeated as often.
 const FORGET_AFTER_US: u64 = 60_000_000;
 
 /// Whether this member is stuck, and when it may next hand over for that reason.

@@ -107,8 +107,8 @@ impl Recovery {
         }
     }
 
-    /// Tells the sender which directory this member knows for it. The caller must have checked that
-    /// [`claims_vacant_seat`] is false.
+    /// Takes a peer's reply to this member's hello. Fails if the peer knows another directory for
+    /// this member.
     pub(crate) fn receive_hello_reply<M: Machine>(
         &mut self,
         base: &Base<M>,
@@ -135,8 +135,8 @@ pub(crate) fn claims_vacant_seat(roster: &Roster, from: NodeId, hello: &Hello) -
     hello.incarnation != 0 && roster.seats.get(&from).is_some_and(Seat::is_vacant)
 }
 
-/// Tells the sender which directory this member knows for it. The sender must not take the place of
-/// a member that has yet to join.
+/// Tells the sender which directory this member knows for it. The caller must have checked that
+/// [`claims_vacant_seat`] is false.
 pub(crate) fn receive_hello<M: Machine>(
     base: &mut Base<M>,
     saving: &mut Saving,
