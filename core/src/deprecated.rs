@@ -1,5 +1,8 @@
 //! Items of earlier releases that have a successor, kept for programs that use them.
 
+#[doc(hidden)]
+pub mod formation;
+
 use crate::{
     auth::{Denied, Permit},
     ids::{Index, NodeId},

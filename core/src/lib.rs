@@ -15,7 +15,7 @@
 //! - [`apply_version`]: the versions of the rules by which entries are applied;
 //! - [`history`]: past events, for people on call;
 //! - [`auth`]: users, roles and permissions; [`roster`]: the cluster configuration;
-//!   `formation`: how starting servers found or join a cluster;
+//!   `cluster_formation`: how starting servers found or join a cluster;
 //! - [`answer`]: responses; [`watch`]: events for watchers; [`browse`]: keys as a tree;
 //! - [`log`], [`disk`] and [`checkpoint`]: durable storage; `payloads`: job bodies on disk;
 //! - [`node`]: a replica with a clock and an inbox, for a thread to run;
@@ -34,14 +34,14 @@ pub mod auth;
 pub mod browse;
 pub mod checkpoint;
 mod clock;
+#[doc(hidden)]
+pub mod cluster_formation;
 mod consensus;
 pub mod dense;
 mod deprecated;
 pub mod disk;
 #[doc(hidden)]
 pub mod flow;
-#[doc(hidden)]
-pub mod formation;
 mod frozen;
 pub mod history;
 pub mod ids;
@@ -66,8 +66,6 @@ pub mod state;
 mod wall_clock;
 pub mod watch;
 
-#[doc(hidden)]
-pub use self::space::DiskRoom;
 pub use self::{
     apply_version::{
         APPLY_VERSION, HISTORY_SINCE, LOCK_SETS_SINCE, PARTIES_SINCE,
@@ -75,3 +73,5 @@ pub use self::{
     },
     state::{records, requests, session, system},
 };
+#[doc(hidden)]
+pub use self::{deprecated::formation, space::DiskRoom};

@@ -39,7 +39,7 @@ use std::{
 };
 
 use conclave_core::{
-    checkpoint::Sink, disk::OpenDirectory, formation::Listed, ids::NodeId, node::Handle,
+    checkpoint::Sink, cluster_formation::Listed, disk::OpenDirectory, ids::NodeId, node::Handle,
     replica::Fetch, roster::Roster, state::State,
 };
 use conclave_primitives::Coordinator;

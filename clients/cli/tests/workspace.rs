@@ -60,7 +60,7 @@ const LAYERS: [(&str, &str); 7] = [
     (
         "core/src",
         "deprecated > node > replica > checkpoint > state > answer > machine space > browse system watch > history \
-         > auth payloads records > flow formation keyspace liveness > consensus plant session wall_clock \
+         > auth payloads records > cluster_formation flow keyspace liveness > consensus plant session wall_clock \
          > allowance clock log page requests roster > apply_version dense disk frozen ids limits numbered oracle",
     ),
     (

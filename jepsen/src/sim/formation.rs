@@ -1,5 +1,6 @@
-//! Servers that found, join and leave clusters by the rules of [`conclave_core::formation`], while
-//! an [`operator`] makes ordinary mistakes with their disks, lists and DNS records.
+//! Servers that found, join and leave clusters by the rules of
+//! [`conclave_core::cluster_formation`], while an [`operator`] makes ordinary mistakes with their
+//! disks, lists and DNS records.
 //!
 //! The rules and the changes of a roster are the real code. Raft, which the main [`world`] runs, is
 //! reduced to its promise: a change takes effect if a majority of the voters is reachable. A run is
@@ -23,7 +24,7 @@ mod recovery;
 
 use std::fmt;
 
-use conclave_core::{formation::Listed, roster::Roster};
+use conclave_core::{cluster_formation::Listed, roster::Roster};
 
 use self::{
     machine::{Data, Machine, Phase},

@@ -37,7 +37,7 @@ use crate::config::{
 };
 
 /// The default member name.
-pub(crate) const DEFAULT_NAME: &str = conclave_core::formation::DEFAULT_NAME;
+pub(crate) const DEFAULT_NAME: &str = conclave_core::cluster_formation::DEFAULT_NAME;
 /// The longest member name. It is well above any host name, and bounds the cluster configuration,
 /// which peers exchange in their greetings.
 const MEMBER_NAME_BYTES_MAX: usize = 1_024;

@@ -1,11 +1,12 @@
 //! Both sides of the conversation with a server that has yet to become a member; see
-//! [`conclave_core::formation`]. The server asks for the cluster configuration, and may then send a
-//! *membership request* ([`SeatRequest`]): to be added, or to have its former member removed.
+//! [`conclave_core::cluster_formation`]. The server asks for the cluster configuration, and may
+//! then send a *membership request* ([`SeatRequest`]): to be added, or to have its former member
+//! removed.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
 use conclave_core::{
-    formation::{Listed, Presence, View},
+    cluster_formation::{Listed, Presence, View},
     replica::Status,
     roster::Roster,
 };

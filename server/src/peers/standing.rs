@@ -24,10 +24,10 @@
 //! leader is [`Leader::Presumed`]. That is enough for a starting server to join their cluster, or
 //! to wait because of it, but not to stop a sole voter that is running.
 //!
-//! The rules themselves are in [`conclave_core::formation`].
+//! The rules themselves are in [`conclave_core::cluster_formation`].
 
 use conclave_core::{
-    formation::{Leader, Listed, Outsider, Presence, View},
+    cluster_formation::{Leader, Listed, Outsider, Presence, View},
     ids::NodeId,
     roster::Roster,
 };

@@ -1,5 +1,5 @@
 //! Runs a server that looks after its own membership, by the rules of
-//! [`conclave_core::formation`].
+//! [`conclave_core::cluster_formation`].
 //!
 //! Until it is a member, and after its removal, it is an `applicant`: it reads its `local_state`,
 //! asks the listed servers in a `round`, and responds to them in the `lobby`. Whenever it must

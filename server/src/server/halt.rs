@@ -7,7 +7,7 @@
 use std::{future::pending, io, path::Path, sync::Arc, time::Duration};
 
 use conclave_core::{
-    formation::{Identity, Rivals},
+    cluster_formation::{Identity, Rivals},
     ids::NodeId,
     replica::{Fatal, Role},
 };

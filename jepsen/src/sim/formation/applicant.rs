@@ -1,7 +1,9 @@
 //! The steps of a server that is not running as a member.
 
 use conclave_core::{
-    formation::{Candidate, Directory, Identity, Presence, Request, Step, View, voters_needed},
+    cluster_formation::{
+        Candidate, Directory, Identity, Presence, Request, Step, View, voters_needed,
+    },
     ids::NodeId,
     roster::Roster,
 };

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use conclave_core::{
-    formation::{Obstacle, Presence, Step},
+    cluster_formation::{Obstacle, Presence, Step},
     ids::NodeId,
 };
 

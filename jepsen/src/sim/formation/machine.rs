@@ -1,7 +1,7 @@
 //! The state of a machine: its disks, its DNS and its server.
 
 use conclave_core::{
-    formation::{Candidate, Directory, Identity, Listed, Presence, Step},
+    cluster_formation::{Candidate, Directory, Identity, Listed, Presence, Step},
     ids::NodeId,
     planted,
     roster::Roster,

@@ -1,7 +1,7 @@
 //! The steps of a running member.
 
 use conclave_core::{
-    formation::{Presence, Rivals},
+    cluster_formation::{Presence, Rivals},
     ids::NodeId,
     roster::{Roster, Suffrage},
 };

@@ -1,7 +1,7 @@
 //! Which machine an address leads to, and what responds there.
 
 use conclave_core::{
-    formation::{Leader, Presence, View},
+    cluster_formation::{Leader, Presence, View},
     ids::NodeId,
     roster::Roster,
 };

@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use conclave_core::{formation::Identity, ids::NodeId, roster::Roster};
+use conclave_core::{cluster_formation::Identity, ids::NodeId, roster::Roster};
 use conclave_proto::internal::change_members::Change;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::{str::FromStr, time::Duration};
 
-use conclave_core::formation::Listed;
+use conclave_core::cluster_formation::Listed;
 
 /// Additional options for [`Server::start_with`](crate::Server::start_with). Start from
 /// [`ExtraOptions::default`] and set fields.

@@ -1,7 +1,7 @@
 //! Says what a waiting server awaits, and what an operator can do about it.
 
 use conclave_core::{
-    formation::{Listed, Obstacle, Presence},
+    cluster_formation::{Listed, Obstacle, Presence},
     roster::Roster,
 };
 

@@ -1,7 +1,7 @@
-//! Runs a server that is not a member yet, or no longer, until it may start as one.
+//! Runs a server with `--members` from its start, or from its removal, until it may be a member.
 //!
-//! Such a server cannot take part in Raft, but it must find its cluster, and the other servers must
-//! be able to see that it is empty. [`Candidate`] has the rules for that, without any I/O. The
+//! An empty server cannot take part in Raft, but it must find its cluster, and the others must be
+//! able to see that it is empty. [`Candidate`] has the rules for that, without any I/O. The
 //! applicant asks all listed servers in a [`Round`], passes the responses to the candidate, carries
 //! out the [`Step`] that it gets back, and repeats that after 250 ms. Meanwhile, its [`Lobby`]
 //! responds to the other servers.
@@ -21,7 +21,7 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use conclave_core::{
-    formation::{Candidate, Directory, Obstacle, Request, Rivals, Step},
+    cluster_formation::{Candidate, Directory, Obstacle, Request, Rivals, Step},
     ids::NodeId,
 };
 use conclave_proto::internal::SeatRequest;

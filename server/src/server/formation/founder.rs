@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use conclave_core::formation::voters_needed;
+use conclave_core::cluster_formation::voters_needed;
 use tokio::{
     task,
     time::{self, Instant},

@@ -15,7 +15,7 @@ use axum::{
     extract::State,
     http::{StatusCode, Uri},
 };
-use conclave_core::formation::{Candidate, Presence};
+use conclave_core::cluster_formation::{Candidate, Presence};
 use tokio::time::Instant;
 use tokio_stream::StreamExt as _;
 
@@ -222,7 +222,7 @@ async fn probe(State(lobby): State<Arc<Lobby>>, uri: Uri) -> (StatusCode, String
 
 #[cfg(test)]
 mod tests {
-    use conclave_core::formation::{Directory, Listed};
+    use conclave_core::cluster_formation::{Directory, Listed};
 
     use super::*;
 

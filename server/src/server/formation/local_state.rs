@@ -5,20 +5,21 @@
 //! empty one, it might help to found a second cluster. And if it were added as a voter, and only
 //! then found its port in use, the cluster would have a member that never starts.
 //!
-//! [`LocalState::open`] therefore does more than read. It locks the directory, finishes a restore
-//! that was interrupted after it committed, and discards a founding that had not committed yet. It
-//! then classifies the directory, and checks the settings and the addresses:
+//! [`LocalState::open`] therefore does more than read. It locks the directory, finishes moving the
+//! files of a complete restore into place, and discards those of an incomplete founding. It then
+//! classifies the directory, and checks the settings and the addresses:
 //!
 //! | the directory has | [`Directory`] |
 //! |---|---|
-//! | the file `replaced` | `Removed`: its data can no longer act as any member |
+//! | the file `replaced`, left when a peer knew this member with another disk | `Removed` |
 //! | a `members.json` that lists this member as removed | `Removed` |
 //! | any other `members.json` | `Member` |
-//! | other data of a member, but no `members.json` | none: the server starts without asking |
+//! | a member's data without `members.json`, as 0.1.0 wrote it | none: it starts as that member |
 //! | only job bodies, as when they have their own volume | `Removed`, from an unknown cluster |
 //! | nothing | `Empty` |
 //!
-//! A forced start does not ask the other servers either, whatever the directory has.
+//! Without a `Directory`, the server does not ask the others. The same holds for a start with
+//! `--force-new-cluster`, whatever the directory has.
 
 use std::{
     fs::{self, File},
@@ -27,8 +28,8 @@ use std::{
 };
 
 use conclave_core::{
+    cluster_formation::{Directory, Identity, Listed, View},
     disk::OpenDirectory,
-    formation::{Directory, Identity, Listed, View},
     ids::NodeId,
 };
 

@@ -30,7 +30,7 @@ use std::{
 };
 
 use conclave_core::{
-    formation::{Rivals, voters_needed},
+    cluster_formation::{Rivals, voters_needed},
     replica::Fatal,
 };
 use tokio::{

@@ -1,11 +1,12 @@
-//! Looks for other clusters on the list of a running member; see [`conclave_core::formation::Rivals`].
+//! Looks for other clusters on the list of a running member; see
+//! [`conclave_core::cluster_formation::Rivals`].
 //!
 //! Each address is asked on its own. A round would take as long as its slowest server, and keep a
 //! sole voter serving beside a rival meanwhile.
 
 use std::time::Duration;
 
-use conclave_core::formation::{Rivals, View};
+use conclave_core::cluster_formation::{Rivals, View};
 use futures_util::future::{select_all, try_join_all};
 use tokio::time::{self, Instant};
 

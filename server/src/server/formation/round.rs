@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conclave_core::formation::{Presence, View};
+use conclave_core::cluster_formation::{Presence, View};
 use futures_util::future::join_all;
 use tokio::time;
 

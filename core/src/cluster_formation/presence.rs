@@ -1,8 +1,8 @@
 //! What a server finds at an address, and how far it may trust that.
 //!
-//! An address does not prove who is there. Suppose that staging lists `s3.example`, and that a stale
-//! DNS record still gives that name the address of a machine in production. A cluster responds, but
-//! the servers of staging must neither join it nor wait for it.
+//! An address does not prove who is there. Suppose that staging lists `s3.example`, and that a
+//! stale DNS record still gives that name the address of a machine in production. A cluster
+//! responds, but the servers of staging must neither join it nor wait for it.
 //!
 //! So a member sends its own list and its cluster configuration, and counts as silent unless one of
 //! them has an entry of the asker's list; see [`View::is_related_to`].
