@@ -20,7 +20,7 @@ impl RangeSet {
                 Some((_, Some(last))) if start <= *last => {
                     let longer = end.as_ref().is_none_or(|end| end > last);
                     if longer {
-                        merged.last_mut().expect("spans is not empty").1 = end;
+                        merged.last_mut().expect("the set is not empty").1 = end;
                     }
                 }
                 _ => merged.push((start, end)),

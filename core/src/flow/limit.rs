@@ -17,7 +17,7 @@
 //!
 //! A command is *late* if its delay exceeds 50 ms. The window grows while it is full and commands
 //! are not late. It shrinks to a quarter if they are late for a round trip, or if one delay reaches
-//! 250 ms. Slow disks raise both limits (see `replica/handover/latency.rs`).
+//! 250 ms. Slow disks raise those two times (see `replica/handover/latency.rs`).
 //!
 //! See also `docs/internals/decisions/isolation.md`.
 

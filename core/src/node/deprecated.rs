@@ -1,5 +1,5 @@
 //! Ways to submit a request that are kept for programs written for earlier releases. The server
-//! calls `Handle::ask_in_flow`, except for the reads of its event streams, which use `ask_as`.
+//! calls `Handle::ask_in_flow`.
 
 use std::sync::Arc;
 

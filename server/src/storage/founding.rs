@@ -2,9 +2,10 @@
 //!
 //! If all servers have lost their disks, they found a cluster again, but databases still remember
 //! the fencing tokens of the former one. Those tokens are revisions, so a cluster that began at
-//! revision 1 would grant locks whose tokens are rejected. A new cluster is therefore staged like a
-//! restore, even without a snapshot. Its revisions then continue from the wall clock, unless
-//! `--keep-revisions` is set.
+//! revision 1 would grant locks whose tokens are rejected. A new cluster's files are therefore
+//! written by the code of a restore, even without a snapshot. Its revisions then continue from the
+//! wall clock, unless `--keep-revisions` is set. They are *staged* in a subdirectory, and moved
+//! into place only if the founding goes ahead.
 //!
 //! The directory now looks as if an operator had restored it, so three files record the difference:
 //!
@@ -17,13 +18,14 @@
 //! - `founding` keeps the new cluster from serving too early, also after a restart. With three
 //!   listed servers, it says that two must vote. Servers that join meanwhile write the file too. It
 //!   also tells [`abandon`] that staged files are from a founding, and not an operator's restore.
-//! - `founder` says that no operator has ordered this restore. A restored member never stops for a
-//!   peer that knows it with another data directory, but a founder must; see `peers::handshake`.
+//! - `founder` says that no operator has ordered this restore. That matters if a member of the
+//!   former cluster turns up. After an operator's restore, it is a leftover and is ignored. After a
+//!   founding, it shows that the founding was a mistake, so the founder stops (`peers::handshake`).
 //! - `beside-backups` exists only if the cluster began empty although the folder of
 //!   `--restore-from` had other snapshots. That may be a mistake, so a metric reports the time.
 //!
-//! A file with another cluster's ID counts as absent when its contents are read. The rules for when
-//! a server may found are in `docs/internals/decisions/formation.md`.
+//! Each file names its cluster, so one that is left over has no effect on a later cluster. The
+//! rules for when a server may found are in `docs/internals/decisions/formation.md`.
 
 use std::{fs, io, path::Path};
 

@@ -10,9 +10,9 @@
 //!   session, since an entry that it has not applied may end that session. Within a TTL, all
 //!   clients would lose their locks.
 //! - **The packs lag.** The leader holds back the new jobs of the whole cluster while too many
-//!   payloads wait in its memory. That may keep applying from ever stopping, so it is timed
-//!   separately. The limit is five seconds for one pack, or two election timeouts if that is
-//!   longer.
+//!   payloads wait in its memory. Applying then goes on without those jobs, and the first check
+//!   notices nothing. So a pack has its own time limit: five seconds, or two election timeouts if
+//!   that is longer.
 //!
 //! In both cases the leader hands over to a voter whose log is up to date. For lagging packs alone,
 //! it does so only if that voter's packs keep up. All members may have the same trouble, so the

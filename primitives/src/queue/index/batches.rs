@@ -1,5 +1,5 @@
-//! Indexes the members and waiters of [batches](crate::queue::commands::batches), and finds the
-//! waiters that can be released.
+//! Indexes the jobs of [batches](crate::queue::commands::batches) and the jobs that wait for them,
+//! and finds the waiters that can be released.
 //!
 //! Releasing many waiters takes many log entries, and a producer may meanwhile start a new batch
 //! with the same name. The remaining waiters must not wait for that one too. Job numbers tell the
@@ -15,7 +15,7 @@
 //! ```
 //!
 //! A waiter belongs to the end record with `since < waiter <= up_to`, since it was enqueued while
-//! that batch was unfinished. So job 104 is released with the counts of the first batch. No end
+//! that batch was unfinished. So job 104 is released, and told how the first batch ended. No end
 //! record covers job 117, and it is newer than the current batch's `since`, so it stays held.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,13 +10,14 @@
 //! that position through retries. Two things give it a later arrival, and so move it to the back:
 //!
 //! - **The job is [replaced](crate::queue::commands::replace) during a claim.** That moves only
-//!   this job. Its state stores the time as `turn`, and its entry as `requeued_at`. Up to apply
-//!   version 6, that field held the group's turn instead.
+//!   this job. The new arrival is `requeued_at` in its entry, and `turn` in its stored state. (Up
+//!   to apply version 6, `turn` held the group's turn instead.)
 //! - **Its group is served in a fair queue.** That moves whichever job of the group is next. The
-//!   time is the group's [turn](crate::queue::commands::turns), and is stored as `group_turn`.
+//!   arrival is the group's [turn](crate::queue::commands::turns), and is stored as `group_turn`.
 //!
-//! An arrival is a logical time: the newest job number, a revision, and a position in one take. If
-//! job 2 is moved at revision 70, when job 9 is the newest, the order within its priority is:
+//! An arrival is a logical time: the newest job number, a revision, and a position that orders
+//! the groups which one take serves. If job 2 is moved at revision 70, when job 9 is the newest,
+//! the order within its priority is:
 //!
 //! ```text
 //! job 3       job 9       job 2        job 10

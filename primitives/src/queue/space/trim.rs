@@ -12,8 +12,9 @@
 //! - A job that replaces an existing one may need no space either, and keeps its body.
 //! - Any other job would fail the whole put. The put shrinks to one empty job with that mark.
 //!
-//! Once the log has no room even for such puts, [all of them](Forecast::rejects_all) shrink to one
-//! empty job. Applying never stores a job with the mark, and rejects the put instead.
+//! Applying never stores a job with the mark. If the job is a duplicate, the put succeeds as usual,
+//! and otherwise it is rejected. Once the log has no room even for jobs without bodies,
+//! [every put](Forecast::rejects_all) shrinks to one empty job, and duplicates then fail too.
 //!
 //! If the forecast is too pessimistic, a put that would just have fitted fails with `QUEUE_FULL`.
 //! If it is too optimistic, the put is logged whole and then rejected. Neither case loses an

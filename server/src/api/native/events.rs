@@ -375,12 +375,12 @@ impl Subscriber {
             body: body(outcome),
         };
         let inbox = Arc::clone(&self.inbox);
-        let respond = Box::new(move |outcome| inbox.put(item(outcome)));
+        let respond = Box::new(move |outcome, _| inbox.put(item(outcome)));
         let request = Request::Read(query);
-        let asked = self
-            .context
-            .handle
-            .ask_as(caller::current(), request, respond);
+        let asked =
+            self.context
+                .handle
+                .ask_in_flow((caller::current(), None), (request, None), respond);
         if let Err(failure) = asked {
             self.inbox.put(item(Err(failure)));
         }

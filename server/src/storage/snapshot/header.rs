@@ -9,8 +9,8 @@
 //! |---|---|
 //! | the cluster ID | `retention` keeps the last backup of another cluster |
 //! | the [`revision`] | `retention` keeps a backup that is ahead of the newest one |
-//! | lost job bodies | `retention` keeps a backup that lacks fewer; the CLI warns of them |
-//! | possibly stale | the CLI warns that acknowledged writes may be missing |
+//! | lost job bodies | `retention` keeps a backup that lacks fewer than the newer ones |
+//! | possibly stale: saved without a quorum | the CLI warns that acknowledged writes may be missing |
 //!
 //! The header is not a block at the start of the file: its fields are keys in the database. Reading
 //! them does not check the file's hash, so a file with a header may still be damaged.
