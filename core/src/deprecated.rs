@@ -1,6 +1,7 @@
 //! Items of earlier releases that have a successor, kept for programs that use them.
 
 #[doc(hidden)]
+#[deprecated(since = "0.1.6", note = "the server no longer follows these rules")]
 pub mod formation;
 
 use crate::{

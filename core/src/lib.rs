@@ -66,6 +66,11 @@ pub mod state;
 mod wall_clock;
 pub mod watch;
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "part of 0.1.5")]
+pub use self::deprecated::formation;
+#[doc(hidden)]
+pub use self::space::DiskRoom;
 pub use self::{
     apply_version::{
         APPLY_VERSION, HISTORY_SINCE, LOCK_SETS_SINCE, PARTIES_SINCE,
@@ -73,5 +78,3 @@ pub use self::{
     },
     state::{records, requests, session, system},
 };
-#[doc(hidden)]
-pub use self::{deprecated::formation, space::DiskRoom};

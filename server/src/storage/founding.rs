@@ -20,7 +20,8 @@
 //!   also tells [`abandon`] that staged files are from a founding, and not an operator's restore.
 //! - `founder` says that no operator has ordered this restore. That matters if a member of the
 //!   former cluster turns up. After an operator's restore, it is a leftover and is ignored. After a
-//!   founding, it shows that the founding was a mistake, so the founder stops (`peers::handshake`).
+//!   founding, it shows that the founding was a mistake, so a founder that is still alone stops
+//!   (`peers::handshake`).
 //! - `beside-backups` exists only if the cluster began empty although the folder of
 //!   `--restore-from` had other snapshots. That may be a mistake, so a metric reports the time.
 //!

@@ -13,8 +13,8 @@
 //! - Any other job would fail the whole put. The put shrinks to one empty job with that mark.
 //!
 //! Applying never stores a job with the mark. If the job is a duplicate, the put succeeds as usual,
-//! and otherwise it is rejected. Once the log has no room even for jobs without bodies,
-//! [every put](Forecast::rejects_all) shrinks to one empty job, and duplicates then fail too.
+//! and otherwise it is rejected. A put for which the log has [no room](Forecast::rejects_all) even
+//! without bodies shrinks to one empty job, and then fails even if it is a duplicate.
 //!
 //! If the forecast is too pessimistic, a put that would just have fitted fails with `QUEUE_FULL`.
 //! If it is too optimistic, the put is logged whole and then rejected. Neither case loses an

@@ -11,7 +11,7 @@
 //!
 //! | the directory has | [`Directory`] |
 //! |---|---|
-//! | the file `replaced`, left when a peer knew this member with another disk | `Removed` |
+//! | the file `replaced`: a peer knew it with another disk, or it is being set aside | `Removed` |
 //! | a `members.json` that lists this member as removed | `Removed` |
 //! | any other `members.json` | `Member` |
 //! | a member's data without `members.json`, as 0.1.0 wrote it | none: it starts as that member |
