@@ -219,7 +219,8 @@ impl Jobs {
         let bodies: BTreeSet<u64> = reported.chain(left.values().copied()).collect();
         let mut unseen = self.finished_unseen(left);
         for (body, put) in &self.puts {
-            self.nothing_is_lost(put, left, bodies.contains(body), &mut unseen)?;
+            self.nothing_is_lost(put, left)?;
+            self.follows_its_ack(put, left, bodies.contains(body), &mut unseen)?;
         }
         self.in_order()?;
         self.in_groups()?;
@@ -240,15 +241,7 @@ impl Jobs {
         unseen
     }
 
-    /// `is_put`: the job appeared in a response or in `left`. A follow-up job that did not appear
-    /// uses up one of the `unseen` jobs.
-    fn nothing_is_lost(
-        &self,
-        put: &Put,
-        left: &BTreeMap<u64, u64>,
-        is_put: bool,
-        unseen: &mut BTreeSet<u64>,
-    ) -> Verdict {
+    fn nothing_is_lost(&self, put: &Put, left: &BTreeMap<u64, u64>) -> Verdict {
         if let Some((number, _)) = put.done {
             let job = &self.jobs[&number];
             let is_left = left.contains_key(&number);
@@ -259,6 +252,20 @@ impl Jobs {
                 return broken(KEPT, format!("job {number} still exists after its ack"));
             }
         }
+        Ok(())
+    }
+
+    /// A follow-up job exists if and only if the ack that put it succeeded.
+    ///
+    /// `is_put`: the job appeared in a response or in `left`. A follow-up job that did not appear
+    /// uses up one of the `unseen` jobs.
+    fn follows_its_ack(
+        &self,
+        put: &Put,
+        left: &BTreeMap<u64, u64>,
+        is_put: bool,
+        unseen: &mut BTreeSet<u64>,
+    ) -> Verdict {
         if put.is_rejected && is_put {
             return broken(NEXT, "a job was rejected, but exists".to_owned());
         }
@@ -277,10 +284,12 @@ impl Jobs {
         }
         let must_exist =
             !put.is_rejected && !goes_on && before.acked.is_none() && before.may_be_acked == 1;
-        let mut newer = unseen.extract_if(after.number + 1.., |_| true);
-        if must_exist && !is_put && newer.next().is_none() {
-            let what = format!("job {} is gone, but its follow-up is missing", after.number);
-            return broken(NEXT, what);
+        if must_exist && !is_put {
+            let Some(&newer) = unseen.range(after.number + 1..).next() else {
+                let what = format!("job {} is gone, but its follow-up is missing", after.number);
+                return broken(NEXT, what);
+            };
+            unseen.remove(&newer);
         }
         Ok(())
     }
