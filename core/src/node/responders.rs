@@ -24,6 +24,8 @@ pub struct Timing {
     pub was_blocked: bool,
 }
 
+/// Wrapping a plain responder in a timed one would need `M: 'static`, which the released
+/// `Handle::ask` does not demand.
 pub(super) enum Respond<M: Machine> {
     Plain(Responder<M>),
     Timed(TimedResponder<M>),
