@@ -1,8 +1,9 @@
 //! Checks on a single certificate, at any position in a chain.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, iter};
 
 use rustls::{CertificateError, Error, pki_types::UnixTime};
+use x509_parser::asn1_rs::{Any, Class};
 use x509_parser::oid_registry::OID_PKIX_AUTHORITY_INFO_ACCESS;
 use x509_parser::prelude::{
     FromDer as _, GeneralName, ParsedExtension, PolicyMapping, X509Certificate, X509Extension,
@@ -34,6 +35,41 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
         Ok(([], certificate)) => Ok(certificate),
         _ => Err(CertificateError::BadEncoding.into()),
     }
+}
+
+/// The DER elements that follow each other in `der`. An undecodable rest is a final `None`.
+///
+/// The parser ends some lists at their first malformed item, and reports no error. Counting the
+/// elements shows whether it has left any out.
+fn elements(mut der: &[u8]) -> impl Iterator<Item = Option<Any<'_>>> {
+    iter::from_fn(move || {
+        if der.is_empty() {
+            return None;
+        }
+        let (rest, element) = Any::from_der(der).ok().unzip();
+        der = rest.unwrap_or_default();
+        Some(element)
+    })
+}
+
+/// Counts the items in a list of lists, including the undecodable ones.
+pub(crate) fn count_items(lists: &Any<'_>) -> usize {
+    let counts = elements(lists.data).map(|list| list.map_or(1, |it| elements(it.data).count()));
+    counts.sum()
+}
+
+/// The last common name is the user, so a subject that was read only in part may name another one.
+pub(crate) fn check_subject(leaf: &X509Certificate<'_>) -> Result<(), Error> {
+    let signed = elements(leaf.tbs_certificate.as_ref()).flatten();
+    let fields = signed.flat_map(|it| elements(it.data)).flatten();
+    // It follows the optional version, the serial number, the algorithm, the issuer and the dates.
+    let subject = fields
+        .skip_while(|it| it.class() != Class::Universal)
+        .nth(4);
+    if subject.is_some_and(|it| count_items(&it) == leaf.subject().iter_attributes().count()) {
+        return Ok(());
+    }
+    Err(reissue(leaf, "has a malformed subject", "with a valid one"))
 }
 
 /// Runs all checks that are independent of the time and of other certificates.

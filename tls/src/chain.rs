@@ -18,6 +18,14 @@ use crate::{
 const SIGNATURES_MAX: u32 = 100;
 const INTERMEDIATES_MAX: usize = 10;
 
+/// The work that a search has done, over all the chains that it has tried.
+#[derive(Default)]
+struct Work {
+    signatures: u32,
+    /// Of a name with a name constraint.
+    comparisons: usize,
+}
+
 /// A leaf, followed by the issuers found so far.
 type Chain<'a> = [&'a X509Certificate<'a>];
 
@@ -35,18 +43,19 @@ impl Search<'_> {
     pub(crate) fn verify(&self, leaf: &X509Certificate<'_>) -> Result<(), Error> {
         certificate::check_validity_period(leaf, self.now)?;
         certificate::check(leaf, self.usage)?;
+        certificate::check_subject(leaf)?;
         for presented in [leaf].into_iter().chain(self.intermediates) {
             self.revoked.check(presented)?;
         }
         match self.roots.contains(leaf) {
             true => Ok(()),
-            false => self.complete(&[leaf], &mut 0),
+            false => self.complete(&[leaf], &mut Work::default()),
         }
     }
 
     /// Tries every possible issuer of the chain's last certificate, since a renewed or cross-signed
     /// CA has several certificates. Returns the first error if none leads to a root.
-    fn complete(&self, chain: &Chain<'_>, signatures: &mut u32) -> Result<(), Error> {
+    fn complete(&self, chain: &Chain<'_>, work: &mut Work) -> Result<(), Error> {
         let child = chain[chain.len() - 1];
         certificate::check_policies(child)?;
         let name = child.issuer().as_raw();
@@ -57,17 +66,17 @@ impl Search<'_> {
         });
         let mut first_error = None;
         for (index, issuer) in roots.iter().chain(intermediates).enumerate() {
-            if *signatures == SIGNATURES_MAX {
+            if work.signatures == SIGNATURES_MAX {
                 break;
             }
-            *signatures += 1;
+            work.signatures += 1;
             let longer = [chain, &[issuer]].concat();
             let is_root = index < roots.len();
             let outcome = signature::check_certificate(child, issuer, self.algorithms)
                 .and_then(|()| self.check_issuer(issuer, is_root, chain.len() - 1))
                 .and_then(|()| match is_root {
-                    true => constraints::check(&longer),
-                    false => self.complete(&longer, signatures),
+                    true => constraints::check(&longer, &mut work.comparisons),
+                    false => self.complete(&longer, work),
                 });
             match outcome {
                 Ok(()) => return Ok(()),

@@ -3,15 +3,26 @@
 use std::{mem, net::IpAddr};
 
 use rustls::Error;
+use x509_parser::asn1_rs::Any;
+use x509_parser::oid_registry::OID_X509_EXT_NAME_CONSTRAINTS;
 use x509_parser::prelude::{
+    FromDer as _,
     GeneralName::{self, DNSName, DirectoryName, IPAddress, RFC822Name, URI},
     GeneralSubtree, X509Certificate,
 };
 
-use crate::{certificate::is_understood, explain::reissue, names::alternative_names};
+use crate::{
+    certificate::{count_items, is_understood},
+    explain::reissue,
+    names::{alternative_names, ip},
+};
 
-/// Checks a complete chain, leaf first.
-pub(crate) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), Error> {
+/// Enough for 1,000 names under 1,000 constraints. Without a limit, the 64 KiB of one handshake
+/// could ask for a billion comparisons, since it can hold dozens of chains.
+const COMPARISONS_MAX: usize = 1_000_000;
+
+/// Checks a complete chain, leaf first, and adds to the handshake's count of `comparisons`.
+pub(crate) fn check(chain: &[&X509Certificate<'_>], comparisons: &mut usize) -> Result<(), Error> {
     for (index, ca) in chain.iter().enumerate().skip(1) {
         let Ok(Some(constraints)) = ca.name_constraints() else {
             continue;
@@ -31,13 +42,25 @@ pub(crate) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), Error> {
             IPAddress(network) => ![8, 32].contains(&network.len()),
             base => constraints.critical && !is_understood(base),
         };
-        let is_empty = permitted.is_empty() && excluded.is_empty();
-        if is_empty || permitted.iter().chain(excluded).any(is_unsupported) {
+        let count = permitted.len() + excluded.len();
+        if count_encoded(ca) != Some(count) {
+            return Err(reissue(
+                ca,
+                "has malformed name constraints",
+                "with valid ones",
+            ));
+        }
+        if count == 0 || permitted.iter().chain(excluded).any(is_unsupported) {
             let fix = "with constraints on DNS, IP, email and URI names only";
             return Err(reissue(ca, "has unsupported name constraints", fix));
         }
         for certificate in &chain[..index] {
             let mut names = alternative_names(certificate).iter();
+            *comparisons = comparisons.saturating_add(names.len().saturating_mul(count));
+            if *comparisons > COMPARISONS_MAX {
+                let fault = "has too many names to compare with its CA's name constraints";
+                return Err(reissue(certificate, fault, "with fewer names"));
+            }
             if let Some(name) = names.find(|name| !is_allowed(name, permitted, excluded)) {
                 let fault = format!("names {name}, which its CA's name constraints forbid");
                 return Err(reissue(certificate, &fault, "without that name"));
@@ -45,6 +68,15 @@ pub(crate) fn check(chain: &[&X509Certificate<'_>]) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// The parser drops the whole list of excluded names if one of them is malformed.
+fn count_encoded(ca: &X509Certificate<'_>) -> Option<usize> {
+    let extension = ca
+        .get_extension_unique(&OID_X509_EXT_NAME_CONSTRAINTS)
+        .ok()??;
+    let (_, lists) = Any::from_der(extension.value).ok()?;
+    Some(count_items(&lists))
 }
 
 fn is_allowed(
@@ -61,7 +93,7 @@ fn is_allowed(
     let is_permitted = !permitted.iter().any(applies) || permitted.iter().any(contains);
     let is_excluded = excluded
         .iter()
-        .any(|it| contains(it) || wildcard_covers(name, &it.base));
+        .any(|it| contains(it) || is_valid_within(name, &it.base));
     is_comparable && is_permitted && !is_excluded
 }
 
@@ -92,11 +124,24 @@ fn is_in_domain(domain: &str, base: &str) -> bool {
         })
 }
 
+/// Whether a name is valid for a host within `base` that is spelled differently: `::ffff:10.0.0.1`
+/// is valid for `10.0.0.1`, and both `a.example` and `*.example` are valid for `a.example.`.
+fn is_valid_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
+    match (name, base) {
+        (IPAddress(bytes), _) => match ip(bytes).map(|it| it.to_canonical()) {
+            Some(IpAddr::V4(address)) => is_within(&IPAddress(&address.octets()), base),
+            _ => false,
+        },
+        (DNSName(name), DNSName(base)) => match base.strip_suffix('.') {
+            None | Some("") => wildcard_covers(name, base),
+            Some(base) => wildcard_covers(name, base) || is_in_domain(name, base),
+        },
+        _ => false,
+    }
+}
+
 /// `*.example` is not within `a.example`, but is valid for it.
-fn wildcard_covers(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
-    let (DNSName(name), DNSName(base)) = (name, base) else {
-        return false;
-    };
+fn wildcard_covers(name: &str, base: &str) -> bool {
     let parents = name.strip_prefix("*.").zip(base.split_once('.'));
     parents.is_some_and(|(domain, (_, parent))| domain.eq_ignore_ascii_case(parent))
 }

@@ -31,7 +31,7 @@ pub(crate) fn reissue(certificate: &X509Certificate<'_>, fault: &str, fix: &str)
 /// part before the server has checked the client certificate.
 pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
     if let Some(error) = error.downcast_ref::<RustlsError>() {
-        return Some(describe(error));
+        return Some(escape_controls(&describe(error)));
     }
     // `io::Error::source` skips the wrapped error.
     let inner = error
@@ -41,6 +41,14 @@ pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
         Some(inner) => explain(inner),
         None => error.source().and_then(explain),
     }
+}
+
+/// A reason may quote any name of the peer, in which a line break would forge a line of the log.
+fn escape_controls(text: &str) -> String {
+    String::from_iter(text.chars().map(|it| match it.is_control() {
+        true => it.escape_debug().to_string(),
+        false => it.to_string(),
+    }))
 }
 
 fn describe(error: &RustlsError) -> String {

@@ -54,7 +54,7 @@ impl Files {
         &self,
         authority: &Authority,
         name: &str,
-        change: fn(&mut CertificateParams),
+        change: impl FnOnce(&mut CertificateParams),
     ) -> Pair {
         let key = KeyPair::generate().unwrap();
         let mut params = params(name);
@@ -74,8 +74,11 @@ struct Authority {
 
 impl Authority {
     fn new(name: &str) -> Self {
+        Self::with(params(name))
+    }
+
+    fn with(mut params: CertificateParams) -> Self {
         let key = KeyPair::generate().unwrap();
-        let mut params = params(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let pem = params.self_signed(&key).unwrap().pem();
         let issuer = Issuer::new(params, key);
@@ -603,4 +606,97 @@ async fn clients_apply_the_same_rules_to_servers() {
         let error = dial(pair, ca, "localhost").await.unwrap_err();
         assert!(error.contains(reason), "{error}");
     }
+}
+
+/// Dials the first name of a server, whose CA has these encoded name constraints.
+async fn dial_constrained(constraints: &[u8], names: &[&str]) -> Result<(), String> {
+    let mut ca = params("own");
+    let extension = rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 30], constraints.to_vec());
+    ca.custom_extensions.push(extension);
+    let (files, authority) = (Files::new(), Authority::with(ca));
+    let server = files.signed(&authority, "server", |params| {
+        let names = Vec::from_iter(names.iter().map(|it| (*it).to_owned()));
+        params.subject_alt_names = CertificateParams::new(names).unwrap().subject_alt_names;
+    });
+    let connecting = connector(None, &files.write("ca.pem", &authority.pem));
+    handshake(&acceptor(&server, None), &connecting, names[0])
+        .await
+        .1
+}
+
+#[tokio::test]
+async fn an_excluded_host_is_rejected_in_every_spelling() {
+    // These exclude 10.0.0.0/8 and `a.etcd.`.
+    let network = &b"\x30\x0e\xa1\x0c\x30\x0a\x87\x08\x0a\0\0\0\xff\0\0\0"[..];
+    let absolute = &b"\x30\x0d\xa1\x0b\x30\x09\x82\x07a.etcd."[..];
+    for (constraints, allowed, excluded) in [
+        (network, "::ffff:11.0.0.1", "::ffff:10.0.0.1"),
+        (absolute, "b.etcd", "a.etcd"),
+        (absolute, "b.etcd", "*.etcd"),
+        (absolute, "b.etcd", "forged\nline.a.etcd"),
+    ] {
+        dial_constrained(constraints, &[allowed]).await.unwrap();
+        let error = dial_constrained(constraints, &[allowed, excluded])
+            .await
+            .unwrap_err();
+        assert!(error.contains("forbid") && !error.contains('\n'), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_malformed_constraint_does_not_lift_the_others() {
+    // This permits `a`, and excludes `b.a` and an empty subtree.
+    let constraints = b"\x30\x12\xa0\x05\x30\x03\x82\x01a\xa1\x09\x30\x05\x82\x03b.a\x30\0";
+    let error = dial_constrained(constraints, &["b.a"]).await.unwrap_err();
+    assert!(error.contains("malformed name constraints"), "{error}");
+}
+
+#[tokio::test]
+async fn the_comparisons_with_name_constraints_are_limited() {
+    let permitted = b"\x30\x03\x82\x01a".repeat(1_000);
+    let constraints = [&b"\x30\x82\x13\x8c\xa0\x82\x13\x88"[..], &permitted].concat();
+    dial_constrained(&constraints, &["a"; 1_000]).await.unwrap();
+    let error = dial_constrained(&constraints, &["a"; 1_001])
+        .await
+        .unwrap_err();
+    assert!(error.contains("too many names"), "{error}");
+}
+
+#[tokio::test]
+async fn a_subject_is_not_cut_short_at_a_malformed_part() {
+    let (files, authority) = (Files::new(), Authority::new("own"));
+    let ca = files.write("ca.pem", &authority.pem);
+    let server = files.signed(&authority, "server", |_| ());
+    let client = files.signed(&authority, "root", |params| {
+        params
+            .distinguished_name
+            .push(DnType::LocalityName, "..alice");
+    });
+    let accepting = acceptor(&server, Some(trusting(&ca)));
+    // Each replaces the locality with a last common name. The second has an empty set before it.
+    for (last, is_accepted) in [
+        (b"\x31\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07..", true),
+        (b"\x31\0\x31\x0e\x30\x0c\x06\x03\x55\x04\x03\x0c\x05", false),
+    ] {
+        let mut changed = der(&client.cert);
+        let end = changed.windows(5).position(|it| it == b"alice").unwrap();
+        changed[end - last.len()..end].copy_from_slice(last);
+        let own = presenting(signed_again(changed, &authority), &client.key);
+        let client = stock_client(&rustls::version::TLS13, &ca, own);
+        assert_eq!(
+            handshake_kind_of(&accepting, &client).await.is_some(),
+            is_accepted
+        );
+    }
+}
+
+/// Replaces the signature with a valid one. Their length varies, so this waits for one that fits.
+fn signed_again(mut der: Vec<u8>, authority: &Authority) -> Vec<u8> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
+    let (key, signed) = (authority.issuer.key(), parsed.tbs_certificate.as_ref());
+    let signature = std::iter::repeat_with(|| rcgen::SigningKey::sign(key, signed).unwrap())
+        .find(|it| it.len() == parsed.signature_value.data.len())
+        .unwrap();
+    der.truncate(der.len() - signature.len());
+    [der, signature].concat()
 }

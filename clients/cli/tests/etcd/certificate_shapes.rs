@@ -144,7 +144,11 @@ pub fn chains() -> Vec<String> {
         format!("trusted {CA} /CN=twin > "),
         format!("{CA} /CN=twin > "),
         format!("trusted {CA} key:rsa:2048 > sign:-sigopt,rsa_padding_mode:pss,-sigopt,rsa_pss_saltlen:32"),
+        format!("trusted {CA} nameConstraints=permitted;DNS:etcd,excluded;DNS:a.etcd > subjectAltName=DNS:a.etcd"),
     ]);
+    // Each of these CAs is a possible issuer of all the others.
+    let namesakes = (1..=12).map(|serial| format!("{CA} /CN=namesake serial:{serial} > "));
+    shapes.push(namesakes.collect());
     shapes
 }
 
