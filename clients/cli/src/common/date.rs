@@ -5,7 +5,11 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use jiff::{Timestamp, ZonedDateTime, civil::DateTime, tz::TimeZone};
+use jiff::{
+    Timestamp, ZonedDateTime,
+    civil::{Date, DateTime},
+    tz::TimeZone,
+};
 
 const EXPECTED: &str = "expected a date such as `2026-12-24 18:00`, `2026-12-24T18:00Z` or \
      `2026-12-24 18:00 Asia/Tokyo`";
@@ -16,7 +20,7 @@ pub(crate) fn parse(text: &str) -> Result<SystemTime, String> {
     SystemTime::try_from(date).map_err(|error| error.to_string())
 }
 
-/// The day, minute or second that a time names.
+/// The day, hour, minute or second that a time names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Span {
     pub(crate) first: SystemTime,
@@ -25,19 +29,44 @@ pub(crate) struct Span {
 
 /// Parses a date, the latest occurrence of a time of day, or how long ago.
 pub(crate) fn parse_past(text: &str) -> Result<Span, String> {
-    let text = text.trim();
-    let first = parse_past_in(text, Timestamp::now(), local_zone)?;
-    let has_seconds = text
-        .split([' ', 'T', '+', '-'])
-        .any(|it| it.matches(':').count() == 2);
-    let length_ms = match text.contains(':') {
-        false if text.contains('-') => 86_400_000,
-        true if !has_seconds => 60_000,
-        _ => 1_000,
+    span_in(text.trim(), Timestamp::now(), local_zone)
+}
+
+/// Is [`parse_past`] at a given time and in a given local zone.
+pub(crate) fn span_in(
+    text: &str,
+    now: Timestamp,
+    local: impl Fn() -> Result<TimeZone, String>,
+) -> Result<Span, String> {
+    let first = parse_past_in(text, now, &local)?;
+    let (date, _) = split(text);
+    let clock = match date.find(':') {
+        Some(1 | 2) => date,
+        _ => date.split_once([' ', 'T', 't']).unwrap_or_default().1,
+    };
+    let clock = clock.chars().filter(|it| *it != ':');
+    let seconds = match clock.take_while(char::is_ascii_digit).count() {
+        _ if ago(text).is_some() => 1,
+        // A change of the clock makes a day longer or shorter. If the change is at midnight, the
+        // day's last second or else the next day's first one is unambiguous.
+        0 => {
+            let at = |time: String| parse_in(&text.replacen(date, &time, 1), &local).ok();
+            let last = at(format!("{date} 23:59:59")).map(|it| it.as_second() + 1);
+            let next = || at(date.parse::<Date>().ok()?.tomorrow().ok()?.to_string());
+            let end = last.or_else(|| next().map(|it| it.as_second()));
+            end.map_or(86_400, |it| it.abs_diff(first.as_second()))
+        }
+        2 => 3_600,
+        3 | 4 => 60,
+        _ => 1,
     };
     let first = SystemTime::try_from(first).map_err(|error| error.to_string())?;
-    let last = first + Duration::from_millis(length_ms - 1);
+    let last = first + Duration::from_secs(seconds) - Duration::from_millis(1);
     Ok(Span { first, last })
+}
+
+fn ago(text: &str) -> Option<Duration> {
+    conclave_server::duration::parse(text.trim_end_matches(" ago"))
 }
 
 fn parse_past_in(
@@ -45,7 +74,7 @@ fn parse_past_in(
     now: Timestamp,
     local: impl Fn() -> Result<TimeZone, String>,
 ) -> Result<Timestamp, String> {
-    if let Some(ago) = conclave_server::duration::parse(text.trim_end_matches(" ago")) {
+    if let Some(ago) = ago(text) {
         let ms = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
         let then = now.as_millisecond().saturating_sub(ms).max(0);
         return Timestamp::from_millisecond(then).map_err(|error| error.to_string());
@@ -141,7 +170,8 @@ pub(crate) fn show(ms: u64) -> String {
     show_in(ms, local_zone().unwrap_or(TimeZone::UTC))
 }
 
-fn show_in(ms: u64, zone: TimeZone) -> String {
+/// Formats a date in this zone, to the second. One after the year 9999 is `-`.
+pub(crate) fn show_in(ms: u64, zone: TimeZone) -> String {
     let Ok(date) = Timestamp::try_from(UNIX_EPOCH + Duration::from_millis(ms)) else {
         return "-".to_owned();
     };
@@ -194,6 +224,28 @@ mod tests {
         assert_eq!(today.to_string(), "2026-10-24T00:30:00Z");
         for text in ["", "25:00", "yesterday", "5"] {
             assert!(parse_past_in(text, now, tokyo).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_span_is_as_long_as_the_last_unit_that_is_written() {
+        let now: Timestamp = "2026-12-24T23:30:00Z".parse().unwrap();
+        let berlin = || Ok(TimeZone::get("Europe/Berlin").unwrap());
+        for (text, seconds) in [
+            ("2026-12-01", 24 * 3_600),
+            ("20261201", 24 * 3_600),
+            ("2026-03-29", 23 * 3_600),
+            ("2026-10-25", 25 * 3_600),
+            ("2026-04-04 America/Santiago", 25 * 3_600),
+            ("2026-12-01 09", 3_600),
+            ("2026-12-01T0900Z", 60),
+            ("2026-12-01 09:00 +01:00", 60),
+            ("3:12", 60),
+            ("3:12:05", 1),
+            ("2h 30m ago", 1),
+        ] {
+            let Span { first, last } = span_in(text, now, berlin).unwrap();
+            assert_eq!(ms(last) + 1 - ms(first), seconds * 1_000, "{text}");
         }
     }
 
