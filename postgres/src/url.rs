@@ -58,6 +58,14 @@ impl Url {
         let pairs = query.split('&').filter(|it| !it.is_empty());
         let parameters: Option<Parameters<'_>> = pairs.map(|it| it.split_once('=')).collect();
         let mut parameters = parameters.ok_or(MALFORMED)?;
+        // The driver would decode `ssl%6Dode`, which this module would then override.
+        let hides_name = parameters.keys().any(|it| it.contains('%'));
+        // In `ann:secret@db?application_name=a@b`, the password must not be sent to `b`.
+        let mut from_at = login.chars().skip_while(|it| *it != '@');
+        let hides_query = from_at.any(|it| it == '?') && from_at.any(|it| it == '=');
+        if hides_name || hides_query {
+            return Err(MALFORMED.to_owned());
+        }
         // The server would quote such a user or database in its error.
         let user = login.split(':').next().unwrap_or_default();
         let hides_password = parameters.values().any(|it| it.contains("password="));
@@ -68,7 +76,7 @@ impl Url {
         }
         let tls = Tls::take(&mut parameters)?;
         parameters.retain(|name, _| !IGNORED.contains(name));
-        let hosts = take_hosts(hosts, &mut parameters);
+        let hosts = take_hosts(hosts, &mut parameters)?;
 
         let left = parameters.iter().map(|(name, it)| format!("{name}={it}&"));
         let (login, left) = (login.replace('@', "%40"), String::from_iter(left));
@@ -94,27 +102,42 @@ impl Url {
 
 /// Turns `a:1,b` into `host=a&port=1&` and `host=b&`. As in libpq, a parameter overrides that list,
 /// to which the driver would add it.
-fn take_hosts<'a>(list: &'a str, parameters: &mut Parameters<'a>) -> Vec<String> {
-    let pairs = list.split(',').map(|it| {
-        let pair = it.rsplit_once(':').filter(|_| !it.ends_with(']'));
-        let (host, port) = pair.unwrap_or((it, ""));
-        (host.trim_matches(['[', ']']), port)
+fn take_hosts(list: &str, parameters: &mut Parameters<'_>) -> Result<Vec<String>, &'static str> {
+    let pairs: Option<Vec<_>> = list.split(',').map(split_port).collect();
+    let (hosts, ports): (Vec<_>, Vec<_>) = pairs.ok_or(MALFORMED)?.into_iter().unzip();
+    let columns = [("host", hosts), ("hostaddr", vec![]), ("port", ports)].map(|(name, listed)| {
+        let values = parameters
+            .remove(name)
+            .map_or_else(|| listed.join(","), str::to_owned);
+        // Libraries that build URLs encode the commas.
+        (name, values.replace("%2C", ",").replace("%2c", ","))
     });
-    let (hosts, ports): (Vec<_>, Vec<_>) = pairs.unzip();
-    let mut columns = [("host", hosts), ("hostaddr", vec![""]), ("port", ports)];
-    let mut count = 1;
-    for (name, values) in &mut columns {
-        if let Some(given) = parameters.remove(*name) {
-            *values = given.split(',').collect();
+    let count = |values: &str| values.split(',').count();
+    let mut hosts = vec![String::new(); count(&columns[0].1).max(count(&columns[1].1))];
+    for (name, values) in columns {
+        let is_shared = values.is_empty() || (name == "port" && count(&values) == 1);
+        if !is_shared && count(&values) != hosts.len() {
+            return Err("its lists of hosts, addresses and ports differ in length");
         }
-        count = count.max(values.len());
+        for (host, value) in hosts.iter_mut().zip(values.split(',').cycle()) {
+            if !value.is_empty() {
+                *host += &format!("{name}={value}&");
+            }
+        }
     }
-    Vec::from_iter((0..count).map(|index| {
-        String::from_iter(columns.iter().filter_map(|(name, values)| {
-            let value = values.get(index).unwrap_or(&values[0]);
-            (!value.is_empty()).then(|| format!("{name}={value}&"))
-        }))
-    }))
+    Ok(hosts)
+}
+
+/// Splits `a:1` or `[::1]:1`. The port may be missing.
+fn split_port(text: &str) -> Option<(&str, &str)> {
+    let Some(bracketed) = text.strip_prefix('[') else {
+        return Some(text.split_once(':').unwrap_or((text, "")));
+    };
+    match bracketed.split_once(']')? {
+        ("", _) => None,
+        (host, "") => Some((host, "")),
+        (host, rest) => Some((host, rest.strip_prefix(':')?)),
+    }
 }
 
 /// Also accepts `jdbc:postgresql://` and `postgresql+psycopg://`, and quotes around the URL.
@@ -147,6 +170,17 @@ impl Tls {
     /// Follows libpq, except that the default CAs are the system's, and that `ssl=true` verifies
     /// the server, as it does in JDBC and node-postgres.
     fn take(parameters: &mut Parameters<'_>) -> Result<Tls, &'static str> {
+        // An empty mode, as from an unset variable, must not turn off verification.
+        if parameters.get("sslmode") == Some(&"") {
+            return Err("sslmode is empty");
+        }
+        // A lossy path would name another file.
+        let mut own = parameters
+            .iter()
+            .filter(|(name, _)| name.starts_with("ssl"));
+        if own.any(|(_, it)| percent_decode_str(it).decode_utf8().is_err()) {
+            return Err("a parameter for TLS is not UTF-8");
+        }
         let mut take = |name| {
             let value = parameters.remove(name).filter(|it| !it.is_empty())?;
             Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
@@ -216,6 +250,7 @@ mod tests {
         for (text, expected) in [
             ("[::1],[::2]:7", [("::1", None), ("::2", Some(7))]),
             ("a,b/shop?port=7", [("a", Some(7)), ("b", Some(7))]),
+            ("?host=a%2Cb&port=7%2c8", [("a", Some(7)), ("b", Some(8))]),
             ("c:7/shop?host=a,b", [("a", Some(7)), ("b", Some(7))]),
         ] {
             let configs = Url::parse(&format!("postgres://u@{text}")).unwrap().configs;
@@ -265,6 +300,13 @@ mod tests {
             ("postgres://db/?user=a;password=secret", "%2F"),
             ("postgres://a:secret", "port"),
             ("postgres://a:1&secret?user=a", "%2F"),
+            ("postgres://a:secret@db?ssl%6Dode=require", "%2F"),
+            ("postgres://a:secret@db?application_name=a@b", "%2F"),
+            ("postgres://a:secret@a,b,c?port=1,2", "differ in length"),
+            ("postgres://a:secret@[::1", "%2F"),
+            ("postgres://a:secret@fd00::1", "port"),
+            ("postgres://a:secret@db?sslmode=", "sslmode is empty"),
+            ("postgres://a:secret@db?sslrootcert=%ff", "UTF-8"),
             ("postgres://db/shop", "no user"),
             ("postgres://a:secret@db?ssl_mode=require", "`ssl_mode`"),
             ("postgres://a:secret@db?sslmode=full", "sslmode must"),
