@@ -1,0 +1,3 @@
+module conclave.example/fuzz-models
+
+go 1.26.0
