@@ -599,10 +599,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.replica.set_leader_priority(priority);
     }
 
-    /// Makes [`Stores::checkpoint_every`] a minimum, which a large state raises.
+    /// Makes [`Stores::checkpoint_every`] a minimum, which a large state raises. Also makes the
+    /// log bytes between checkpoints follow the size of its segments.
     #[doc(hidden)]
     pub fn scale_checkpoint_interval(&mut self) {
         self.schedule.follow_state();
+        self.schedule.follow_segments(self.segment_bytes);
     }
 
     fn publish_status(&self) {

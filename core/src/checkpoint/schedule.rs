@@ -9,6 +9,8 @@ const OVERDUE_INTERVALS: u64 = 4;
 /// keys then get a checkpoint every 480,000 entries, which adds about 3 µs to each write. Replaying
 /// that many takes about as long as loading the checkpoint, so a restart still takes seconds.
 const STATE_BYTES_PER_ENTRY: u64 = 1 << 10;
+/// With segments of the default size, these make up [`limits::CHECKPOINT_LOG_BYTES`].
+const SEGMENTS_PER_CHECKPOINT: u64 = 4;
 
 /// The checkpoint schedule. Only one checkpoint is written at a time.
 #[derive(Debug)]
@@ -17,6 +19,8 @@ pub struct Schedule {
     every: Index,
     /// Whether a large state gets more entries than that.
     follows_state: bool,
+    /// Log bytes between two checkpoints of a small state.
+    every_bytes: u64,
     /// Above this size, the log is not retained for lagging members.
     log_bytes_max: u64,
     /// The newest durable checkpoint; 0 for none.
@@ -39,6 +43,7 @@ impl Schedule {
         Self {
             every: every.max(1),
             follows_state: false,
+            every_bytes: limits::CHECKPOINT_LOG_BYTES,
             log_bytes_max,
             newest,
             older: 0,
@@ -53,6 +58,14 @@ impl Schedule {
     /// entry does not.
     pub(crate) fn follow_state(&mut self) {
         self.follows_state = true;
+    }
+
+    /// Keeps a log of small segments short, since those are chosen for a small disk. Waiting until
+    /// that is tight is too late if members share it, as those of `conclave dev` do: each takes the
+    /// others' old segments for files that cannot be freed, and rejects jobs.
+    pub(crate) fn follow_segments(&mut self, segment_bytes: u64) {
+        let bytes = segment_bytes.saturating_mul(SEGMENTS_PER_CHECKPOINT);
+        self.every_bytes = bytes.min(limits::CHECKPOINT_LOG_BYTES);
     }
 
     /// Requests a checkpoint that includes this entry, for another member.
@@ -84,7 +97,7 @@ impl Schedule {
     /// as the log at any state size.
     fn threshold_bytes(&self, state_bytes: u64) -> u64 {
         let as_many = (state_bytes / 3).min(self.log_bytes_max / 4);
-        as_many.max(limits::CHECKPOINT_LOG_BYTES)
+        as_many.max(self.every_bytes)
     }
 
     /// Records that a checkpoint at this entry is being written.
@@ -222,6 +235,16 @@ mod tests {
         assert!(schedule.is_due(51, large / 3, large));
         // At any state size, the log has room for the entries of two checkpoint intervals.
         assert!(schedule.is_due(51, limits::LOG_BYTES_MAX / 4, u64::MAX));
+    }
+
+    #[test]
+    fn only_smaller_segments_than_the_default_bring_more_checkpoints() {
+        let default = crate::log::Layout::default().segment_bytes;
+        for (segment, due) in [(1 << 20, 4 << 20), (default, limits::CHECKPOINT_LOG_BYTES)] {
+            let mut schedule = Schedule::new(100, limits::LOG_BYTES_MAX, 0);
+            schedule.follow_segments(segment);
+            assert!(!schedule.is_due(1, due - 1, 0) && schedule.is_due(1, due, 0));
+        }
     }
 
     #[test]
