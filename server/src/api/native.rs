@@ -6,6 +6,7 @@ mod blocking_key;
 pub(crate) mod channel;
 pub(crate) mod cluster;
 mod convert;
+mod cooperative;
 pub(crate) mod counter;
 mod dispatch;
 pub(crate) mod election;

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     api::{
-        native::{dispatch, election, lock, renewal, session},
+        native::{cooperative::Cooperative, dispatch, election, lock, renewal, session},
         request::channel::{LargeCall, LargeCalls},
         response::{self, Large, Outgoing, Placeholder, encoding::Encoding},
     },
@@ -99,7 +99,7 @@ pub(crate) struct Replies {
     frames: Option<Streaming<v1::ClientFrame>>,
     /// The calls that were taken out of those frames.
     large_calls: Option<mpsc::UnboundedReceiver<LargeCall>>,
-    running: FuturesUnordered<Running>,
+    running: FuturesUnordered<Cooperative<Running>>,
     /// The next frame to send.
     large_reply: Option<Box<Large>>,
 }
@@ -111,9 +111,7 @@ impl Stream for Replies {
         let this = &mut *self;
         this.take_calls(cx)?;
         let (mut replies, mut bytes) = (Vec::new(), 0);
-        // Each response from the node uses one of the 128 units of tokio's coop budget. Stop when
-        // that is exhausted: finished calls then appear pending, and polling them all each time
-        // would take quadratic time.
+        // Without a coop budget, finished calls appear pending, and would lose their turn.
         while replies.len() < REPLIES_MAX
             && bytes < REPLIES_BYTES_MAX
             && this.large_reply.is_none()
@@ -152,6 +150,10 @@ impl Stream for Replies {
 }
 
 impl Replies {
+    fn push(&self, call: Running) {
+        self.running.push(Cooperative(call));
+    }
+
     fn poll_calls(&mut self, cx: &mut Context<'_>) -> Poll<Option<Outgoing<v1::Reply>>> {
         renewal::WANTS_EVENTS.sync_scope(self.wants_events, || self.running.poll_next_unpin(cx))
     }
@@ -175,7 +177,7 @@ impl Replies {
                 Some(frame) => frame
                     .calls
                     .into_iter()
-                    .for_each(|call| self.running.push(self.begin(call))),
+                    .for_each(|call| self.push(self.begin(call))),
                 None => self.frames = None,
             }
             while let Some(Ok(call)) = self.large_calls.as_mut().map(|calls| calls.try_recv()) {
@@ -193,13 +195,13 @@ impl Replies {
                 let frame = frame.map_err(|error| Status::internal(error.to_string()))?;
                 for call in frame.calls {
                     let (running, reservation) = (self.begin(call), reservation.take());
-                    self.running.push(Box::pin(async move {
+                    self.push(Box::pin(async move {
                         let _reservation = reservation;
                         running.await
                     }));
                 }
             }
-            LargeCall::Rejected(tag) => self.running.push(self.overloaded(tag)),
+            LargeCall::Rejected(tag) => self.push(self.overloaded(tag)),
         }
         Ok(())
     }
