@@ -156,7 +156,7 @@ pub(super) fn header(mut body: Bytes) -> Result<(LogState, Layout), Malformed> {
     } = state;
     // A first index of 0 wraps around to the maximum last included index, which is rejected here.
     if state.identity.node.0 == 0
-        || next <= last_included.0
+        || next <= last_included.0.max(state.hard_state.commit)
         || (last_included.0 > 0) != (last_included.1 > 0)
     {
         return Err(Malformed::Content("an inconsistent header"));
@@ -382,6 +382,16 @@ mod tests {
         }
         let longer = [&bytes[..], b"x"].concat();
         header(longer.into()).unwrap_err();
+    }
+
+    #[test]
+    fn a_header_with_a_commit_index_beyond_the_log_is_rejected() {
+        let mut state = state();
+        state.hard_state.commit = state.next;
+        header(encoded(|buffer| {
+            put_header(buffer, &state, Layout::default())
+        }))
+        .unwrap_err();
     }
 
     #[test]

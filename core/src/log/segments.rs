@@ -11,13 +11,16 @@ use crate::{disk::Disk, ids::Index};
 const CLOSING_BYTES: u64 = 4_096;
 /// Writing a step's zeros pays off if more than this many syncs then overwrite them.
 const SYNCS_PER_STEP_MIN: u64 = 16;
+/// The zeros of a step are written from memory, so a wrong number in a segment's header must not
+/// decide how many there are. Servers use a quarter of this.
+const STEP_BYTES_MAX: u64 = 4 << 20;
 
 /// How segments grow. May change between runs; each segment retains its original layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     /// The segment size in bytes. A larger batch gets a larger segment of its own.
     pub segment_bytes: u64,
-    /// The preallocation step in bytes.
+    /// The preallocation step in bytes. One above 4 MiB turns preallocation off.
     pub step_bytes: u64,
 }
 
@@ -40,6 +43,7 @@ impl Layout {
     /// The length of the file if its records end at `end`.
     pub(super) fn length(self, end: u64) -> u64 {
         let steps = end.checked_next_multiple_of(self.step_bytes);
+        let steps = steps.filter(|_| self.step_bytes <= STEP_BYTES_MAX);
         steps.unwrap_or(end).min(self.segment_bytes).max(end)
     }
 

@@ -204,10 +204,12 @@ fn decode_index(pack: PackNumber, bytes: &[u8]) -> Option<Index> {
     let (covered, hash) = bytes.split_last_chunk()?;
     (xxh3_64(covered) == u64::from_le_bytes(*hash)).then_some(())?;
     let entries = covered[HEAD_BYTES..].chunks_exact(ENTRY_BYTES);
-    lay_out(
-        pack,
-        entries.map(|mut it| (it.get_u64_le(), it.get_u32_le())),
-    )
+    let sizes = entries.map(|mut it| (it.get_u64_le(), it.get_u32_le()));
+    // The catalog finds a pack's payloads between its first and last ID, and its walks end only if
+    // every ID has a higher number to continue from.
+    let ids = sizes.clone().map(|(id, _)| id).chain([PayloadId::MAX]);
+    ids.is_sorted_by(|a, b| a < b).then_some(())?;
+    lay_out(pack, sizes)
 }
 
 /// The payload in a frame, unless that is corrupt. `run` has the file's bytes from `start` on.

@@ -406,6 +406,17 @@ fn the_format_is_stable() {
     assert_eq!(file[8_192..], [&hash[..], b"body"].concat());
 }
 
+/// Merging or rereading such a pack would never end.
+#[test]
+fn an_index_whose_ids_do_not_ascend_is_corrupt() {
+    for ids in [[16, 1 << 40, 18], [16, 16, 18], [16, 17, PayloadId::MAX]] {
+        let mut disk = SimDisk::new();
+        pack::write(&mut disk, 1, &ids.map(payload)).unwrap();
+        let copies = pack::read_index(&disk.shared_reader(), 1).unwrap();
+        assert_eq!(copies, [None, None], "{ids:?}");
+    }
+}
+
 proptest! {
     #[test]
     fn any_damage_is_found_and_repaired(at in 0..16_992_usize, kind in 0..3, restarts: bool) {

@@ -484,3 +484,15 @@ fn a_log_with_only_a_header_is_replaced_if_new_and_rejected_if_compacted() {
     let message = open_error(&disk);
     assert!(message.contains(&newest), "{message}");
 }
+
+#[test]
+fn a_huge_step_in_a_header_is_not_allocated() {
+    let huge = Layout {
+        segment_bytes: 444_234_036_847,
+        step_bytes: 444_234_036_847,
+    };
+    let disk = SimDisk::new();
+    Log::create_with(disk.clone(), huge, identity(), membership()).unwrap();
+    write(&mut open(&disk).0, 1..=1);
+    assert_eq!(open(&disk).1.entries, batch(1, 100).entries);
+}
