@@ -94,6 +94,8 @@ pub struct State<M: Machine> {
     created: InProgress<Vec<Payload>>,
     /// The memory of the last command's changes.
     spare: InProgress<Changes>,
+    /// See [`State::limit_follow_ups`].
+    follow_ups_left: InProgress<usize>,
 }
 
 /// A frozen view in progress: the data copied at its start and the parts read so far.
@@ -178,6 +180,7 @@ impl<M: Machine> State<M> {
             audited: InProgress::default(),
             created: InProgress::default(),
             spare: InProgress::default(),
+            follow_ups_left: InProgress::default(),
         }
     }
 
@@ -316,6 +319,7 @@ impl<M: Machine> State<M> {
             audited: InProgress::default(),
             created: InProgress::default(),
             spare: InProgress::default(),
+            follow_ups_left: InProgress::default(),
         }
     }
 
@@ -488,9 +492,22 @@ impl<M: Machine> State<M> {
         self.follow_up(applied);
     }
 
+    /// Makes applying end even if corrupt records keep a timer due for ever: from now on, at most
+    /// `count` timers fire as follow-ups, and further ones stay due. Only for a trial whose result
+    /// is discarded, since a member with a limit could diverge from the others.
+    #[doc(hidden)]
+    pub fn limit_follow_ups(&mut self, count: usize) {
+        self.follow_ups_left = InProgress(Some(count));
+    }
+
     /// Fires the timers that the last command made due immediately.
     fn follow_up(&mut self, applied: &mut Applied<M>) {
         while self.machine.next_due() == Some(0) {
+            match &mut self.follow_ups_left.0 {
+                Some(0) => return,
+                Some(left) => *left -= 1,
+                None => {}
+            }
             self.fire(applied);
         }
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, io};
 
 use conclave_core::{
     checkpoint::{self, FirstCheckpoint},
+    machine::Machine as _,
     state::State,
 };
 use conclave_primitives::Coordinator;
@@ -20,6 +21,10 @@ use super::{
     import, invalid,
     schema::{self, decode, ensure, number},
 };
+
+/// Ends the trial of a corrupt state in which a timer stays due for ever. Each follow-up ends a wait,
+/// hands over a job or removes a record, so an intact state needs about one per record at most.
+const FOLLOW_UPS_PER_RECORD_MAX: usize = 8;
 
 /// Checks that the database contains everything that etcd always writes.
 pub(super) fn check_complete(file: &Reader<'_>) -> io::Result<()> {
@@ -89,9 +94,11 @@ pub(super) fn simulate_restore(snapshot: &Snapshot) -> io::Result<Contents> {
     ensure(conclave_primitives::are_consistent(state.records()))?;
     let (index, term) = FirstCheckpoint::AT;
     let entry = first_entry().encode_to_vec().into();
+    state.limit_follow_ups(FOLLOW_UPS_PER_RECORD_MAX * keys);
     state
         .apply(index + 1, term, &entry, |_| false)
         .map_err(invalid)?;
+    ensure(state.machine().next_due() != Some(0))?;
     Ok(contents)
 }
 
