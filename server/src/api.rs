@@ -12,7 +12,7 @@ pub(crate) mod etcd;
 mod framing;
 mod health;
 pub(crate) mod http;
-mod json;
+pub(crate) mod json;
 pub(crate) mod native;
 mod request;
 mod response;

@@ -22,6 +22,9 @@ mod budget;
 mod config;
 pub mod duration;
 mod etcd_format;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod methods;
 mod metrics;
 pub mod net;

@@ -11,7 +11,7 @@
 //! All of this runs on the node thread between event loop iterations, so a message costs no context
 //! switch. The node only enqueues messages and never waits for the network.
 
-mod accept;
+pub(crate) mod accept;
 #[doc(hidden)]
 pub mod bootstrap;
 mod dial;
@@ -24,7 +24,7 @@ pub(crate) mod membership;
 mod outbox;
 mod payloads;
 mod releases;
-mod standing;
+pub(crate) mod standing;
 mod survey;
 mod wire;
 

@@ -22,7 +22,7 @@ pub mod shutdown;
 mod space;
 mod startup;
 pub mod systemd;
-mod wiring;
+pub(crate) mod wiring;
 
 use std::{
     future::{Future, pending},

@@ -74,7 +74,7 @@ const LAYERS: [(&str, &str); 7] = [
     ),
     (
         "server/src",
-        "server > api > node > peers > net > storage > auth > metrics > config \
+        "fuzzing > server > api > node > peers > net > storage > auth > metrics > config \
          > budget duration etcd_format methods random throttle time_slice wall_clock worker",
     ),
     (

@@ -138,6 +138,12 @@ pub(crate) fn is_stream(path: &str) -> bool {
     METHODS.get(path).is_some_and(|method| method.streams_out)
 }
 
+/// Each path with the schema of its requests.
+#[cfg(feature = "fuzzing")]
+pub(crate) fn requests() -> impl Iterator<Item = (&'static str, MessageDescriptor)> {
+    (METHODS.iter()).map(|(path, method)| (path.as_str(), method.input.clone()))
+}
+
 /// Finds a method by its full name, such as `etcdserverpb.KV/Range`.
 fn find(name: &str) -> Option<MethodDescriptor> {
     let (service, method) = name.split_once('/')?;

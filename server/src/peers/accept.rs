@@ -50,7 +50,7 @@ pub(super) async fn first_frame(wire: &mut Wire) -> Option<PeerFrame> {
 }
 
 /// Serves peer connections forever.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     peers: Arc<Peers>,
     handle: Handle<Coordinator>,
     sender: Arc<Sender>,

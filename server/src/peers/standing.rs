@@ -36,7 +36,7 @@ use conclave_proto::internal::{PeerFrame, PeerGreeting, Seat, Standing};
 use super::dial::LinkError;
 
 /// Fails if the frame has neither a `Standing` nor a cluster configuration, as from an old release.
-pub(super) fn read(frame: PeerFrame) -> Result<Presence, LinkError> {
+pub(crate) fn read(frame: PeerFrame) -> Result<Presence, LinkError> {
     let is_current = frame.standing.is_some();
     let standing = frame.standing.unwrap_or_default();
     let entry = |Seat { name, peer_url, .. }| Listed { name, peer_url };
@@ -69,7 +69,7 @@ pub(super) fn read(frame: PeerFrame) -> Result<Presence, LinkError> {
 }
 
 /// The response of a server that is not running as a member, and so knows no leader.
-pub(super) fn write(presence: Presence) -> Option<PeerFrame> {
+pub(crate) fn write(presence: Presence) -> Option<PeerFrame> {
     match presence {
         Presence::Silent => None,
         Presence::Outsider(it) => Some(PeerFrame {

@@ -1,9 +1,6 @@
-//! The memory allocator, and returning what it no longer needs to the system.
+//! Makes the memory allocator return what it no longer needs to the system.
 
 use std::{hint::black_box, thread, time::Duration};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// mimalloc returns memory that has been free for this long.
 const PURGE_DELAY: Duration = Duration::from_secs(1);

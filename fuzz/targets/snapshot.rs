@@ -1,0 +1,103 @@
+//! Snapshots without a valid hash, as `--skip-hash-check` accepts them, including the trial restore.
+//!
+//! The first byte of an input selects one of two forms. The rest is either a file, or the records
+//! of a checkpoint, which are exported as a file. In a file, few mutations get past the checks of
+//! its pages, and none can change the length of a record.
+//!
+//! A file that is accepted must have the same contents once it has a hash, and an exported one must
+//! have the revision and the sessions that were written.
+
+#![no_main]
+
+use std::{fs, io::Write as _, sync::Arc};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use conclave_core::checkpoint;
+use conclave_fuzz::{checkpoints, repair, seeds, target};
+use conclave_proto::internal::checkpoint_record::Record;
+use conclave_server::{
+    fuzzing::export,
+    snapshot::{Contents, Snapshot},
+};
+
+target!(seeds, check);
+
+const FILE: u8 = 0;
+const RECORDS: u8 = 1;
+/// The offsets of the two meta records in a database with pages of 4 KiB, and their size.
+const METAS: [usize; 2] = [16, 4_096 + 16];
+const META_BYTES: usize = 56;
+/// A file without its hash has a multiple of this size.
+const BLOCK_BYTES: usize = 512;
+
+fn seeds() -> Vec<Vec<u8>> {
+    let files = seeds::fixtures().map(|it| (FILE, fs::read(it.path().join("snapshot")).unwrap()));
+    let records = checkpoints::seeds().into_iter().map(|it| (RECORDS, it));
+    files
+        .chain(records)
+        .map(|(form, it)| [vec![form], it].concat())
+        .collect()
+}
+
+fn check(input: &[u8]) {
+    match input {
+        [FILE, file @ ..] => check_file(file[..file.len() / BLOCK_BYTES * BLOCK_BYTES].to_vec()),
+        [RECORDS, records @ ..] => check_records(records),
+        _ => {}
+    }
+}
+
+fn check_file(mut file: Vec<u8>) {
+    for at in METAS {
+        if let Some(meta) = file
+            .get_mut(at..at + META_BYTES + 8)
+            .filter(|it| it[0] == 0xED)
+        {
+            let fnv =
+                |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3);
+            let checksum = meta[..META_BYTES].iter().fold(0xCBF2_9CE4_8422_2325, fnv);
+            repair(&mut meta[META_BYTES..], checksum);
+        }
+    }
+    if let Some(contents) = read(&file) {
+        file.extend(digest(&SHA256, &file).as_ref());
+        assert_eq!(read(&file), Some(contents));
+    }
+}
+
+fn check_records(input: &[u8]) {
+    let (records, mut revision) = (checkpoints::records(input), 0);
+    for record in records.iter().filter_map(|it| checkpoint::decode(it)) {
+        match record {
+            Record::Manifest(manifest) => revision = manifest.revision,
+            // An export trusts its state.
+            Record::Unversioned(it)
+                if !conclave_primitives::is_well_formed(
+                    &checkpoint::keyspace_record(it.clone()).1,
+                ) =>
+            {
+                return;
+            }
+            _ => {}
+        }
+    }
+    let Ok(state) = checkpoints::read(&records) else {
+        return;
+    };
+    let sessions = state.sessions() as u64;
+    if let Some(contents) = read(&export(state).unwrap()) {
+        assert_eq!((contents.revision, contents.leases), (revision, sessions));
+    }
+}
+
+/// Reads a file as `snapshot status` does.
+fn read(bytes: &[u8]) -> Option<Contents> {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(bytes).unwrap();
+    let snapshot = Snapshot::of_file(file, Arc::default()).ok()?;
+    let revision = snapshot.revision();
+    snapshot.apply_version().ok()?;
+    let contents = snapshot.contents().ok()?;
+    assert_eq!(revision.unwrap(), contents.revision);
+    Some(contents)
+}
