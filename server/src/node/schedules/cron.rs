@@ -81,11 +81,13 @@ pub(super) fn translate(line: &str) -> Result<Option<String>, String> {
         let parts = field.split(',').map(|part| stepped(part, *bounds));
         fields.push(parts.collect::<Result<Vec<_>, _>>()?.join(","));
     }
-    // If days or weekdays start with `*`, both must match; otherwise either may.
+    // If days or weekdays start with `*`, both must match; otherwise either may. A `+` before the
+    // weekdays asks for both, and `stepped` may have read it as the sign of a number.
     let (days, weekdays) = (written[3 - first], written[5 - first]);
     let is_any = |field| matches!(field, "*" | "?");
     let has_star = days.starts_with('*') || weekdays.starts_with('*');
-    if has_star && !is_any(days) && !is_any(weekdays) && !weekdays.starts_with('+') {
+    let needs_both = weekdays.starts_with('+') || has_star && !is_any(days) && !is_any(weekdays);
+    if needs_both && !fields[5 - first].starts_with('+') {
         fields[5 - first].insert(0, '+');
     }
     Ok((fields != written).then(|| fields.join(" ")))
