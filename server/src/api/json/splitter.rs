@@ -40,17 +40,16 @@ impl Splitter {
     }
 
     /// Appends a chunk. [`Splitter::take`] all complete objects before the next call.
-    pub(super) fn push(&mut self, chunk: &[u8]) -> Result<(), Status> {
-        if self.buffer.len() + chunk.len() > self.bytes_max {
-            return Err(too_large(self.bytes_max));
-        }
+    pub(super) fn push(&mut self, chunk: &[u8]) {
         self.buffer.extend_from_slice(chunk);
-        Ok(())
     }
 
-    /// Takes the first complete object.
-    pub(super) fn take(&mut self) -> Option<BytesMut> {
+    /// Takes the first complete object. Fails as soon as that is too large, whatever follows it.
+    pub(super) fn take(&mut self) -> Result<Option<BytesMut>, Status> {
         while let Some(byte) = self.buffer.get(self.seen) {
+            if self.seen == self.bytes_max {
+                return Err(too_large(self.bytes_max));
+            }
             self.seen += 1;
             if self.ends_object(*byte) {
                 let object = self.buffer.split_to(std::mem::take(&mut self.seen));
@@ -58,10 +57,10 @@ impl Splitter {
                     // The remainder would keep the large buffer alive.
                     self.buffer = BytesMut::from(&self.buffer[..]);
                 }
-                return Some(object);
+                return Ok(Some(object));
             }
         }
-        None
+        Ok(None)
     }
 
     /// Takes the remainder at the end of the body.
@@ -99,11 +98,12 @@ mod tests {
         let text = r#" {"a":"}\"{\\"} {"b":[{"c":{}}]}
 {}{"d"#;
         for size in 1..text.len() {
-            let mut splitter = Splitter::new(1_000);
+            // The largest object just fits, but a chunk may not.
+            let mut splitter = Splitter::new(17);
             let mut found = Vec::new();
             for chunk in text.as_bytes().chunks(size) {
-                splitter.push(chunk).unwrap();
-                while let Some(object) = splitter.take() {
+                splitter.push(chunk);
+                while let Some(object) = splitter.take().unwrap() {
                     found.push(str::from_utf8(&object).unwrap().trim().to_owned());
                 }
             }
@@ -115,8 +115,9 @@ mod tests {
     #[test]
     fn an_oversized_json_object_is_rejected() {
         let mut splitter = Splitter::new(10);
-        splitter.push(b"{\"aaaaaa").unwrap();
-        assert!(splitter.take().is_none());
-        assert!(splitter.push(b"aaa").is_err());
+        splitter.push(b"{\"aaaaaa");
+        assert!(splitter.take().unwrap().is_none());
+        splitter.push(b"aaa");
+        assert!(splitter.take().is_err());
     }
 }

@@ -58,7 +58,7 @@ impl Messages {
 
     async fn next_object(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
-            if let Some(json) = self.splitter.take() {
+            if let Some(json) = self.splitter.take()? {
                 return Ok(Some(json.freeze()));
             }
             if self.splitter.len() > SMALL_BYTES && !self.reader.is_uploading() {
@@ -71,7 +71,7 @@ impl Messages {
                 let rest = self.splitter.rest().freeze();
                 return Ok(Some(rest).filter(|rest| !rest.trim_ascii().is_empty()));
             }
-            self.splitter.push(&chunk)?;
+            self.splitter.push(&chunk);
         }
     }
 
