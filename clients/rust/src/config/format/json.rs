@@ -129,7 +129,7 @@ impl<'a> Parser<'a> {
         {
             return binary(base64, field.line);
         }
-        let merged = Vec::new();
+        let merged = None;
         Ok(Node::Map { fields, merged })
     }
 

@@ -21,8 +21,9 @@ pub(super) enum Node {
     List(Vec<Id>),
     Map {
         fields: Vec<Field>,
-        /// Maps whose fields apply unless this or an earlier one has the key (YAML's `<<`).
-        merged: Vec<Id>,
+        /// A map or a list of maps, whose fields apply unless this or an earlier one has the key
+        /// (YAML's `<<`). Aliases may merge one long list many times, so it is not copied.
+        merged: Option<Id>,
     },
 }
 
@@ -116,7 +117,11 @@ impl<'a> Walk<'a> {
         };
         check_depth(depth, *line)?;
         let mut all = Vec::from_iter(fields);
-        for map in merged {
+        let maps = match merged.map(|id| self.tree.get(id)) {
+            Some(Node::List(maps)) => maps,
+            _ => merged.as_slice(),
+        };
+        for map in maps {
             let fields = self.fields(*map, depth + 1)?;
             self.spend(
                 fields.iter().map(|it| VISIT_BYTES + it.key.len()).sum(),

@@ -167,7 +167,7 @@ impl<'a> Parser<'a> {
     }
 
     fn map(&mut self, depth: usize) -> Result<Node, FormatError> {
-        let (mut fields, mut merged, mut merge_line) = (Vec::new(), Vec::new(), None);
+        let (mut fields, mut merged, mut merge_line) = (Vec::new(), None, None);
         while let Some((event, span)) = self.child()? {
             let line = span.start.line();
             let is_merge = matches!(event.scalar(), Some(("<<", ScalarStyle::Plain { .. })));
@@ -184,10 +184,8 @@ impl<'a> Parser<'a> {
                 fields.push(Field { key, line, value });
             } else if let Some(first) = merge_line.replace(line) {
                 return Err(FormatError::duplicate(&key, first, line));
-            } else if let Node::List(maps) = self.tree.get(value) {
-                merged.clone_from(maps);
             } else {
-                merged.push(value);
+                merged = Some(value);
             }
         }
         Ok(Node::Map { fields, merged })
