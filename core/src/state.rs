@@ -500,6 +500,12 @@ impl<M: Machine> State<M> {
         self.follow_ups_left = InProgress(Some(count));
     }
 
+    /// Whether the limit of [`State::limit_follow_ups`] has not been reached.
+    #[doc(hidden)]
+    pub fn has_follow_ups_left(&self) -> bool {
+        self.follow_ups_left.0 != Some(0)
+    }
+
     /// Fires the timers that the last command made due immediately.
     fn follow_up(&mut self, applied: &mut Applied<M>) {
         while self.machine.next_due() == Some(0) {

@@ -1,8 +1,8 @@
 //! Snapshots without a valid hash, as `--skip-hash-check` accepts them, including the trial restore.
 //!
-//! The first byte of an input selects one of two forms. The rest is either a file, or the records
-//! of a checkpoint, which are exported as a file. In a file, few mutations get past the checks of
-//! its pages, and none can change the length of a record.
+//! The first byte of an input selects its form. The rest is a file, or else the records of a
+//! checkpoint, which are exported or put into a file of version 0.1.0. In a file, few mutations get
+//! past the checks of its pages, and none can change the length of a record.
 //!
 //! A file that is accepted must have the same contents once it has a hash, and an exported one must
 //! have the revision and the sessions that were written.
@@ -24,6 +24,7 @@ target!(seeds, check);
 
 const FILE: u8 = 0;
 const RECORDS: u8 = 1;
+const FIRST_FORMAT: u8 = 2;
 /// The offsets of the two meta records in a database with pages of 4 KiB, and their size.
 const METAS: [usize; 2] = [16, 4_096 + 16];
 const META_BYTES: usize = 56;
@@ -32,7 +33,9 @@ const BLOCK_BYTES: usize = 512;
 
 fn seeds() -> Vec<Vec<u8>> {
     let files = seeds::fixtures().map(|it| (FILE, fs::read(it.path().join("snapshot")).unwrap()));
-    let records = checkpoints::seeds().into_iter().map(|it| (RECORDS, it));
+    let records = checkpoints::seeds()
+        .into_iter()
+        .flat_map(|it| [(RECORDS, it.clone()), (FIRST_FORMAT, it)]);
     files
         .chain(records)
         .map(|(form, it)| [vec![form], it].concat())
@@ -43,8 +46,19 @@ fn check(input: &[u8]) {
     match input {
         [FILE, file @ ..] => check_file(file[..file.len() / BLOCK_BYTES * BLOCK_BYTES].to_vec()),
         [RECORDS, records @ ..] => check_records(records),
+        [FIRST_FORMAT, records @ ..] => check_file(in_first_format(records)),
         _ => {}
     }
+}
+
+fn in_first_format(input: &[u8]) -> Vec<u8> {
+    let mut file = b"conclave snapshot 1\n".to_vec();
+    for record in checkpoints::records(input) {
+        file.extend((record.len() as u32).to_be_bytes());
+        file.extend_from_slice(&record);
+    }
+    file.resize((file.len() + 4).next_multiple_of(BLOCK_BYTES), 0);
+    file
 }
 
 fn check_file(mut file: Vec<u8>) {

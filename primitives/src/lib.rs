@@ -39,7 +39,12 @@ pub mod sequence;
 mod visibility;
 mod waits;
 
-use conclave_core::{keyspace::Record, records::Records};
+use std::collections::BTreeSet;
+
+use conclave_core::{
+    keyspace::{KeyRange, Keyspace, Record},
+    records::Records,
+};
 pub use coordinator::Coordinator;
 pub use invariant::invariant_failures;
 pub use name::Invalid;
@@ -65,4 +70,13 @@ pub fn is_well_formed(record: &Record) -> bool {
 #[doc(hidden)]
 pub fn are_consistent(records: &Records) -> bool {
     queue::are_consistent(records)
+}
+
+/// The same for keys: candidates are indexed by their create revisions, so no two may share one.
+#[doc(hidden)]
+pub fn are_keys_consistent(keyspace: &Keyspace) -> bool {
+    let (companions, mut tokens) = (KeyRange::prefix(&name::campaign_key(b"")), BTreeSet::new());
+    keyspace
+        .range(&companions, None)
+        .all(|it| tokens.insert(it.create_revision))
 }

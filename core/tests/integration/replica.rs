@@ -62,11 +62,12 @@ use protobuf::Message as _;
 use raft::eraftpb::{Entry, MessageType};
 
 /// Appends letters to the key `register`. `?` waits until `.` is appended; all such requests share
-/// one waiter ID. `~` sets a timer that is never due. Member 3 deliberately applies `#` as a
-/// different letter. A letter may be followed by a session ID and a request ID.
+/// one waiter ID. `~` sets a timer that is never due, and `^` one that always is. Member 3
+/// deliberately applies `#` as a different letter. A letter may be followed by a session ID and a
+/// request ID.
 #[derive(Debug, PartialEq)]
 struct Register {
-    is_timed: bool,
+    due: Option<LogTime>,
 }
 
 impl Machine for Register {
@@ -79,7 +80,7 @@ impl Machine for Register {
     type QueryResult = Bytes;
 
     fn rebuild(_: &Keyspace, _: &Records) -> Self {
-        Self { is_timed: false }
+        Self { due: None }
     }
 
     fn decode(mut bytes: Bytes) -> Option<Self::Command> {
@@ -159,7 +160,7 @@ impl Machine for Register {
     }
 
     fn next_due(&self) -> Option<LogTime> {
-        self.is_timed.then_some(LogTime::MAX)
+        self.due
     }
 
     fn fire(&self, _: &mut Context<'_>) {}
@@ -198,7 +199,11 @@ impl Machine for Register {
             .filter_map(|change| change.after.as_ref())
         {
             let value = value.value.clone();
-            self.is_timed |= value.ends_with(b"~");
+            match value.last() {
+                Some(b'~') => self.due = Some(LogTime::MAX),
+                Some(b'^') => self.due = Some(0),
+                _ => {}
+            }
             if value.ends_with(b".") {
                 settled.resolved.push((PLACE, Ok(value)));
             }

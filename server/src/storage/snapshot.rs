@@ -219,10 +219,12 @@ impl Snapshot {
         if self.is_verified() {
             return self.read(&mut |_| Ok(()));
         }
-        let contents = audit::simulate_restore(self)?;
-        if !first_format::is_one(&*self.file) {
-            audit::check_complete(&bolt::Reader::open(&*self.file)?)?;
+        if first_format::is_one(&*self.file) {
+            audit::check_first_format(&*self.file)?;
+            return audit::simulate_restore(self);
         }
+        let contents = audit::simulate_restore(self)?;
+        audit::check_complete(&bolt::Reader::open(&*self.file)?)?;
         Ok(contents)
     }
 

@@ -374,6 +374,26 @@ fn a_timer_at_the_maximum_time_does_not_cause_a_busy_loop() {
 }
 
 #[test]
+fn a_trial_ends_although_a_timer_stays_due() {
+    use conclave_proto::internal::{Command, Entry};
+    let mut state = State::<Register>::new(1);
+    state.limit_follow_ups(100);
+    for (index, letter, has_ended) in [(1, "a", true), (2, "^", false)] {
+        let command = Command {
+            body: Some(command::Body::Machine(letter.into())),
+            ..Command::default()
+        };
+        let entry = Entry {
+            commands: vec![command],
+            ..Entry::default()
+        };
+        let entry = prost::Message::encode_to_vec(&entry).into();
+        state.apply(index, 1, &entry, |_| false).unwrap();
+        assert_eq!(state.has_follow_ups_left(), has_ended);
+    }
+}
+
+#[test]
 fn only_the_newest_copies_of_a_waiting_request_keep_waiting() {
     let mut cluster = Cluster::ready(1);
     let node = NodeId(1);

@@ -286,6 +286,9 @@ impl Driver {
         let restored = State::restore(frozen);
         assert_eq!(restored, self.state, "a checkpoint holds everything");
         assert!(conclave_primitives::are_consistent(restored.records()));
+        assert!(conclave_primitives::are_keys_consistent(
+            restored.keyspace()
+        ));
         self.state = restored;
     }
 }

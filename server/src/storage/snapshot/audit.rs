@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io};
 
 use conclave_core::{
     checkpoint::{self, FirstCheckpoint},
-    machine::Machine as _,
+    limits,
     state::State,
 };
 use conclave_primitives::Coordinator;
@@ -18,13 +18,16 @@ use prost::Message as _;
 use super::{
     Contents, Snapshot,
     bolt::{Order, Reader},
-    import, invalid,
+    first_format, header, import, invalid,
+    medium::Medium,
     schema::{self, decode, ensure, number},
 };
 
-/// Ends the trial of a corrupt state in which a timer stays due for ever. Each follow-up ends a wait,
-/// hands over a job or removes a record, so an intact state needs about one per record at most.
+/// The two limits end the trial of a corrupt state in which a timer stays due for ever. Most follow-ups
+/// end a wait, hand over a job or remove a record, so an intact state needs about one per record.
 const FOLLOW_UPS_PER_RECORD_MAX: usize = 8;
+/// Besides, each timer may end a penalty, after which all candidates of an election move.
+const MOVES_MAX: usize = limits::TIMERS_PER_ENTRY_MAX * limits::RANKED_CANDIDATES_MAX;
 
 /// Checks that the database contains everything that etcd always writes.
 pub(super) fn check_complete(file: &Reader<'_>) -> io::Result<()> {
@@ -68,6 +71,17 @@ fn check_history(file: &Reader<'_>) -> io::Result<()> {
     })
 }
 
+/// Checks each record of a file of version 0.1.0, as the import of a database does.
+pub(super) fn check_first_format(file: &dyn Medium) -> io::Result<()> {
+    let revision = header::revision(file)?;
+    first_format::read(file, &mut |record| match record {
+        Record::Version(it) if it.ended_revision == 0 => ensure(import::is_live(&it, revision)),
+        Record::Unversioned(it) => ensure(import::is_well_formed(&it, revision)),
+        _ => Ok(()),
+    })?;
+    ensure(revision <= limits::RESTORED_REVISION_MAX)
+}
+
 /// Simulates the first start after a restore, in memory.
 pub(super) fn simulate_restore(snapshot: &Snapshot) -> io::Result<Contents> {
     let (mut first, mut reader) = (FirstCheckpoint::default(), checkpoint::Reader::default());
@@ -92,13 +106,14 @@ pub(super) fn simulate_restore(snapshot: &Snapshot) -> io::Result<Contents> {
     // There are fewer if corruption has made two names equal.
     ensure(state.keyspace().len() + state.records().len() == keys)?;
     ensure(conclave_primitives::are_consistent(state.records()))?;
+    ensure(conclave_primitives::are_keys_consistent(state.keyspace()))?;
     let (index, term) = FirstCheckpoint::AT;
     let entry = first_entry().encode_to_vec().into();
-    state.limit_follow_ups(FOLLOW_UPS_PER_RECORD_MAX * keys);
+    state.limit_follow_ups(FOLLOW_UPS_PER_RECORD_MAX * keys + MOVES_MAX);
     state
         .apply(index + 1, term, &entry, |_| false)
         .map_err(invalid)?;
-    ensure(state.machine().next_due() != Some(0))?;
+    ensure(state.has_follow_ups_left())?;
     Ok(contents)
 }
 
@@ -112,5 +127,67 @@ fn first_entry() -> Entry {
             body: Some(Body::FinishRestore(FinishRestore::default())),
             ..Command::default()
         }],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::Write as _, sync::Arc};
+
+    use conclave_proto::internal::CheckpointVersion;
+
+    use super::*;
+
+    fn key(name: &'static str, revision: u64) -> CheckpointVersion {
+        CheckpointVersion {
+            key: name.into(),
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            ..CheckpointVersion::default()
+        }
+    }
+
+    /// Reads a file of version 0.1.0 that has a valid manifest, but no hash.
+    fn read(records: Vec<Record>, revision: u64) -> io::Result<Contents> {
+        let (mut first, mut file) = (FirstCheckpoint::default(), tempfile::tempfile()?);
+        let mut encoded = Vec::from_iter(records.into_iter().filter_map(|it| first.record(it)));
+        encoded.extend(first.finish(1, revision));
+        file.write_all(b"conclave snapshot 1\n")?;
+        for record in encoded {
+            file.write_all(&(record.len() as u32).to_be_bytes())?;
+            file.write_all(&record)?;
+        }
+        file.set_len(512)?;
+        Snapshot::of_file(file, Arc::default())?.contents()
+    }
+
+    /// With more candidates around them, the keys among these made applying panic or never end.
+    #[test]
+    fn records_that_no_server_writes_are_rejected() {
+        assert_eq!(read(vec![Record::Version(key("a", 2))], 9).unwrap().keys, 1);
+        let from_the_future = CheckpointVersion {
+            create_revision: 1 << 62,
+            ..key("a", 2)
+        };
+        let last_version = CheckpointVersion {
+            version: u64::MAX,
+            ..key("a", 2)
+        };
+        let malformed = CheckpointVersion {
+            value: vec![0xff].into(),
+            ..key("job/00000001", 2)
+        };
+        let of_one_token = ["_conclave/elect/e/1", "_conclave/elect/f/1"].map(|it| key(it, 2));
+        for (records, revision) in [
+            (vec![Record::Version(from_the_future)], 9),
+            (vec![Record::Version(last_version)], 9),
+            (vec![Record::Unversioned(malformed)], 9),
+            (of_one_token.map(Record::Version).into(), 9),
+            (vec![], u64::MAX),
+        ] {
+            let error = read(records.clone(), revision).expect_err(&format!("{records:?}"));
+            assert!(error.to_string().contains("corrupt"), "{error}");
+        }
     }
 }

@@ -149,10 +149,7 @@ pub(super) fn has_been_in_etcd(file: &Reader<'_>) -> io::Result<bool> {
 fn is_own(record: &Record, revision: Revision) -> bool {
     match record {
         Record::Version(version) => is_live(version, revision) && !is_for_etcd(version),
-        Record::Unversioned(version) => {
-            let (_, record) = checkpoint::keyspace_record(version.clone());
-            is_live(version, revision) && conclave_primitives::is_well_formed(&record)
-        }
+        Record::Unversioned(version) => is_well_formed(version, revision),
         Record::Ended(_)
         | Record::Forced(_)
         | Record::History(_)
@@ -162,10 +159,16 @@ fn is_own(record: &Record, revision: Revision) -> bool {
     }
 }
 
+/// Whether this is a valid record of a primitive at `revision`.
+pub(super) fn is_well_formed(version: &CheckpointVersion, revision: Revision) -> bool {
+    let (_, record) = checkpoint::keyspace_record(version.clone());
+    is_live(version, revision) && conclave_primitives::is_well_formed(&record)
+}
+
 /// Whether this is a valid live key at `revision`.
-fn is_live(key: &CheckpointVersion, revision: Revision) -> bool {
+pub(super) fn is_live(key: &CheckpointVersion, revision: Revision) -> bool {
     [1, key.create_revision, key.mod_revision, revision].is_sorted()
-        && key.version > 0
+        && key.version.cast_signed() > 0
         && key.ended_revision == 0
         && !key.key.is_empty()
 }
