@@ -61,8 +61,7 @@ impl Url {
         // The driver would decode `ssl%6Dode`, which this module would then override.
         let hides_name = parameters.keys().any(|it| it.contains('%'));
         // In `ann:secret@db?application_name=a@b`, the password must not be sent to `b`.
-        let mut from_at = login.chars().skip_while(|it| *it != '@');
-        let hides_query = from_at.any(|it| it == '?') && from_at.any(|it| it == '=');
+        let hides_query = login.split_once('?').is_some_and(|it| it.1.contains('='));
         if hides_name || hides_query {
             return Err(MALFORMED.to_owned());
         }
@@ -170,9 +169,10 @@ impl Tls {
     /// Follows libpq, except that the default CAs are the system's, and that `ssl=true` verifies
     /// the server, as it does in JDBC and node-postgres.
     fn take(parameters: &mut Parameters<'_>) -> Result<Tls, &'static str> {
-        // An empty mode, as from an unset variable, must not turn off verification.
-        if parameters.get("sslmode") == Some(&"") {
-            return Err("sslmode is empty");
+        // An empty value, as from an unset variable, must not turn off verification.
+        let is_empty = |name| parameters.get(name) == Some(&"");
+        if ["ssl", "sslrootcert", "sslmode"].into_iter().any(is_empty) {
+            return Err("ssl, sslrootcert or sslmode is empty");
         }
         // A lossy path would name another file.
         let mut own = parameters
@@ -302,6 +302,8 @@ mod tests {
             ("postgres://a:1&secret?user=a", "%2F"),
             ("postgres://a:secret@db?ssl%6Dode=require", "%2F"),
             ("postgres://a:secret@db?application_name=a@b", "%2F"),
+            ("postgres://db:1?user=a&password=secret&options=a@b", "%2F"),
+            ("postgres://a:secret@db?sslrootcert=", "is empty"),
             ("postgres://a:secret@a,b,c?port=1,2", "differ in length"),
             ("postgres://a:secret@[::1", "%2F"),
             ("postgres://a:secret@fd00::1", "port"),
