@@ -52,10 +52,20 @@ fn elements(mut der: &[u8]) -> impl Iterator<Item = Option<Any<'_>>> {
     })
 }
 
-/// Counts the items in a list of lists, including the undecodable ones.
-pub(crate) fn count_items(lists: &Any<'_>) -> usize {
-    let counts = elements(lists.data).map(|list| list.map_or(1, |it| elements(it.data).count()));
-    counts.sum()
+/// The items in a list of lists. An undecodable list counts as one undecodable item.
+pub(crate) fn items<'a>(lists: &Any<'a>) -> Vec<Option<Any<'a>>> {
+    let of_list = |list: Option<Any<'a>>| match list {
+        Some(list) => elements(list.data).collect(),
+        None => vec![None],
+    };
+    elements(lists.data).flat_map(of_list).collect()
+}
+
+/// Whether an attribute of a subject is undecodable, a common name (2.5.4.3) or an organization
+/// (2.5.4.10).
+fn may_identify(attribute: &Option<Any<'_>>) -> bool {
+    let kind = attribute.as_ref().and_then(|it| elements(it.data).next()?);
+    kind.is_none_or(|it| matches!(it.data, [0x55, 4, 3 | 10]))
 }
 
 /// The last common name is the user, so a subject that was read only in part may name another one.
@@ -66,7 +76,9 @@ pub(crate) fn check_subject(leaf: &X509Certificate<'_>) -> Result<(), Error> {
     let subject = fields
         .skip_while(|it| it.class() != Class::Universal)
         .nth(4);
-    if subject.is_some_and(|it| count_items(&it) == leaf.subject().iter_attributes().count()) {
+    let read =
+        leaf.subject().iter_common_name().count() + leaf.subject().iter_organization().count();
+    if subject.is_some_and(|it| items(&it).into_iter().filter(may_identify).count() == read) {
         return Ok(());
     }
     Err(reissue(leaf, "has a malformed subject", "with a valid one"))

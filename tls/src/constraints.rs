@@ -12,7 +12,7 @@ use x509_parser::prelude::{
 };
 
 use crate::{
-    certificate::{count_items, is_understood},
+    certificate::{is_understood, items},
     explain::reissue,
     names::{alternative_names, ip},
 };
@@ -76,7 +76,7 @@ fn count_encoded(ca: &X509Certificate<'_>) -> Option<usize> {
         .get_extension_unique(&OID_X509_EXT_NAME_CONSTRAINTS)
         .ok()??;
     let (_, lists) = Any::from_der(extension.value).ok()?;
-    Some(count_items(&lists))
+    Some(items(&lists).len())
 }
 
 fn is_allowed(
@@ -88,8 +88,10 @@ fn is_allowed(
         return true;
     }
     let applies = |it: &GeneralSubtree<'_>| mem::discriminant(&it.base) == mem::discriminant(name);
-    let contains = |it: &GeneralSubtree<'_>| is_within(name, &it.base);
-    let is_comparable = matches!(name, IPAddress(_)) || domain(name).is_some();
+    // Only once, since a name may be as long as its certificate.
+    let domain = domain(name);
+    let contains = |it: &GeneralSubtree<'_>| is_within(name, domain, &it.base);
+    let is_comparable = matches!(name, IPAddress(_)) || domain.is_some();
     let is_permitted = !permitted.iter().any(applies) || permitted.iter().any(contains);
     let is_excluded = excluded
         .iter()
@@ -97,7 +99,7 @@ fn is_allowed(
     is_comparable && is_permitted && !is_excluded
 }
 
-fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
+fn is_within(name: &GeneralName<'_>, domain: Option<&str>, base: &GeneralName<'_>) -> bool {
     match (name, base) {
         (IPAddress(address), IPAddress(network)) if network.len() == 2 * address.len() => {
             let (prefix, mask) = network.split_at(address.len());
@@ -108,7 +110,7 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
                 && mailbox.split('@').next() == base.split('@').next()
         }
         (DNSName(_), DNSName(base)) | (RFC822Name(_), RFC822Name(base)) | (URI(_), URI(base)) => {
-            domain(name).is_some_and(|domain| is_in_domain(domain, base))
+            domain.is_some_and(|domain| is_in_domain(domain, base))
         }
         _ => false,
     }
@@ -116,11 +118,14 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
 
 /// A base with a leading dot matches only subdomains.
 fn is_in_domain(domain: &str, base: &str) -> bool {
-    let domain = domain.to_ascii_lowercase();
-    domain
-        .strip_suffix(&base.to_ascii_lowercase())
-        .is_some_and(|rest| {
-            base.is_empty() || base.starts_with('.') || rest.is_empty() || rest.ends_with('.')
+    let at = domain.len().checked_sub(base.len());
+    at.and_then(|at| domain.split_at_checked(at))
+        .is_some_and(|(rest, end)| {
+            end.eq_ignore_ascii_case(base)
+                && (base.is_empty()
+                    || base.starts_with('.')
+                    || rest.is_empty()
+                    || rest.ends_with('.'))
         })
 }
 
@@ -129,7 +134,7 @@ fn is_in_domain(domain: &str, base: &str) -> bool {
 fn is_valid_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> bool {
     match (name, base) {
         (IPAddress(bytes), _) => match ip(bytes).map(|it| it.to_canonical()) {
-            Some(IpAddr::V4(address)) => is_within(&IPAddress(&address.octets()), base),
+            Some(IpAddr::V4(address)) => is_within(&IPAddress(&address.octets()), None, base),
             _ => false,
         },
         (DNSName(name), DNSName(base)) => match base.strip_suffix('.') {

@@ -673,10 +673,12 @@ async fn a_subject_is_not_cut_short_at_a_malformed_part() {
             .push(DnType::LocalityName, "..alice");
     });
     let accepting = acceptor(&server, Some(trusting(&ca)));
-    // Each replaces the locality with a last common name. The second has an empty set before it.
+    // The first two replace the locality with a last common name. The second has an empty set before it.
     for (last, is_accepted) in [
         (b"\x31\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07..", true),
         (b"\x31\0\x31\x0e\x30\x0c\x06\x03\x55\x04\x03\x0c\x05", false),
+        // What the empty set hides here is only a locality.
+        (b"\x31\0\x31\x0e\x30\x0c\x06\x03\x55\x04\x07\x0c\x05", true),
     ] {
         let mut changed = der(&client.cert);
         let end = changed.windows(5).position(|it| it == b"alice").unwrap();
