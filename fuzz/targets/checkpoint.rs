@@ -6,7 +6,7 @@
 
 #![no_main]
 
-use conclave_core::checkpoint::{FrozenState, Verifier};
+use conclave_core::checkpoint::{FrozenState, SimCheckpoints, Slot, manifest};
 use conclave_fuzz::{
     checkpoints::{self, read},
     target,
@@ -16,14 +16,13 @@ target!(checkpoints::seeds, check);
 
 fn check(input: &[u8]) {
     let records = checkpoints::records(input);
+    let mut store = SimCheckpoints::new();
+    store.begin(Slot::Incoming, records.iter().cloned());
+    let verified = manifest(&store, Slot::Incoming);
     let Ok(state) = read(&records) else {
         return;
     };
-    let mut verifier = Verifier::default();
-    for record in &records {
-        verifier.decode(record).unwrap();
-    }
-    assert_eq!(verifier.finish().unwrap().applied, state.applied());
+    assert_eq!(verified.unwrap().applied, state.applied());
     let summary = |it: &FrozenState| (it.applied(), it.digest(), it.versions(), it.sessions());
     let (expected, written) = (summary(&state), Vec::from_iter(state.into_records()));
     let again = read(&written).expect("what was written can be read");
