@@ -35,7 +35,7 @@ Examples:
 pub(crate) struct HistoryArgs {
     #[command(subcommand)]
     about: Option<About>,
-    /// Only events in this day, minute or second, and grants that were held then.
+    /// Only events in this day, hour, minute or second, and grants that were held then.
     #[arg(long, global = true, value_name = "TIME", value_parser = date::parse_past, conflicts_with_all = ["since", "until"])]
     at: Option<Span>,
     /// Only events from this time on.
