@@ -72,11 +72,16 @@ pub fn are_consistent(records: &Records) -> bool {
     queue::are_consistent(records)
 }
 
-/// The same for keys: candidates are indexed by their create revisions, so no two may share one.
+/// The same for keys. A contender's campaign is looked up by its create revision, so each companion
+/// key must share that revision with its candidate, and with no other contender.
 #[doc(hidden)]
 pub fn are_keys_consistent(keyspace: &Keyspace) -> bool {
-    let (companions, mut tokens) = (KeyRange::prefix(&name::campaign_key(b"")), BTreeSet::new());
-    keyspace
-        .range(&companions, None)
-        .all(|it| tokens.insert(it.create_revision))
+    let all = KeyRange::prefix(b"");
+    let candidate = |it: &Record| Some((it.create_revision, name::candidate_of(&it.key)?));
+    let candidates = Vec::from_iter(keyspace.range(&all, None).filter_map(candidate));
+    let tokens = BTreeSet::from_iter(candidates.iter().map(|(token, _)| *token));
+    let contenders = (keyspace.range(&all, None))
+        .filter(|it| tokens.contains(&it.create_revision) && name::lock_of(&it.key).is_some())
+        .map(|it| (it.create_revision, it.key.clone()));
+    tokens.len() == candidates.len() && contenders.eq(candidates)
 }

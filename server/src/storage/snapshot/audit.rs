@@ -165,7 +165,10 @@ mod tests {
     /// With more candidates around them, the keys among these made applying panic or never end.
     #[test]
     fn records_that_no_server_writes_are_rejected() {
-        assert_eq!(read(vec![Record::Version(key("a", 2))], 9).unwrap().keys, 1);
+        let (of_e, of_f) = ("_conclave/elect/e/1", "_conclave/elect/f/1");
+        let keys =
+            |names: &[&'static str]| names.iter().map(|it| Record::Version(key(it, 2))).collect();
+        assert_eq!(read(keys(&[of_e, "e/1"]), 9).unwrap().keys, 1);
         let from_the_future = CheckpointVersion {
             create_revision: 1 << 62,
             ..key("a", 2)
@@ -178,12 +181,13 @@ mod tests {
             value: vec![0xff].into(),
             ..key("job/00000001", 2)
         };
-        let of_one_token = ["_conclave/elect/e/1", "_conclave/elect/f/1"].map(|it| key(it, 2));
         for (records, revision) in [
             (vec![Record::Version(from_the_future)], 9),
             (vec![Record::Version(last_version)], 9),
             (vec![Record::Unversioned(malformed)], 9),
-            (of_one_token.map(Record::Version).into(), 9),
+            (keys(&[of_e, of_f, "e/1", "f/1"]), 9),
+            (keys(&[of_e, "e/1", "f/1"]), 9),
+            (keys(&[of_e]), 9),
             (vec![], u64::MAX),
         ] {
             let error = read(records.clone(), revision).expect_err(&format!("{records:?}"));
