@@ -171,8 +171,11 @@ impl Tls {
     fn take(parameters: &mut Parameters<'_>) -> Result<Tls, &'static str> {
         // An empty value, as from an unset variable, must not turn off verification.
         let is_empty = |name| parameters.get(name) == Some(&"");
-        if ["ssl", "sslrootcert", "sslmode"].into_iter().any(is_empty) {
-            return Err("ssl, sslrootcert or sslmode is empty");
+        if ["ssl", "sslcrl", "sslrootcert", "sslmode"]
+            .into_iter()
+            .any(is_empty)
+        {
+            return Err("ssl, sslcrl, sslrootcert or sslmode is empty");
         }
         // A lossy path would name another file.
         let mut own = parameters
@@ -304,6 +307,7 @@ mod tests {
             ("postgres://a:secret@db?application_name=a@b", "%2F"),
             ("postgres://db:1?user=a&password=secret&options=a@b", "%2F"),
             ("postgres://a:secret@db?sslrootcert=", "is empty"),
+            ("postgres://a:secret@db?sslcrl=", "is empty"),
             ("postgres://a:secret@a,b,c?port=1,2", "differ in length"),
             ("postgres://a:secret@[::1", "%2F"),
             ("postgres://a:secret@fd00::1", "port"),
