@@ -23,6 +23,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
                 true
             };
             store.read(at.into(), &mut take).unwrap();
+            read(&self::records(&join(&records))).expect("the repair follows the format");
             inputs.push(join(&records));
             let (needed, others): (Vec<_>, Vec<_>) = records.iter().partition(|it| {
                 matches!(

@@ -60,14 +60,24 @@ fn check(input: &[u8]) {
     assert_eq!(translate(stored), Ok(None), "{stored:?}");
     let model = Vixie::parse(&line).filter(|_| zone.is_empty());
     let mut previous = now_ms;
-    for time in calendar.after(now_ms, 3) {
+    let times = calendar.after(now_ms, 3);
+    for &time in &times {
         let case = format!("{line:?} in {zone:?} after {previous}");
         assert!(time > previous, "{case}: {time}");
         assert_eq!(calendar.last_up_to(time, 0), Some(time), "{case}");
+        let before = calendar.last_up_to(time - 1_000, 0);
+        assert!(before <= Some(previous), "{case}: {time} skips {before:?}");
         if let Some(model) = &model {
             assert_eq!(model.first_in(previous + 1..=time), Some(time), "{case}");
         }
         previous = time;
+    }
+    if let Some(model) = model.filter(|_| times.len() < 3) {
+        assert_eq!(
+            model.first_in(previous + 1..=previous + 3_000 * DAY_MS),
+            None,
+            "{line:?}"
+        );
     }
 }
 

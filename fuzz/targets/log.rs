@@ -52,7 +52,10 @@ fn seeds() -> Vec<Vec<u8>> {
         log.append(&batch).unwrap();
         log.sync().unwrap();
         log.compact(index.saturating_sub(16)).unwrap();
-        let first = disk.list().unwrap()[0]["log-".len()..].parse().unwrap();
+        let first: u8 = disk.list().unwrap()[0]["log-".len()..].parse().unwrap();
+        let mut oldest = files(&disk).remove(0);
+        repair_records(&mut oldest, first.into(), &mut None);
+        assert_eq!(oldest, files(&disk)[0], "the repair follows the format");
         [vec![first], join(files(&disk))].concat()
     });
     steps.into()

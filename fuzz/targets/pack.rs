@@ -29,7 +29,9 @@ fn seeds() -> Vec<Vec<u8>> {
             let file = fs::read(path).unwrap();
             if let Some(end) = end_of_entries(&file) {
                 let index = &file[..end + 8];
-                let pack = join([index, index, &file[2 * BLOCK_BYTES..]]);
+                let parts = [index, index, &file[2 * BLOCK_BYTES..]];
+                assert_eq!(assemble(parts), file, "the repair follows the format");
+                let pack = join(parts);
                 inputs.extend([join([&pack, &pack]), pack]);
             }
         }

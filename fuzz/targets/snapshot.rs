@@ -33,6 +33,7 @@ const BLOCK_BYTES: usize = 512;
 
 fn seeds() -> Vec<Vec<u8>> {
     let files = seeds::fixtures().map(|it| (FILE, fs::read(it.path().join("snapshot")).unwrap()));
+    let files = files.inspect(|(_, it)| assert!(check_file(it).is_some(), "a fixture is intact"));
     let records = checkpoints::seeds()
         .into_iter()
         .flat_map(|it| [(RECORDS, it.clone()), (FIRST_FORMAT, it)]);
@@ -44,9 +45,9 @@ fn seeds() -> Vec<Vec<u8>> {
 
 fn check(input: &[u8]) {
     match input {
-        [FILE, file @ ..] => check_file(file[..file.len() / BLOCK_BYTES * BLOCK_BYTES].to_vec()),
+        [FILE, file @ ..] => _ = check_file(file),
         [RECORDS, records @ ..] => check_records(records),
-        [FIRST_FORMAT, records @ ..] => check_file(in_first_format(records)),
+        [FIRST_FORMAT, records @ ..] => _ = check_file(&in_first_format(records)),
         _ => {}
     }
 }
@@ -61,7 +62,9 @@ fn in_first_format(input: &[u8]) -> Vec<u8> {
     file
 }
 
-fn check_file(mut file: Vec<u8>) {
+/// Returns the contents if the file is accepted.
+fn check_file(file: &[u8]) -> Option<Contents> {
+    let mut file = file[..file.len() / BLOCK_BYTES * BLOCK_BYTES].to_vec();
     for at in METAS {
         if let Some(meta) = file
             .get_mut(at..at + META_BYTES + 8)
@@ -73,10 +76,10 @@ fn check_file(mut file: Vec<u8>) {
             repair(&mut meta[META_BYTES..], checksum);
         }
     }
-    if let Some(contents) = read(&file) {
-        file.extend(digest(&SHA256, &file).as_ref());
-        assert_eq!(read(&file), Some(contents));
-    }
+    let contents = read(&file)?;
+    file.extend(digest(&SHA256, &file).as_ref());
+    assert_eq!(read(&file), Some(contents));
+    Some(contents)
 }
 
 fn check_records(input: &[u8]) {
