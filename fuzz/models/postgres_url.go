@@ -128,7 +128,7 @@ func whyRejected(ours verdict, theirs settings) string {
 	case regexp.MustCompile(`(^|&)[^=]*%|\[[^\]]*[,/?]`).MatchString(query + "=" + place + "?"):
 		return "an encoded name of a parameter, or a delimiter in brackets"
 	case containsAny(place, "@", "=") || containsAny(hosts, "&") || containsAny(user, "="),
-		containsAny(query, "@", "password"):
+		containsAny(query, "@", "password"), regexp.MustCompile(`\?.*=`).MatchString(login):
 		return "a misplaced delimiter or a bad parameter, which may be part of a password"
 	}
 	return ""
