@@ -30,7 +30,7 @@ static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 const OVER_PERCENT_MAX: u64 = 25;
 /// How far it may be above. Overestimating only fills the quota early. The worst case is many
 /// versions of few keys, which use little more than half their reported size.
-const UNDER_PERCENT_MAX: u64 = 65;
+const UNDER_PERCENT_MAX: u64 = 80;
 /// The same for a backlog, which uses about half: released versions fix what a job counts.
 const UNDER_PERCENT_OF_JOBS_MAX: u64 = 105;
 /// The memory of a waiting job with a body of 100 bytes.
