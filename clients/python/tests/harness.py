@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import secrets
 import select
 import signal
 import socket
@@ -230,9 +231,12 @@ def serving(
 
 
 def free_port() -> int:
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        return int(unused.getsockname()[1])
+    """Below the ephemeral range, so that no other socket gets it while its server is down."""
+    while True:
+        port = 10_000 + secrets.randbelow(20_000)
+        with socket.socket() as unused, suppress(OSError):
+            unused.bind(("127.0.0.1", port))
+            return port
 
 
 @contextmanager

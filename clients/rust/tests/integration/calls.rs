@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use conclave_client::{Client, Error, LossReason, Session, SessionOptions, Status};
+use conclave_testkit::free_ports;
 use tokio::time::timeout;
 
 use crate::fake::{Fault, Servers};
@@ -204,9 +205,8 @@ async fn a_lock_wait_times_out_even_if_the_server_hangs() {
 
 #[tokio::test]
 async fn an_unreachable_server_gives_a_retryable_error() {
-    let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = unused.local_addr().unwrap().to_string();
-    drop(unused);
+    // Not an ephemeral port, which another test's server could get while the client retries.
+    let address = format!("127.0.0.1:{}", free_ports(1)[0]);
     let client = Client::connect([address]).unwrap();
     let error = timeout(LONG, client.check("a", 1))
         .await
