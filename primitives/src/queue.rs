@@ -1,9 +1,10 @@
 //! Job queues. Each job is delivered to one worker at a time until it is completed.
 //!
 //! **Rules.**
-//! - Jobs run by descending priority, and in FIFO order within a priority. Jobs of one group start
-//!   in FIFO order, regardless of priority, and by default one at a time. A queue can make groups
-//!   take turns or give up that order, and a dead job halt its group.
+//! - Jobs run by descending priority, and in FIFO order within a priority. Jobs that name the same
+//!   *group*, such as a customer, start in FIFO order regardless of priority, and by default one at
+//!   a time. A queue's settings can make its groups take turns, let priorities apply within a group,
+//!   or make a dead job halt its group.
 //! - A job can be held until batches of other jobs have finished. A job with a unique key can be
 //!   replaced, and then runs again even if it was claimed.
 //! - A claim has a token. A worker can complete, fail or extend a job only while its claim is
@@ -13,7 +14,8 @@
 //!   backs off first if it failed or has lost more than one worker. Each claim counts as an
 //!   attempt, unless the worker released the job. After too many attempts the job is dead, and is
 //!   retained for an operator to inspect.
-//! - No worker gets two jobs at once that may have crashed their workers.
+//! - A job that may have crashed its worker is a *suspect*. A worker gets only a few of those at
+//!   once, and fewer after each further crash.
 //! - The command that makes jobs ready also hands them to waiting workers, in FIFO order and
 //!   subject to the queue's concurrency and rate limits. A wait without an open call is parked, and
 //!   gets none.
@@ -23,8 +25,8 @@
 //! - When space is short, the largest queues stop growing first. Claims and reports always work,
 //!   since each job has reserved the space for its state.
 //!
-//! **Invariants.** A job has at most one claim and is never claimed before it is due. No worker
-//! waits while the limits allow a job to be claimed. A job stays until it is completed or deleted.
+//! **Invariants.** A job has at most one claim and is never claimed before it is due. No open call
+//! waits while these rules allow it a job. A job stays until it is completed or deleted.
 //!
 //! **The end of a session.** A job has two records: one with its contents, and a small *state* that
 //! changes as the job is claimed and retried. A claim binds the state to the worker's session. When

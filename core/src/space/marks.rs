@@ -3,19 +3,20 @@
 //! Applying must give the same result on every member, so it cannot look at a disk. The leader
 //! therefore expresses the disks as *marks*: sizes of the state at which a kind of write stops.
 //! Suppose that the state takes 100 MiB, and the fullest disk has 30 MiB of headroom above its
-//! reserve. The state is in three checkpoints, so it may grow by 10 MiB. The ceiling is then
+//! reserve. The disk has up to three copies of the state, in two checkpoints and one that is being
+//! written, so the state may grow by 10 MiB. The *ceiling*, which is the mark for new jobs, is then
 //! 110 MiB, unless the quota allows less.
 //!
 //! | type | what it is |
 //! |---|---|
 //! | [`Mark`] | names a kind of mark: the ceiling, that for follow-up jobs, or that for keys |
 //! | [`Limits`] | the calculator in this file, which holds the state, the settings and the disks |
-//! | [`Marks`] | in an entry: the marks above the ceiling, which has a field of its own |
-//! | [`MajorityMarks`] | in [`Marks`]: a second set, for data that is dropped if it does not fit |
+//! | [`Marks`] | in an entry: the marks for follow-up jobs and keys; the ceiling has its own field |
+//! | [`MajorityMarks`] | in [`Marks`]: a second set, for results and other data that is lost if it does not fit |
 //! | [`QueueDisk`] | in an entry: the ceiling for payloads, and what determines it |
 //! | [`DiskRoom`] | a [`QueueDisk`] together with the current size of the payloads |
 //!
-//! Zero never means that there is no space, so a mark that a full disk sets is at least 1:
+//! A mark that a full disk sets is at least 1, because 0 has other meanings:
 //!
 //! - A size of 0 in [`Marks`] means that no disk has lowered that mark, so that its default
 //!   applies.

@@ -17,8 +17,10 @@
 //! ```
 //!
 //! Tracking only the newest call would not do. A member that hung with call 71 may propose it after
-//! call 85, and then report its end, which would park the wait of a live worker. A member that
-//! crashes never reports the end of its calls, so their waits are not parked again.
+//! call 85, and then report its end, which would park the wait of a live worker.
+//!
+//! One gap remains. A member that crashes never reports the end of its calls, so their waits can
+//! get jobs even if the worker has died.
 //!
 //! See `docs/internals/decisions/parked-waits.md`.
 

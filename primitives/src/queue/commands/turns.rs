@@ -3,7 +3,8 @@
 //! One customer enqueues a thousand jobs, and then another enqueues one. In FIFO order, the second
 //! would wait for all thousand. A fair queue therefore serves its groups round-robin. A group's
 //! *turn* is the logical time of its latest claim, and the group's next job ranks as if it had been
-//! enqueued no earlier than that. With jobs 1, 2 and 3 in group A, job 4 in B, and one worker:
+//! enqueued no earlier than that. With jobs 1, 2 and 3 in group A, job 4 in B, and one worker, these
+//! are the jobs that can be claimed, in their order:
 //!
 //! ```text
 //! event                 A's turn                      claim order
@@ -17,8 +18,8 @@
 //! When the job that carries it leaves, the same command copies it to another job of the group. The
 //! turn disappears with the group's last job.
 //!
-//! A dead job stays in its group, and can carry the turn. A job may die when its session ends, and
-//! [the end of a session](crate::queue) cannot write to another job.
+//! A dead job stays in its group, and can carry the turn. That is because a job may die when its
+//! worker's session ends, and [the end of a session](crate::queue) cannot write to another job.
 //!
 //! See `docs/internals/decisions/ordered-queues.md`.
 
