@@ -13,8 +13,8 @@
 //! | 5 | 0.1.2 | 4 | shared locks, sets of locks, barriers, queue policies and large commands |
 //! | 6 | 0.1.3 | 5 | the history, parked waits for jobs, ordered queues and parties |
 //! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, slots, a history with gaps and busy sources, and job bodies on disk |
-//! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, turns for timers, the bench, moving slots, minimum holds, one suspect per worker, events for ended claims, safe points, a floor for timestamps, and restores that keep revisions |
-//! | 9 | 0.1.6 | 5 | results, errors and scheduled runs follow a majority of the disks, and the harm of the bench and of suspects is limited |
+//! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, turns for timers, penalties, moving slots, minimum holds, one suspect per worker, events for ended claims, safe points, a floor for timestamps, and restores that keep revisions |
+//! | 9 | 0.1.6 | 5 | results, errors and scheduled runs follow a majority of the disks, and the harm of penalties and of suspects is limited |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
@@ -141,7 +141,7 @@ pub const PAYLOADS_SINCE: u32 = 7;
 pub const MARKS_SINCE: u32 = 8;
 /// When many timers are due, primitives and queues take turns.
 pub(crate) const TIMER_TURNS_SINCE: u32 = 8;
-/// Instances that fail are benched.
+/// Instances that fail are penalized.
 #[doc(hidden)]
 pub const BENCH_SINCE: u32 = 8;
 /// Slots can be transferred and drained. Balancing takes the oldest grant, and a hash breaks ties.
@@ -179,9 +179,9 @@ pub(crate) const MAJORITY_MARKS_SINCE: u32 = 9;
 /// The key of a sequence can be proposed without its value, if a disk has no room for it.
 #[doc(hidden)]
 pub const TRIMMED_SEQUENCES_SINCE: u32 = 9;
-/// Only a second failure benches an instance, and no instance gets more than twice its share.
+/// Only a second failure penalizes an instance, and no instance gets more than twice its share.
 #[doc(hidden)]
-pub const BENCH_LIMITS_SINCE: u32 = 9;
+pub const PENALTY_LIMITS_SINCE: u32 = 9;
 /// The drain of an instance ends once that has been absent for a week.
 #[doc(hidden)]
 pub const DRAIN_EXPIRY_SINCE: u32 = 9;

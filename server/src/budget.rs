@@ -27,10 +27,10 @@ pub(crate) const SMALL_BYTES: usize = 16 << 10;
 const WAITING_MAX: usize = 65_536;
 /// Watch events get 1/n of the budget. A small share suffices, since events that do not fit are
 /// read from the history later.
-const PARTS_WATCH: usize = 8;
+const WATCH_DIVISOR: usize = 8;
 /// The floor of each kind is 1/n of the rest: enough that no kind starves, while most of the budget
 /// stays shared.
-const PARTS_FLOOR: usize = 16;
+const FLOOR_DIVISOR: usize = 16;
 /// How long the budget counts as contended after it rejected a request body. Such a request does
 /// not wait, so this must span a few of the periodic checks for stalled clients.
 const CONTENDED_FOR: Duration = Duration::from_secs(2);
@@ -112,8 +112,8 @@ pub(crate) struct Report {
 impl Budget {
     pub(crate) fn new(bytes: u64) -> Arc<Self> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let rest = bytes - bytes / PARTS_WATCH;
-        let floor = rest / PARTS_FLOOR;
+        let rest = bytes - bytes / WATCH_DIVISOR;
+        let floor = rest / FLOOR_DIVISOR;
         Arc::new(Self {
             bytes,
             floor,
@@ -125,7 +125,7 @@ impl Budget {
 
     /// The share of the events that watch streams have not sent yet.
     pub(crate) fn watch_bytes(&self) -> u64 {
-        (self.bytes / PARTS_WATCH) as u64
+        (self.bytes / WATCH_DIVISOR) as u64
     }
 
     /// The most that one kind can use. A larger response counts as this much, and so is alone.

@@ -4,21 +4,21 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use super::{
     Cut, Live, PayloadId,
-    pack::{Index, PackNumber, Place},
+    pack::{Index, PackNumber, PayloadLocation},
 };
 use crate::numbered::{NumberMap, NumberSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
-    places: NumberMap<Place>,
+    locations: NumberMap<PayloadLocation>,
     pub(super) packs: BTreeMap<PackNumber, Pack>,
-    /// Payloads whose last read failed. They keep their place, in case the failure passes.
+    /// Payloads whose last read failed. They keep their location, in case the failure passes.
     corrupt: NumberSet,
-    /// Live payloads without a place, as of the last current cut.
+    /// Live payloads without a location, as of the last current cut.
     absent: NumberSet,
     /// Whether the last cut was current. Otherwise more may be absent.
     pub(super) knows_absent: bool,
-    /// Packs whose index could not be read yet. They may have any payload that has no place.
+    /// Packs whose index could not be read yet. They may have any payload that has no location.
     pub(super) unread: Vec<PackNumber>,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct Pack {
     pub(super) file_bytes: u64,
     /// The contents of all its payloads.
     pub(super) bytes: u64,
-    /// The contents of those that have their place here, and their number.
+    /// The contents of those that have their location here, and their number.
     pub(super) live_bytes: u64,
     pub(super) live: usize,
     /// It is to be rewritten, to replace a corrupt copy of its index or to erase dead payloads.
@@ -38,32 +38,35 @@ pub(super) struct Pack {
 }
 
 impl Catalog {
-    pub(super) fn place(&self, id: PayloadId) -> Option<Place> {
-        self.places.get(id).copied()
+    pub(super) fn location(&self, id: PayloadId) -> Option<PayloadLocation> {
+        self.locations.get(id).copied()
     }
 
     /// Whether a pack has this payload intact, as far as is known.
     pub(super) fn holds(&self, id: PayloadId) -> bool {
-        self.place(id).is_some() && !self.corrupt.contains(id)
+        self.location(id).is_some() && !self.corrupt.contains(id)
     }
 
     pub(super) fn highest(&self) -> PayloadId {
-        self.places.last_number().unwrap_or(0)
+        self.locations.last_number().unwrap_or(0)
     }
 
-    pub(super) fn after(&self, id: PayloadId) -> impl Iterator<Item = (PayloadId, Place)> {
-        let rest = self.places.entries_from(id.saturating_add(1));
-        rest.map(|(id, place)| (id, *place))
+    pub(super) fn after(
+        &self,
+        id: PayloadId,
+    ) -> impl Iterator<Item = (PayloadId, PayloadLocation)> {
+        let rest = self.locations.entries_from(id.saturating_add(1));
+        rest.map(|(id, location)| (id, *location))
     }
 
-    /// The payloads that have their place in this pack.
+    /// The payloads that have their location in this pack.
     pub(super) fn ids_in(&self, number: PackNumber) -> Vec<PayloadId> {
         let Some(pack) = self.packs.get(&number) else {
             return Vec::new();
         };
-        let all = self.places.entries_from(*pack.ids.start());
+        let all = self.locations.entries_from(*pack.ids.start());
         let within = all.take_while(|(id, _)| pack.ids.contains(id));
-        let own = within.filter(|(_, place)| place.pack == number);
+        let own = within.filter(|(_, location)| location.pack == number);
         own.map(|(id, _)| id).take(pack.live).collect()
     }
 
@@ -72,9 +75,9 @@ impl Catalog {
         self.add_with(number, index, |_, _| true);
     }
 
-    /// Adds an older pack, and takes from it only the payloads that have no place.
+    /// Adds an older pack, and takes from it only the payloads that have no location.
     pub(super) fn add_late(&mut self, number: PackNumber, index: &Index) {
-        self.add_with(number, index, |catalog, id| catalog.place(id).is_none());
+        self.add_with(number, index, |catalog, id| catalog.location(id).is_none());
     }
 
     fn add_with(
@@ -96,11 +99,11 @@ impl Catalog {
             is_condemned: false,
             is_suspect: false,
         };
-        for (id, place) in index {
+        for (id, location) in index {
             if takes(self, *id) {
                 self.remove(*id);
-                self.places.insert(*id, *place);
-                pack.live_bytes += u64::from(place.bytes);
+                self.locations.insert(*id, *location);
+                pack.live_bytes += u64::from(location.bytes);
                 pack.live += 1;
             }
         }
@@ -110,15 +113,15 @@ impl Catalog {
     fn remove(&mut self, id: PayloadId) {
         self.corrupt.remove(id);
         self.absent.remove(id);
-        if let Some(place) = self.places.remove(id)
-            && let Some(pack) = self.packs.get_mut(&place.pack)
+        if let Some(location) = self.locations.remove(id)
+            && let Some(pack) = self.packs.get_mut(&location.pack)
         {
-            pack.live_bytes -= u64::from(place.bytes);
+            pack.live_bytes -= u64::from(location.bytes);
             pack.live -= 1;
         }
     }
 
-    /// Drops the place of a live payload, since the frame there is that of another cluster.
+    /// Drops the location of a live payload, since the frame there is that of another cluster.
     pub(super) fn disown(&mut self, id: PayloadId) {
         self.remove(id);
         self.absent.insert(id);
@@ -126,27 +129,32 @@ impl Catalog {
 
     /// Forgets the dead payloads above `pinned`. Returns whether there were any.
     pub(super) fn forget_dead(&mut self, live: &Live, pinned: PayloadId) -> bool {
-        let held = self.places.numbers();
+        let held = self.locations.numbers();
         let is_dead = |id: &PayloadId| *id > pinned && live.is_dead(*id);
         let dead = Vec::from_iter(held.difference(&live.ids).filter(is_dead));
         dead.iter().for_each(|id| self.remove(*id));
         !dead.is_empty()
     }
 
-    /// Notes which live payloads have no place. The cut's sealed ones must have been added.
+    /// Notes which live payloads have no location. The cut's sealed ones must have been added.
     pub(super) fn note_absent(&mut self, cut: &Cut) {
         (self.absent, self.knows_absent) = (NumberSet::default(), cut.is_current);
         if cut.is_current {
-            let held = self.places.numbers();
+            let held = self.locations.numbers();
             let lacking = cut.live.ids.difference(&held);
             let sealed = lacking.take_while(|id| *id <= cut.sealed);
             sealed.for_each(|id| self.absent.insert(id));
         }
     }
 
-    /// Records the outcome of a read at a place. Returns false if the payload has left that place.
-    pub(super) fn note_read(&mut self, id: PayloadId, place: Place, is_intact: bool) -> bool {
-        let is_there = self.place(id) == Some(place);
+    /// Records the outcome of a read at a location. Returns false if the payload has left that location.
+    pub(super) fn note_read(
+        &mut self,
+        id: PayloadId,
+        location: PayloadLocation,
+        is_intact: bool,
+    ) -> bool {
+        let is_there = self.location(id) == Some(location);
         match is_intact {
             _ if !is_there => {}
             true => self.corrupt.remove(id),
@@ -154,7 +162,7 @@ impl Catalog {
             false => {
                 self.corrupt.insert(id);
                 self.packs
-                    .entry(place.pack)
+                    .entry(location.pack)
                     .and_modify(|it| it.is_suspect = true);
             }
         }
@@ -162,7 +170,7 @@ impl Catalog {
     }
 
     pub(super) fn intact_bytes(&self) -> u64 {
-        let corrupt = self.corrupt.iter().filter_map(|id| self.place(id));
+        let corrupt = self.corrupt.iter().filter_map(|id| self.location(id));
         let live: u64 = self.packs.values().map(|it| it.live_bytes).sum();
         live - corrupt.map(|it| u64::from(it.bytes)).sum::<u64>()
     }
@@ -184,8 +192,8 @@ impl Catalog {
     /// The packs that hold a corrupt payload.
     pub(super) fn corrupt_packs(&self) -> NumberSet {
         let mut packs = NumberSet::default();
-        let places = self.corrupt.iter().filter_map(|id| self.place(id));
-        places.for_each(|place| packs.insert(place.pack));
+        let locations = self.corrupt.iter().filter_map(|id| self.location(id));
+        locations.for_each(|location| packs.insert(location.pack));
         packs
     }
 }

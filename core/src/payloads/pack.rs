@@ -42,7 +42,7 @@ pub(super) type PackNumber = u64;
 
 /// Where a payload is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
+pub(super) struct PayloadLocation {
     pub(super) pack: PackNumber,
     offset: u32,
     /// The length of its contents.
@@ -50,9 +50,9 @@ pub(super) struct Place {
 }
 
 /// A pack's payloads, in the order of their IDs.
-pub(super) type Index = Vec<(PayloadId, Place)>;
+pub(super) type Index = Vec<(PayloadId, PayloadLocation)>;
 
-impl Place {
+impl PayloadLocation {
     /// The position of its frame in the file.
     pub(super) fn range(self) -> Range<u64> {
         let start = u64::from(self.offset);
@@ -126,25 +126,25 @@ fn lay_out(
     sizes: impl ExactSizeIterator<Item = (PayloadId, u32)>,
 ) -> Option<Index> {
     let mut end = frames_start(sizes.len()) as u64;
-    let place = |(id, bytes)| {
+    let location = |(id, bytes)| {
         let offset = u32::try_from(end).ok()?;
-        let place = Place {
+        let location = PayloadLocation {
             pack,
             offset,
             bytes,
         };
-        end = place.range().end;
-        Some((id, place))
+        end = location.range().end;
+        Some((id, location))
     };
-    sizes.map(place).collect()
+    sizes.map(location).collect()
 }
 
 fn encode_index(index: &Index) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.put_u32_le(index.len() as u32);
-    for (id, place) in index {
+    for (id, location) in index {
         bytes.put_u64_le(*id);
-        bytes.put_u32_le(place.bytes);
+        bytes.put_u32_le(location.bytes);
     }
     bytes.put_u64_le(xxh3_64(&bytes));
     bytes.resize(frames_start(index.len()) / 2, 0);
@@ -214,11 +214,11 @@ fn decode_index(pack: PackNumber, bytes: &[u8]) -> Option<Index> {
 
 /// The payload in a frame, unless that is corrupt. `run` has the file's bytes from `start` on.
 pub(super) fn decode_frame(
-    (id, place): (PayloadId, Place),
+    (id, location): (PayloadId, PayloadLocation),
     run: &Bytes,
     start: u64,
 ) -> Option<Payload> {
-    let range = place.range();
+    let range = location.range();
     let within = (range.start - start) as usize..(range.end - start) as usize;
     let mut data = (within.end <= run.len()).then(|| run.slice(within))?;
     let hash = data.get_u64_le();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     Payload, PayloadId, PayloadRef, Store,
-    pack::{self, Place},
+    pack::{self, PayloadLocation},
     store::locked,
     take_step,
 };
@@ -79,7 +79,7 @@ impl Store {
         self.find(first.iter().copied())
     }
 
-    /// Reads the missing payloads that have a place again, and so finds those that are intact after
+    /// Reads the missing payloads that have a location again, and so finds those that are intact after
     /// all. Blocks.
     pub fn reread_corrupt(&self) {
         let mut after = 0;
@@ -94,7 +94,7 @@ impl Store {
 
     fn bytes_of(&self, id: PayloadId) -> Option<u64> {
         let fresh = self.fresh().get(id).map(Payload::bytes);
-        fresh.or_else(|| Some(self.catalog().place(id)?.bytes.into()))
+        fresh.or_else(|| Some(self.catalog().location(id)?.bytes.into()))
     }
 
     fn find(&self, ids: impl Iterator<Item = PayloadId>) -> Found {
@@ -117,24 +117,24 @@ impl Store {
         let mut found = Found::default();
         // A merge may move a payload during the read.
         while !ids.is_empty() {
-            let (catalog, mut places) = (self.catalog(), Vec::new());
+            let (catalog, mut locations) = (self.catalog(), Vec::new());
             for id in ids.drain(..) {
-                match catalog.place(id) {
-                    Some(place) => places.push((id, place)),
+                match catalog.location(id) {
+                    Some(location) => locations.push((id, location)),
                     None if catalog.unread.is_empty() => {}
                     None => found.unreadable.extend([id]),
                 }
             }
             drop(catalog);
-            places.sort_unstable_by_key(|(_, place)| *place);
-            places.dedup();
-            let is_near = |(_, a): &(_, Place), (_, b): &(_, Place)| {
+            locations.sort_unstable_by_key(|(_, location)| *location);
+            locations.dedup();
+            let is_near = |(_, a): &(_, PayloadLocation), (_, b): &(_, PayloadLocation)| {
                 let (a_range, b_range) = (a.range(), b.range());
                 a.pack == b.pack
                     && b_range.start - a_range.end <= GAP_BYTES_MAX
                     && a_range.start / READ_BYTES == b_range.start / READ_BYTES
             };
-            for run in places.chunk_by(is_near) {
+            for run in locations.chunk_by(is_near) {
                 ids.extend(self.read_run(run, &mut found));
             }
         }
@@ -142,7 +142,7 @@ impl Store {
     }
 
     /// Reads neighboring frames. Returns the IDs that have moved.
-    fn read_run(&self, run: &[(PayloadId, Place)], found: &mut Found) -> Vec<PayloadId> {
+    fn read_run(&self, run: &[(PayloadId, PayloadLocation)], found: &mut Found) -> Vec<PayloadId> {
         let (first, last) = (run[0].1, run[run.len() - 1].1);
         let (file, start) = (pack::name(first.pack), first.range().start);
         let (bytes, error) = match (self.reader)(&file, start..last.range().end) {
@@ -164,8 +164,8 @@ impl Store {
         let frames = decode_run(run, &bytes, start);
         let (mut catalog, mut moved) = (self.catalog(), Vec::new());
         let missing = catalog.missing_count();
-        for ((id, place), payload) in run.iter().zip(frames) {
-            let is_there = catalog.note_read(*id, *place, payload.is_some());
+        for ((id, location), payload) in run.iter().zip(frames) {
+            let is_there = catalog.note_read(*id, *location, payload.is_some());
             match payload {
                 Some(payload) => found.intact.extend([(*id, payload)]),
                 None if !is_there => moved.push(*id),
@@ -186,7 +186,11 @@ impl Store {
 }
 
 /// The payload in each frame, unless that is corrupt. `bytes` are the file's from `start` on.
-fn decode_run(run: &[(PayloadId, Place)], bytes: &Bytes, start: u64) -> Vec<Option<Payload>> {
+fn decode_run(
+    run: &[(PayloadId, PayloadLocation)],
+    bytes: &Bytes,
+    start: u64,
+) -> Vec<Option<Payload>> {
     let mut frames = Vec::from_iter(run.iter().map(|it| pack::decode_frame(*it, bytes, start)));
     // Or a few small payloads would keep a large buffer alive.
     let is_sparse = 2 * run.iter().map(|(_, it)| it.bytes as usize).sum::<usize>() < bytes.len();

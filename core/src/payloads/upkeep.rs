@@ -292,8 +292,8 @@ impl Store {
         let mut catalog = self.catalog();
         let gone = catalog.packs.keys().filter(|it| !present.contains(it));
         for id in Vec::from_iter(gone.flat_map(|it| catalog.ids_in(*it))) {
-            if let Some(place) = catalog.place(id) {
-                catalog.note_read(id, place, false);
+            if let Some(location) = catalog.location(id) {
+                catalog.note_read(id, location, false);
             }
         }
         drop(catalog);

@@ -9,7 +9,7 @@ mod install;
 mod replay;
 
 pub use self::install::Fetch;
-use self::{admission::Admission, install::Install, replay::CatchUp};
+use self::{admission::AdmissionProgress, install::Install, replay::CatchUp};
 pub(super) use self::{
     admission::{claims_vacant_seat, receive_hello},
     replay::{Replay, delays_change_of_users},
@@ -20,7 +20,7 @@ use crate::{log::Membership, machine::Machine};
 #[derive(Debug)]
 pub(super) struct Recovery {
     /// Set while this directory is new and may not vote yet.
-    admission: Option<Admission>,
+    admission: Option<AdmissionProgress>,
     /// Set while the state may be older than before this process started.
     replay: Option<Replay>,
     /// Set until this process has first caught up with a leader.
@@ -32,7 +32,7 @@ impl Recovery {
     /// Decides what this member has to do after its start.
     pub(super) fn new<M: Machine>(base: &Base<M>, record: &Membership, replay: Replay) -> Self {
         let mut recovery = Self {
-            admission: Admission::unless_admitted(base.config.node, record),
+            admission: AdmissionProgress::unless_admitted(base.config.node, record),
             replay: Some(replay),
             catch_up: CatchUp::unless_alone(base),
             install: Install::default(),

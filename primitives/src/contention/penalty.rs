@@ -37,7 +37,7 @@ use std::{collections::BTreeSet, mem};
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{BENCH_LIMITS_SINCE, BENCH_SINCE},
+    apply_version::{BENCH_SINCE, PENALTY_LIMITS_SINCE},
     ids::{LogTime, SessionId},
     keyspace::Record,
     limits,
@@ -105,7 +105,7 @@ pub(super) fn stop(
     session: SessionId,
 ) {
     match version(context) {
-        BENCH_LIMITS_SINCE.. => amend(context, instance, forgive),
+        PENALTY_LIMITS_SINCE.. => amend(context, instance, forgive),
         _ => v8::stop(contenders, context, instance, session),
     }
 }
@@ -119,7 +119,7 @@ fn count(
 ) {
     let (ttl_ms, now) = (ttl_ms(context, session), context.now());
     let penalizes_at_once = failure.0 == Failure::LostSlot
-        || version(context) < BENCH_LIMITS_SINCE
+        || version(context) < PENALTY_LIMITS_SINCE
         || planted!(BenchAtTheFirstFailure);
     amend(context, instance, |it| {
         match penalizes_at_once || it.forget_ms != 0 {
@@ -213,7 +213,7 @@ pub(super) fn before_end(
     for (name, id) in all.filter(|it| seen.insert(it.clone())) {
         let instance = (&name, id);
         match (reason, version(context)) {
-            (EndReason::Expired, BENCH_LIMITS_SINCE..) => {
+            (EndReason::Expired, PENALTY_LIMITS_SINCE..) => {
                 count(context, instance, session, (Failure::Expired, 0))
             }
             (EndReason::Expired, _) => v8::expire(context, instance, session),

@@ -2,8 +2,9 @@
 //!
 //! A cancel or a release must say which acquire it undoes. It does so with the *acquire ID*: the
 //! acquire's request ID or, if it has none, the tag that a server assigned to the call. The schemas
-//! and the public fields call that ID `hold`. A native lock stores it in the key's value, and
-//! candidates and waiting plain contenders store it in their [companion key](crate::name).
+//! and the public fields call that ID `entry`, `request` or `hold`. A native lock stores it in the
+//! key's value, and candidates and waiting plain contenders store it in their
+//! [companion key](crate::name).
 //!
 //! Only `settle` determines the holders, once per command, based on the changed keys.
 

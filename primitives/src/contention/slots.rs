@@ -28,7 +28,7 @@ mod v8;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{BENCH_LIMITS_SINCE, SLOT_MOVES_SINCE},
+    apply_version::{PENALTY_LIMITS_SINCE, SLOT_MOVES_SINCE},
     ids::SessionId,
     keyspace::Record,
     limits,
@@ -169,7 +169,7 @@ pub(super) fn join(
         count: command.count,
         value: command.value,
         gather_until_ms: gathering.unwrap_or(now + limits::SLOT_JOINS_GATHERED_MS),
-        shares_by_instance: context.view().system.apply_version() >= BENCH_LIMITS_SINCE,
+        shares_by_instance: context.view().system.apply_version() >= PENALTY_LIMITS_SINCE,
         ..SlotMember::default()
     };
     context.records.put_message(&key, &member, Some(session));
@@ -258,7 +258,7 @@ fn remove(contenders: &Contenders, context: &mut Context<'_>, record: &Record) {
 pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &Bytes, step: &Step) {
     let pool = contenders.slots.pool(name).expect("it has a step");
     let version = context.view().system.apply_version();
-    if version >= BENCH_LIMITS_SINCE && !pool.shares_by_instance() {
+    if version >= PENALTY_LIMITS_SINCE && !pool.shares_by_instance() {
         // The index does not know the version, and has planned this step by the earlier rule.
         for id in pool.members.keys() {
             amend(context, name, id, |it| it.shares_by_instance = true);

@@ -27,7 +27,7 @@ use super::{
 
 /// Waits may always take 1/n of the quota, so that idle workers outlast a shortage. That makes
 /// 32,768 waits by default, and takes little from jobs. Changing it needs a new apply version.
-const QUOTA_PARTS_WAITS: u64 = 128;
+const WAITS_QUOTA_DIVISOR: u64 = 128;
 /// With a tiny quota, waits may take this much, since that fraction would admit too few workers.
 /// Changing it needs a new apply version.
 const WAITS_BYTES_MIN: u64 = 1_000 * cost::WAIT_BYTES;
@@ -171,7 +171,7 @@ impl Commands<'_, '_> {
     /// Whether one more request may wait for jobs. All waits together count as one consumer.
     pub(super) fn has_space_for_wait(&self) -> bool {
         let (size, gain) = (self.index.waits() * cost::WAIT_BYTES, cost::WAIT_BYTES);
-        size < WAITS_BYTES_MIN.max(self.context.quota_bytes() / QUOTA_PARTS_WAITS)
+        size < WAITS_BYTES_MIN.max(self.context.quota_bytes() / WAITS_QUOTA_DIVISOR)
             || match self.context.rules() {
                 Rules::Current(shares) => shares.state().admits(size, gain as i64, gain as i64),
                 Rules::V7(space) => space.admits(size, gain, gain),

@@ -19,7 +19,7 @@ const CALL_BYTES: u64 = 16 << 10;
 const PER_CONNECTION: u64 = 8;
 /// Each kind of call gets 1/n of the limit, even if the others have taken all of it. A crowd that
 /// waits for results thus cannot shut out the workers that produce them.
-const PARTS_FLOOR: u64 = 16;
+const FLOOR_DIVISOR: u64 = 16;
 
 #[derive(Debug)]
 pub(crate) struct WaitingCalls {
@@ -76,7 +76,7 @@ impl WaitingCalls {
         if open < limit / 2 {
             self.is_logged.store(false, Ordering::Relaxed);
         }
-        if open < limit || kind.get() < self.limit / PARTS_FLOOR {
+        if open < limit || kind.get() < self.limit / FLOOR_DIVISOR {
             return Ok(Some(kind.add()));
         }
         self.rejections.fetch_add(1, Ordering::Relaxed);

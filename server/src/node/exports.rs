@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const EXPORTS_MAX: u32 = 4;
 /// Simultaneous exports may together cover 1/n of the quota, since the indexes and old values that
 /// they hold must fit in the member's memory beside the state.
-const QUOTA_PARTS: u64 = 2;
+const QUOTA_DIVISOR: u64 = 2;
 
 #[derive(Debug)]
 pub(crate) struct Exports {
@@ -29,7 +29,7 @@ impl Exports {
     pub(crate) fn new(quota_bytes: u64) -> Self {
         Self {
             slots: Arc::new(Semaphore::new(EXPORTS_MAX as usize)),
-            slot_bytes: (quota_bytes / QUOTA_PARTS / u64::from(EXPORTS_MAX)).max(1),
+            slot_bytes: (quota_bytes / QUOTA_DIVISOR / u64::from(EXPORTS_MAX)).max(1),
             waiting: AtomicUsize::new(0),
         }
     }

@@ -23,14 +23,14 @@ use crate::{
 
 /// The admission progress of a new directory.
 #[derive(Debug)]
-pub(super) struct Admission {
+pub(super) struct AdmissionProgress {
     others: BTreeSet<NodeId>,
     known_by: BTreeSet<NodeId>,
     needed: usize,
     is_founder: bool,
 }
 
-impl Admission {
+impl AdmissionProgress {
     pub(super) fn unless_admitted(me: NodeId, record: &Membership) -> Option<Self> {
         (!record.admitted).then(|| Self::new(me, &record.voters))
     }
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn only_other_voters_count_for_admission() {
         let voters = [NodeId(1), NodeId(2), NodeId(3)];
-        let mut admission = Admission::new(NodeId(1), &voters);
+        let mut admission = AdmissionProgress::new(NodeId(1), &voters);
         admission.known_by(NodeId(1));
         admission.known_by(NodeId(9));
         admission.known_by(NodeId(2));

@@ -5,7 +5,9 @@
 
 use std::mem;
 
-use conclave_core::{apply_version::BENCH_LIMITS_SINCE, ids::SessionId, limits, machine::Context};
+use conclave_core::{
+    apply_version::PENALTY_LIMITS_SINCE, ids::SessionId, limits, machine::Context,
+};
 use conclave_proto::internal::instance::Failure;
 
 use super::{Named, amend, forgive, penalize, ttl_ms, version};
@@ -28,7 +30,7 @@ pub(crate) fn start(
     instance: Named<'_>,
     session: SessionId,
 ) {
-    if version(context) >= BENCH_LIMITS_SINCE {
+    if version(context) >= PENALTY_LIMITS_SINCE {
         return;
     }
     let others = other_sessions(contenders, instance, session);
@@ -79,7 +81,7 @@ pub(super) fn defer_resignation(
     (name, id): Named<'_>,
     ticket: &Ticket,
 ) -> bool {
-    let defers = version(context) < BENCH_LIMITS_SINCE
+    let defers = version(context) < PENALTY_LIMITS_SINCE
         && is_penalized(contenders.instances.of(name), id)
         && contenders.front(name) == Some(ticket);
     if defers {

@@ -22,7 +22,7 @@ use super::index::{Member, Pool};
 use crate::contention::instances::{Known, is_penalized};
 
 /// How the slots of one name are spread at present.
-pub(super) struct Shares<'a> {
+pub(super) struct Distribution<'a> {
     /// The members that stay, sorted by instance.
     members: Vec<(&'a Bytes, &'a Member)>,
     instances: Vec<Instance>,
@@ -33,7 +33,7 @@ pub(super) struct Shares<'a> {
 }
 
 struct Instance {
-    /// Its part of [`Shares::members`]; never empty.
+    /// Its part of [`Distribution::members`]; never empty.
     members: Range<usize>,
     kept: usize,
     /// The slots that its members have been asked to give up, including members that are leaving.
@@ -41,7 +41,7 @@ struct Instance {
     is_penalized: bool,
 }
 
-impl<'a> Shares<'a> {
+impl<'a> Distribution<'a> {
     pub(super) fn of(pool: &'a Pool, known: &Known) -> Self {
         let mut all = Vec::from_iter(&pool.members);
         all.sort_by_key(|(_, it)| it.instance);

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{BENCH_LIMITS_SINCE, SLOT_MOVES_SINCE},
+    apply_version::{PENALTY_LIMITS_SINCE, SLOT_MOVES_SINCE},
     ids::LogTime,
     machine::Context,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    balance::Shares,
+    balance::Distribution,
     index::{Member, Pool},
     v7, v8,
 };
@@ -78,7 +78,7 @@ impl Pool {
             (it.gather_until_ms < context.now(), hash, it.joined)
         };
         match context.view().system.apply_version() {
-            BENCH_LIMITS_SINCE.. => Shares::of(self, known).receiver(owner, tie),
+            PENALTY_LIMITS_SINCE.. => Distribution::of(self, known).receiver(owner, tie),
             SLOT_MOVES_SINCE.. => v8::receiver(self, known, owner, tie),
             _ => v7::next_owner(self),
         }
@@ -95,7 +95,7 @@ impl Pool {
             return Some((first_gathered, Step::Grant(*index)));
         }
         let giver = match self.shares_by_instance() {
-            true => Shares::of(self, known).giver(),
+            true => Distribution::of(self, known).giver(),
             false => v8::giver(self, known),
         };
         Some((last_gathered, Step::StepDown(giver?.clone())))

@@ -47,7 +47,7 @@ use crate::queue::{
 
 /// Jobs grow little if they are at most 1/n larger than those that they follow. That allows for a
 /// longer queue name or time, but not for real growth. Changing it needs a new apply version.
-const PARTS_LITTLE: i64 = 8;
+const LITTLE_GROWTH_DIVISOR: i64 = 8;
 
 /// What a report has freed by finishing jobs, and the overhead that its follow-up jobs need.
 pub(super) struct Finished {
@@ -244,5 +244,5 @@ impl SpaceCheck<'_> {
 }
 
 fn little(freed: i64) -> i64 {
-    freed / PARTS_LITTLE
+    freed / LITTLE_GROWTH_DIVISOR
 }
