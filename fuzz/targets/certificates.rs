@@ -13,6 +13,7 @@ mod tls {
     pub mod certificate;
     pub mod chain;
     pub mod constraints;
+    pub mod elements;
     pub mod explain;
     pub mod names;
     pub mod pem;

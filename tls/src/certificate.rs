@@ -1,9 +1,8 @@
 //! Checks on a single certificate, at any position in a chain.
 
-use std::{collections::BTreeSet, iter};
+use std::collections::BTreeSet;
 
 use rustls::{CertificateError, Error, pki_types::UnixTime};
-use x509_parser::asn1_rs::{Any, Class};
 use x509_parser::oid_registry::OID_PKIX_AUTHORITY_INFO_ACCESS;
 use x509_parser::prelude::{
     FromDer as _, GeneralName, ParsedExtension, PolicyMapping, X509Certificate, X509Extension,
@@ -37,51 +36,12 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
     }
 }
 
-/// The DER elements that follow each other in `der`. An undecodable rest is a final `None`.
-///
-/// The parser ends some lists at their first malformed item, and reports no error. Counting the
-/// elements shows whether it has left any out.
-fn elements(mut der: &[u8]) -> impl Iterator<Item = Option<Any<'_>>> {
-    iter::from_fn(move || {
-        if der.is_empty() {
-            return None;
-        }
-        let (rest, element) = Any::from_der(der).ok().unzip();
-        der = rest.unwrap_or_default();
-        Some(element)
-    })
-}
-
-/// The items in a list of lists. An undecodable list counts as one undecodable item.
-pub(crate) fn items<'a>(lists: &Any<'a>) -> Vec<Option<Any<'a>>> {
-    let of_list = |list: Option<Any<'a>>| match list {
-        Some(list) => elements(list.data).collect(),
-        None => vec![None],
-    };
-    elements(lists.data).flat_map(of_list).collect()
-}
-
-/// Whether an attribute of a subject is undecodable, a common name (2.5.4.3) or an organization
-/// (2.5.4.10).
-fn may_identify(attribute: &Option<Any<'_>>) -> bool {
-    let kind = attribute.as_ref().and_then(|it| elements(it.data).next()?);
-    kind.is_none_or(|it| matches!(it.data, [0x55, 4, 3 | 10]))
-}
-
 /// The last common name is the user, so a subject that was read only in part may name another one.
 pub(crate) fn check_subject(leaf: &X509Certificate<'_>) -> Result<(), Error> {
-    let signed = elements(leaf.tbs_certificate.as_ref()).flatten();
-    let fields = signed.flat_map(|it| elements(it.data)).flatten();
-    // It follows the optional version, the serial number, the algorithm, the issuer and the dates.
-    let subject = fields
-        .skip_while(|it| it.class() != Class::Universal)
-        .nth(4);
-    let read =
-        leaf.subject().iter_common_name().count() + leaf.subject().iter_organization().count();
-    if subject.is_some_and(|it| items(&it).into_iter().filter(may_identify).count() == read) {
-        return Ok(());
+    match names::of_subject(leaf) {
+        Some(_) => Ok(()),
+        None => Err(reissue(leaf, "has a malformed subject", "with a valid one")),
     }
-    Err(reissue(leaf, "has a malformed subject", "with a valid one"))
 }
 
 /// Runs all checks that are independent of the time and of other certificates.

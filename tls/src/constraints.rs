@@ -12,7 +12,8 @@ use x509_parser::prelude::{
 };
 
 use crate::{
-    certificate::{is_understood, items},
+    certificate::is_understood,
+    elements::items,
     explain::reissue,
     names::{alternative_names, ip},
 };

@@ -13,6 +13,7 @@ mod certificate;
 mod chain;
 mod connector;
 mod constraints;
+mod elements;
 mod explain;
 #[cfg(feature = "issue")]
 pub mod issue;

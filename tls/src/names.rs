@@ -3,9 +3,12 @@
 use std::net::IpAddr;
 
 use x509_parser::{
-    asn1_rs::Tag,
+    asn1_rs::{Class, Oid, Tag},
+    oid_registry::{OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME},
     prelude::{AttributeTypeAndValue, FromDer as _, GeneralName, X509Certificate},
 };
+
+use crate::elements::{elements, items};
 
 /// The identity that a certificate was issued to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,12 +30,7 @@ impl Names {
     }
 
     pub(crate) fn of(certificate: &X509Certificate<'_>) -> Self {
-        let subject = certificate.subject();
-        let mut names = Self {
-            common_name: subject.iter_common_name().last().and_then(text),
-            organization: subject.iter_organization().last().and_then(text),
-            ..Self::default()
-        };
+        let mut names = of_subject(certificate).unwrap_or_default();
         for name in alternative_names(certificate) {
             match name {
                 GeneralName::DNSName(name) => names.dns.push((*name).to_owned()),
@@ -59,6 +57,31 @@ impl Names {
             Err(_) => self.dns.iter().any(|pattern| matches(pattern, host)),
         }
     }
+}
+
+/// The common name and the organization. `None` if a part of the subject is undecodable that is, or
+/// may be, one of those.
+pub(crate) fn of_subject(certificate: &X509Certificate<'_>) -> Option<Names> {
+    let signed = elements(certificate.tbs_certificate.as_ref()).flatten();
+    let fields = signed.flat_map(|it| elements(it.data)).flatten();
+    // It follows the optional version, the serial number, the algorithm, the issuer and the dates.
+    let subject = fields
+        .skip_while(|it| it.class() != Class::Universal)
+        .nth(4)?;
+    let mut names = Names::default();
+    for attribute in items(&subject) {
+        let mut parts = elements(attribute?.data);
+        let kind = Oid::new(parts.next()??.data.into());
+        let name = if kind == OID_X509_COMMON_NAME {
+            &mut names.common_name
+        } else if kind == OID_X509_ORGANIZATION_NAME {
+            &mut names.organization
+        } else {
+            continue;
+        };
+        *name = Some(text(&AttributeTypeAndValue::new(kind, parts.next()??))?);
+    }
+    Some(names)
 }
 
 /// A wildcard matches exactly one label, the first.
