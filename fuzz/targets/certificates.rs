@@ -58,7 +58,7 @@ use crate::{
     input::{KEYS, NOW, TRUSTED, WITHHELD, to_pem},
     tls::{
         certificate::{self, parse},
-        chain, constraints, explain,
+        chain, constraints, elements, explain,
         names::{self, Names},
         pem, reloading,
         revocation::{self, Revoked},

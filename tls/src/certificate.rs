@@ -36,7 +36,7 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
     }
 }
 
-/// The last common name is the user, so a subject that was read only in part may name another one.
+/// The last common name is the user, so a malformed part of the subject could hide the real one.
 pub(crate) fn check_subject(leaf: &X509Certificate<'_>) -> Result<(), Error> {
     match names::of_subject(leaf) {
         Some(_) => Ok(()),

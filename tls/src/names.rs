@@ -4,11 +4,15 @@ use std::net::IpAddr;
 
 use x509_parser::{
     asn1_rs::{Class, Oid, Tag},
-    oid_registry::{OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME},
     prelude::{AttributeTypeAndValue, FromDer as _, GeneralName, X509Certificate},
 };
 
-use crate::elements::{elements, items};
+use crate::elements::elements;
+
+/// The encoded OID 2.5.4.3.
+const COMMON_NAME: &[u8] = &[0x55, 4, 3];
+/// The encoded OID 2.5.4.10.
+const ORGANIZATION: &[u8] = &[0x55, 4, 10];
 
 /// The identity that a certificate was issued to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,29 +63,38 @@ impl Names {
     }
 }
 
-/// The common name and the organization. `None` if a part of the subject is undecodable that is, or
-/// may be, one of those.
+/// Reads the common name and the organization, and no hosts. Returns `None` if either is malformed,
+/// or if an attribute's type is undecodable, since that attribute may be one of them.
 pub(crate) fn of_subject(certificate: &X509Certificate<'_>) -> Option<Names> {
+    let mut names = Names::default();
+    for set in elements(raw_subject(certificate)?) {
+        let set = set?;
+        for attribute in elements(set.data) {
+            let attribute = attribute?;
+            let mut parts = elements(attribute.data);
+            let kind = parts.next()??;
+            let name = match kind.data {
+                COMMON_NAME => &mut names.common_name,
+                ORGANIZATION => &mut names.organization,
+                _ => continue,
+            };
+            if [set.tag(), attribute.tag(), kind.tag()] != [Tag::Set, Tag::Sequence, Tag::Oid] {
+                return None;
+            }
+            let oid = Oid::new(kind.data.into());
+            *name = Some(text(&AttributeTypeAndValue::new(oid, parts.next()??))?);
+        }
+    }
+    Some(names)
+}
+
+/// The encoded contents of the subject, which the parser may have [cut short](crate::elements).
+fn raw_subject<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a [u8]> {
     let signed = elements(certificate.tbs_certificate.as_ref()).flatten();
     let fields = signed.flat_map(|it| elements(it.data)).flatten();
     // It follows the optional version, the serial number, the algorithm, the issuer and the dates.
-    let subject = fields
-        .skip_while(|it| it.class() != Class::Universal)
-        .nth(4)?;
-    let mut names = Names::default();
-    for attribute in items(&subject) {
-        let mut parts = elements(attribute?.data);
-        let kind = Oid::new(parts.next()??.data.into());
-        let name = if kind == OID_X509_COMMON_NAME {
-            &mut names.common_name
-        } else if kind == OID_X509_ORGANIZATION_NAME {
-            &mut names.organization
-        } else {
-            continue;
-        };
-        *name = Some(text(&AttributeTypeAndValue::new(kind, parts.next()??))?);
-    }
-    Some(names)
+    let mut fields = fields.skip_while(|it| it.class() != Class::Universal);
+    Some(fields.nth(4)?.data)
 }
 
 /// A wildcard matches exactly one label, the first.

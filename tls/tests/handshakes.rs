@@ -690,6 +690,10 @@ async fn a_subject_is_not_cut_short_at_a_malformed_part() {
         ),
         // The name is longer than its attribute.
         (b"\x31\0\x31\x0e\x30\x0c\x06\x03\x55\x04\x03\x0c\x06", None),
+        // The set, the attribute and its type, each with a wrong tag.
+        (b"\x30\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07..", None),
+        (b"\x31\x10\x04\x0e\x06\x03\x55\x04\x03\x0c\x07..", None),
+        (b"\x31\x10\x30\x0e\x04\x03\x55\x04\x03\x0c\x07..", None),
     ] {
         let mut changed = der(&client.cert);
         let end = changed.windows(5).position(|it| it == b"alice").unwrap();
