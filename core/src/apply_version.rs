@@ -141,7 +141,7 @@ pub const PAYLOADS_SINCE: u32 = 7;
 pub const MARKS_SINCE: u32 = 8;
 /// When many timers are due, primitives and queues take turns.
 pub(crate) const TIMER_TURNS_SINCE: u32 = 8;
-/// Instances that fail are penalized.
+/// Instances that fail get a penalty, which users and released names call the bench.
 #[doc(hidden)]
 pub const BENCH_SINCE: u32 = 8;
 /// Slots can be transferred and drained. Balancing takes the oldest grant, and a hash breaks ties.

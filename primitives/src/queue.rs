@@ -3,8 +3,8 @@
 //! **Rules.**
 //! - Jobs run by descending priority, and in FIFO order within a priority. Jobs that name the same
 //!   *group*, such as a customer, start in FIFO order regardless of priority, and by default one at
-//!   a time. A queue's settings can make its groups take turns, let priorities apply within a group,
-//!   or make a dead job halt its group.
+//!   a time. A queue's settings can make its groups take turns, let priorities apply within a
+//!   group, or make a dead job halt its group.
 //! - A job can be held until batches of other jobs have finished. A job with a unique key can be
 //!   replaced, and then runs again even if it was claimed.
 //! - A claim has a token. A worker can complete, fail or extend a job only while its claim is

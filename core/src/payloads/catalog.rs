@@ -147,7 +147,7 @@ impl Catalog {
         }
     }
 
-    /// Records the outcome of a read at a location. Returns false if the payload has left that location.
+    /// Records the outcome of a read at a location. Returns false if the payload has moved.
     pub(super) fn note_read(
         &mut self,
         id: PayloadId,

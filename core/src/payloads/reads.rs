@@ -79,8 +79,8 @@ impl Store {
         self.find(first.iter().copied())
     }
 
-    /// Reads the missing payloads that have a location again, and so finds those that are intact after
-    /// all. Blocks.
+    /// Reads the missing payloads that have a location again, and so finds those that are intact
+    /// after all. Blocks.
     pub fn reread_corrupt(&self) {
         let mut after = 0;
         while let ids @ [.., last] = &self.missing_after(after)[..] {

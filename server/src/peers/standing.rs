@@ -20,10 +20,10 @@
 //! member grants a membership request only if it finds the sender's ID at the sender's address.
 //!
 //! Only a voter's word makes a leader [`Leader::Reported`]. A learner does not notice that its
-//! leader has gone silent, and a member before 0.1.5 does not say whether it has a leader, so theirs
-//! is only [`Leader::Presumed`]. That is enough for a starting server to join their cluster, or to
-//! wait because of it. A running sole voter stops if it finds another cluster on its list, and that
-//! drastic step needs a reported leader.
+//! leader has gone silent, and a member before 0.1.5 does not say whether it has a leader, so
+//! theirs is only [`Leader::Presumed`]. That is enough for a starting server to join their cluster,
+//! or to wait because of it. A running sole voter stops if it finds another cluster on its list,
+//! and that drastic step needs a reported leader.
 //!
 //! The rules themselves are in [`conclave_core::cluster_formation`].
 

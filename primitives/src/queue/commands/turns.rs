@@ -3,8 +3,8 @@
 //! One customer enqueues a thousand jobs, and then another enqueues one. In FIFO order, the second
 //! would wait for all thousand. A fair queue therefore serves its groups round-robin. A group's
 //! *turn* is the logical time of its latest claim, and the group's next job ranks as if it had been
-//! enqueued no earlier than that. With jobs 1, 2 and 3 in group A, job 4 in B, and one worker, these
-//! are the jobs that can be claimed, in their order:
+//! enqueued no earlier than that. With jobs 1, 2 and 3 in group A, job 4 in B, and one worker,
+//! these are the jobs that can be claimed, in their order:
 //!
 //! ```text
 //! event                 A's turn                      claim order
