@@ -13,7 +13,7 @@ use x509_parser::prelude::{
 
 use crate::{
     certificate::is_understood,
-    elements::items,
+    elements::elements,
     explain::reissue,
     names::{alternative_names, ip},
 };
@@ -77,7 +77,9 @@ fn count_encoded(ca: &X509Certificate<'_>) -> Option<usize> {
         .get_extension_unique(&OID_X509_EXT_NAME_CONSTRAINTS)
         .ok()??;
     let (_, lists) = Any::from_der(extension.value).ok()?;
-    Some(items(&lists).len())
+    elements(lists.data)
+        .map(|list| Some(elements(list?.data).count()))
+        .sum()
 }
 
 fn is_allowed(

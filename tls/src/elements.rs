@@ -2,7 +2,7 @@
 //!
 //! The parser ends some lists at their first malformed item, and reports no error. It reads the
 //! subject `CN=root, (an empty set), CN=alice` as `CN=root`, although the last name is the user.
-//! These functions instead return every element, and `None` for what they cannot decode.
+//! [`elements`] instead returns every element, and `None` for what it cannot decode.
 
 use std::iter;
 
@@ -18,13 +18,4 @@ pub(crate) fn elements(mut der: &[u8]) -> impl Iterator<Item = Option<Any<'_>>> 
         der = rest.unwrap_or_default();
         Some(element)
     })
-}
-
-/// The items in a list of lists. An undecodable list counts as one undecodable item.
-pub(crate) fn items<'a>(lists: &Any<'a>) -> Vec<Option<Any<'a>>> {
-    let of_list = |list: Option<Any<'a>>| match list {
-        Some(list) => elements(list.data).collect(),
-        None => vec![None],
-    };
-    elements(lists.data).flat_map(of_list).collect()
 }

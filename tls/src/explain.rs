@@ -7,7 +7,7 @@ use rustls::{
 };
 use x509_parser::{prelude::X509Certificate, time::ASN1Time};
 
-use crate::Names;
+use crate::names;
 
 /// Rejects the peer's certificate with a reason that [`explain`] returns.
 pub(crate) fn rejected(reason: &str) -> RustlsError {
@@ -17,8 +17,10 @@ pub(crate) fn rejected(reason: &str) -> RustlsError {
 
 /// Rejects a certificate, with advice on how to reissue it.
 pub(crate) fn reissue(certificate: &X509Certificate<'_>, fault: &str, fix: &str) -> RustlsError {
+    // Not `Names`, which has no name if any part of the subject is malformed.
+    let readable = certificate.subject().iter_common_name();
+    let name = readable.filter_map(names::text).last().unwrap_or_default();
     // The name is untrusted input, and ends up in logs and terminals.
-    let name = Names::of(certificate).common_name.unwrap_or_default();
     let name = name.escape_debug().to_string();
     rejected(&format!(
         "the certificate `CN={name:.64}` {fault:.300}; reissue it {fix}"

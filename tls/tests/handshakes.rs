@@ -703,6 +703,11 @@ async fn a_subject_is_not_cut_short_at_a_malformed_part() {
         let (dialled, accepted) = sockets().await;
         let connected = client.connect("localhost".try_into().unwrap(), dialled);
         let (accepted, _) = tokio::join!(accepting.accept(accepted), connected);
+        if let Err(error) = &accepted {
+            let reason = explain(error).unwrap();
+            assert!(reason.contains("has a malformed subject"), "{reason}");
+            assert!(!reason.contains("`CN=`"), "{reason}");
+        }
         let name = accepted.ok().map(|it| it.common_name().unwrap());
         assert_eq!(name.as_deref(), user);
     }
