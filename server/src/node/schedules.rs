@@ -203,6 +203,7 @@ mod tests {
         assert_next(&declared("0 0 */2 * 1", ""), NOON, odd_mondays);
         assert_next(&declared("0 0 0 */2 * mon", ""), NOON, odd_mondays);
         assert_eq!(declared("0 0 */19 * +1/04", "").cron, "0 0 */19 * +1-6/04");
+        assert_next(&declared("0 0 */2 * +mon/7", ""), NOON, odd_mondays);
         let either = ["2026-03-29T00:00Z", "2026-03-30T00:00Z"];
         assert_next(&declared("0 0 29 * 1", ""), NOON, either);
         assert_next(&stored("0 0 */2 * 1", "", 0), NOON, either);

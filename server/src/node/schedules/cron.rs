@@ -105,9 +105,10 @@ fn stepped(part: &str, (name, lowest, highest): (&str, u32, u32)) -> Result<Stri
              instead"
         ));
     }
+    let unsigned = range.strip_prefix('+').unwrap_or(range);
     Ok(match range.parse::<u32>() {
         Ok(start) if start <= highest => format!("{start}-{highest}/{step}"),
-        Err(_) if !range.is_empty() && range.chars().all(char::is_alphabetic) => {
+        Err(_) if !unsigned.is_empty() && unsigned.chars().all(char::is_alphabetic) => {
             format!("{range}-{highest}/{step}")
         }
         _ => part.to_owned(),
