@@ -76,8 +76,8 @@ Stop all old servers first. With --initial-cluster, run this once for each membe
 file and the same flags, apart from its name, URL and directory. Without it, the result is a cluster
 of one: run it on ONE machine only, and let the others join with empty directories.
 
-Keys keep their revisions. New revisions, tokens and timestamps continue from the clock, and so above
-those of the old cluster. Leases are preserved; other sessions end.
+Keys keep their revisions. New revisions, tokens and timestamps continue from the clock, and so
+above those of the old cluster. Leases are preserved; other sessions end.
 
 A snapshot of 0.1.2 or later keeps its apply version if a member starts with --hold-upgrade,
 except with --keep-revisions or --min-timestamp.

@@ -19,9 +19,9 @@ use conclave_client::{
 use serde_json::{Value, json};
 
 pub(crate) const STATUS_HELP: &str = "\
-Exit code 0 if any server responds, 69 if none does. A server that is not ready reports
-why, and which members are missing. --check runs the /readyz checks, and also fails
-if the endpoints belong to different clusters.
+Exit code 0 if any server reports its status, 69 if none responds, otherwise 1. A server that is
+not ready reports why, and which members are missing. --check runs the /readyz checks, and also
+fails if the endpoints belong to different clusters.
 
 APPLY_VERSION is the apply version in force. During an upgrade, a note lists each member's version.
 ALARMS shows NOSPACE or LOWSPACE while writes are rejected for lack of space, and a note says why.
