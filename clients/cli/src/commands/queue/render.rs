@@ -373,7 +373,6 @@ fn stage(info: &JobInfo) -> String {
     match (info.status(), left) {
         _ if info.cancelled => "cancelled".to_owned(),
         _ if info.result_dropped => "done, result dropped".to_owned(),
-        (JobStatus::Ready, _) if info.suspect => "ready, suspect".to_owned(),
         (JobStatus::Ready, _) => "ready".to_owned(),
         (JobStatus::Blocked, _) => "after its group".to_owned(),
         (JobStatus::Delayed, left) => format!("in {}", left.unwrap_or_default()),

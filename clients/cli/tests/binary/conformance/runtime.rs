@@ -153,7 +153,7 @@ pub async fn suspects_waiting(subject: &Subject) {
     jobs(client, "q", (1, 2)).await;
     let shown = || async {
         let listed = scene.cluster.run(["queue", "peek", "q"]).await.stdout;
-        listed.contains("ready, suspect").then_some(())
+        listed.contains("ready, suspect: at most").then_some(())
     };
     eventually("a job that is shown as a suspect", shown).await;
     let listed = scene.cluster.run(["queue", "list"]).await.stdout;
