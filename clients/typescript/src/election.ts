@@ -63,7 +63,7 @@ export class Election {
    * `serve` must return once `leadership.signal` is aborted: the term has ended, or `signal` has stopped
    * the loop. No term begins before that. If `serve` returns or throws earlier, this resigns and does
    * the same, except that it campaigns again after an error of an outage, such as `Unavailable`.
-   * If it throws before it is stepping down, servers of 0.1.5 bench a `value` that has a priority.
+   * If it twice throws before it is stepping down, the cluster benches a `value` that has a priority.
    *
    * A request to step down does not abort that signal; see `Leadership.steppingDown`. This then awaits
    * `serve`, logs its error if it has one, resigns and campaigns again.

@@ -60,7 +60,11 @@ async def adrain(
     queues: str | Sequence[str] | None = None,
     max_attempts: int = 1000,
 ) -> Drained:
-    """`drain` for an async test. Async handlers run on the current loop, and others in threads."""
+    """`drain` for an async test.
+
+    A queue of `conclave.aio` needs an async handler, which runs on the current loop, as async tasks
+    do. Blocking tasks, and the handler of a blocking queue, run in threads.
+    """
     return await _drain(source, handler, queues, max_attempts, ThreadHandlers)
 
 

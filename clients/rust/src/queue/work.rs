@@ -53,8 +53,8 @@ const TRANSIENT_REASONS: [&str; 4] = [
 /// their next `await`. A handler that blocks its thread cannot be dropped; the worker replaces it
 /// for as long as the runtime has other threads.
 ///
-/// The cluster gives a session only one job at a time that may have crashed its previous worker,
-/// so such a job costs the others few attempts. That needs all members to run 0.1.5 or later.
+/// The cluster limits how many jobs a session gets at once that may have crashed their previous
+/// worker, so they cost the others few attempts. That needs all members to run 0.1.5 or later.
 ///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
