@@ -72,7 +72,7 @@ fn check_fields(certificate: &X509Certificate<'_>) -> Result<(), Error> {
         ("has a negative serial number", "with a positive one")
     } else if certificate.extensions_map().is_err() {
         ("has a duplicate extension", "without the duplicate")
-    } else if subject.any(|attribute| names::text(attribute).is_none()) {
+    } else if subject.any(|it| names::text(it.attr_value()).is_none()) {
         ("has an invalid string in its subject", "with UTF8String")
     } else if alternative_names(certificate).iter().any(is_malformed) {
         ("has a malformed subjectAltName", "with ASCII names")

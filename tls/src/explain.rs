@@ -17,11 +17,16 @@ pub(crate) fn rejected(reason: &str) -> RustlsError {
 
 /// Rejects a certificate, with advice on how to reissue it.
 pub(crate) fn reissue(certificate: &X509Certificate<'_>, fault: &str, fix: &str) -> RustlsError {
-    // Not `Names`, which has no name if any part of the subject is malformed.
-    let readable = certificate.subject().iter_common_name();
-    let name = readable.filter_map(names::text).last().unwrap_or_default();
+    let name = match names::of_subject(certificate) {
+        Some(names) => names.common_name,
+        // A malformed subject names no user, but its readable part still identifies the certificate.
+        None => {
+            let mut readable = certificate.subject().iter_common_name();
+            readable.find_map(|it| names::text(it.attr_value()))
+        }
+    };
     // The name is untrusted input, and ends up in logs and terminals.
-    let name = name.escape_debug().to_string();
+    let name = name.unwrap_or_default().escape_debug().to_string();
     rejected(&format!(
         "the certificate `CN={name:.64}` {fault:.300}; reissue it {fix}"
     ))

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use x509_parser::{
-    asn1_rs::{Class, Oid, Tag},
-    prelude::{AttributeTypeAndValue, FromDer as _, GeneralName, X509Certificate},
+    asn1_rs::{Any, Class, Tag},
+    prelude::{FromDer as _, GeneralName, X509Certificate},
 };
 
 use crate::elements::elements;
@@ -81,8 +81,7 @@ pub(crate) fn of_subject(certificate: &X509Certificate<'_>) -> Option<Names> {
             if [set.tag(), attribute.tag(), kind.tag()] != [Tag::Set, Tag::Sequence, Tag::Oid] {
                 return None;
             }
-            let oid = Oid::new(kind.data.into());
-            *name = Some(text(&AttributeTypeAndValue::new(oid, parts.next()??))?);
+            *name = Some(text(&parts.next()??)?);
         }
     }
     Some(names)
@@ -119,16 +118,16 @@ pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {
         .ok()
 }
 
-/// Decodes an attribute of a distinguished name; `None` if it is not a valid string of its type.
-pub(crate) fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
-    let bytes = attribute.as_slice();
+/// Decodes a value in a distinguished name; `None` if it is not a valid string of its type.
+pub(crate) fn text(value: &Any<'_>) -> Option<String> {
+    let bytes = value.data;
     let latin_1 = |is_valid: fn(&u8) -> bool| {
         let chars = bytes
             .iter()
             .map(|byte| is_valid(byte).then_some(char::from(*byte)));
         chars.collect()
     };
-    match attribute.attr_value().tag() {
+    match value.tag() {
         Tag::Utf8String => String::from_utf8(bytes.to_vec()).ok(),
         Tag::T61String => latin_1(|_| true),
         Tag::Ia5String => latin_1(u8::is_ascii),

@@ -43,7 +43,9 @@ impl Revoked {
 
 /// A CRL may encode and order the CA's name differently from the certificate.
 fn normalized(name: &X509Name<'_>) -> Vec<String> {
-    let parts = name.iter_attributes().filter_map(names::text);
+    let parts = name
+        .iter_attributes()
+        .filter_map(|it| names::text(it.attr_value()));
     let mut parts: Vec<_> = parts.map(|part| part.to_lowercase()).collect();
     parts.sort();
     parts

@@ -705,8 +705,10 @@ async fn a_subject_is_not_cut_short_at_a_malformed_part() {
         let (accepted, _) = tokio::join!(accepting.accept(accepted), connected);
         if let Err(error) = &accepted {
             let reason = explain(error).unwrap();
-            assert!(reason.contains("has a malformed subject"), "{reason}");
-            assert!(!reason.contains("`CN=`"), "{reason}");
+            assert!(
+                reason.contains("`CN=root` has a malformed subject"),
+                "{reason}"
+            );
         }
         let name = accepted.ok().map(|it| it.common_name().unwrap());
         assert_eq!(name.as_deref(), user);
