@@ -16,7 +16,8 @@ type difference struct {
 }
 
 var onlyGoAccepts = []difference{
-	{"malformed DER that it skips", []string{"BadEncoding", "none of its certificates", "is malformed", "malformed subject"}},
+	{"malformed DER that it skips", []string{"BadEncoding", "none of its certificates", "is malformed"}},
+	{"an empty list of name constraints beside another", []string{"malformed name constraints"}},
 	{"a policy that Conclave would have to evaluate", []string{"maps anyPolicy", "requires an explicit policy"}},
 	{"a constraint that is neither critical nor supported", []string{"unsupported name constraints"}},
 	{"an empty domain under name constraints", []string{"@), which", "DNSName(), which"}},
