@@ -37,7 +37,7 @@ const SUBSTITUTES: [(&str, &str); 6] = [
     ("enable --now --no-block", "start"),
     ("enable --now", "start"),
     ("disable --now", "stop"),
-    ("apt install -y --allow-downgrades", "apt install -y"),
+    (" --allow-downgrades -o Dpkg::Options::=--force-confold", ""),
     ("apt install -y", "install"),
     ("conclave_*.deb", "conclave /usr/bin/conclave"),
 ];
