@@ -21,8 +21,10 @@ pub(crate) fn reissue(certificate: &X509Certificate<'_>, fault: &str, fix: &str)
         Some(names) => names.common_name,
         // A malformed subject names no user, but its readable part still identifies the certificate.
         None => {
-            let mut readable = certificate.subject().iter_common_name();
-            readable.find_map(|it| names::text(it.attr_value()))
+            let readable = certificate.subject().iter_common_name();
+            readable
+                .filter_map(|it| names::text(it.attr_value()))
+                .last()
         }
     };
     // The name is untrusted input, and ends up in logs and terminals.

@@ -715,6 +715,47 @@ async fn a_subject_is_not_cut_short_at_a_malformed_part() {
     }
 }
 
+#[tokio::test]
+async fn a_rejection_names_the_last_common_name() {
+    let (files, authority) = (Files::new(), Authority::new("own"));
+    let ca = files.write("ca.pem", &authority.pem);
+    let server = files.signed(&authority, "server", |_| ());
+    let client = files.signed(&authority, "root", |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        let name = &mut params.distinguished_name;
+        name.push(DnType::LocalityName, "..alice");
+        name.push(DnType::OrganizationName, "team_a");
+    });
+    let accepting = acceptor(&server, Some(trusting(&ca)));
+    for (name, organization_tag, fault) in [
+        // The name follows an empty set.
+        (
+            b"\x31\0\x31\x0e\x30\x0c\x06\x03\x55\x04\x03\x0c\x05",
+            0x0c,
+            "`CN=alice` is not valid for this purpose",
+        ),
+        // The organization is a PrintableString, which cannot contain an underscore.
+        (
+            b"\x31\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07..",
+            0x13,
+            "`CN=..alice`",
+        ),
+    ] {
+        let mut changed = der(&client.cert);
+        let end = changed.windows(5).position(|it| it == b"alice").unwrap();
+        changed[end - name.len()..end].copy_from_slice(name);
+        let organization = changed.windows(6).position(|it| it == b"team_a").unwrap();
+        changed[organization - 2] = organization_tag;
+        let own = presenting(signed_again(changed, &authority), &client.key);
+        let client = stock_client(&rustls::version::TLS13, &ca, own);
+        let (dialled, accepted) = sockets().await;
+        let connected = client.connect("localhost".try_into().unwrap(), dialled);
+        let (accepted, _) = tokio::join!(accepting.accept(accepted), connected);
+        let reason = explain(&accepted.err().unwrap()).unwrap();
+        assert!(reason.contains(fault), "{reason}");
+    }
+}
+
 /// Replaces the signature with a valid one. Their length varies, so this waits for one that fits.
 fn signed_again(mut der: Vec<u8>, authority: &Authority) -> Vec<u8> {
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
