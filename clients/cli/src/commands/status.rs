@@ -19,9 +19,9 @@ use conclave_client::{
 use serde_json::{Value, json};
 
 pub(crate) const STATUS_HELP: &str = "\
-Exit code 0 if any server reports its status, 69 if none responds, otherwise 1. A server that is
-not ready reports why, and which members are missing. --check runs the /readyz checks, and also
-fails if the endpoints belong to different clusters.
+Exit code 0 if any server reports its status. Otherwise it is 1 if one rejects the request, or else
+69. A server that is not ready reports why, and which members are missing. --check runs the /readyz
+checks, and also fails if the endpoints belong to different clusters.
 
 APPLY_VERSION is the apply version in force. During an upgrade, a note lists each member's version.
 ALARMS shows NOSPACE or LOWSPACE while writes are rejected for lack of space, and a note says why.
@@ -40,7 +40,7 @@ const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 /// What every release before 0.1.3 reports as its version.
 const LEGACY_VERSION: &str = "0.1.0";
 
-/// `conclave status`. Fails only if no server responds.
+/// `conclave status`. Fails only if no server reports its status.
 pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
     let client = connect(&global)?;
     let (servers, probes) = tokio::join!(client.status(), client.readiness());
