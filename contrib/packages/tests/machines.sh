@@ -82,7 +82,11 @@ on() {
         enter "$name" "$2" &>"$scratch/output" && continue
         printf 'this failed on %s:\n%s\n' "$name" "$2"
         tail -n 30 "$scratch/output"
-        enter "$name" 'journalctl -u conclave -n 20 -o cat'
+        # The cause is often on another machine.
+        for name in "${!init[@]}"; do
+            printf '\nthe log of %s:\n' "$name"
+            enter "$name" 'journalctl -u conclave -n 20 -o cat'
+        done
         exit 1
     done >&2
 }
