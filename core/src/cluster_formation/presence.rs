@@ -102,7 +102,8 @@ impl View {
     /// Whether this can be the cluster that `list` means.
     ///
     /// A member that sends no list gets the benefit of the doubt, because its cluster configuration
-    /// may have the name or the address of its first start.
+    /// may have the name or the address of its first start. A member that was added and has not
+    /// started has no name yet, so its address is enough.
     pub fn is_related_to(&self, list: &[Listed]) -> bool {
         let mut seats = self.roster.seats.values();
         let is_seated = seats.any(|seat| {
@@ -110,7 +111,7 @@ impl View {
                 let (has_name, has_address) = (seat.name == it.name, seat.peer_url == it.peer_url);
                 match self.list.is_empty() {
                     true => has_name || has_address || seat.name == DEFAULT_NAME,
-                    false => has_name && has_address,
+                    false => has_address && (has_name || seat.name.is_empty()),
                 }
             })
         });

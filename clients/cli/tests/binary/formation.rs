@@ -351,6 +351,20 @@ async fn a_founder_with_an_outdated_list_yields_to_its_former_cluster() {
 
 #[tokio::test]
 #[ignore = ".ci/run formation"]
+async fn an_added_member_joins_although_its_list_spells_the_others_differently() {
+    let mut cluster = servers("formation-spelling", 2);
+    start_all(&mut cluster, 1, "").await;
+    let members = list(&cluster, &[0, 1]).replacen("127.0.0.1", "localhost", 1);
+    cluster.spawn_with(1, &[&members]);
+    logs(&cluster, 1, "which has no entry of this list").await;
+    let url = format!("http://127.0.0.1:{}", cluster.ports(1).1);
+    let add = format!("member add n1 --learner --peer-urls {url}");
+    ok(&cluster, &add).await;
+    learner_serves(&cluster).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run formation"]
 async fn a_renamed_member_replaces_itself_and_deletes_the_packs_that_outlived_it() {
     let mut cluster = servers("formation-renamed", 3);
     let first = list(&cluster, &[0]).replace("n0", "old");
