@@ -99,19 +99,20 @@ impl View {
         self.process != 0
     }
 
-    /// Whether this can be the cluster that `list` means.
+    /// Whether this can be the cluster that the server `name` means with its `list`.
     ///
     /// A member that sends no list gets the benefit of the doubt, because its cluster configuration
-    /// may have the name or the address of its first start. A member that was added and has not
-    /// started has no name yet, so its address is enough.
-    pub fn is_related_to(&self, list: &[Listed]) -> bool {
+    /// may have the name or the address of its first start. If the server itself was added, and
+    /// has not joined, it has no name in the cluster yet, so its address is enough.
+    pub fn is_related_to(&self, name: &str, list: &[Listed]) -> bool {
         let mut seats = self.roster.seats.values();
         let is_seated = seats.any(|seat| {
             list.iter().any(|it| {
                 let (has_name, has_address) = (seat.name == it.name, seat.peer_url == it.peer_url);
+                let awaits_server = seat.name.is_empty() && it.name == name;
                 match self.list.is_empty() {
                     true => has_name || has_address || seat.name == DEFAULT_NAME,
-                    false => has_address && (has_name || seat.name.is_empty()),
+                    false => has_address && (has_name || awaits_server),
                 }
             })
         });

@@ -352,14 +352,17 @@ async fn a_founder_with_an_outdated_list_yields_to_its_former_cluster() {
 #[tokio::test]
 #[ignore = ".ci/run formation"]
 async fn an_added_member_joins_although_its_list_spells_the_others_differently() {
-    let mut cluster = servers("formation-spelling", 2);
+    let mut cluster = servers("formation-spelling", 3);
     start_all(&mut cluster, 1, "").await;
-    let members = list(&cluster, &[0, 1]).replacen("127.0.0.1", "localhost", 1);
-    cluster.spawn_with(1, &[&members]);
-    logs(&cluster, 1, "which has no entry of this list").await;
     let url = format!("http://127.0.0.1:{}", cluster.ports(1).1);
     let add = format!("member add n1 --learner --peer-urls {url}");
     ok(&cluster, &add).await;
+    let members = list(&cluster, &[0, 1, 2]).replacen("127.0.0.1", "localhost", 1);
+    // That says nothing about another server with the same list.
+    cluster.spawn_with(2, &[&members]);
+    logs(&cluster, 2, "which has no entry of this list").await;
+    cluster.kill(2);
+    cluster.spawn_with(1, &[&members]);
     learner_serves(&cluster).await;
 }
 

@@ -84,7 +84,10 @@ impl ListedServer<'_> {
         };
         // Read only now, since the server may have joined while it was asked.
         let own = halt::identity(self.context);
-        let is_related = view.is_related_to(&self.context.settings.extra.list);
+        let is_related = view.is_related_to(
+            &self.context.settings.name,
+            &self.context.settings.extra.list,
+        );
         if is_related && own.yields_to(&view, peers.has_started()) {
             tracing::error!(
                 server = self.entry.0,

@@ -25,9 +25,9 @@ pub(super) struct Round {
 
 impl Round {
     pub(super) async fn ask(dialler: &Dialler, local: &LocalState, within: Duration) -> Self {
-        let entries = local.entries();
+        let (name, entries) = (&local.settings.name, local.entries());
         let asked = (local.list.iter())
-            .map(|it| time::timeout(within, membership::ask(dialler, &it.1, &entries)));
+            .map(|it| time::timeout(within, membership::ask(dialler, &it.1, name, &entries)));
         let responses = join_all(asked).await.into_iter().map(|it| match it {
             Ok(Ok((presence, understands_requests))) => (presence, Ok(understands_requests)),
             Ok(Err(error)) => (Presence::Silent, Err(error.to_string())),
