@@ -77,15 +77,15 @@ enter() {
 
 # Runs commands as root on each of these machines, such as "a b".
 on() {
-    local name
+    local name machine
     for name in $1; do
         enter "$name" "$2" &>"$scratch/output" && continue
         printf 'this failed on %s:\n%s\n' "$name" "$2"
         tail -n 30 "$scratch/output"
         # The cause is often on another machine.
-        for name in "${!init[@]}"; do
-            printf '\nthe log of %s:\n' "$name"
-            enter "$name" 'journalctl -u conclave -n 20 -o cat'
+        for machine in "${!init[@]}"; do
+            printf '\nthe log of %s:\n' "$machine"
+            enter "$machine" 'journalctl -u conclave -n 20 -o cat'
         done
         exit 1
     done >&2
