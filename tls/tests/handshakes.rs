@@ -677,40 +677,48 @@ async fn a_subject_is_not_cut_short_at_a_malformed_part() {
         // A last common name replaces the locality.
         (
             b"\x31\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07..",
-            Some("..alice"),
+            Ok("..alice"),
         ),
         // The parser stops at the empty set before that name, or before a locality.
         (
             b"\x31\0\x31\x0e\x30\x0c\x06\x03\x55\x04\x03\x0c\x05",
-            Some("alice"),
+            Ok("alice"),
         ),
         (
             b"\x31\0\x31\x0e\x30\x0c\x06\x03\x55\x04\x07\x0c\x05",
-            Some("root"),
+            Ok("root"),
         ),
         // The name is longer than its attribute.
-        (b"\x31\0\x31\x0e\x30\x0c\x06\x03\x55\x04\x03\x0c\x06", None),
+        (
+            b"\x31\0\x31\x0e\x30\x0c\x06\x03\x55\x04\x03\x0c\x06",
+            Err("root"),
+        ),
         // The set, the attribute and its type, each with a wrong tag.
-        (b"\x30\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07..", None),
-        (b"\x31\x10\x04\x0e\x06\x03\x55\x04\x03\x0c\x07..", None),
-        (b"\x31\x10\x30\x0e\x04\x03\x55\x04\x03\x0c\x07..", None),
+        (
+            b"\x30\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07..",
+            Err("root"),
+        ),
+        (
+            b"\x31\x10\x04\x0e\x06\x03\x55\x04\x03\x0c\x07..",
+            Err("root"),
+        ),
+        (
+            b"\x31\x10\x30\x0e\x04\x03\x55\x04\x03\x0c\x07..",
+            Err("..alice"),
+        ),
     ] {
         let mut changed = der(&client.cert);
         let end = changed.windows(5).position(|it| it == b"alice").unwrap();
         changed[end - last.len()..end].copy_from_slice(last);
         let own = presenting(signed_again(changed, &authority), &client.key);
         let client = stock_client(&rustls::version::TLS13, &ca, own);
-        let (dialled, accepted) = sockets().await;
-        let connected = client.connect("localhost".try_into().unwrap(), dialled);
-        let (accepted, _) = tokio::join!(accepting.accept(accepted), connected);
-        if let Err(error) = &accepted {
-            let reason = explain(error).unwrap();
-            // The parser reads past some of the wrong tags.
-            let names = |name| reason.contains(&format!("`CN={name}` has a malformed subject"));
-            assert!(names("root") || names("..alice"), "{reason}");
+        match (user_of(client, &accepting).await, user) {
+            (Err(reason), Err(name)) => {
+                let fault = format!("`CN={name}` has a malformed subject");
+                assert!(reason.contains(&fault), "{reason}");
+            }
+            (found, user) => assert_eq!(found.as_deref().map_err(String::as_str), user),
         }
-        let name = accepted.ok().map(|it| it.common_name().unwrap());
-        assert_eq!(name.as_deref(), user);
     }
 }
 
@@ -747,12 +755,18 @@ async fn a_rejection_names_the_last_common_name() {
         changed[organization - 2] = organization_tag;
         let own = presenting(signed_again(changed, &authority), &client.key);
         let client = stock_client(&rustls::version::TLS13, &ca, own);
-        let (dialled, accepted) = sockets().await;
-        let connected = client.connect("localhost".try_into().unwrap(), dialled);
-        let (accepted, _) = tokio::join!(accepting.accept(accepted), connected);
-        let reason = explain(&accepted.err().unwrap()).unwrap();
+        let reason = user_of(client, &accepting).await.unwrap_err();
         assert!(reason.contains(fault), "{reason}");
     }
+}
+
+/// The user that the server takes this client for, or why it rejects it.
+async fn user_of(client: TlsConnector, accepting: &Acceptor) -> Result<String, String> {
+    let (dialled, accepted) = sockets().await;
+    let connected = client.connect("localhost".try_into().unwrap(), dialled);
+    let (accepted, _) = tokio::join!(accepting.accept(accepted), connected);
+    let stream = accepted.map_err(|error| explain(&error).unwrap())?;
+    Ok(stream.common_name().unwrap())
 }
 
 /// Replaces the signature with a valid one. Their length varies, so this waits for one that fits.
