@@ -673,7 +673,7 @@ async fn a_subject_is_not_cut_short_at_a_malformed_part() {
             .push(DnType::LocalityName, "..alice");
     });
     let accepting = acceptor(&server, Some(trusting(&ca)));
-    for (last, user) in [
+    for (last, expected) in [
         // A last common name replaces the locality.
         (
             b"\x31\x10\x30\x0e\x06\x03\x55\x04\x03\x0c\x07..",
@@ -702,6 +702,7 @@ async fn a_subject_is_not_cut_short_at_a_malformed_part() {
             b"\x31\x10\x04\x0e\x06\x03\x55\x04\x03\x0c\x07..",
             Err("root"),
         ),
+        // The parser reads past this wrong tag, so the rejection has the later name.
         (
             b"\x31\x10\x30\x0e\x04\x03\x55\x04\x03\x0c\x07..",
             Err("..alice"),
@@ -712,12 +713,12 @@ async fn a_subject_is_not_cut_short_at_a_malformed_part() {
         changed[end - last.len()..end].copy_from_slice(last);
         let own = presenting(signed_again(changed, &authority), &client.key);
         let client = stock_client(&rustls::version::TLS13, &ca, own);
-        match (user_of(client, &accepting).await, user) {
+        match (user_of(client, &accepting).await, expected) {
             (Err(reason), Err(name)) => {
                 let fault = format!("`CN={name}` has a malformed subject");
                 assert!(reason.contains(&fault), "{reason}");
             }
-            (found, user) => assert_eq!(found.as_deref().map_err(String::as_str), user),
+            (found, _) => assert_eq!(found.as_deref().map_err(String::as_str), expected),
         }
     }
 }

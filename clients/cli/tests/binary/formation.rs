@@ -358,7 +358,7 @@ async fn an_added_member_joins_although_its_list_spells_the_others_differently()
     let add = format!("member add n1 --learner --peer-urls {url}");
     ok(&cluster, &add).await;
     let members = list(&cluster, &[0, 1, 2]).replacen("127.0.0.1", "localhost", 1);
-    // That says nothing about another server with the same list.
+    // n2 was not added, so n1's vacant seat does not let it join.
     cluster.spawn_with(2, &[&members]);
     logs(&cluster, 2, "which has no entry of this list").await;
     cluster.kill(2);
