@@ -17,6 +17,7 @@ type difference struct {
 
 var onlyGoAccepts = []difference{
 	{"malformed DER that it skips", []string{"BadEncoding", "none of its certificates", "is malformed"}},
+	{"a malformed alternative name of a type that it skips", []string{"has a malformed subjectAltName"}},
 	{"an empty list of name constraints beside another", []string{"malformed name constraints"}},
 	{"a policy that Conclave would have to evaluate", []string{"maps anyPolicy", "requires an explicit policy"}},
 	{"a constraint that is neither critical nor supported", []string{"unsupported name constraints"}},
