@@ -16,7 +16,7 @@ type difference struct {
 }
 
 var onlyGoAccepts = []difference{
-	{"malformed DER that it skips", []string{"BadEncoding", "none of its certificates", "is malformed"}},
+	{"malformed DER that it skips", []string{"BadEncoding", "is malformed"}},
 	{"a malformed alternative name of a type that it skips", []string{"has a malformed subjectAltName"}},
 	{"an empty list of name constraints beside another", []string{"malformed name constraints"}},
 	{"a policy that Conclave would have to evaluate", []string{"maps anyPolicy", "requires an explicit policy"}},
@@ -62,6 +62,11 @@ func compareChain(ours verdict) (string, error) {
 	case ours.Error != "" && !accepts:
 		return bothReject, nil
 	case ours.Error != "":
+		// After it has skipped a root, Conclave may report the fault of another with the same name.
+		options.Roots, _ = pool(ours.ParsedRoots)
+		if _, err := leaf.Verify(options); err != nil {
+			return "only Go accepts: a root with malformed DER that it skips", nil
+		}
 		if class := classify(ours.Error, onlyGoAccepts); class != "" {
 			return "only Go accepts: " + class, nil
 		}

@@ -21,6 +21,7 @@ type verdict struct {
 
 	Leaf                 []byte
 	Intermediates, Roots [][]byte
+	ParsedRoots          [][]byte // The roots that Conclave does not skip.
 	Now                  int64
 }
 

@@ -184,6 +184,7 @@ fn check(input: &[u8]) {
             "leaf": leaf,
             "intermediates": handshake.intermediates,
             "roots": handshake.roots,
+            "parsedRoots": Vec::from_iter(handshake.roots.iter().filter(|it| parse(it).is_ok())),
             "now": NOW,
         })
     });
