@@ -3,9 +3,12 @@ package main
 import (
 	"cmp"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"time"
 )
 
@@ -17,7 +20,6 @@ type difference struct {
 
 var onlyGoAccepts = []difference{
 	{"malformed DER that it skips", []string{"BadEncoding", "is malformed"}},
-	{"a malformed alternative name of a type that it skips", []string{"has a malformed subjectAltName"}},
 	{"an empty list of name constraints beside another", []string{"malformed name constraints"}},
 	{"a policy that Conclave would have to evaluate", []string{"maps anyPolicy", "requires an explicit policy"}},
 	{"a constraint that is neither critical nor supported", []string{"unsupported name constraints"}},
@@ -65,7 +67,11 @@ func compareChain(ours verdict) (string, error) {
 		// After it has skipped a root, Conclave may report the fault of another with the same name.
 		options.Roots, _ = pool(ours.ParsedRoots)
 		if _, err := leaf.Verify(options); err != nil {
-			return "only Go accepts: a root with malformed DER that it skips", nil
+			return "only Go accepts: a root that Conclave cannot parse", nil
+		}
+		all := append(append([][]byte{ours.Leaf}, ours.Intermediates...), ours.Roots...)
+		if containsAny(ours.Error, "has a malformed subjectAltName") && slices.ContainsFunc(all, hasUndecodedName) {
+			return "only Go accepts: a malformed alternative name of a type that it does not decode", nil
 		}
 		if class := classify(ours.Error, onlyGoAccepts); class != "" {
 			return "only Go accepts: " + class, nil
@@ -88,6 +94,20 @@ func compareChain(ours verdict) (string, error) {
 	}
 	const format = "%v; unparsed: %v\n  leaf %x\n  intermediates %x\n  roots %x"
 	return "", fmt.Errorf(format, err, unparsed, ours.Leaf, ours.Intermediates, ours.Roots)
+}
+
+// Whether the certificate has more alternative names than Go has decoded.
+func hasUndecodedName(der []byte) bool {
+	it, err := x509.ParseCertificate(der)
+	if err != nil {
+		return false
+	}
+	decoded := len(it.DNSNames) + len(it.EmailAddresses) + len(it.IPAddresses) + len(it.URIs)
+	return slices.ContainsFunc(it.Extensions, func(extension pkix.Extension) bool {
+		var names []asn1.RawValue
+		_, err := asn1.Unmarshal(extension.Value, &names)
+		return extension.Id.String() == "2.5.29.17" && err == nil && len(names) > decoded
+	})
 }
 
 func classify(message string, known []difference) string {
