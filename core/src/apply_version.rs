@@ -1,8 +1,8 @@
 //! Apply versions, and the version from which each feature or rule is in force.
 //!
 //! The apply version determines the semantics of commands: code branches on the one that the
-//! cluster has agreed on in the log. Versions 1 to 8 are frozen. A change to what applying does,
-//! even a bug fix, must take effect only from version 9, and gets a constant here.
+//! cluster has agreed on in the log. Versions 1 to 9 are frozen. A change to what applying does,
+//! even a bug fix, must take effect only from version 10, and gets a constant here.
 //!
 //! | Version | Release | Checkpoint format | Main changes |
 //! |---|---|---|---|

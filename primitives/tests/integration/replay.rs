@@ -32,9 +32,14 @@ use conclave_primitives::{Coordinator, Primitives};
 use conclave_proto::internal::{
     AttachSession, CloseSession, Command, Compact, Compare, DeleteRange, Entry, ExpireSessions,
     Instance, JobState, LockAcquire, LockCancel, LockForceRelease, LockRelease, NoSpace,
-    OpenSession, Operation, Origin, PublishMember, Put, RaiseApplyVersion, Range, Request, Stamp,
-    Txn, command, compare, operation::Operation as Kind,
-    primitive_command::Contention as Primitive, queue_disk::Bound,
+    OpenSession, Operation, Origin, PrimitiveCommand, PublishMember, Put, RaiseApplyVersion, Range,
+    Request, Stamp, Txn, command, compare,
+    instance::Failure,
+    job_state::Losses,
+    operation::Operation as Kind,
+    primitive_command::{Contention as Primitive, Other},
+    queue_disk::Bound,
+    sequence_command::Command::NextWithoutRoom,
 };
 use flate2::read::GzDecoder;
 use prost::Message as _;
@@ -444,6 +449,18 @@ enum Has {
     SafePoint,
     Pin,
     Hold,
+    /// A failure that is only remembered.
+    FirstFailure,
+    PenaltyForExpiry,
+    /// The drain of an instance that has left.
+    ExpiringDrain,
+    /// A suspect that may run beside another.
+    SharedSuspect,
+    ReturnedAttempt,
+    /// A claim without a session that stores what its worker held.
+    WorkerInClaim,
+    MajorityMarks,
+    TrimmedSequence,
 }
 
 impl Has {
@@ -453,12 +470,19 @@ impl Has {
             let range = KeyRange::prefix(prefix.as_bytes());
             state.records().range(&range).any(|it| test(&it.value))
         };
+        let any_losses = |test: fn(Losses) -> bool| {
+            let range = KeyRange::prefix(b"job-state/");
+            let states = state.records().range(&range);
+            states
+                .filter_map(|it| JobState::decode(&*it.value).unwrap().losses)
+                .any(test)
+        };
+        let entry = || Entry::decode(entry.clone()).unwrap_or_default();
         match self {
             Self::Authentication => state.system().auth().is_enabled(),
             Self::NoSpaceAlarm => state.system().is_out_of_space(),
             Self::FullDisk => {
-                let stamp = Entry::decode(entry.clone()).ok().and_then(|it| it.stamp);
-                let disk = stamp.and_then(|it| it.queue_disk);
+                let disk = entry().stamp.and_then(|it| it.queue_disk);
                 disk.is_some_and(|it| it.bound() == Bound::Full)
             }
             Self::Penalty => any("instance/", |it| {
@@ -467,9 +491,11 @@ impl Has {
             Self::Drain => any("instance/", |it| {
                 !Instance::decode(it).unwrap().drained.is_empty()
             }),
-            Self::Suspect => any("job-state/", |it| {
-                JobState::decode(it).unwrap().suspect_until_ms != 0
-            }),
+            Self::Suspect => {
+                any("job-state/", |it| {
+                    JobState::decode(it).unwrap().suspect_until_ms != 0
+                }) || any_losses(|it| it.suspect_limit != 0)
+            }
             Self::MinimumHold => {
                 let all = KeyRange::prefix(b"");
                 let mut keys = state.keyspace().range(&all, None);
@@ -478,15 +504,44 @@ impl Has {
             Self::SafePoint => any("safe-point/", |_| true),
             Self::Pin => any("safe-pin/", |_| true),
             Self::Hold => any("safe-hold/", |_| true),
+            Self::FirstFailure => any("instance/", |it| {
+                let instance = Instance::decode(it).unwrap();
+                instance.forget_ms != 0 && instance.bench_ms == 0
+            }),
+            Self::PenaltyForExpiry => any("instance/", |it| {
+                Instance::decode(it).unwrap().failure() == Failure::Expired
+            }),
+            Self::ExpiringDrain => any("instance/", |it| {
+                Instance::decode(it).unwrap().drained_until_ms != 0
+            }),
+            Self::SharedSuspect => any_losses(|it| it.suspect_limit > 1),
+            Self::ReturnedAttempt => any_losses(|it| it.attempts_returned != 0),
+            Self::WorkerInClaim => any_losses(|it| it.worker_jobs != 0),
+            Self::MajorityMarks => {
+                let marks = entry().stamp.and_then(|it| it.marks);
+                marks.is_some_and(|it| it.of_majority.is_some())
+            }
+            Self::TrimmedSequence => entry().commands.into_iter().any(is_trimmed_sequence),
         }
     }
+}
+
+fn is_trimmed_sequence(command: Command) -> bool {
+    let Some(command::Body::Machine(encoded)) = command.body else {
+        return false;
+    };
+    matches!(
+        PrimitiveCommand::decode(encoded).unwrap().other,
+        Some(Other::Sequence(it)) if matches!(it.command, Some(NextWithoutRoom(_)))
+    )
 }
 
 /// Every fixture: its apply version, the suffix of a simulated log, and what it was chosen for.
 const LOGS: &[(u32, &str, &[Has])] = {
     use Has::{
-        Authentication, Drain, FullDisk, Hold, MinimumHold, NoSpaceAlarm, Penalty, Pin, SafePoint,
-        Suspect,
+        Authentication, Drain, ExpiringDrain, FirstFailure, FullDisk, Hold, MajorityMarks,
+        MinimumHold, NoSpaceAlarm, Penalty, PenaltyForExpiry, Pin, ReturnedAttempt, SafePoint,
+        SharedSuspect, Suspect, TrimmedSequence, WorkerInClaim,
     };
     &[
         (1, "", &[]),
@@ -522,6 +577,47 @@ const LOGS: &[(u32, &str, &[Has])] = {
         (8, "-isolation", &[]),
         (8, "-space", &[FullDisk, Suspect]),
         (8, "-owners", &[Penalty]),
+        (
+            9,
+            "",
+            &[
+                Authentication,
+                FullDisk,
+                Penalty,
+                Suspect,
+                SafePoint,
+                Pin,
+                Hold,
+                Drain,
+                MinimumHold,
+                FirstFailure,
+                PenaltyForExpiry,
+                ExpiringDrain,
+                SharedSuspect,
+                ReturnedAttempt,
+                WorkerInClaim,
+                TrimmedSequence,
+            ],
+        ),
+        (
+            9,
+            "-users",
+            &[Authentication, Suspect, SafePoint, Pin, Hold],
+        ),
+        (9, "-quota", &[NoSpaceAlarm]),
+        (9, "-isolation", &[]),
+        (9, "-space", &[FullDisk, MajorityMarks]),
+        (9, "-owners", &[Penalty]),
+        (
+            9,
+            "-penalties",
+            &[
+                FirstFailure,
+                PenaltyForExpiry,
+                SharedSuspect,
+                ReturnedAttempt,
+            ],
+        ),
     ]
 };
 
