@@ -393,7 +393,7 @@ async fn a_renamed_member_replaces_itself_and_deletes_the_packs_that_outlived_it
 }
 
 #[tokio::test]
-#[ignore = ".ci/run upgrades"]
+#[ignore = ".ci/run older_upgrades"]
 async fn a_server_joins_members_of_0_1_4_as_their_client() {
     let mut cluster = servers("formation-released", 1);
     cluster.install(0, &released("0.1.4"));

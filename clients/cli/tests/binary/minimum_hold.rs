@@ -100,7 +100,7 @@ async fn a_minimum_hold_needs_one_exclusive_lock_and_no_wait() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/run upgrades"]
+#[ignore = ".ci/run older_upgrades"]
 async fn an_older_server_rejects_a_minimum_hold_and_a_drain() {
     let (directory, flags) = (Directory::new("at-least-old"), |_, _: &mut Command| ());
     let cluster = Cluster::start_programs(directory, &[&released("0.1.4")], Box::new(flags));

@@ -140,7 +140,7 @@ async fn upgrade_with_packs(old: &Path) {
 }
 
 #[tokio::test]
-#[ignore = ".ci/run upgrades"]
+#[ignore = ".ci/run older_upgrades"]
 async fn a_full_cluster_of_0_1_4_grants_locks_throughout_its_upgrade() {
     let flags = Box::new(|_, command: &mut Command| {
         command.arg("--quota-backend-bytes=1048576");
@@ -182,7 +182,7 @@ async fn a_full_cluster_of_0_1_4_grants_locks_throughout_its_upgrade() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/run upgrades"]
+#[ignore = ".ci/run older_upgrades"]
 async fn a_member_warns_before_the_switch_if_its_disk_will_be_too_small_for_the_jobs() {
     let directory = Directory::new("small-upgrade");
     let (path, old) = (directory.path().join("n0.conclave"), released("0.1.4"));
