@@ -25,6 +25,7 @@ use crate::{
         self, Connection,
         acceptor::{Acceptor, TlsMode},
     },
+    node::watchdog::Watchdog,
     peers::{CheckpointSender, Dialler, Peers, accept, standing},
     server::wiring::open_node,
     storage::{LINEAGE, REPLACED, Storage, snapshot::Export},
@@ -81,7 +82,15 @@ impl PeerPort {
         let (storage, metrics) = (Storage::open(&of_node)?, Arc::new(Metrics::new()));
         let acceptor = Acceptor::for_peers(&settings, TlsMode::Plain, None, Arc::clone(&metrics));
         let logins = Logins::new(settings.bcrypt_cost, None);
-        let (context, _) = open_node(of_node, storage, &Arc::default(), metrics, logins)?;
+        let watchdog = Watchdog::start()?;
+        let (context, _) = open_node(
+            of_node,
+            storage,
+            &Arc::default(),
+            &watchdog,
+            metrics,
+            logins,
+        )?;
         let mut storage = Storage::open(&settings)?;
         // It is random, but an input must have the same effect in every process.
         storage.recovered.identity.incarnation = 1;

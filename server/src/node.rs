@@ -30,4 +30,4 @@ pub(crate) mod status;
 pub(crate) mod target;
 pub(crate) mod wal_writer;
 pub(crate) mod watch_streams;
-mod watchdog;
+pub(crate) mod watchdog;

@@ -4,8 +4,8 @@
 //! concurrently; `conclave-io-N` serve clients (`conclave-loop` does on machines with few cores);
 //! each of those has a `conclave-worker` for long computations; `conclave-read` reads old log
 //! entries; `conclave-checkpoint` writes checkpoints, and `conclave-export` snapshots;
-//! `conclave-pauses` runs after a slow sync. The control thread, which calls [`Server::wait`],
-//! accepts connections and supervises the others.
+//! `conclave-pauses` runs after a slow sync, and `conclave-watchdog` notices one that hangs. The
+//! control thread, which calls [`Server::wait`], accepts connections and supervises the others.
 
 mod backups;
 mod error;
@@ -43,6 +43,8 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
+#[doc(hidden)]
+pub use self::error::is_missing;
 pub use self::{error::ServerError, listeners::Addresses};
 use self::{
     halt::Halt,
@@ -59,7 +61,7 @@ use crate::{
     config::options::{ExtraOptions, Options, Settings},
     metrics::Metrics,
     net::{self, ConnectionReceiver, ConnectionSender},
-    node::{caller, context::ServiceContext, mailbox::Mailbox, schedules},
+    node::{caller, context::ServiceContext, mailbox::Mailbox, schedules, watchdog::Watchdog},
     storage::{
         self, Storage,
         restore::{self},
@@ -123,17 +125,24 @@ pub struct Server {
 struct StopOnDrop {
     context: Arc<ServiceContext>,
     phase: watch::Sender<Phase>,
+    watchdog: Watchdog,
 }
 
 impl StopOnDrop {
-    fn new(context: &Arc<ServiceContext>, phase: &watch::Sender<Phase>) -> Self {
+    fn new(
+        context: &Arc<ServiceContext>,
+        phase: &watch::Sender<Phase>,
+        watchdog: &Watchdog,
+    ) -> Self {
         Self {
             context: Arc::clone(context),
             phase: phase.clone(),
+            watchdog: watchdog.clone(),
         }
     }
 
     fn stop(&self) {
+        self.watchdog.shut_down();
         self.context.handle.stop();
         self.context.hub.close();
         self.phase.send_replace(Phase::Stopped);
@@ -208,9 +217,17 @@ impl Server {
         let (serves, health) = watch::channel(false);
         let checkpoints = storage.checkpoints.clone();
         let log_is_closed = Arc::default();
-        let (context, event_loop) = open_node(settings, storage, &log_is_closed, metered, logins)?;
+        let watchdog = Watchdog::start().map_err(ServerError::Thread)?;
+        let (context, event_loop) = open_node(
+            settings,
+            storage,
+            &log_is_closed,
+            &watchdog,
+            metered,
+            logins,
+        )?;
         let context = Arc::new(context);
-        let threads = StopOnDrop::new(&context, &phase);
+        let threads = StopOnDrop::new(&context, &phase, &watchdog);
         let prepare = prepare(Arc::clone(&context));
         let links = serve_peers(&context, checkpoints, peer_listeners, prepare);
         let clients_served = TaskTracker::new();
@@ -224,11 +241,7 @@ impl Server {
             "conclave-loop".to_owned(),
             run_node(event_loop, links, here),
         )?;
-        let io = services
-            .into_iter()
-            .enumerate()
-            .map(|(number, service)| spawn(format!("conclave-io-{number}"), service))
-            .collect::<Result<_, _>>()?;
+        let io = spawn_io_threads(services, &watchdog)?;
         drop(inside);
         Ok(Self {
             context,
@@ -430,6 +443,7 @@ impl Server {
     /// the node reject work and transfer leadership, because clients do not retry rejected writes.
     async fn leave(&self) {
         self.phase.send_replace(Phase::Draining);
+        self.threads.watchdog.shut_down();
         self.context.handle.abstain();
         self.context.hub.close();
         let (clients, pending_cleanup) = (&self.clients_served, &self.context.pending_cleanup);
@@ -491,6 +505,23 @@ fn serve_clients(
         }
     };
     (sender, serve)
+}
+
+/// Spawns a thread for each service.
+fn spawn_io_threads(
+    services: Vec<impl Future<Output = ()> + Send + 'static>,
+    watchdog: &Watchdog,
+) -> Result<Vec<JoinHandle<()>>, ServerError> {
+    let mut threads = Vec::new();
+    for (number, service) in services.into_iter().enumerate() {
+        let blocks = watchdog.clone().block_during_hangs();
+        let work = async {
+            tokio::spawn(blocks);
+            service.await;
+        };
+        threads.push(spawn(format!("conclave-io-{number}"), work)?);
+    }
+    Ok(threads)
 }
 
 /// Spawns a thread that runs `work` on its own runtime.

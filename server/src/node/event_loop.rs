@@ -22,10 +22,7 @@ use tokio::{
     time::{self, Instant, Sleep},
 };
 
-use crate::{
-    metrics::Metrics,
-    node::wal_writer::{SyncTimer, WalWriter},
-};
+use crate::node::wal_writer::{SyncTimer, WalWriter};
 
 /// Yields per iteration after sending messages, so that the links can write them to their sockets.
 const YIELDS_AFTER_SEND: usize = 3;
@@ -43,9 +40,8 @@ pub(crate) async fn run(
     mut node: Node<Coordinator, FileDisk>,
     arrived: Arc<Notify>,
     log_is_closed: Arc<AtomicBool>,
-    metrics: Arc<Metrics>,
+    timer: SyncTimer,
 ) -> Result<(), Fatal> {
-    let timer = SyncTimer::new(metrics);
     let mut wal_writer = WalWriter::start(Arc::clone(&arrived), timer.clone())
         .map_err(|error| Fatal::Storage(format!("cannot start the log writer thread: {error}")))?;
     let mut alarm = Alarm::new();

@@ -91,11 +91,11 @@ pub(crate) struct SyncTimer {
 }
 
 impl SyncTimer {
-    pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(metrics: Arc<Metrics>, watchdog: Watchdog) -> Self {
         Self {
             metrics,
             pauses: Pauses::default(),
-            watchdog: Watchdog::start(),
+            watchdog,
         }
     }
 

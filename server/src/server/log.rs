@@ -84,6 +84,7 @@ pub(crate) fn log_start(settings: &Settings, addresses: &Addresses) {
         clients = ?addresses.clients,
         peers = ?addresses.peers,
         peer_tls = %settings.peer_mode,
+        io_threads = settings.io_threads,
         "starting"
     );
     log_idle_tls(settings);

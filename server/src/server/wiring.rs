@@ -10,7 +10,9 @@ use crate::{
         event_loop, load,
         mailbox::Mailbox,
         session_hub::SessionHub,
+        wal_writer::SyncTimer,
         watch_streams::WatchStreams,
+        watchdog::Watchdog,
     },
     peers::{CheckpointSender, Dialler, Peers},
     random,
@@ -36,6 +38,7 @@ pub(crate) fn open_node(
     settings: Settings,
     storage: Storage,
     log_is_closed: &Arc<AtomicBool>,
+    watchdog: &Watchdog,
     metrics: Arc<Metrics>,
     logins: Logins,
 ) -> Result<
@@ -55,7 +58,7 @@ pub(crate) fn open_node(
         .map(|_| Arc::default())
         .collect();
     let arrived = Arc::new(Notify::new());
-    let membership = follow_membership(&settings, &peers);
+    let membership = follow_membership(&settings, &peers, watchdog.clone());
     let outlets = outlets(membership, &arrived, &peers, &hub, &readers, &mailboxes);
     let stores = Stores {
         log: storage.log,
@@ -91,12 +94,8 @@ pub(crate) fn open_node(
     });
     node.limit_watch_buffer(context.budget.watch_bytes());
     node.set_leader_priority(context.settings.extra.leader_priority);
-    let event_loop = event_loop::run(
-        node,
-        arrived,
-        Arc::clone(log_is_closed),
-        Arc::clone(&context.metrics),
-    );
+    let timer = SyncTimer::new(Arc::clone(&context.metrics), watchdog.clone());
+    let event_loop = event_loop::run(node, arrived, Arc::clone(log_is_closed), timer);
     Ok((context, event_loop))
 }
 
@@ -123,11 +122,11 @@ fn replica_config(settings: &Settings) -> Config {
 }
 
 /// Persists each new cluster configuration and updates the peer links.
-fn follow_membership(settings: &Settings, peers: &Arc<Peers>) -> RosterOutlet {
+fn follow_membership(settings: &Settings, peers: &Arc<Peers>, watchdog: Watchdog) -> RosterOutlet {
     let (at_start, peers) = (settings.topology.clone(), Arc::clone(peers));
     Box::new(move |membership| {
         let topology = at_start.with(membership);
-        members::write(peers.directory.checked_path()?, &topology)?;
+        watchdog.during(|| members::write(peers.directory.checked_path()?, &topology))?;
         peers.follow(&topology);
         let members = topology.current_members();
         let members = members.map(|it| format!("{} {} {:?}", it.id, it.peer_url, it.suffrage));

@@ -195,6 +195,10 @@ pub(crate) struct ServeArgs {
     /// Maximum concurrent streams per client connection; 0: the limit of 131,072.
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub(crate) max_concurrent_streams: u32,
+    /// Threads that serve clients, at most 64; with 0, the thread that applies writes does. Defaults
+    /// to 0 on one or two CPUs, and otherwise to half of them, up to 4.
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(u8).range(..=64))]
+    pub(crate) io_threads: Option<u8>,
     /// Ping a gRPC client that has sent nothing for this long; 0: never.
     #[arg(long, default_value = "2h", value_parser = duration::parse, value_name = "TIME")]
     pub(crate) grpc_keepalive_interval: Duration,
@@ -362,7 +366,7 @@ impl From<ServeArgs> for Options {
             bcrypt_cost: args.bcrypt_cost,
             auth_token: args.auth_token,
             hold_upgrade: args.hold_upgrade,
-            io_threads: None,
+            io_threads: args.io_threads.map(usize::from),
         })
     }
 }

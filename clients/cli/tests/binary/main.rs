@@ -31,6 +31,7 @@ mod history;
 mod history_events;
 mod history_gaps;
 mod install;
+mod io_threads;
 mod kv_command;
 mod large_requests;
 mod leader_priority;

@@ -1,0 +1,135 @@
+//! Compares servers with and without I/O threads, which machines with two cores never start by
+//! themselves.
+
+use std::{
+    fs,
+    io::{self, Read as _, Write as _},
+    net::TcpStream,
+    time::Duration,
+};
+
+use conclave_client::Put;
+use conclave_testkit::free_ports;
+
+use crate::{
+    disk::Shimmed,
+    support::{Cluster, Directory, TIMEOUT, eventually, http_get},
+};
+
+/// How long a test waits for a response that must not come.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// An HTTP/2 connection that only pings, as etcd's clients do to find out whether a server is alive.
+struct Pinger(TcpStream);
+
+impl Pinger {
+    const PING: u8 = 6;
+
+    fn connect(port: u16) -> Self {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        stream
+            .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+            .unwrap();
+        let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        stream.write_all(&empty_settings).unwrap();
+        Self(stream)
+    }
+
+    fn ping(&mut self, timeout: Duration) -> io::Result<()> {
+        let mut ping = [0; 17];
+        ping[2..4].copy_from_slice(&[8, Self::PING]);
+        self.0.write_all(&ping)?;
+        self.0.set_read_timeout(Some(timeout))?;
+        loop {
+            let mut header = [0; 9];
+            self.0.read_exact(&mut header)?;
+            let length = u16::from_be_bytes([header[1], header[2]]);
+            self.0.read_exact(&mut vec![0; length.into()])?;
+            if header[3] == Self::PING {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn count_io_threads(cluster: &Cluster) -> usize {
+    let threads = fs::read_dir(format!("/proc/{}/task", cluster.pid(0))).unwrap();
+    let names =
+        threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+    names
+        .filter(|name| name.starts_with("conclave-io-"))
+        .count()
+}
+
+#[tokio::test]
+async fn the_setting_chooses_the_number_of_threads_and_the_log_shows_it() {
+    for (flags, count) in [(&["--io-threads=0"], 0), (&["--io-threads=3"], 3)] {
+        let cluster = Cluster::start_with("io-threads", 1, flags);
+        cluster.leader().await;
+        assert_eq!(count_io_threads(&cluster), count);
+        let log = cluster.log(0);
+        let first = log.lines().next().unwrap();
+        assert!(first.contains(&format!("io_threads={count}")), "{log}");
+    }
+    let directory = Directory::new("io-threads");
+    for count in ["65", "-1", "many"] {
+        let ended = directory.run(&format!("serve --io-threads {count}")).await;
+        assert_eq!(ended.code, 64);
+        assert!(ended.error_message().contains("--io-threads"), "{ended:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_hung_sync_silences_a_server_without_io_threads() {
+    falls_silent_and_recovers("--io-threads=0").await;
+}
+
+#[tokio::test]
+async fn a_hung_sync_silences_a_server_with_io_threads() {
+    falls_silent_and_recovers("--io-threads=2").await;
+}
+
+async fn falls_silent_and_recovers(mode: &'static str) {
+    let probes = free_ports(1)[0];
+    let listen = format!("--listen-metrics-urls=http://127.0.0.1:{probes}");
+    let flags = Vec::leak(vec![mode, listen.leak()]);
+    let Some(mut shimmed) = Shimmed::start_on("silent", ("hold", ""), 1, flags) else {
+        return;
+    };
+    shimmed.cluster.leader().await;
+    // Threads take connections in turn, so each gets one.
+    let mut pingers = [(); 2].map(|()| Pinger::connect(shimmed.cluster.ports(0).0));
+    for pinger in &mut pingers {
+        pinger.ping(TIMEOUT).unwrap();
+    }
+
+    hang(&shimmed, 1).await;
+    for pinger in &mut pingers {
+        let is_silent = || pinger.ping(SILENCE).is_err();
+        assert!(conclave_testkit::machines::becomes_true(TIMEOUT, is_silent));
+    }
+    assert!(http_get(probes, "/metrics").is_some_and(|page| page.contains("conclave_")));
+
+    shimmed.restore(0);
+    for pinger in &mut pingers {
+        pinger.ping(TIMEOUT).unwrap();
+    }
+    let kv = shimmed.cluster.client().kv();
+    eventually("a write", async || kv.put(Put::new("after", "")).await.ok()).await;
+
+    hang(&shimmed, 2).await;
+    assert_eq!(shimmed.cluster.stop(0).await, 0);
+}
+
+/// Makes a write hang, and waits until the server has logged that so many times.
+async fn hang(shimmed: &Shimmed, times: usize) {
+    shimmed.disturb(0);
+    let kv = shimmed.cluster.client().kv();
+    let put = tokio::spawn(async move { kv.put(Put::new("hung", "")).await });
+    let has_logged = async || {
+        let log = shimmed.cluster.log(0);
+        (log.matches("a write of the log hangs").count() == times).then_some(())
+    };
+    eventually("a warning", has_logged).await;
+    put.abort();
+}
