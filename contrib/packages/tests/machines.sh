@@ -7,6 +7,7 @@ base=$1 scratch=$2 cgroup=$3
 manual=docs/operating
 declare -A init=() launcher=() number=([a]=1 [b]=2 [c]=3 [d]=4 [e]=5 [f]=6)
 boots=0
+members=a=http://a.example:2380,b=http://b.example:2380,c=http://c.example:2380
 
 mount -t tmpfs tmpfs "$scratch"
 ip link add switch up type bridge
@@ -28,11 +29,13 @@ boot() {
         launcher[$name]=$!
         until init[$name]=$(pgrep -x -P $! systemd); do kill -0 $!; sleep 0.1; done
         ip link add "port$boots" up master switch type veth peer eth0 netns "${init[$name]}"
-        nsenter -t "${init[$name]}" --net sh -ec \
-            "ip link set lo up; ip link set eth0 up; ip address add 10.0.0.${number[$name]}/24 dev eth0"
+        in_network_of "$name" sh -ec "ip link set lo up; ip link set eth0 up; ip address add 10.0.0.${number[$name]}/24 dev eth0"
         on "$name" 'until systemctl is-active basic.target; do sleep 0.2; done'
     done
 }
+
+# Runs a program of this host, such as ip, in the network namespace of a machine.
+in_network_of() { nsenter -t "${init[$1]}" --net "${@:2}"; }
 
 start_systemd() {
     echo 0 >"$2/cgroup.procs"
@@ -71,7 +74,7 @@ scenario() {
 
 enter() {
     timeout -s KILL 90 nsenter -t "${init[$1]}" --all env -i -C /work PATH=/usr/local/bin:/usr/sbin:/usr/bin HOME=/root \
-        "NAME=$1" "ADDRESS=10.0.0.${number[$1]}" MEMBERS=a=http://a.example:2380,b=http://b.example:2380,c=http://c.example:2380 \
+        "NAME=$1" "ADDRESS=10.0.0.${number[$1]}" "MEMBERS=$members" \
         CONCLAVE_ENDPOINTS="$(echo 10.0.0.{1..5}:2379 | tr ' ' ,)" bash -eo pipefail -c "$2" </dev/null
 }
 

@@ -6,6 +6,26 @@ source contrib/packages/tests/machines.sh
 pid='$(systemctl show --value -p MainPID conclave)'
 deb='/dist/conclave_*_$(dpkg --print-architecture).deb'
 
+restarts='$(systemctl show --value -p NRestarts conclave)'
+
+# Waits until systemd has retried more often than its default limit of five starts allows.
+is_retried() { on "$1" "until [ $restarts -gt 5 ]; do sleep 0.3; done"; }
+
+# Waits until the server has exited with a code, and checks that systemd leaves it at that.
+stays_down() {
+    on "$1" "until systemctl is-failed conclave; do sleep 0.3; done
+        sleep 5
+        systemctl show conclave -p ActiveState -p ExecMainStatus -p NRestarts | sort | paste -sd' ' |
+            grep -x 'ActiveState=failed ExecMainStatus=$2 NRestarts=0'"
+}
+
+# Adds lines to the unit's section [Service].
+drop_in() {
+    on "$1" "mkdir -p /etc/systemd/system/conclave.service.d
+        printf '%s\n' '[Service]' '$2' >>/etc/systemd/system/conclave.service.d/test.conf
+        systemctl daemon-reload"
+}
+
 test_the_debian_package_from_installation_to_purge() {
     scenario a b c f
     install_package 'a b c f'
@@ -65,6 +85,74 @@ test_tls_files_are_read_and_renewed() {
     on f "$(block tls 'Set up'); test \"$presented\" != \"\$(openssl x509 <certs/server.pem)\""
     on 'a b c' "$(block tls 'Set up' 2)"
     on f "until [ \"$presented\" = \"\$(openssl x509 <certs/server.pem)\" ]; do sleep 0.3; done"
+}
+
+test_a_cluster_comes_back_although_its_addresses_are_late() {
+    local name
+    scenario a b c f
+    install_package 'a b c f'
+    start_three
+    on 'a b c' 'systemctl stop conclave'
+    for name in a b c; do in_network_of "$name" ip address flush dev eth0; done
+    on 'a b c' 'systemctl start --no-block conclave'
+    is_retried 'a b c'
+    for name in a b c; do in_network_of "$name" ip address add "10.0.0.${number[$name]}/24" dev eth0; done
+    are_ready 'a b c'
+    has_key
+}
+
+test_a_missing_certificate_fails_a_restart_and_is_retried_or_fetched() {
+    local serves='until curl -fs --cacert certs/ca.pem https://localhost:2379/readyz; do sleep 0.3; done'
+    scenario a
+    install_package a
+    on a 'conclave certs certs --hosts localhost
+        install -d /etc/conclave
+        install -g conclave -m 640 certs/server-key.pem /etc/conclave
+        systemctl start conclave
+        printf "CONCLAVE_%s\n" LISTEN_CLIENT_URLS=https://localhost:2379 CERT_FILE=/etc/conclave/server.pem \
+            KEY_FILE=/etc/conclave/server-key.pem >>/etc/default/conclave
+        if systemctl restart conclave; then exit 1; fi
+        touch /etc/conclave/server.pem'
+    is_retried a
+    on a "cat certs/server.pem >/etc/conclave/server.pem; $serves"
+
+    drop_in a 'ExecStartPre=+/usr/bin/install -m 644 /work/certs/server.pem /etc/conclave'
+    on a "rm /etc/conclave/server.pem; systemctl restart conclave; $serves"
+}
+
+test_a_failed_sync_and_an_invalid_setting_are_not_restarted() {
+    scenario a
+    install_package a
+    on a "systemctl start conclave
+        until conclave kv put key value --endpoints localhost:2379; do sleep 0.3; done
+        strace -f -p $pid -e trace=fdatasync -e inject=fdatasync:error=EIO &>/dev/null &
+        while conclave kv put key value --endpoints localhost:2379; do sleep 0.3; done"
+    stays_down a 1
+    on a 'journalctl -u conclave | grep "Input/output error"
+        echo CONCLAVE_MAX_TXN_OPS=many >>/etc/default/conclave
+        if systemctl start conclave; then exit 1; fi'
+    stays_down a 64
+}
+
+test_a_member_with_a_read_only_backup_folder_serves() {
+    scenario a
+    install_package a
+    # The unit may not write there.
+    on a 'install -d -o conclave /var/backups/conclave
+        echo CONCLAVE_SNAPSHOT_DIR=/var/backups/conclave >>/etc/default/conclave
+        systemctl start conclave
+        until conclave kv put key value --endpoints localhost:2379; do sleep 0.3; done
+        until journalctl -u conclave | grep "cannot save a snapshot.*Read-only"; do sleep 0.3; done'
+}
+
+# As after a rollback of the program alone.
+test_the_program_of_0_1_6_runs_under_the_unit() {
+    scenario a
+    install_package a
+    on a 'install /earlier/conclave /usr/bin/conclave
+        systemctl start conclave
+        until conclave kv put key value --endpoints localhost:2379; do sleep 0.3; done
+        journalctl -u conclave | grep "ignoring unknown settings: CONCLAVE_EXIT_TO_RETRY"'
 }
 
 test_a_configuration_file_and_a_drop_in_apply() {

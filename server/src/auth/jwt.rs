@@ -29,7 +29,7 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 #[error("--auth-token: {}: {what}", path.display())]
 pub struct JwtError {
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     what: String,
 }
 

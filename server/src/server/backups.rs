@@ -31,19 +31,27 @@ const SPARED_FOR_DATA_BYTES: u64 = 512 << 20;
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 impl Backups {
-    /// Detects an unusable directory at startup rather than when a backup is needed. A bucket is not
-    /// contacted, since its outage must not keep the members from starting.
-    pub(crate) fn check_directory(&self) -> io::Result<()> {
-        if let Store::Bucket(_) = Store::of(&self.directory)? {
+    /// Creates a local directory, and checks that it is writable.
+    fn prepare_directory(&self) -> io::Result<()> {
+        if Store::is_url(&self.directory) {
             return Ok(());
         }
-        if self.directory.to_string_lossy().contains("://") {
+        storage::make_durable(&self.directory)?;
+        Ok(access(self.directory.join("."), Access::WRITE_OK)?)
+    }
+
+    /// Reports an unusable directory at the start, rather than when the next backup is due. That must
+    /// not keep the member from serving, since several may share one file server.
+    fn warn_of_directory(&self) {
+        let directory = self.directory.display();
+        if !Store::is_url(&self.directory) && directory.to_string().contains("://") {
             tracing::warn!(
                 "--snapshot-dir looks like a URL, but only s3:// is one: it names a local directory"
             );
         }
-        storage::make_durable(&self.directory)?;
-        Ok(access(self.directory.join("."), Access::WRITE_OK)?)
+        if let Err(error) = self.prepare_directory() {
+            tracing::warn!(%directory, %error, "cannot write to --snapshot-dir; each save tries again");
+        }
     }
 
     fn series(&self, context: &ServiceContext) -> Series {
@@ -84,6 +92,7 @@ impl Backups {
         bodies: ExportReader,
         permit: OwnedSemaphorePermit,
     ) -> io::Result<()> {
+        self.prepare_directory()?;
         let (series, now) = (self.series(context), Timestamp::now());
         let path = series.make_room(now, self.keep)?;
         let mut draft = Draft::create(&path)?;
@@ -147,7 +156,11 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     context.peers.started().await;
     let mut pause = Duration::ZERO;
     let series = backups.series(&context);
-    let checking = task::spawn_blocking(move || at_low_priority(|| series.last_success()));
+    let checked = backups.clone();
+    let checking = task::spawn_blocking(move || {
+        checked.warn_of_directory();
+        at_low_priority(|| series.last_success())
+    });
     if let Ok(Ok(Some(newest))) = checking.await {
         note_saved(&context, newest);
         let age = Timestamp::now().duration_since(newest).unsigned_abs();

@@ -8,7 +8,7 @@ use crate::{
     storage::{StorageError, restore::RestoreError},
 };
 use conclave_core::replica::Fatal;
-use std::io;
+use std::{fs, io, path::Path};
 
 /// A server failed to start or to keep running.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ pub enum ServerError {
     /// The server cannot form a new cluster from its data.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The snapshot directory is not writable.
+    /// The location for snapshots is invalid.
     #[error("cannot write to --snapshot-dir")]
     Backups(#[source] io::Error),
     /// The server cannot listen on an address.
@@ -49,4 +49,31 @@ pub enum ServerError {
     /// A bug in the replica.
     #[error("the replica's thread panicked")]
     LoopPanicked,
+}
+
+impl ServerError {
+    /// Whether an address or a file that the settings name does not exist, as early in a boot.
+    #[doc(hidden)]
+    pub fn is_due_to_missing_resource(&self) -> bool {
+        match self {
+            Self::Bind(BindError::UnknownHost { .. }) => true,
+            Self::Bind(BindError::Failed { source, .. }) => {
+                source.kind() == io::ErrorKind::AddrNotAvailable
+            }
+            Self::Tls(conclave_tls::Error::Read { cause, .. }) => {
+                cause.kind() == io::ErrorKind::NotFound
+            }
+            Self::Tls(conclave_tls::Error::Unusable { path, .. }) => is_missing(path),
+            Self::Jwt(error) => is_missing(&error.path),
+            _ => false,
+        }
+    }
+}
+
+/// Whether a file does not exist, or is empty, as it is until its writer has the contents.
+pub fn is_missing(path: &Path) -> bool {
+    match fs::metadata(path) {
+        Ok(file) => file.is_file() && file.len() == 0,
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
 }

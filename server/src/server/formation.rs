@@ -87,6 +87,18 @@ pub fn run(
     plan: &Plan,
     shutdown: Shutdown,
 ) -> Result<(), ServerError> {
+    run_and_note(options, extra, plan, shutdown, &mut false)
+}
+
+/// Like [`run`]. Sets `was_member` once a run as a member has ended and the server goes on, since a
+/// restart would then forget why it must not serve.
+pub fn run_and_note(
+    options: &Options,
+    extra: &ExtraOptions,
+    plan: &Plan,
+    shutdown: Shutdown,
+    was_member: &mut bool,
+) -> Result<(), ServerError> {
     let listening = runtime()?.block_on(async { shutdown.listen() });
     let mut shutdown = listening.map_err(ServerError::Signals)?;
     let (mut local, mut end) = (LocalState::open(options, extra, plan)?, End::Rejected);
@@ -101,6 +113,7 @@ pub fn run(
         if shutdown.has_come {
             return ended.map(drop);
         }
+        *was_member |= ended.is_ok();
         end = match ended {
             Ok(End::Removed) => End::Removed,
             _ if data.has_successor(has_run)? => {

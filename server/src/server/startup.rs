@@ -12,7 +12,7 @@ use crate::{
     },
     peers::{Dialler, joining},
     server::{error::ServerError, listeners::bind_all, runtime},
-    storage::{self, StorageError, members, restore},
+    storage::{self, StorageError, members, restore, snapshot::Store},
 };
 
 /// Resolves the membership, validates the options and checks the files that they name. The caller
@@ -61,7 +61,7 @@ fn check_files(settings: &Settings) -> Result<(), ServerError> {
         }
     }
     if let Some(backups) = &settings.backups {
-        backups.check_directory().map_err(ServerError::Backups)?;
+        Store::of(&backups.directory).map_err(ServerError::Backups)?;
     }
     Ok(())
 }

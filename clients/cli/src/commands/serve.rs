@@ -3,11 +3,13 @@
 //! [`settings`] preprocesses flags and environment variables for clap, [`etcd_flags`] lists the
 //! unsupported etcd flags, [`config_file`] reads etcd's configuration file, and [`first_start`]
 //! and [`discovery`] find the other members. With [`members`], the server does that itself.
+//! [`exit_codes`] tell a supervisor whether to start it again.
 
 mod access;
 mod config_file;
 mod discovery;
 mod etcd_flags;
+mod exit_codes;
 mod first_start;
 mod members;
 pub(crate) mod settings;
@@ -24,7 +26,7 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use conclave_server::{
-    ClusterState, ExtraOptions, Keepalive, Options, Server, ServerError, Shutdown,
+    ClusterState, ExtraOptions, Keepalive, Options, Server, Shutdown,
     options::{Backups, CompactionMode},
     storage,
 };
@@ -35,12 +37,18 @@ use tokio::{
 };
 use tracing_subscriber::{EnvFilter, filter::LevelFilter};
 
-use self::{access::AccessArgs, discovery::DiscoveryArgs, members::MembersArgs, tls::TlsArgs};
+use self::{
+    access::AccessArgs,
+    discovery::DiscoveryArgs,
+    exit_codes::{Retry, failure},
+    members::MembersArgs,
+    tls::TlsArgs,
+};
 use crate::common::{
     allocator,
     discovery::SrvArgs,
     duration,
-    failure::{Failure, GENERAL, USAGE, chain},
+    failure::{Failure, USAGE},
     flags::snapshots_to_keep,
     global::Global,
     runtime,
@@ -215,6 +223,10 @@ pub(crate) struct ServeArgs {
     /// without it to finish an upgrade.
     #[arg(long)]
     pub(crate) hold_upgrade: bool,
+    /// Exit with 75 if a listen address or a file that the settings name is missing at the start, so
+    /// that a supervisor can retry only that case. An empty file counts as missing.
+    #[arg(long)]
+    pub(crate) exit_to_retry: bool,
     /// debug, info, warn or error. The audit log is written at every level.
     #[arg(long, default_value = "info", value_name = "LEVEL")]
     pub(crate) log_level: String,
@@ -267,6 +279,7 @@ pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
 fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, Failure> {
     let (extra, srv) = (extra_options(&args), args.srv.clone());
     let discovery = args.discovery.clone();
+    let retry = Retry(args.exit_to_retry);
     let cluster = Global {
         endpoints: args.join.clone(),
         ..global
@@ -279,10 +292,11 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
         discovery.log_unused();
     }
     if is_first && !cluster.endpoints.is_empty() {
-        Server::check(&options).map_err(failure)?;
+        Server::check(&options).map_err(|error| retry.failure(error))?;
+        first_start::check_client_files(&cluster, retry)?;
         added = runtime::run(first_start::join(&mut options, &cluster))?;
     } else if discovers {
-        match discovery::bootstrap(&mut options, &discovery, &srv)? {
+        match discovery::bootstrap(&mut options, &discovery, &srv, retry)? {
             Some(signals) => shutdown = signals,
             None => return Ok(None),
         }
@@ -301,15 +315,8 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
     if let Some(id) = added.filter(|_| started.is_err() && storage::is_new(&options.data_dir())) {
         runtime::run(first_start::leave(id, &cluster))?;
     }
-    Ok(Some((started.map_err(failure)?, shutdown)))
-}
-
-fn failure(error: ServerError) -> Failure {
-    let code = match error {
-        ServerError::Options(_) | ServerError::Tls(_) | ServerError::Jwt(_) => USAGE,
-        _ => GENERAL,
-    };
-    Failure::new(code, chain(&error))
+    let server = started.map_err(|error| retry.failure(error))?;
+    Ok(Some((server, shutdown)))
 }
 
 impl From<ServeArgs> for Options {

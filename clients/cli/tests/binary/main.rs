@@ -34,6 +34,7 @@ mod install;
 mod io_threads;
 mod kv_command;
 mod large_requests;
+mod late_resources;
 mod leader_priority;
 mod lock_command;
 mod lock_modes;

@@ -37,9 +37,7 @@ use super::{Plan, directory::DataDirectory, own_name::AwaitedHost};
 use crate::{
     config::options::{ExtraOptions, Member, Options, Settings, Topology, Url, parse_member},
     server::{ServerError, startup},
-    storage::{
-        self, REPLACED, failed, founding, members, payloads, removed, restore, snapshot::Store,
-    },
+    storage::{self, REPLACED, failed, founding, members, payloads, removed, restore},
 };
 
 /// Stands for the cluster ID of a directory that has files, such as job bodies, but no record of
@@ -102,10 +100,6 @@ impl LocalState {
         };
         let mut settings = options.validate_with(recorded)?;
         settings.extra = extra.clone();
-        // The check creates the directory of backups, which would then look empty, not missing.
-        settings.backups.take_if(|it| {
-            plan.restore_from.is_some() && !Store::is_url(&it.directory) && !it.directory.exists()
-        });
         let lacks_address = match startup::check_resources(&settings) {
             Err(error) if awaited_host.reason(&error).is_some() => true,
             checked => checked.map(|()| false)?,

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 pub(crate) use self::args::DiscoveryArgs;
 use self::registry::{Applicant, Keys, Registry, Step};
-use super::failure;
+use super::exit_codes::{Retry, failure};
 use crate::common::{
     discovery::SrvArgs,
     failure::{Failure, GENERAL, USAGE},
@@ -35,11 +35,13 @@ pub(super) fn bootstrap(
     options: &mut Options,
     args: &DiscoveryArgs,
     srv: &SrvArgs,
+    retry: Retry,
 ) -> Result<Option<Shutdown>, Failure> {
     options.initial_cluster_token = args.token()?.to_owned();
     check_conflicts(options, srv)?;
     // A member that cannot start must not take a place in the cluster.
-    Server::check(options).map_err(failure)?;
+    Server::check(options).map_err(|error| retry.failure(error))?;
+    args.check_files(retry)?;
     check_data_dir(options)?;
     let applicant = Applicant::new(options).map_err(|error| failure(error.into()))?;
     let members = async { Box::pin(Discovery::new(args, applicant)?.members()).await };

@@ -9,6 +9,7 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
+use super::exit_codes::Retry;
 use crate::{
     commands::member,
     common::{
@@ -63,6 +64,13 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
     options.initial_advertise_peer_urls = vec![own];
     options.initial_cluster_state = ClusterState::Existing;
     Ok(added)
+}
+
+/// Checks the files with which [`join`] calls the cluster.
+pub(super) fn check_client_files(global: &Global, retry: Retry) -> Result<(), Failure> {
+    retry.check_file("cacert", global.access.cacert.as_ref())?;
+    retry.check_file("cert", global.access.client_cert.as_ref())?;
+    retry.check_file("key", global.access.client_key.as_ref())
 }
 
 /// Undoes [`join`] for a member that could not start.

@@ -8,7 +8,7 @@ use conclave_server::{
     server::formation::{self, Plan, parse_location},
 };
 
-use super::{ServeArgs, extra_options, failure, first_start};
+use super::{ServeArgs, exit_codes::Retry, extra_options, first_start};
 use crate::common::{
     allocator,
     connect::login,
@@ -47,14 +47,23 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<(), Failure> {
     }
     let (plan, extra) = (plan(&args, global)?, extra_options(&args));
     allocator::purge_in_background();
-    let served = formation::run(&Options::from(args), &extra, &plan, Shutdown::on_signals());
+    let exit_to_retry = args.exit_to_retry;
+    let options = Options::from(args);
+    let mut was_member = false;
+    let served = formation::run_and_note(
+        &options,
+        &extra,
+        &plan,
+        Shutdown::on_signals(),
+        &mut was_member,
+    );
     served.map_err(|error| match error {
         // The two lists have the same rules.
         ServerError::Options(error) => Failure::new(
             USAGE,
             error.to_string().replace("--initial-cluster", "--members"),
         ),
-        error => failure(error),
+        error => Retry(exit_to_retry && !was_member).failure(error),
     })
 }
 

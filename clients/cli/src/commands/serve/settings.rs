@@ -13,6 +13,7 @@ use clap::{Arg, Args as _, Command};
 use super::{
     ServeArgs, config_file,
     etcd_flags::{EtcdFlag, Outcome},
+    exit_codes::Retry,
 };
 use crate::common::{
     failure::{Failure, USAGE},
@@ -211,6 +212,8 @@ impl Settings {
         let Some(Given { value, .. }) = self.given.get(CONFIG_FILE) else {
             return Ok(());
         };
+        let retry = self.given.get("exit-to-retry").and_then(Given::as_switch);
+        Retry(retry == Some(true)).check_file(CONFIG_FILE, Some(value))?;
         let path = PathBuf::from(value);
         for (key, value) in config_file::read(&path, &self.serve)? {
             let origin = format!("`{key}` in {}", path.display());
@@ -258,11 +261,15 @@ impl Settings {
 }
 
 impl Given {
+    fn as_switch(&self) -> Option<bool> {
+        self.value.to_str().and_then(boolean)
+    }
+
     fn as_flag(&self, own: &Arg) -> Result<Option<OsString>, Failure> {
         let name = own.get_long().unwrap_or_default();
         let mut flag = OsString::from(format!("--{name}"));
         if !flags::takes_next(own) {
-            let is_on = self.value.to_str().and_then(boolean).ok_or_else(|| {
+            let is_on = self.as_switch().ok_or_else(|| {
                 let message = format!(
                     "{} is {:?}; it must be true or false",
                     self.origin, self.value

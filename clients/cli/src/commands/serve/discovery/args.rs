@@ -5,6 +5,7 @@ use std::{ffi::OsString, time::Duration};
 use clap::{ArgAction, Args};
 use conclave_client::{Client, ClientBuilder, Error};
 
+use super::Retry;
 use crate::common::{
     duration,
     failure::{Failure, USAGE},
@@ -121,6 +122,12 @@ impl DiscoveryArgs {
             );
         let client = self.with_login(self.with_tls(client)?)?;
         client.connect().map_err(rejected)
+    }
+
+    pub(super) fn check_files(&self, retry: Retry) -> Result<(), Failure> {
+        retry.check_file("discovery-cacert", self.discovery_cacert.as_ref())?;
+        retry.check_file("discovery-cert", self.discovery_cert.as_ref())?;
+        retry.check_file("discovery-key", self.discovery_key.as_ref())
     }
 
     fn has_tls_settings(&self) -> bool {
