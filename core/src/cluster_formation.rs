@@ -112,6 +112,8 @@ pub struct Candidate {
     empty: Vec<u64>,
     unlisted: BTreeSet<String>,
     rivals: Rivals,
+    /// The clusters that it has asked to remove its former member, each with that member.
+    vacated: BTreeSet<(u64, NodeId)>,
 }
 
 impl Candidate {
@@ -125,6 +127,7 @@ impl Candidate {
             empty: Vec::new(),
             unlisted: BTreeSet::new(),
             rivals: Rivals::default(),
+            vacated: BTreeSet::new(),
         }
     }
 
@@ -159,6 +162,17 @@ impl Candidate {
                 was_removed: *directory != Directory::Empty,
             }),
         }
+    }
+
+    /// Whether a member with this view can belong to the cluster that the list means. Any other must
+    /// count as silent in a round.
+    #[doc(hidden)]
+    pub fn trusts(&self, view: &View) -> bool {
+        let has_removed = |(cluster, node): &(u64, NodeId)| {
+            *cluster == view.cluster && view.roster.removed.contains(node)
+                || planted!(TrustAnyClusterAfterARemoval)
+        };
+        view.is_related_to(&self.own.name, &self.list) || self.vacated.iter().any(has_removed)
     }
 
     /// Notes that a member with this cluster configuration has dialled this server.
@@ -210,6 +224,11 @@ impl Candidate {
             true => self.found(round),
             false => choose(clusters).and_then(|view| self.join(view)),
         };
+        if let Ok(Step::Request(cluster, Request::Vacate { node, .. })) = step
+            && !planted!(ForgetARemoval)
+        {
+            self.vacated.insert((cluster, node));
+        }
         step.unwrap_or_else(Step::Wait)
     }
 

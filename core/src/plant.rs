@@ -233,6 +233,8 @@ plants! {
     WriteToAReplacedDirectory "write-to-a-replaced-directory" 1,
     GrantASeatUnchecked "grant-a-seat-unchecked" 1,
     TrustAnyAddress "trust-any-address" 1,
+    ForgetARemoval "forget-a-removal" 1,
+    TrustAnyClusterAfterARemoval "trust-any-cluster-after-a-removal" 1,
     CountAProcessTwice "count-a-process-twice" 35,
     ForgetALearner "forget-a-learner" 4,
     CompactForOneDisk "compact-for-one-disk" 10,

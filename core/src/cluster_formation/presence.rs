@@ -6,6 +6,9 @@
 //!
 //! So a member sends its own list and its cluster configuration, and counts as silent unless one of
 //! them has an entry of the asker's list; see [`View::is_related_to`].
+//!
+//! That entry may be the asker's own former member, which it then has removed. It goes on trusting
+//! the cluster that it has asked for that; see [`Candidate::trusts`](super::Candidate::trusts).
 
 use crate::{ids::NodeId, planted, roster::Roster};
 
@@ -109,7 +112,7 @@ impl View {
         let is_seated = seats.any(|seat| {
             list.iter().any(|it| {
                 let (has_name, has_address) = (seat.name == it.name, seat.peer_url == it.peer_url);
-                let awaits_server = seat.name.is_empty() && it.name == name;
+                let awaits_server = seat.is_vacant() && it.name == name;
                 match self.list.is_empty() {
                     true => has_name || has_address || seat.name == DEFAULT_NAME,
                     false => has_address && (has_name || awaits_server),

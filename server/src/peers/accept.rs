@@ -244,10 +244,14 @@ impl PeerService {
                 theirs.protocol
             )
         } else if theirs.cluster_id != own.cluster_id {
+            let other_cause = if self.peers.list.is_empty() {
+                ", or --initial-cluster or --initial-cluster-token differ"
+            } else {
+                ""
+            };
             format!(
-                "member {node} belongs to cluster {:x}, but this member belongs to {:x}: \
-                 --initial-cluster or --initial-cluster-token differ, or only one of them was \
-                 restored or started with --force-new-cluster",
+                "member {node} belongs to cluster {:x}, but this member belongs to {:x}: one of \
+                 them was started with --force-new-cluster or restored without the other{other_cause}",
                 theirs.cluster_id, own.cluster_id
             )
         } else if theirs.node == own.node {

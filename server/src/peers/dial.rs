@@ -220,7 +220,9 @@ impl LinkError {
         match (explain(&error), error.kind()) {
             (Some(reason), _) => Self::Rejected(reason),
             (None, io::ErrorKind::InvalidData) => {
-                Self::Rejected("the remote endpoint is not a cluster member".to_owned())
+                let reason = "the remote endpoint is not a cluster member; check that this is its \
+                    peer port, and compare the TLS settings of both";
+                Self::Rejected(reason.to_owned())
             }
             _ => Self::Broken(error),
         }

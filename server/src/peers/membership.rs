@@ -6,7 +6,7 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use conclave_core::{
-    cluster_formation::{Listed, Presence, View},
+    cluster_formation::{Presence, View},
     replica::Status,
     roster::Roster,
 };
@@ -44,26 +44,11 @@ pub(crate) struct Origin {
     pub(crate) is_certified: bool,
 }
 
-/// Asks what is at an address on the `list` of the server `name`. Also returns whether it understands
-/// membership requests. A member of an unrelated cluster is an error, and so counts as silent.
-pub(crate) async fn ask(
-    dialler: &Dialler,
-    url: &Url,
-    name: &str,
-    list: &[Listed],
-) -> Result<(Presence, bool), LinkError> {
+/// Asks what is at an address. Also returns whether it understands membership requests.
+pub(crate) async fn ask(dialler: &Dialler, url: &Url) -> Result<(Presence, bool), LinkError> {
     let (_, frame) = ask_for_configuration(dialler, url).await?;
     let understands_requests = frame.standing.is_some();
-    match standing::read(frame)? {
-        Presence::Member(view) if !view.is_related_to(name, list) => {
-            Err(LinkError::Rejected(format!(
-                "a member of cluster {:x} responds there, which has no entry of this list; correct the \
-                 DNS, or, if this server should join that cluster, copy its --members",
-                view.cluster
-            )))
-        }
-        presence => Ok((presence, understands_requests)),
-    }
+    Ok((standing::read(frame)?, understands_requests))
 }
 
 /// Sends a request to the process that has sent `view`. It gets the password only if it needs one.

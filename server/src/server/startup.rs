@@ -8,7 +8,7 @@ use crate::{
     auth::jwt::Jwt,
     config::{
         error::OptionsError,
-        options::{ClusterState, Member, Options, Settings, Topology},
+        options::{ClusterState, Member, Options, Settings, Topology, Url},
     },
     peers::{Dialler, joining},
     server::{error::ServerError, listeners::bind_all, runtime},
@@ -73,12 +73,7 @@ pub(crate) fn force_if_asked(
     settings: &mut Settings,
 ) -> Result<(), ServerError> {
     if restore::will_force(options) {
-        let recorded = &settings.topology.own().peer_url;
-        let url = match options.initial_advertise_peer_urls.is_empty() {
-            true => recorded.clone(),
-            false => own_member(options)?.peer_url,
-        };
-        settings.topology = restore::force(settings, url)?;
+        settings.topology = restore::force(settings, forced_url(options, settings)?)?;
     } else if options.force_new_cluster {
         tracing::warn!(
             "ignoring --force-new-cluster, which was already applied: remove the flag; to force \
@@ -87,6 +82,23 @@ pub(crate) fn force_if_asked(
         );
     }
     Ok(())
+}
+
+/// The peer address after a forced start. The machine may have moved, and nobody could join it at an
+/// address that the list contradicts.
+fn forced_url(options: &Options, settings: &Settings) -> Result<Url, OptionsError> {
+    if !options.initial_advertise_peer_urls.is_empty() {
+        return Ok(own_member(options)?.peer_url);
+    }
+    match settings
+        .extra
+        .list
+        .iter()
+        .find(|entry| entry.name == settings.name)
+    {
+        Some(entry) => Url::parse_peer("members", &entry.peer_url),
+        None => Ok(settings.topology.own().peer_url.clone()),
+    }
 }
 
 /// Recovers the IDs from the log without `members.json`. Works only if this member needs no peer

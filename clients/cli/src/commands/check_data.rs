@@ -30,6 +30,9 @@ Corruption in bytes reported as not attested is indistinguishable from a torn wr
 a majority of members holds the acknowledged data. A file rolled back to an older
 copy, along with all that follows it, is also undetectable.
 
+To find the member with the newest data, compare their `log` lines: take the highest last
+term, and among those the highest last index.
+
 Example:
   conclave check-data /var/lib/conclave/default
   conclave check-data /var/lib/conclave/default -o json | jq .start
@@ -84,7 +87,7 @@ fn row(what: &str, state: &str, details: String) -> Row {
 
 fn rows(inspection: &Inspection, bodies: Option<&BodyCheck>) -> Vec<Row> {
     let mut rows = match &inspection.log {
-        Some(log) => log_rows(log),
+        Some(log) => log_rows(log, &inspection.checkpoints),
         None if inspection.start.is_ok() => {
             vec![row("log", "none", "an empty directory".to_owned())]
         }
@@ -107,7 +110,23 @@ fn rows(inspection: &Inspection, bodies: Option<&BodyCheck>) -> Vec<Row> {
     rows
 }
 
-fn log_rows(log: &log::Inspection) -> Vec<Row> {
+/// The term and the index of the newest entry. After a transfer or a restore, only a checkpoint may
+/// contain it.
+fn last_entry(log: &log::Recovered, checkpoints: &[Checkpoint]) -> (u64, u64) {
+    let (index, term) = log.last_included;
+    let logged = log
+        .entries
+        .last()
+        .map_or((term, index), |entry| (entry.term, entry.index));
+    let position =
+        |checkpoint: &Checkpoint| Some((checkpoint.content.as_ref().ok()?.term, checkpoint.at));
+    checkpoints
+        .iter()
+        .filter_map(position)
+        .fold(logged, Ord::max)
+}
+
+fn log_rows(log: &log::Inspection, checkpoints: &[Checkpoint]) -> Vec<Row> {
     let recovered = &log.recovered;
     let (identity, hard_state) = (&recovered.identity, &recovered.hard_state);
     let identity = format!(
@@ -138,6 +157,8 @@ fn log_rows(log: &log::Inspection) -> Vec<Row> {
     } else {
         format!("entries {} to {}", recovered.first, next - 1)
     };
+    let (last_term, last_index) = last_entry(recovered, checkpoints);
+    let last = format!("last term {last_term}, last index {last_index}");
     let attested = match log.unattested_bytes {
         0 => "all attested".to_owned(),
         bytes => format!("the last {bytes} bytes are not attested"),
@@ -157,7 +178,7 @@ fn log_rows(log: &log::Inspection) -> Vec<Row> {
             "ok",
             format!("{term}, vote for {vote}, commit {commit}"),
         ),
-        row("log", "ok", format!("{entries}; {attested}")),
+        row("log", "ok", format!("{entries}; {attested}; {last}")),
     ];
     rows.extend(segments);
     rows
@@ -203,15 +224,16 @@ fn as_json(inspection: &Inspection, bodies: Option<&BodyCheck>, is_whole: bool) 
     };
     json!({
         "whole": is_whole,
-        "log": inspection.log.as_ref().map(log_json),
+        "log": inspection.log.as_ref().map(|log| log_json(log, &inspection.checkpoints)),
         "checkpoints": checkpoints.collect::<Vec<_>>(),
         "job_bodies": bodies.map(|it| json!({ "jobs": it.jobs, "bytes": it.bytes, "missing": it.missing })),
         "start": start,
     })
 }
 
-fn log_json(log: &log::Inspection) -> Value {
+fn log_json(log: &log::Inspection, checkpoints: &[Checkpoint]) -> Value {
     let recovered = &log.recovered;
+    let (last_term, last_index) = last_entry(recovered, checkpoints);
     let segment = |(name, bytes): &(String, u64)| json!({ "file": name, "bytes": bytes });
     let voters = recovered.membership.voters.iter().map(|node| hex(node.0));
     json!({
@@ -225,6 +247,8 @@ fn log_json(log: &log::Inspection) -> Value {
         "voters": voters.collect::<Vec<_>>(),
         "first_index": recovered.first,
         "next_index": recovered.first + recovered.entries.len() as u64,
+        "last_term": last_term,
+        "last_index": last_index,
         "end": log.end,
         "unattested_bytes": log.unattested_bytes,
         "segments": log.segments.iter().map(segment).collect::<Vec<_>>(),

@@ -1,6 +1,9 @@
 //! Readiness checks, for `conclave status --check` and for diagnosing other commands' errors.
 
+use std::io;
+
 use conclave_client::{Error, Readiness};
+use rustix::io::Errno;
 use serde_json::{Value, json};
 
 use super::clusters;
@@ -29,7 +32,8 @@ pub(crate) async fn check(global: Global) -> Result<u8, Failure> {
             }
         }
     }
-    let problems = Vec::from_iter(split.into_iter().chain(servers.iter().filter_map(problem)));
+    let problems = split.into_iter().chain(servers.iter().filter_map(problem));
+    let problems = Vec::from_iter(problems.chain(refusal_hint(&servers)));
     match problems.is_empty() {
         true => Ok(0),
         false => Err(Failure::new(GENERAL, problems.join("; "))),
@@ -66,6 +70,16 @@ pub(crate) fn problem(server: &Readiness) -> Option<String> {
         error => format!("{endpoint}: {error}"),
     };
     Some(output::plain(&text))
+}
+
+/// Where to look if a server has refused the connection, as one does that waits for its cluster.
+pub(crate) fn refusal_hint(servers: &[Readiness]) -> Option<String> {
+    let hint = "a server that refuses connections may be waiting for the others: see `systemctl \
+        status conclave` there, or /readyz on its --listen-metrics-urls";
+    // The client reports only the text of the cause.
+    let refused = io::Error::from(Errno::CONNREFUSED).to_string();
+    let has_refused = |server: &Readiness| matches!(&server.result, Err(Error::Unreachable { message }) if message.contains(&refused));
+    servers.iter().any(has_refused).then(|| hint.to_owned())
 }
 
 /// Adds readiness fields to a server's JSON object.

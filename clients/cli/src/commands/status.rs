@@ -94,7 +94,11 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
     if servers.iter().all(|server| server.status.is_err()) {
         return Err(no_status(&servers, &probes));
     }
-    for problem in servers.iter().zip(&probes).filter_map(problem).chain(split) {
+    let problems = servers.iter().zip(&probes).filter_map(problem);
+    for problem in problems
+        .chain(readiness::refusal_hint(&probes))
+        .chain(split)
+    {
         output::report_line(&problem);
     }
     Ok(0)
@@ -179,7 +183,8 @@ fn no_status(servers: &[ServerStatus], probes: &[Readiness]) -> Failure {
     if let Some(rejection) = errors.find(|error| !is_outage(error)) {
         return rejection.clone().into();
     }
-    let problems = Vec::from_iter(servers.iter().zip(probes).filter_map(problem)).join("; ");
+    let problems = servers.iter().zip(probes).filter_map(problem);
+    let problems = Vec::from_iter(problems.chain(readiness::refusal_hint(probes))).join("; ");
     Failure::new(
         UNREACHABLE,
         format!("no server reported its status; {problems}"),

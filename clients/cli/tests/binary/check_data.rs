@@ -70,13 +70,23 @@ async fn check_data_reports_the_state_of_intact_and_broken_data_directories() {
     assert_eq!(whole["whole"], true, "{whole}");
     assert_eq!(whole["log"]["first_index"], 1);
     assert_eq!(whole["log"]["term"], 1);
+    let last_index = whole["log"]["next_index"].as_u64().unwrap() - 1;
+    assert_eq!(whole["log"]["last_index"], last_index);
     assert_eq!(whole["log"]["voters"].as_array().unwrap().len(), 1);
     assert_eq!(whole["checkpoints"][0]["ok"], true, "{whole}");
     assert_eq!(whole["checkpoints"][0]["sessions"], 1, "{whole}");
     let path = path.to_str().unwrap();
     let table = cluster.run(["check-data", path]).await;
     assert_eq!(table.code, 0, "{table:?}");
-    for word in ["identity", "incarnation", "attested", "segment", "start"] {
+    let last = format!("last term 1, last index {last_index}");
+    for word in [
+        "identity",
+        "incarnation",
+        "attested",
+        &last,
+        "segment",
+        "start",
+    ] {
         assert!(table.stdout.contains(word), "{table:?}");
     }
 

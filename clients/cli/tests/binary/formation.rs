@@ -1,6 +1,7 @@
 //! `conclave serve --members`: servers that found, join and leave their cluster by themselves.
 
 mod identity;
+mod recovery;
 
 use std::{fs, net::TcpStream, time::Duration};
 

@@ -2,7 +2,7 @@
 
 use conclave_core::{
     cluster_formation::{
-        Candidate, Directory, Identity, Presence, Request, Step, View, voters_needed,
+        Candidate, Directory, Identity, Listed, Presence, Request, Step, View, voters_needed,
     },
     ids::NodeId,
     roster::Roster,
@@ -19,10 +19,7 @@ use crate::checkers::Verdict;
 impl Site {
     /// Starts a machine's server, unless its settings are rejected.
     pub(super) fn start(&mut self, index: usize) {
-        let list = match STAGING.contains(&index) {
-            true => STAGING.to_vec(),
-            false => self.list.clone(),
-        };
+        let list = self.list_of(index);
         let machine = &self.machines[index];
         if machine.disk.data.is_none() && !list.contains(&machine.address) {
             return;
@@ -30,7 +27,7 @@ impl Site {
         let (is_old, witness) = (machine.is_old, Witness::new(self.clock));
         self.trace(index, format_args!("starts with {list:?}, old: {is_old}"));
         self.machines[index].process = Some(Process {
-            entries: list.iter().map(|it| self.entry(*it)).collect(),
+            entries: self.entries(index, &list),
             candidate: self.candidate(index, &list),
             list,
             phase: Phase::Asking,
@@ -50,8 +47,33 @@ impl Site {
         if let (false, Directory::Member(it)) = (list.contains(&machine.address), &directory) {
             own.peer_url.clone_from(&it.roster.seats[&it.node].peer_url);
         }
-        let entries = list.iter().map(|it| self.entry(*it)).collect();
-        Candidate::new(own, entries, self.rng.next(), directory)
+        Candidate::new(own, self.entries(index, list), self.rng.next(), directory)
+    }
+
+    /// The addresses on the list of a machine's next start.
+    pub(super) fn list_of(&self, index: usize) -> Vec<usize> {
+        if STAGING.contains(&index) {
+            return STAGING.to_vec();
+        }
+        let machine = &self.machines[index];
+        let mut list = self.list.clone();
+        if machine.has_own_spelling && !list.contains(&machine.address) {
+            list.push(machine.address);
+        }
+        list
+    }
+
+    /// A list as the settings of a machine spell it.
+    fn entries(&self, index: usize, list: &[usize]) -> Vec<Listed> {
+        let machine = &self.machines[index];
+        let spelled = |address: &usize| {
+            let mut entry = self.entry(*address);
+            if machine.has_own_spelling && *address != machine.address {
+                entry.peer_url.insert_str(0, "ip-");
+            }
+            entry
+        };
+        list.iter().map(spelled).collect()
     }
 
     /// Asks one address, and decides after the last.
@@ -65,6 +87,9 @@ impl Site {
             true => (machine.process().candidate.presence(), Some(index)),
             false => self.ask(index, address),
         };
+        if from.is_none() {
+            self.check_silence(index, address)?;
+        }
         self.witness_response(index, position, &presence, from);
         let process = self.machines[index].process_mut();
         process.round.truncate(position);
@@ -116,6 +141,7 @@ impl Site {
             Phase::Member
         };
         (process.candidate, process.has_another_directory) = (candidate, false);
+        process.witness.vacated.clear();
     }
 
     fn found(&mut self, machine: usize) -> Verdict {
@@ -235,8 +261,12 @@ impl Site {
         self.check_eviction(machine, grantor, node)?;
         let history = self.machines[grantor].data().history;
         let was_learner = self.is_learner(history, node);
-        if self.change(grantor, node, &Change::Remove(true)) && was_learner {
-            self.machines[machine].disk.removed_learner = Some((history, node));
+        if self.change(grantor, node, &Change::Remove(true)) {
+            let machine = &mut self.machines[machine];
+            machine.process_mut().witness.vacated.push((history, node));
+            if was_learner {
+                machine.disk.removed_learner = Some((history, node));
+            }
         }
         self.observe();
         Ok(())

@@ -70,6 +70,8 @@ pub(super) struct Witness {
     has_met_another: bool,
     /// A member has shown it that its directory is an old copy.
     is_outdated: bool,
+    /// The histories that have removed a member at its request, each with that member.
+    pub(super) vacated: Vec<(usize, NodeId)>,
 }
 
 impl Witness {
@@ -273,6 +275,29 @@ impl Site {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A server that has had its former member removed does not take that cluster for an unrelated
+    /// one. It has just counted an address as silent.
+    pub(super) fn check_silence(&self, machine: usize, address: usize) -> Verdict {
+        let Some(other) = self.dial(machine, address) else {
+            return Ok(());
+        };
+        let (Presence::Member(view), Some(data)) =
+            (self.presence(other), &self.machines[other].disk.data)
+        else {
+            return Ok(());
+        };
+        let mut vacated = self.machines[machine].process().witness.vacated.iter();
+        if vacated
+            .any(|(history, node)| *history == data.history && view.roster.removed.contains(node))
+        {
+            return broken(
+                LIVENESS,
+                format!("{machine} disowns the cluster that it has just left"),
+            );
+        }
+        Ok(())
     }
 
     /// A sole voter stops only for another history.

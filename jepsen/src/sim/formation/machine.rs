@@ -20,6 +20,8 @@ pub(super) struct Machine {
     pub(super) process: Option<Process>,
     /// Whether its next start runs 0.1.5.
     pub(super) is_old: bool,
+    /// Whether its list has its own entry, and spells the others' addresses in another way.
+    pub(super) has_own_spelling: bool,
     pub(super) is_paused: bool,
     /// Those that are cut off reach only each other.
     pub(super) is_cut_off: bool,
@@ -101,6 +103,7 @@ impl Machine {
             unmounted: None,
             process: None,
             is_old: false,
+            has_own_spelling: false,
             is_paused: false,
             is_cut_off: false,
             own_name: OwnName::Dns,

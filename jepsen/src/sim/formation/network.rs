@@ -77,11 +77,10 @@ impl Site {
     /// What `from` makes of the response at an address, and the machine that it came from.
     pub(super) fn ask(&self, from: usize, address: usize) -> (Presence, Option<usize>) {
         let asker = self.machines[from].process();
-        let name = self.entry(self.machines[from].address).name;
         let to = self.dial(from, address);
         match to.map_or(Presence::Silent, |to| self.presence(to)) {
             Presence::Silent => (Presence::Silent, None),
-            Presence::Member(it) if !asker.is_old && !it.is_related_to(&name, &asker.entries) => {
+            Presence::Member(it) if !asker.is_old && !asker.candidate.trusts(&it) => {
                 (Presence::Silent, None)
             }
             presence => (presence, to),

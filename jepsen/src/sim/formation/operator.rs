@@ -26,6 +26,9 @@ pub(super) enum Fault {
     AddALearner,
     /// Later starts get another list.
     Relist,
+    /// A server gets a list that shares only its own entry with the others'. It is added by hand, and
+    /// later loses its disk.
+    Respell,
     LeaveOnlyARemovedMember,
     /// A server starts empty, with a list of only itself.
     StartAlone,
@@ -60,7 +63,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 25] = [
+    pub(super) const ALL: [Self; 26] = [
         Self::Kill,
         Self::Wipe,
         Self::WipeAll,
@@ -69,6 +72,7 @@ impl Fault {
         Self::Remove,
         Self::AddALearner,
         Self::Relist,
+        Self::Respell,
         Self::LeaveOnlyARemovedMember,
         Self::StartAlone,
         Self::StartFirst,
@@ -120,6 +124,7 @@ impl Site {
             Fault::Remove => self.remove(index),
             Fault::AddALearner => self.add_a_learner(index),
             Fault::Relist => self.relist(),
+            Fault::Respell => self.respell(index),
             Fault::LeaveOnlyARemovedMember => self.leave_only_a_removed_member(index)?,
             Fault::StartAlone => self.wipe_with_own_list(index % MACHINES, 1)?,
             Fault::StartFirst => self.wipe_with_own_list(index % MACHINES, MACHINES)?,
@@ -200,6 +205,20 @@ impl Site {
         self.list = Vec::from_iter(0..listed);
         self.list.swap(0, self.rng.index(listed));
         self.listed_min = self.listed_min.min(listed);
+    }
+
+    /// The last machine is the one that the others are the least likely to list.
+    fn respell(&mut self, machine: usize) {
+        let last = MACHINES - 1;
+        self.machines[last].has_own_spelling = true;
+        if self.machines[last].disk.data.is_some() {
+            self.wipe(last);
+            return;
+        }
+        self.machines[last].process = None;
+        if self.machines[machine].is_in(&Phase::Member) {
+            self.add(machine, last, false);
+        }
     }
 
     fn leave_only_a_removed_member(&mut self, machine: usize) -> Verdict {
@@ -290,16 +309,23 @@ impl Site {
         }
     }
 
-    /// A forced start asks nobody before it leads, and keeps the member's address.
+    /// A forced start asks nobody before it leads, and takes the listed address, if there is one.
     fn force(&mut self, machine: usize) {
         let Some(Data { identity, .. }) = &self.machines[machine].disk.data else {
             return;
         };
         let own = self.entry(self.machines[machine].address);
-        let seat = identity.roster.seats.get(&identity.node);
+        let is_listed = self
+            .list_of(machine)
+            .contains(&self.machines[machine].address);
+        let recorded = identity
+            .roster
+            .seats
+            .get(&identity.node)
+            .filter(|_| !is_listed);
         let seat = (
             own.name,
-            seat.map_or(own.peer_url, |it| it.peer_url.clone()),
+            recorded.map_or(own.peer_url, |it| it.peer_url.clone()),
         );
         let ids = (self.rng.next(), NodeId(self.rng.next()));
         let data = self.sole_voter(machine, ids, seat, self.clock);

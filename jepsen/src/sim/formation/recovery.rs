@@ -58,6 +58,7 @@ impl Site {
             let machine = &mut self.machines[index];
             (machine.process, machine.stale) = (None, None);
             (machine.is_old, machine.is_paused, machine.is_cut_off) = (false, false, false);
+            machine.has_own_spelling = false;
             if machine.own_name == OwnName::ListensOnLoopback {
                 machine.own_name = OwnName::Loopback;
             }

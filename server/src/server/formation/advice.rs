@@ -5,22 +5,25 @@ use conclave_core::{
     roster::Roster,
 };
 
-use super::{local_state::LocalState, round::Round};
+use super::{
+    local_state::LocalState,
+    round::{Round, Silence},
+};
 use crate::config::options::Url;
 
 pub(super) const IDLE: &str = "this member was removed, and stays idle; stop this server for good, \
     or restart it to join again";
+
+/// Follows the reason for a wait.
+pub(super) const LOST_MAJORITY: &str = "; if the cluster has lost its majority for good, restart one \
+    survivor with --force-new-cluster, as \"Disasters\" in the manual describes";
 
 pub(super) fn on(obstacle: &Obstacle, local: &LocalState, round: &Round) -> String {
     let name = |position: usize| local.list[position].0.as_str();
     let names = |cluster| Vec::from_iter(round.members_of(cluster).map(|it| name(it.0))).join(", ");
     match obstacle {
         Obstacle::OwnAddress => own_address(local, round),
-        Obstacle::Silent(silent) => format!(
-            "no cluster responds, and none is founded until all listed servers do; start {}, or \
-             take any that are gone for good off --members on all servers",
-            Vec::from_iter(silent.iter().map(|it| silence(*it, local, round))).join(", ")
-        ),
+        Obstacle::Silent(silent) => no_cluster(silent, local, round),
         Obstacle::SameProcess(first, second) => format!(
             "no cluster is founded while one server responds for both {} and {}; correct the DNS \
              or --members",
@@ -54,8 +57,7 @@ pub(super) fn on(obstacle: &Obstacle, local: &LocalState, round: &Round) -> Stri
             Vec::from_iter(clusters.iter().map(|it| format!("{it:x} ({})", names(*it)))).join(", ")
         ),
         Obstacle::NoLeader(cluster) => format!(
-            "the cluster of {} has no leader; start its other members, or, if it has lost its \
-             majority for good, restart one survivor with --force-new-cluster",
+            "the cluster of {} has no leader yet; start any of its members that are down",
             names(*cluster)
         ),
         Obstacle::Conflict(id, Listed { name, peer_url }) => format!(
@@ -67,6 +69,30 @@ pub(super) fn on(obstacle: &Obstacle, local: &LocalState, round: &Round) -> Stri
         Obstacle::Copy(position) => copy(local, name(*position)),
         Obstacle::Outdated => outdated(local),
     }
+}
+
+fn no_cluster(silent: &[usize], local: &LocalState, round: &Round) -> String {
+    let describe = |positions: &[usize]| {
+        Vec::from_iter(positions.iter().map(|at| silence(*at, local, round))).join(", ")
+    };
+    let is_unrelated = |at: &usize| matches!(round.details[*at], Err(Silence::Unrelated(_)));
+    let (unrelated, absent): (Vec<_>, Vec<_>) = silent.iter().copied().partition(is_unrelated);
+    if unrelated.is_empty() {
+        return format!(
+            "no cluster responds, and none is founded until all listed servers do; start {}, or \
+             take any that are gone for good off --members on all servers",
+            describe(&absent)
+        );
+    }
+    let mut text = format!(
+        "only an unrelated cluster responds, at {}; correct the DNS, or, if this server should \
+         join that cluster, copy its --members",
+        describe(&unrelated)
+    );
+    if !absent.is_empty() {
+        text += &format!("; there is no response from {}", describe(&absent));
+    }
+    text
 }
 
 fn rival(local: &LocalState, round: &Round, position: usize, cluster: u64) -> String {
@@ -82,7 +108,8 @@ fn rival(local: &LocalState, round: &Round, position: usize, cluster: u64) -> St
     format!(
         "this server has the data of cluster {:x} ({}), but {} belongs to {other} ({theirs}), which \
          may be serving; if that one is obsolete, stop its servers and restart this one; if this \
-         server's data is obsolete, move {} away and restart",
+         server's data is obsolete, move {} away and restart; if that server has left this cluster, \
+         take it off --members and restart",
         own.cluster,
         voters_in(&own.membership()),
         local.list[position].0,
@@ -118,7 +145,8 @@ pub(super) fn unlisted(local: &LocalState, recorded: &Url) -> String {
         None => format!(
             "--members does not list this member at {recorded}, so it cannot replace itself if it \
              loses its disk, and new members may not reach it; correct the list, or run `conclave \
-             member update`"
+             member update`, which needs a majority; if most addresses have changed, see \
+             \"Disasters\" in the manual"
         ),
     }
 }
@@ -150,7 +178,9 @@ fn own_address(local: &LocalState, round: &Round) -> String {
              good, or add it to the list"
         ),
         Some(own) if round.found[own] == Presence::Silent => format!(
-            "this server cannot reach itself as {}; check --members, --listen-peer-urls and the DNS",
+            "this server cannot reach itself as {}; check --members, --listen-peer-urls and the DNS; \
+             behind NAT, list names, listen on 0.0.0.0, and map this server's own name to 127.0.0.1 \
+             on its machine",
             silence(own, local, round)
         ),
         Some(own) => format!(
@@ -163,8 +193,10 @@ fn own_address(local: &LocalState, round: &Round) -> String {
 
 fn silence(position: usize, local: &LocalState, round: &Round) -> String {
     let (name, url) = &local.list[position];
-    let reason = round.details[position].clone().err().unwrap_or_default();
-    format!("{name} ({url}: {reason})")
+    match &round.details[position] {
+        Err(reason) => format!("{name} ({url}: {reason})"),
+        Ok(_) => format!("{name} ({url})"),
+    }
 }
 
 fn list_of(presence: &Presence) -> String {

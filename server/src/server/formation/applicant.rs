@@ -14,7 +14,8 @@
 //! | no member `c` | `Request`: have one added at this address |
 //! | a member `c` that has never started | `Take`: assign the directory to it, and start |
 //!
-//! Each step follows from the latest round, so a restart in between does no harm. A server with a
+//! Each step follows from the latest round, so a restart in between does no harm, unless the former
+//! member was all that the list and the cluster had in common. A server with a
 //! member's data usually resumes after one round of at most 2 seconds. [`super::member`] describes
 //! how a member becomes an applicant again.
 
@@ -25,7 +26,10 @@ use conclave_core::{
     ids::NodeId,
 };
 use conclave_proto::internal::SeatRequest;
-use tokio::{task, time};
+use tokio::{
+    task,
+    time::{self, Instant},
+};
 
 use super::{
     Plan, advice,
@@ -55,12 +59,17 @@ const ROUND_WITHIN: Duration = Duration::from_secs(20);
 /// How often a server looks up its own name while that does not lead to its machine. It starts soon
 /// after the record appears, without flooding the name server.
 const LOOKUP_EVERY: Duration = Duration::from_secs(1);
+/// How long a cluster must lack a leader before the log names a forced start, which can lose data. A
+/// founder that starts, or an election, takes less.
+const ADVISE_FORCE_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) struct Applicant<'a> {
     local: LocalState,
     plan: &'a Plan,
     dialler: Dialler,
     founder: Founder,
+    /// Since when every round has found members, but no leader.
+    leaderless_since: Option<Instant>,
 }
 
 impl<'a> Applicant<'a> {
@@ -69,6 +78,7 @@ impl<'a> Applicant<'a> {
         Ok(Self {
             dialler: Dialler::new(settings.peer_mode, settings.peer_tls.as_ref())?,
             founder: Founder::default(),
+            leaderless_since: None,
             local,
             plan,
         })
@@ -146,7 +156,7 @@ impl<'a> Applicant<'a> {
             None => true,
             Some(Directory::Empty) => false,
             Some(_) => {
-                let round = Round::ask(&self.dialler, &self.local, RESUME_WITHIN).await;
+                let round = Round::ask(&self.dialler, &self.local, lobby, RESUME_WITHIN).await;
                 lobby.candidate().decide(&round.found) == Step::Resume
             }
         }
@@ -155,7 +165,7 @@ impl<'a> Applicant<'a> {
     /// Asks all servers. If this server's name resolves to loopback, it assumes that the name leads
     /// the others to it.
     async fn ask(&self, lobby: &Lobby) -> Round {
-        let round = Round::ask(&self.dialler, &self.local, ROUND_WITHIN);
+        let round = Round::ask(&self.dialler, &self.local, lobby, ROUND_WITHIN);
         let (mut round, own) = tokio::join!(round, own_name::on_loopback(&self.local));
         if let Some((position, _)) = own {
             round.assume_own(position, lobby.candidate().presence());
@@ -166,6 +176,8 @@ impl<'a> Applicant<'a> {
     /// Asks all servers, and acts on their responses. Returns whether the server may start.
     async fn advance(&mut self, lobby: &Lobby) -> Result<bool, ServerError> {
         let round = self.ask(lobby).await;
+        let since = self.leaderless_since.unwrap_or_else(Instant::now);
+        self.leaderless_since = round.lacks_leader().then_some(since);
         let data_dir = self.local.data.check()?;
         let step = lobby.candidate().decide(&round.found);
         if !matches!(
@@ -193,7 +205,11 @@ impl<'a> Applicant<'a> {
                 self.request(&round, cluster, request, process).await
             }
             Step::Wait(obstacle) => {
-                lobby.wait(&advice::on(&obstacle, &self.local, &round));
+                let mut reason = advice::on(&obstacle, &self.local, &round);
+                if let Obstacle::NoLeader(_) = obstacle {
+                    reason += self.advice_on_lost_majority();
+                }
+                lobby.wait(&reason);
                 Ok(())
             }
         };
@@ -202,6 +218,14 @@ impl<'a> Applicant<'a> {
             time::sleep(RETRY_AFTER).await;
         }
         Ok(false)
+    }
+
+    /// Text to append to the reason for a wait; empty unless a leader has been missing for long.
+    fn advice_on_lost_majority(&self) -> &'static str {
+        match self.leaderless_since {
+            Some(since) if since.elapsed() >= ADVISE_FORCE_AFTER => advice::LOST_MAJORITY,
+            _ => "",
+        }
     }
 
     fn check_room(&self) -> Result<(), String> {
@@ -268,8 +292,10 @@ impl<'a> Applicant<'a> {
             process,
         };
         let granted = membership::request(&self.dialler, url, view, request).await;
-        granted
-            .map_err(|error| format!("{grantor} has not granted this server a seat: {error}"))?;
+        granted.map_err(|error| {
+            let advice = self.advice_on_lost_majority();
+            format!("{grantor} has not granted this server a seat: {error}{advice}")
+        })?;
         tracing::info!(through = grantor, "{done}");
         Ok(())
     }

@@ -166,6 +166,11 @@ impl LocalState {
                 removed::set_aside(data_dir, view.cluster, id, &successor)
             }
             Some(Directory::Member(Identity { cluster, .. }) | Directory::Removed(cluster, _)) => {
+                tracing::warn!(
+                    "this server is no longer the member whose data it has, and joins again as a \
+                     new one; if it should have left the cluster, remove it again, and disable its \
+                     service"
+                );
                 removed::set_aside(data_dir, cluster, topology.own().id, &successor)
             }
             Some(Directory::Empty) | None => members::write(data_dir, &successor),

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use conclave_core::cluster_formation::{Presence, View};
+use conclave_core::cluster_formation::{Leader, Presence, View};
 use futures_util::future::join_all;
 use tokio::time;
 
-use super::local_state::LocalState;
+use super::{lobby::Lobby, local_state::LocalState};
 use crate::peers::{Dialler, membership};
 
 /// The longest that silent servers delay a restarting member. A sole voter may wait this long again
@@ -18,27 +18,61 @@ pub(super) const RESUME_WITHIN: Duration = Duration::from_secs(2);
 pub(super) struct Round {
     pub(super) found: Vec<Presence>,
     /// Why each server is silent, or else whether it understands membership requests.
-    pub(super) details: Vec<Result<bool, String>>,
+    pub(super) details: Vec<Result<bool, Silence>>,
     /// Whether this server merely assumes that its address leads the others to it.
     pub(super) assumes_own: bool,
 }
 
+/// Why a server counts as silent.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Silence {
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("a member of cluster {0:x} responds there, which has no entry of this list")]
+    Unrelated(u64),
+}
+
 impl Round {
-    pub(super) async fn ask(dialler: &Dialler, local: &LocalState, within: Duration) -> Self {
-        let (name, entries) = (&local.settings.name, local.entries());
-        let asked = (local.list.iter())
-            .map(|it| time::timeout(within, membership::ask(dialler, &it.1, name, &entries)));
-        let responses = join_all(asked).await.into_iter().map(|it| match it {
+    pub(super) async fn ask(
+        dialler: &Dialler,
+        local: &LocalState,
+        lobby: &Lobby,
+        within: Duration,
+    ) -> Self {
+        let urls = local.list.iter().map(|(_, url)| url);
+        let asked = urls.map(|url| time::timeout(within, membership::ask(dialler, url)));
+        let responses = join_all(asked).await;
+        let judged = responses.into_iter().map(|response| match response {
+            Ok(Ok((Presence::Member(view), _))) if !lobby.candidate().trusts(&view) => {
+                (Presence::Silent, Err(Silence::Unrelated(view.cluster)))
+            }
             Ok(Ok((presence, understands_requests))) => (presence, Ok(understands_requests)),
-            Ok(Err(error)) => (Presence::Silent, Err(error.to_string())),
-            Err(_) => (Presence::Silent, Err("timed out".to_owned())),
+            Ok(Err(error)) => (
+                Presence::Silent,
+                Err(Silence::Unreachable(error.to_string())),
+            ),
+            Err(_) => (
+                Presence::Silent,
+                Err(Silence::Unreachable("timed out".to_owned())),
+            ),
         });
-        let (found, details) = responses.unzip();
+        let (found, details) = judged.unzip();
         Self {
             found,
             details,
             assumes_own: false,
         }
+    }
+
+    /// Whether members respond, but no voter among them reports a leader.
+    pub(super) fn lacks_leader(&self) -> bool {
+        let leaders = self.found.iter().filter_map(|presence| match presence {
+            Presence::Member(view) => Some(view.leader),
+            _ => None,
+        });
+        leaders
+            .max()
+            .is_some_and(|leader| leader != Leader::Reported)
     }
 
     /// Takes this server to be at a position, unless another one has responded there.
