@@ -49,7 +49,7 @@ def request(url: str, body: object = None) -> Any:
 def spawn(name: str, *command: str) -> subprocess.Popen[bytes]:
     """Starts a process, whose output is shown if the check fails."""
     with open(f"{name}.log", "ab") as log:
-        environment = {"PATH": os.environ["PATH"]}
+        environment = {"PATH": os.environ["PATH"], "CONCLAVE_IO_THREADS": "2"}
         return subprocess.Popen(command, stdout=log, stderr=log, env=environment)
 
 

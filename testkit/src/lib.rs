@@ -23,6 +23,16 @@ use tempfile::TempDir;
 /// no request. A leader that exits or is killed is still replaced at once; one that hangs is not.
 pub const ELECTION_TIMEOUT_MS: u64 = 1_500;
 
+/// The setting `CONCLAVE_IO_THREADS` for the member with this index, counted from 0.
+///
+/// A server starts I/O threads by itself only on three or more cores, so tests ask for them, except on
+/// every third member. The same variable in the test's environment chooses one mode for all. Releases
+/// would reject the flag, but only warn of the variable.
+pub fn io_threads(member: usize) -> String {
+    let mixed = if member % 3 == 2 { "0" } else { "2" };
+    env::var("CONCLAVE_IO_THREADS").unwrap_or_else(|_| mixed.to_owned())
+}
+
 /// A temporary directory. It is removed when dropped, unless the test has failed.
 #[derive(Debug)]
 pub struct Scratch(TempDir);

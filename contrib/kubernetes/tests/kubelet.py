@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 CAN_SWITCH_USER = Path("/proc/self/uid_map").read_text().split()[2] != "1"
 # Every command logs in, and a busy machine takes seconds to check a password at the default cost.
 CHEAP_LOGINS = {"CONCLAVE_BCRYPT_COST": "4"}
+# As on nodes with more than two cores.
+IO_THREADS = {"CONCLAVE_IO_THREADS": "2"}
 
 
 def image_defaults() -> tuple[list[str], dict[str, str]]:
@@ -181,7 +183,7 @@ class Pod:
         """Wraps a command so that it runs in the container."""
         context = self.spec["securityContext"]
         user = f"--userspec={context['runAsUser']}:{context['runAsGroup']}"
-        variables = image_defaults()[1] | CHEAP_LOGINS | self.variables
+        variables = image_defaults()[1] | CHEAP_LOGINS | IO_THREADS | self.variables
         return [
             *("nsenter", f"--net=/run/netns/{self.sandbox}", "env", "-i"),
             *(f"{name}={value}" for name, value in variables.items()),

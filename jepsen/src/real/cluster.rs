@@ -265,6 +265,7 @@ impl Cluster {
         }
         let url = |port| url(port, self.certificates.is_some());
         command
+            .env("CONCLAVE_IO_THREADS", conclave_testkit::io_threads(node))
             .arg("serve")
             .args(["--name", &name(node)])
             .arg("--data-dir")

@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{Api, Machine, Network, namespaces::text, process::Process};
-use crate::ELECTION_TIMEOUT_MS;
+use crate::{ELECTION_TIMEOUT_MS, io_threads};
 
 /// A server on its own machine. It is killed when this is dropped.
 #[derive(Debug)]
@@ -37,6 +37,7 @@ impl Server {
         let machine = network.add_machine(name);
         let address = machine.address;
         let clients = format!("http://{address}:2379,http://127.0.0.1:2379");
+        let position = listed.iter().position(|other| *other == name);
         let settings = BTreeMap::from([
             ("NAME", name.to_owned()),
             ("LISTEN_CLIENT_URLS", clients),
@@ -47,6 +48,7 @@ impl Server {
             ("LISTEN_PEER_URLS", format!("http://{address}:2380")),
             ("MEMBERS", list_of(listed)),
             ("ELECTION_TIMEOUT", ELECTION_TIMEOUT_MS.to_string()),
+            ("IO_THREADS", io_threads(position.unwrap_or(0))),
         ]);
         Self {
             process: None,

@@ -17,7 +17,7 @@ use std::{
 };
 
 use conclave_client::{Client, Session, SessionOptions};
-use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, free_ports};
+use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, free_ports, io_threads};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{
@@ -110,6 +110,7 @@ pub fn conclave_at(program: &Path) -> Command {
     let path = [own.to_owned()].into_iter().chain(env::split_paths(&path));
     command
         .env("PATH", env::join_paths(path).unwrap())
+        .env("CONCLAVE_IO_THREADS", io_threads(0))
         .stdin(Stdio::null());
     command
 }
@@ -432,6 +433,7 @@ impl Cluster {
         );
         let mut command = conclave_at(&self.programs[node]);
         command
+            .env("CONCLAVE_IO_THREADS", io_threads(node))
             .arg("serve")
             .args(["--name", &format!("n{node}")])
             .args(["--data-dir", &self.data_dir(node).to_string_lossy()])
