@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the manual's commands for members, backups and upgrades as written, under the shipped unit.
+# Runs the manual's commands for members, backups, disasters and upgrades as written, under the shipped unit.
 # shellcheck disable=SC2016,SC2317  # The machines expand these. The tests are called by name.
 source contrib/packages/tests/machines.sh
 
@@ -13,6 +13,19 @@ alone() {
     on "$1" 'printf "%s\n" CONCLAVE_NAME=$NAME CONCLAVE_LISTEN_CLIENT_URLS=http://$ADDRESS:2379 \
         CONCLAVE_LISTEN_PEER_URLS=http://$ADDRESS:2380 >>/etc/default/conclave; systemctl start conclave'
     are_ready "$1"
+}
+
+# Follows the recipe for disasters, with these parts between its second and its fourth step.
+follow_recipe() {
+    local heading members=a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
+    for heading in '1. Stop all servers' '2. Give all machines the list' "$@" "4. Move the others' data away" '5. Start the servers'; do
+        follow disasters "$heading"
+    done
+}
+
+recover() {
+    follow_recipe "$@"
+    has_voters 'a b c'
 }
 
 saves_snapshots() {
@@ -45,7 +58,7 @@ test_a_member_is_emptied_and_moves_and_others_are_added() {
     on f 'conclave member remove c'
     follow members 'Replace a machine'
     has_voters 'a b c'
-    nsenter -t "${init[c]}" --net ip address add 10.0.0.5/24 dev eth0
+    in_network_of c ip address add 10.0.0.5/24 dev eth0
     follow members 'Change an address'
     follow members 'Add a learner'
     has_voters 'a b c d'
@@ -74,13 +87,12 @@ test_backups_are_saved_and_restored() {
     follow upgrades Restarts
     follow backup 'Back up'
     on f 'conclave kv del key'
-    follow backup Restore
+    follow backup 'Restore on every machine'
     has_voters 'a b c'
     saves_snapshots
     on f 'conclave kv del key'
     on a 'cp /var/backups/conclave/*.db backup.db'
-    follow backup Restore
-    has_key
+    recover 'From a snapshot'
 }
 
 test_a_survivor_is_checked_saved_and_continues_alone() {
@@ -90,9 +102,36 @@ test_a_survivor_is_checked_saved_and_continues_alone() {
     power_off b c
     follow backup 'Back up without a majority'
     on a 'conclave check-data /var/lib/conclave/default; test -z "$(find /var/lib/conclave/ -user root)"'
-    follow members 'After a majority is lost'
+    follow disasters 'From a surviving disk'
     on a 'systemctl restart conclave'
     has_voters a
+}
+
+test_moved_machines_and_another_site_recover() {
+    local name
+    scenario a b c f
+    install_package 'a b c f'
+    for name in a b c; do in_network_of "$name" ip address add "10.0.0.1${number[$name]}/24" dev eth0; done
+    on 'a b c' "ADDRESS=10.0.0.1\${ADDRESS##*.}; $(first_cluster | sed 's/\([abc]\)\.example/@\1/g; s/@a/10.0.0.11/; s/@b/10.0.0.12/; s/@c/10.0.0.13/')"
+    on f 'until conclave kv put key value --endpoints 10.0.0.11:2379; do sleep 0.3; done'
+    for name in a b c; do in_network_of "$name" ip address delete "10.0.0.1${number[$name]}/24" dev eth0; done
+    recover 'Choose a disk' 'From a surviving disk'
+
+    power_off b c
+    boot b c
+    install_package 'b c'
+    recover 'From a surviving disk'
+}
+
+test_a_snapshot_with_users_is_restored_on_new_machines() {
+    scenario a b c f
+    three
+    on f 'export CONCLAVE_USER=root CONCLAVE_PASSWORD=secret; conclave auth enable --create-root; conclave snapshot save backup.db'
+    power_off a b c
+    boot a b c
+    install_package 'a b c'
+    follow_recipe 'With authentication' 'From a snapshot'
+    on f 'conclave kv get key --user root:secret | grep value; if conclave kv get key; then exit 1; fi'
 }
 
 test_a_cluster_moves_from_etcd() {

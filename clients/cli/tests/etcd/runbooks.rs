@@ -1,8 +1,9 @@
-//! Runs the commands in the manual's pages on members, backups and upgrades as written. A machine is
-//! simulated by a directory and two ports, `systemctl stop` by a signal, and `systemctl start` by a
+//! Runs the commands in the manual's pages on members, backups, disasters and upgrades as written. A
+//! machine is simulated by a directory and two ports, `systemctl stop` by a signal, and `systemctl start` by a
 //! server on the data directory and with the settings file of the shipped unit. `.ci/package-test`
 //! runs the same commands under systemd itself, but needs the packages.
 
+mod disasters;
 mod upgrades;
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
@@ -16,9 +17,10 @@ use crate::{
     support::{Directory, Process, conclave_at, eventually, http_get},
 };
 
-const PAGES: [&str; 3] = [
+const PAGES: [&str; 4] = [
     include_str!("../../../../docs/operating/members.md"),
     include_str!("../../../../docs/operating/backup.md"),
+    include_str!("../../../../docs/operating/disasters.md"),
     include_str!("../../../../docs/operating/upgrades.md"),
 ];
 const UNIT: &str = include_str!("../../../../contrib/systemd/conclave.service");
@@ -108,7 +110,7 @@ impl Machines {
 
     /// Like `follow`. The `each$` lines run on these machines in turn.
     async fn follow_on(&mut self, heading: &str, names: &[&str]) {
-        let heading = format!("\n## {heading}\n");
+        let heading = format!("# {heading}\n");
         let (_, section) = PAGES.iter().find_map(|it| it.split_once(&heading)).unwrap();
         let block = section.split("```").nth(1).unwrap();
         let substitute = |text: String, (from, to): (&str, &str)| text.replace(from, to);
@@ -149,9 +151,10 @@ impl Machines {
         for (machine, name) in NAMES.into_iter().enumerate().skip(first).take(count) {
             let serves = command.contains("--listen-") || *command == unit;
             if command.starts_with("systemctl stop") {
-                let server = self.servers.remove(name).unwrap();
-                server.signal(Signal::TERM);
-                server.ended().await;
+                if let Some(server) = self.servers.remove(name) {
+                    server.signal(Signal::TERM);
+                    server.ended().await;
+                }
             } else if serves {
                 let server = self.start(machine, &format!("exec {command}"));
                 assert!(self.servers.insert(name, server).is_none());
@@ -218,7 +221,7 @@ impl Machines {
     /// Waits until `names` are the voters, and asserts that the key exists.
     async fn have(&self, names: &[&str]) {
         eventually(&format!("the members {names:?}"), || async {
-            let all = self.client_as("").members().list().await.ok()?;
+            let all = self.client_as(self.user).members().list().await.ok()?;
             let mut voters: Vec<_> = all
                 .iter()
                 .filter(|it| !it.is_learner)
@@ -287,7 +290,10 @@ async fn a_survivor_continues_alone_behind_a_gateway() {
     machines
         .servers
         .retain(|name, _| !["b", "c"].contains(name));
-    machines.follow("After a majority is lost").await;
+    machines.follow("From a surviving disk").await;
+    machines
+        .run_or_restart("a$ systemctl restart conclave")
+        .await;
     machines.have(&["a"]).await;
     assert!((0..6).all(|_| http_get(machines.clients[4], "/livez").is_some()));
 }
@@ -299,7 +305,7 @@ async fn a_backup_brings_back_a_deleted_key() {
     };
     machines.follow("Back up").await;
     machines.run("$ conclave kv del k").await;
-    machines.follow("Restore").await;
+    machines.follow("Restore on every machine").await;
     machines.have(&["a", "b", "c"]).await;
 }
 
