@@ -25,7 +25,7 @@
 //!
 //! | what | part of the quota | must leave free | on which disks |
 //! |---|---|---|---|
-//! | new jobs, counters, schedules and keys of sequences; this mark is the ceiling | 15/16 | the reserve | all that are up |
+//! | new jobs, counters, schedules and keys of sequences; this mark is the ceiling | 15/16 | the reserve | those of all voters that are up |
 //! | follow-up jobs, which a worker enqueues as it finishes a job | 31/32 | half of it | a majority |
 //! | keys, barriers and etcd's leases | all | a quarter | a majority |
 //! | native sessions, locks, elections and slots | 17/16 | | none: disks do not stop them |
@@ -45,6 +45,7 @@
 //! - **A majority** means more than half of all voters. One that has been silent for ten seconds is down,
 //!   and belongs neither to a majority with room nor to one without. No majority overrules a voter whose
 //!   disk would be beyond the mark even without the files of other programs.
+//! - **A learner's disk** limits nothing.
 //! - **A rejected write can be repeated, but discarded data is gone.** So disks cause an early compaction
 //!   only if the history is about to stop jobs or keys on a majority of them. Results, error texts and the
 //!   jobs of schedules, which nobody could send again, stop at the ceiling and are then dropped. But for

@@ -289,7 +289,7 @@ impl<M: Machine> Replica<M> {
 
     /// Whether new jobs should wait for the packs. On a full disk, they must fail instead.
     pub(crate) fn holds_back_jobs(&self) -> bool {
-        self.payloads.holds_back_jobs(self.base.consensus.leader())
+        self.payloads.holds_back_jobs(&self.base)
             && self.forecast().is_none_or(|it| it.admits_job(0, 1, 1))
     }
 }

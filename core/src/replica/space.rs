@@ -50,7 +50,7 @@ pub(super) fn stamp<M: Machine>(
         }
         SHARED_SPACE_SINCE => {
             let ceiling = v7::ceiling(&base.state.view(), settings(base, payloads));
-            (ceiling, payloads.queue_disk_v7(), None)
+            (ceiling, payloads.queue_disk_v7(base), None)
         }
         _ => (0, None, None),
     }
@@ -62,7 +62,7 @@ pub(super) fn report<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Report 
         _ => v7::report(
             base.state.usage(),
             settings(base, payloads),
-            payloads.queue_disk_v7(),
+            payloads.queue_disk_v7(base),
         ),
     }
 }

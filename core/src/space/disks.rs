@@ -1,11 +1,11 @@
-//! Combines the members' disk reports into one figure per mark: how much more may be stored.
+//! Combines the voters' disk reports into one figure per mark: how much more may be stored.
 //!
 //! Every member stores the same data, but their disks differ. If the fullest disk decided
 //! everything, a runaway log file on one machine would stop the whole cluster. If a majority
 //! decided everything, the cluster's own data could outgrow the smallest disk. So there are three
 //! ways to combine the reports:
 //!
-//! - **New jobs use the minimum** of all members (`of_tightest`).
+//! - **New jobs use the minimum** of all voters (`of_tightest`).
 //! - **Keys and follow-up jobs use a quorum**: the most that a majority of the voters has room for
 //!   (`of_majority`). No voter's disk may be too small for that even without other programs' files.
 //! - **Data that would be discarded**, such as results, is judged as if the fullest minority of the
@@ -26,11 +26,13 @@
 //! so keys must stop. A client can repeat a rejected write later, but a dropped result is gone for
 //! good. So a member that is down can be the reason for rejecting writes, but never for discarding
 //! data.
+//!
+//! A learner's disk limits nothing, since no majority is lost if it has to exit.
 
 use conclave_proto::internal::VolumeReport;
 use smallvec::SmallVec;
 
-use super::{Need, Volumes};
+use super::{FullDisk, Need, Volumes};
 use crate::{
     flow::{Rate, Rates},
     ids::NodeId,
@@ -88,11 +90,10 @@ impl Headroom {
     }
 }
 
-/// A member that is not behind, and has reported its disks.
+/// A voter that is not behind, and has reported its disks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Member {
     pub(crate) id: NodeId,
-    pub(crate) votes: bool,
     pub(crate) volumes: Volumes<VolumeReport>,
     /// A volume counts as full because a write has failed, although it has free space.
     pub(crate) refuses_writes: bool,
@@ -126,13 +127,13 @@ impl Member {
     }
 }
 
-/// The latest reports. A member without a report sets no limit, and is not part of any majority.
+/// The voters' latest reports. One without a report sets no limit, and is not part of any majority.
 #[derive(Debug, Default)]
 pub(crate) struct Disks {
     pub(crate) members: Vec<Member>,
     /// The number of voters, with or without a report.
     pub(crate) voters: usize,
-    /// About the least free space among the members that run release 0.1.4.
+    /// About the least free space among the voters that run release 0.1.4.
     pub(crate) free_of_older: Option<u64>,
 }
 
@@ -162,12 +163,20 @@ impl Disks {
     /// Returns the voters' disks as if other programs had no files on the fullest minority of them:
     /// one of three, or two of five.
     pub(crate) fn ignoring_minority(&self, need: Need) -> Self {
-        let mut members = Vec::from_iter(self.members.iter().copied().filter(|it| it.votes));
+        let mut members = self.members.clone();
         members.sort_by_key(|it| it.headroom(Mark::Ceiling, need).least());
         for member in members.iter_mut().take(self.voters / 2) {
             *member = member.unshared();
         }
         Self { members, ..*self }
+    }
+
+    /// Returns the disks that still count once these voters are stopped. `None` if those are not
+    /// known to be a majority.
+    pub(super) fn without(&self, stopped: &[FullDisk]) -> Option<Self> {
+        let mut members = self.members.clone();
+        members.retain(|member| stopped.iter().all(|it| it.member != member.id));
+        (members.len() > self.voters / 2).then_some(Self { members, ..*self })
     }
 
     /// How fast one member may add bulk data to the logs, which also store rejected commands.
@@ -195,11 +204,10 @@ impl Disks {
     /// value if fewer have reported. It is capped at what each voter would have without other
     /// programs' files.
     fn of_majority(&self, figure: impl Fn(&Member) -> i64) -> i64 {
-        let voters = self.members.iter().filter(|it| it.votes);
-        let mut figures = SmallVec::<[i64; 8]>::from_iter(voters.clone().map(&figure));
+        let mut figures = SmallVec::<[i64; 8]>::from_iter(self.members.iter().map(&figure));
         figures.sort_unstable();
         let majority = figures.get(figures.len().saturating_sub(self.voters / 2 + 1));
-        let unshared = voters.map(|it| figure(&it.unshared()));
+        let unshared = self.members.iter().map(|it| figure(&it.unshared()));
         unshared.chain(majority.copied()).min().unwrap_or(i64::MAX)
     }
 }
@@ -222,7 +230,6 @@ mod tests {
     fn disks(reported: &[(u64, u64)]) -> Disks {
         let member = |&(capacity_bytes, foreign_bytes): &(u64, u64)| Member {
             id: NodeId(capacity_bytes),
-            votes: true,
             refuses_writes: false,
             volumes: Volumes {
                 data: VolumeReport {
@@ -263,6 +270,20 @@ mod tests {
         let lacks_room = |reported: &[_]| headroom(&disks(reported).ignoring_minority(NEED))[0] < 0;
         assert!(!lacks_room(&[ample, filled, ample]) && !lacks_room(&[ample, filled]));
         assert!(lacks_room(&[filled, ample, filled]) && lacks_room(&[(500, 0), ample, ample]));
+    }
+
+    #[test]
+    fn a_voter_can_be_done_without_only_if_a_majority_of_others_has_reported() {
+        let stopped = [FullDisk {
+            member: NodeId(500),
+            lacking_bytes: 256,
+            is_of_payloads: false,
+            refuses_writes: false,
+        }];
+        let rest = disks(&[(500, 9_000), (1_000, 0), (2_000, 0)]).without(&stopped);
+        assert_eq!(headroom(&rest.unwrap())[0], 244);
+        let rest = disks(&[(500, 9_000), (2_000, 0)]).without(&stopped);
+        assert!(rest.is_none());
     }
 
     #[test]

@@ -30,7 +30,7 @@ impl Disks {
     /// The voters on whose disks the history is in the way, if they are a majority.
     pub(crate) fn filled_by_history(&self, keyspace: &Keyspace, need: Need) -> Option<Vec<NodeId>> {
         let history = bytes_on_disk(keyspace);
-        let is_filled = |it: &&Member| it.votes && is_filled_by(it, history, need);
+        let is_filled = |it: &&Member| is_filled_by(it, history, need);
         let filled = Vec::from_iter(self.members.iter().filter(is_filled).map(|it| it.id));
         (filled.len() > planted!(CompactForOneDisk, 0, self.voters / 2)).then_some(filled)
     }

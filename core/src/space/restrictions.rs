@@ -5,7 +5,8 @@
 //! it can work that out for the status, the log and the text of an error. No decision depends on it.
 
 use super::{
-    CHECKPOINTS, EarlyCompaction, Limits, Mark, Member, kept_bytes, locks_share, past_versions,
+    CHECKPOINTS, Disks, EarlyCompaction, Limits, Mark, Member, kept_bytes, locks_share,
+    past_versions,
 };
 use crate::ids::NodeId;
 
@@ -50,6 +51,9 @@ pub struct FullDisks {
     pub compacting_helps: bool,
     /// Keys are stopped, and some voter has not reported, which might complete a majority with room.
     pub lacks_voters: bool,
+    /// Jobs would go on if the members with these disks were stopped.
+    #[doc(hidden)]
+    pub stopping_helps: bool,
 }
 
 /// A disk that stops something.
@@ -169,13 +173,25 @@ impl Limits<'_> {
         let history = u64::from(of_state) * past_versions::bytes_on_disk(self.state.keyspace);
         // Near the ceiling, this asks for at least as much as is left.
         let needed = self.headroom.least().unsigned_abs();
-        let reporting = self.disks.members.iter().filter(|it| it.votes).count();
+        let disks = Vec::from_iter(self.fullest().into_iter().map(describe));
         FullDisks {
-            disks: self.fullest().into_iter().map(describe).collect(),
             deleting_helps: self.need.checkpoints() + self.need.payloads > needed + history,
             compacting_helps: history > needed,
-            lacks_voters: reporting < self.disks.voters && self.disks_reject_keys(),
+            lacks_voters: self.disks.members.len() < self.disks.voters && self.disks_reject_keys(),
+            stopping_helps: self.goes_on_without(&disks),
+            disks,
         }
+    }
+
+    /// Whether the other voters are a majority and all have room, and no other limit stops as much
+    /// as these disks do.
+    fn goes_on_without(&self, full: &[FullDisk]) -> bool {
+        let have_room = |others: Disks| {
+            let limits = Limits::new((self.state, self.footprint), self.settings, &others);
+            limits.stopped_by_disks().is_none()
+        };
+        self.stopped_by_quota().max(self.stopped_by_setting()) < self.stopped_by_disks()
+            && self.disks.without(full).is_some_and(have_room)
     }
 
     /// The members whose disks are beyond the ceiling, or else the one that comes closest.

@@ -86,7 +86,7 @@ fn current((stopped, cause): &Restriction, status: &Status) -> SpaceNotice {
             "{space} is short, so {effect}: {}",
             reason(*stopped, cause, status)
         ),
-        remedy: remedy(cause, status),
+        remedy: remedy(cause, status) + &advice_to_stop(cause, status).unwrap_or_default(),
     }
 }
 
@@ -211,6 +211,32 @@ fn remedy_for_disks(full: &FullDisks) -> String {
         ),
     ];
     parts.iter().filter(|it| it.0).map(|it| it.1).collect()
+}
+
+/// A voter's disk limits nothing once it is down.
+fn advice_to_stop(cause: &Cause, status: &Status) -> Option<String> {
+    let Cause::Disks(
+        full @ FullDisks {
+            stopping_helps: true,
+            ..
+        },
+    ) = cause
+    else {
+        return None;
+    };
+    let names = names(full.disks.iter().map(|it| it.member), status);
+    Some(match &names[..] {
+        [name] => format!(
+            "; or stop {name}, so that jobs go on without it; the cluster then tolerates one failure \
+             fewer, and {name} needs room for the backlog before it returns"
+        ),
+        _ => format!(
+            "; or stop {}, so that jobs go on without them; the cluster then tolerates {} failures \
+             fewer, and they need room for the backlog before they return",
+            names.join(" and "),
+            names.len()
+        ),
+    })
 }
 
 fn names(members: impl Iterator<Item = NodeId>, status: &Status) -> Vec<String> {

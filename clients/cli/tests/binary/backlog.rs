@@ -4,6 +4,7 @@ mod damage;
 mod erasing;
 mod explained;
 mod full_disks;
+mod learners;
 mod mix;
 mod sick_disks;
 mod snapshots;

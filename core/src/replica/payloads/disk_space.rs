@@ -32,28 +32,25 @@ pub(super) struct DiskReports {
     sent_us: u64,
     /// The others' reports, and when they expire.
     others: BTreeMap<NodeId, (DiskReport, u64)>,
-    /// What follows from all reports, as of the last tick.
+    /// What follows from the voters' reports, as of the last tick.
     disks: Disks,
     rates: Rates,
 }
 
 impl DiskReports {
     fn summarize<M: Machine>(&mut self, base: &Base<M>) {
-        let member = |(id, report): (NodeId, DiskReport)| {
+        let member = |(id, report): (NodeId, &DiskReport)| {
             let (data, packs) = (report.data?, report.packs);
             Some(Member {
                 id,
-                votes: base.roster().voters().any(|it| it == id),
                 volumes: Volumes { data, packs },
                 refuses_writes: report.refuses_writes,
             })
         };
-        let others = self.others.iter().map(|(id, (report, _))| (*id, *report));
-        let all = others.chain(self.own.map(|it| (base.config.node, it)));
-        let older = self.all().filter(|it| it.data.is_none());
+        let older = self.of_voters(base).filter(|(_, it)| it.data.is_none());
         self.disks = Disks {
-            free_of_older: older.map(|it| v7::free_bytes(base, it)).min(),
-            members: all.filter_map(member).collect(),
+            free_of_older: older.map(|(_, it)| v7::free_bytes(base, it)).min(),
+            members: self.of_voters(base).filter_map(member).collect(),
             voters: base.roster().voters().count(),
         };
         if let Some(measured) = self.measured {
@@ -61,9 +58,15 @@ impl DiskReports {
         }
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &DiskReport> {
-        let others = self.others.values().map(|(report, _)| report);
-        others.chain(&self.own)
+    /// The reports that set limits. A learner is in no majority, so the cluster can do without it.
+    pub(super) fn of_voters<M: Machine>(
+        &self,
+        base: &Base<M>,
+    ) -> impl Iterator<Item = (NodeId, &DiskReport)> {
+        let others = self.others.iter().map(|(id, (report, _))| (*id, report));
+        let own = self.own.as_ref().map(|it| (base.config.node, it));
+        let all = others.chain(own);
+        all.filter(|(id, _)| base.roster().is_voter(*id))
     }
 }
 
@@ -180,9 +183,15 @@ impl Payloads {
     }
 
     /// Whether new jobs should wait, because this member's packs or the leader's have fallen behind.
-    /// Another follower's slow disk must not slow down the cluster.
-    pub(crate) fn holds_back_jobs(&self, leader: Option<NodeId>) -> bool {
-        self.lags() || leader.is_some_and(|it| self.lags_at(it))
+    /// Another follower's slow disk must not slow down the cluster. Nor may a learner's full disk
+    /// hold back the jobs of its own clients, which would retry them there forever.
+    pub(crate) fn holds_back_jobs<M: Machine>(&self, base: &Base<M>) -> bool {
+        let is_full_learner = || {
+            self.tightness().of_packs() > Tightness::Ample
+                && !base.roster().is_voter(base.config.node)
+        };
+        let leader = base.consensus.leader();
+        self.lags() && !is_full_learner() || leader.is_some_and(|it| self.lags_at(it))
     }
 
     /// Whether another member has reported that its packs have fallen behind.

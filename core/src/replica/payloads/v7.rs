@@ -1,5 +1,6 @@
 //! The limit for payloads in apply version 7, which stays in force until an upgrade is finished.
-//! Each member reports the total size that it has room for, and the leader stamps the lowest.
+//! Each member reports the total size that it has room for, and the leader stamps the lowest of
+//! the voters.
 
 use conclave_proto::internal::{DiskReport, QueueDisk, queue_disk::Bound};
 
@@ -43,14 +44,15 @@ pub(super) fn free_bytes<M: Machine>(base: &Base<M>, report: &DiskReport) -> u64
 }
 
 impl Payloads {
-    pub(crate) fn queue_disk_v7(&self) -> Option<QueueDisk> {
+    pub(crate) fn queue_disk_v7<M: Machine>(&self, base: &Base<M>) -> Option<QueueDisk> {
         let setting = self.setting()?;
-        let capacity = self.reports.all().map(|it| it.capacity_bytes).min();
+        let reports = || self.reports.of_voters(base).map(|(_, report)| report);
+        let capacity = reports().map(|it| it.capacity_bytes).min();
         // A limit of 0 would keep new jobs in memory.
         let capacity = capacity.unwrap_or(u64::MAX).max(1);
         let bound = match capacity < setting.limit_bytes {
             _ if setting.limit_bytes == 0 => Bound::Setting,
-            _ if self.reports.all().any(|it| it.is_full) => Bound::Full,
+            _ if reports().any(|it| it.is_full) => Bound::Full,
             true => Bound::FreeSpace,
             false => Bound::Setting,
         };

@@ -15,7 +15,7 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{NewJob, command::Body, queue_command};
 
-use super::{Running, requests::Bulk};
+use super::{Running, id, requests::Bulk};
 use crate::{
     checkers::full_disks::{End, put_without_room},
     sim::{
@@ -29,6 +29,8 @@ const STALL_US: u64 = 300_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Facts {
+    /// The node's index, from its first measurement on.
+    node: usize,
     /// At the last measurement, what the disk had for live data beyond its reserve.
     capacity_bytes: Option<i64>,
     last_iteration_us: u64,
@@ -46,10 +48,12 @@ impl Running {
         measured: &Measurement,
         context: &mut SimContext,
     ) {
+        self.disk_facts.node = node;
         let disk = measured.volumes.data;
         let own = measured.old_log_bytes + measured.checkpoint_bytes + measured.packed_bytes;
         let reserve = (disk.total_bytes / 4).min(16 * measured.segment_bytes);
-        self.disk_facts.capacity_bytes = (!self.replica.status().is_behind)
+        self.disk_facts.capacity_bytes = self
+            .disk_counts()
             .then_some((disk.free_bytes + own) as i64 - reserve as i64);
         let spare_bytes = disk.free_bytes.saturating_sub(reserve);
         (context.checks.full_disks).measured(node, context.now_us, spare_bytes);
@@ -63,14 +67,18 @@ impl Running {
         3 * of_state + footprint.payload_bytes
     }
 
+    /// The disk of a learner, or of a member that is catching up, limits nothing.
+    fn disk_counts(&self) -> bool {
+        !self.replica.status().is_behind && self.replica.roster().is_voter(id(self.disk_facts.node))
+    }
+
     /// Whether this node's disk is down to its reserve, even by a low estimate of its live data.
     fn is_disk_full(&self) -> bool {
         let (state, status) = (self.replica.state(), self.replica.status());
         let footprint = state.machine().footprint();
         let live = footprint.payload_bytes + footprint.uncounted_bytes + state.bytes() / 3;
-        // The disk of a member that is catching up does not count.
         (self.disk_facts.capacity_bytes).is_some_and(|it| it < live as i64)
-            && !status.is_behind
+            && self.disk_counts()
             && status.apply_version >= MARKS_SINCE
     }
 

@@ -85,7 +85,8 @@ async fn every_put_fails_for_the_full_disk_and_logs_no_body() {
     // Nothing is lost, and deleting the cluster's few bytes would not help.
     assert_eq!(
         status["space_notices"][0]["remedy"],
-        "free or add space there"
+        "free or add space there; or stop n2, so that jobs go on without it; the cluster then \
+         tolerates one failure fewer, and n2 needs room for the backlog before it returns"
     );
     assert!(status["space_notices"][1].is_null(), "{status}");
     let ended = cluster.run(["queue", "put", "q", "job"]).await;
@@ -94,6 +95,38 @@ async fn every_put_fails_for_the_full_disk_and_logs_no_body() {
         ended.error_message().contains("the disk of n2"),
         "{ended:?}"
     );
+}
+
+#[tokio::test]
+#[ignore = ".ci/run space"]
+async fn stopping_a_full_voter_is_advised_only_while_it_lets_jobs_go_on() {
+    let Some(mut cluster) = start_on_disks(&[None, None, Some(256)], &[]) else {
+        return;
+    };
+    make_leader(&cluster, 0).await;
+    let await_advice = async |cluster: &Cluster, is_expected: bool| {
+        eventually("other advice", async || {
+            let why = rejection(cluster, "q", body(0)).await?;
+            (why.contains("; or stop n2, ") == is_expected).then_some(())
+        })
+        .await;
+    };
+    leave_free(&cluster, 2, 40 * MIB);
+    await_advice(&cluster, true).await;
+    // Now every majority needs n2.
+    cluster.kill(1);
+    await_advice(&cluster, false).await;
+    cluster.spawn(1);
+    await_advice(&cluster, true).await;
+
+    assert_eq!(cluster.stop(2).await, 0);
+    let is_accepted = async || {
+        rejection(&cluster, "q", body(0))
+            .await
+            .is_none()
+            .then_some(())
+    };
+    eventually("room for a job", is_accepted).await;
 }
 
 #[tokio::test]
@@ -195,6 +228,7 @@ async fn rejected_keys_raise_an_alarm_that_names_the_disks_and_ends_by_itself() 
         ] {
             assert_eq!(shown.matches(part).count(), 1, "{line}: {shown}");
         }
+        assert!(!shown.contains("or stop"), "{line}: {shown}");
     }
     eventually("a warning", async || {
         cluster.log(0).find("keys cannot grow")

@@ -39,9 +39,23 @@ fn start_with_a_small_disk(size: usize) -> Option<Cluster> {
 
 /// Starts members with disks of these sizes. `None` if this user cannot mount one.
 pub(super) fn start_on_disks(mib: &[Option<u64>], flags: &'static [&str]) -> Option<Cluster> {
+    found_on_disks(mib.len(), mib, flags)
+}
+
+/// The program for a member with a small disk.
+pub(super) fn on_small_disk() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/on_small_disk")
+}
+
+/// Like [`start_on_disks`], but the members after the `founders` are left to be added.
+pub(super) fn found_on_disks(
+    founders: usize,
+    mib: &[Option<u64>],
+    flags: &'static [&str],
+) -> Option<Cluster> {
     let directory = Directory::new("backlog-disk");
     let (program, path) = (env!("CARGO_BIN_EXE_conclave"), directory.path().to_owned());
-    let wrapper = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/on_small_disk");
+    let wrapper = on_small_disk();
     let mut probe = Command::new(&wrapper);
     probe.env("DISK_PATH", &path).env("DISK_BYTES", "4096");
     if !probe
@@ -54,7 +68,8 @@ pub(super) fn start_on_disks(mib: &[Option<u64>], flags: &'static [&str]) -> Opt
         return None;
     }
     let programs = Vec::from_iter(
-        mib.iter()
+        mib[..founders]
+            .iter()
             .map(|it| it.map_or(program.as_ref(), |_| &*wrapper)),
     );
     let mib = mib.to_vec();
