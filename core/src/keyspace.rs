@@ -39,7 +39,6 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 use self::{
     changes::{Changes, Entry, Kind},
     frozen::KeysCursor,
-    live::Live,
     past_versions::{Past, PastVersions},
     session_keys::SessionKeys,
 };
@@ -58,6 +57,7 @@ pub use frozen::Versions;
 pub use hash::Hashed;
 use hash::Hashing;
 pub(crate) use hash::Scope;
+pub(crate) use live::{Live, Loader};
 pub(crate) use order::WriteOrder;
 pub(crate) use overlay::DeletedRange;
 pub use overlay::{Overlay, Writes};
@@ -426,9 +426,9 @@ impl Keyspace {
         self.live.drop_views();
     }
 
-    /// Stores numbered records in less memory; see [`cold`].
-    pub(crate) fn cool_all(&mut self) {
-        self.live.cool_all();
+    /// The latest version of every existing key.
+    pub(crate) fn live(&self) -> &Live {
+        &self.live
     }
 
     /// Jumps to a higher revision after a restore and compacts there, since clients may have seen
@@ -503,6 +503,25 @@ impl Keyspace {
             digest,
             cursor: InProgress::default(),
             hashing: InProgress::default(),
+        }
+    }
+
+    /// Like [`Self::restore`], for a store without history or events.
+    pub(crate) fn restore_newest(live: Live, digest: u64) -> Self {
+        let (mut revision, mut live_bytes) = (0, 0);
+        for record in live.scan(b"") {
+            revision = revision.max(record.mod_revision);
+            live_bytes += record.bytes();
+        }
+        Self {
+            revision,
+            session_keys: SessionKeys::restore(live.bound()),
+            changes: Changes::restore(revision, std::iter::empty(), &[]),
+            past: PastVersions::restore(revision, Vec::new()),
+            live,
+            live_bytes,
+            digest,
+            ..Self::new()
         }
     }
 
@@ -644,10 +663,10 @@ fn versions<'a>(
 }
 
 /// Merges two sequences sorted by key. `join` combines items with equal keys.
-fn merge_by<'a, T>(
+fn merge_by<T>(
     left: impl Iterator<Item = T>,
     right: impl Iterator<Item = T>,
-    key: impl Fn(&T) -> &'a Bytes,
+    key: impl Fn(&T) -> &Bytes,
     join: impl Fn(T, T) -> T,
 ) -> impl Iterator<Item = T> {
     let (mut left, mut right) = (left.peekable(), right.peekable());

@@ -300,10 +300,8 @@ impl<M: Machine> State<M> {
             system,
         } = frozen;
         let keyspace = Keyspace::restore(keyspace);
-        let mut records = Records::restore(records);
+        let records = Records::restore(records);
         let machine = M::rebuild(&keyspace, &records);
-        // Not earlier, since rebuilding reads them all.
-        records.cool_all();
         Self {
             cluster,
             applied,

@@ -3,7 +3,7 @@
 //! Structs are destructured exhaustively, so a new state field is a compile error until it is
 //! stored.
 
-use std::{iter, sync::Arc};
+use std::{borrow::Cow, iter, sync::Arc};
 
 use bytes::Bytes;
 use conclave_proto::internal::{
@@ -21,7 +21,7 @@ use crate::{
         WRITE_ORDERS_SINCE,
     },
     ids::{NodeId, Revision, SessionId, WaiterId},
-    keyspace::{FrozenKeys, Record, Versions, WriteOrder},
+    keyspace::{FrozenKeys, Loader, Record, Versions, WriteOrder},
     planted,
     records::FrozenRecords,
     requests::{Answered, KeptReply, Requests, Slot},
@@ -164,7 +164,7 @@ impl FrozenState {
             live,
             past,
             orders,
-            records,
+            records: records.scan(b"").map(Cow::into_owned).collect(),
         });
         let bodies = versions
             .chain(sessions.into_iter().map(|(id, s)| session(id, s)))
@@ -239,7 +239,7 @@ impl Verifier {
 pub struct Reader {
     verifier: Verifier,
     keyspace: FrozenKeys,
-    records: Vec<Record>,
+    records: Loader,
     sessions: Sessions,
     system: System,
 }
@@ -288,7 +288,7 @@ impl Reader {
                 ..self.keyspace
             },
             records: FrozenRecords {
-                live: self.records,
+                live: self.records.finish(),
                 digest: unversioned_digest,
             },
             sessions: self.sessions,
@@ -808,7 +808,7 @@ mod tests {
                 }],
             },
             records: FrozenRecords {
-                live: vec![record("c", Some(SessionId(7)))],
+                live: Loader::from_iter([record("c", Some(SessionId(7)))]).finish(),
                 digest: 6,
             },
             sessions,

@@ -85,6 +85,21 @@ impl Cold {
         Some(&self.view(first, block)[position])
     }
 
+    /// Like [`Self::get`], but builds no view.
+    pub(super) fn peek(&self, address: Address) -> Option<Record> {
+        let (first, offset) = self.locate(address)?;
+        let block = self.blocks.get(&first)?;
+        Some(block.record(block.position(offset)?))
+    }
+
+    /// Removes a block, if it exists, and passes its records to `take_back`.
+    pub(super) fn remove_block(&mut self, first: Address, take_back: impl FnMut(Record)) {
+        if let Some(block) = self.blocks.remove(&first) {
+            self.len -= block.positions().count();
+            block.records().map(copied).for_each(take_back);
+        }
+    }
+
     /// Returns the record, and passes those that are no longer cold to `take_back`.
     pub(super) fn remove(
         &mut self,
@@ -97,12 +112,8 @@ impl Cold {
         let record = block.record(position);
         block.slots[position].is_removed = true;
         self.len -= 1;
-        let left = block.positions().count();
-        if 2 * left <= block.slots.len() {
-            let others = block.positions().map(|at| copied(block.record(at)));
-            others.for_each(take_back);
-            self.len -= left;
-            self.blocks.remove(&first);
+        if 2 * block.positions().count() <= block.slots.len() {
+            self.remove_block(first, take_back);
         }
         Some(record)
     }
@@ -114,6 +125,12 @@ impl Cold {
             let view = self.view(*first, block);
             block.positions().map(move |position| &view[position])
         })
+    }
+
+    /// Like [`Self::starting_near`], but builds no views.
+    pub(super) fn scan_near(&self, address: Address) -> impl Iterator<Item = Record> {
+        let blocks = self.blocks.range(address.split().0..);
+        blocks.flat_map(|(_, block)| block.records())
     }
 
     /// Frees the memory that reads have taken, unless that is little.
@@ -186,6 +203,10 @@ impl Block {
     /// The slots that are not removed.
     fn positions(&self) -> impl Iterator<Item = usize> {
         (0..self.slots.len()).filter(|position| !self.slots[*position].is_removed)
+    }
+
+    fn records(&self) -> impl Iterator<Item = Record> {
+        self.positions().map(|position| self.record(position))
     }
 
     fn position(&self, offset: u32) -> Option<usize> {

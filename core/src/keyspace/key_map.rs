@@ -4,7 +4,7 @@
 //! a big-endian number, as in the records of jobs. Such keys sort by prefix and then by number, so
 //! finding one compares no bytes.
 
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Deref, RangeBounds};
 
 use bytes::Bytes;
 
@@ -68,18 +68,18 @@ impl<T: Keyed<Key = Bytes>> KeyMap<T> {
 
 /// The items with numbered keys between two bounds. `starting_at` lists them in order, from an address
 /// or a little before it.
-pub(super) fn within<'a, T: Keyed<Key = Bytes> + 'a, I: Iterator<Item = &'a T>>(
+pub(super) fn within<T: Keyed<Key = Bytes>, I: Iterator<Item: Deref<Target = T>>>(
     from: Bound<&[u8]>,
     to: Bound<&[u8]>,
     starting_at: impl FnOnce(Address) -> I,
-) -> impl Iterator<Item = &'a T> {
+) -> impl Iterator<Item = I::Item> {
     let start = match from {
         Bound::Included(key) | Bound::Excluded(key) => address_near(key),
         Bound::Unbounded => (0, 0),
     };
     starting_at(start)
-        .skip_while(move |item| !contains((from, Bound::Unbounded), item.key()))
-        .take_while(move |item| contains((Bound::Unbounded, to), item.key()))
+        .skip_while(move |item| !contains((from, Bound::Unbounded), T::key(item)))
+        .take_while(move |item| contains((Bound::Unbounded, to), T::key(item)))
 }
 
 fn contains(bounds: (Bound<&[u8]>, Bound<&[u8]>), key: &[u8]) -> bool {

@@ -4,8 +4,11 @@
 //! are still there, those belong to a backlog. Their records then move to the [`cold`] ones,
 //! which take half the memory. Readers and writers see no difference.
 
-use std::ops::Bound;
+mod loader;
 
+use std::{borrow::Cow, ops::Bound};
+
+pub(crate) use self::loader::Loader;
 use super::{
     Record,
     cold::{self, Cold},
@@ -22,7 +25,7 @@ const COLD_RECORDS_MIN: usize = 8;
 
 /// Records with distinct keys, in key order.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Live {
+pub(crate) struct Live {
     hot: KeyMap<Record>,
     cold: Cold,
 }
@@ -81,6 +84,28 @@ impl Live {
         merge_by(hot, cold, |record| &record.key, |record, _| record)
     }
 
+    /// Like [`Self::get`], but leaves no view of a cold block behind.
+    pub(crate) fn peek(&self, key: &[u8]) -> Option<Cow<'_, Record>> {
+        let hot = self.hot.get(key).map(Cow::Borrowed);
+        hot.or_else(|| self.cold.peek(address(key)?).map(Cow::Owned))
+    }
+
+    /// The records with a prefix, in order. Unlike [`Self::range`], this takes no memory for those
+    /// that it has passed.
+    pub(crate) fn scan(&self, prefix: &[u8]) -> impl Iterator<Item = Cow<'_, Record>> {
+        let from = Bound::Included(prefix);
+        let hot = self.hot.range(from, Bound::Unbounded).map(Cow::Borrowed);
+        let cold = |start| self.cold.scan_near(start).map(Cow::<Record>::Owned);
+        let cold = within(from, Bound::Unbounded, cold);
+        merge_by(hot, cold, |record| &record.key, |record, _| record)
+            .take_while(move |record| record.key.starts_with(prefix))
+    }
+
+    /// The records that are bound to a session, in order. None of them is cold.
+    pub(super) fn bound(&self) -> impl Iterator<Item = &Record> {
+        self.hot.iter().filter(|record| record.lease.is_some())
+    }
+
     /// Notes that this key has changed. If it begins a block, an older block becomes cold.
     #[inline]
     pub(super) fn cool_behind(&mut self, key: &[u8]) {
@@ -90,13 +115,6 @@ impl Live {
         {
             self.cool((prefix, older));
         }
-    }
-
-    /// Makes all blocks cold, since it is not known which of them will be needed soon.
-    pub(super) fn cool_all(&mut self) {
-        let mut blocks = Vec::from_iter(self.hot.numbered.numbers().iter().map(|it| it.split().0));
-        blocks.dedup();
-        blocks.into_iter().for_each(|first| self.cool(first));
     }
 
     fn cool(&mut self, first: Address) {
@@ -144,12 +162,12 @@ mod tests {
     use super::*;
     use crate::ids::SessionId;
 
-    fn key(prefix: &str, number: u64) -> Bytes {
+    pub(super) fn key(prefix: &str, number: u64) -> Bytes {
         [prefix.as_bytes(), &number.to_be_bytes()].concat().into()
     }
 
     /// Some cannot be cold, for each of the reasons.
-    fn record(key: Bytes, revision: u64) -> Record {
+    pub(super) fn record(key: Bytes, revision: u64) -> Record {
         Record {
             key,
             value: vec![revision as u8; revision as usize * 37 % 600].into(),
@@ -191,7 +209,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_behaves_like_a_b_tree(
-            // Each step inserts or removes a run of keys, may cool all, and then reads a range.
+            // Each step inserts or removes a run of keys, may load all anew, and then reads a range.
             steps in vec(
                 (any::<[bool; 2]>(), select(vec!["a/", "c/"]), 0..150_u64, 1..70_u64, bound(), bound()),
                 0..25,
@@ -200,6 +218,7 @@ mod tests {
             let (mut live, mut model, mut revision) = (Live::default(), BTreeMap::new(), 0);
             for ([inserts, cools], prefix, start, count, from, to) in steps {
                 for key in (start..start + count).map(|number| key(prefix, number)) {
+                    assert_eq!(live.peek(&key).as_deref(), model.get(&key));
                     assert_eq!(live.get(&key), model.get(&key));
                     revision += 1;
                     let new = record(key.clone(), revision);
@@ -209,8 +228,10 @@ mod tests {
                     }
                 }
                 if cools {
-                    live.cool_all();
+                    live = Loader::from_iter(live.iter().cloned()).finish();
                 }
+                let of_prefix = model.values().filter(|it| it.key.starts_with(prefix.as_bytes()));
+                assert!(live.scan(prefix.as_bytes()).map(Cow::into_owned).eq(of_prefix.cloned()));
                 let bounds = (from.as_ref().map(|it| &it[..]), to.as_ref().map(|it| &it[..]));
                 let expected = model.values().filter(|it| RangeBounds::<[u8]>::contains(&bounds, &it.key[..]));
                 assert!(live.range(bounds.0, bounds.1).eq(expected));

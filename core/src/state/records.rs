@@ -7,9 +7,11 @@
 //! A command that writes only records still takes a revision, since revisions serve as tokens and
 //! no two commands may share one.
 
+use std::borrow::Cow;
+
 use crate::{
     ids::{Revision, SessionId},
-    keyspace::{Change, FrozenKeys, KeyRange, Keyspace, Overlay, Record, Writes},
+    keyspace::{Change, FrozenKeys, KeyRange, Keyspace, Live, Loader, Overlay, Record, Writes},
 };
 
 /// The record store.
@@ -25,6 +27,19 @@ impl Records {
     /// The records in a range, in order.
     pub fn range(&self, range: &KeyRange) -> impl Iterator<Item = &Record> {
         self.0.range(range, None)
+    }
+
+    /// The records with a prefix, in order. Use it to read a whole backlog: [`Self::range`] would
+    /// take about 100 bytes for each job until the state next changes.
+    #[doc(hidden)]
+    pub fn scan(&self, prefix: &[u8]) -> impl Iterator<Item = Cow<'_, Record>> {
+        self.0.live().scan(prefix)
+    }
+
+    /// Like [`Self::get`], for lookups during a [scan](Self::scan).
+    #[doc(hidden)]
+    pub fn peek(&self, key: &[u8]) -> Option<Cow<'_, Record>> {
+        self.0.live().peek(key)
     }
 
     /// The number of records.
@@ -82,11 +97,6 @@ impl Records {
         self.0.keep_newest(writes)
     }
 
-    /// Stores the records of jobs in less memory, until they are read.
-    pub(crate) fn cool_all(&mut self) {
-        self.0.cool_all();
-    }
-
     pub(crate) fn drop_views(&mut self) {
         self.0.drop_views();
     }
@@ -102,6 +112,7 @@ impl Records {
     /// Reads `max` more records of the frozen view. Returns the view when it is complete.
     pub(crate) fn read_frozen(&mut self, max: usize) -> Option<FrozenRecords> {
         let FrozenKeys { live, digest, .. } = self.0.read_frozen(max)?;
+        let live = Loader::from_iter(live).finish();
         Some(FrozenRecords { live, digest })
     }
 
@@ -112,22 +123,13 @@ impl Records {
 
     pub(crate) fn restore(frozen: FrozenRecords) -> Self {
         let FrozenRecords { live, digest } = frozen;
-        let newest = live.iter().map(|record| record.mod_revision).max();
-        let revision = newest.unwrap_or_default();
-        Self(Keyspace::restore(FrozenKeys {
-            revision,
-            // Records have no events, so no history is retained.
-            compacted: revision,
-            digest,
-            live,
-            ..FrozenKeys::default()
-        }))
+        Self(Keyspace::restore_newest(live, digest))
     }
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FrozenRecords {
-    pub(crate) live: Vec<Record>,
+    pub(crate) live: Live,
     pub(crate) digest: u64,
 }
 

@@ -27,7 +27,7 @@ use std::{
 
 use conclave_core::{
     ids::{LogTime, Revision, SessionId},
-    keyspace::{Change, KeyRange, Record},
+    keyspace::{Change, Record},
     limits,
     machine::WaiterId,
     numbered::{NumberMap, NumberSet},
@@ -99,19 +99,18 @@ pub(super) enum Effect {
 impl Index {
     pub(super) fn rebuild(records: &Records) -> Self {
         let mut index = Self::default();
-        for record in records.range(&KeyRange::prefix(JOBS)) {
-            let state = records.get(&stored::state_key(stored::number(&record.key)));
+        for record in records.scan(JOBS) {
+            let state = records.peek(&stored::state_key(stored::number(&record.key)));
             // Add the state together with the job: a dead job may have the same key as a live one.
-            index.add_job(record, state);
+            index.add_job(&record, state.as_deref());
         }
         index.suspects.changed.clear();
         for prefix in [
             QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES, BATCH_ENDS,
         ] {
-            let range = KeyRange::prefix(prefix);
             records
-                .range(&range)
-                .for_each(|record| index.create(record));
+                .scan(prefix)
+                .for_each(|record| index.create(&record));
         }
         index
     }

@@ -20,7 +20,7 @@
 use bytes::Bytes;
 use conclave_core::{
     ids::{LogTime, Revision},
-    keyspace::{KeyRange, Record},
+    keyspace::Record,
     limits,
     records::Records,
 };
@@ -217,7 +217,7 @@ pub(crate) fn are_consistent(records: &Records) -> bool {
     let newest = newest_job(records);
     // A job above the highest number would be overwritten, and no end of a batch would cover it,
     // so that ending one would never finish. So that number must not vanish or wrap either.
-    let last = records.range(&KeyRange::prefix(JOBS)).last();
+    let last = records.scan(JOBS).last();
     let covers_jobs = last.is_none_or(|job| number(&job.key) <= newest)
         && records.get(NEWEST).is_none_or(|it| it.lease.is_none())
         && newest <= u64::MAX / 2;
@@ -226,13 +226,15 @@ pub(crate) fn are_consistent(records: &Records) -> bool {
         let job = number(&result.key);
         job <= newest && has_ended(records, job)
     };
-    covers_jobs && records.range(&KeyRange::prefix(RESULTS)).all(is_final)
+    covers_jobs && records.scan(RESULTS).all(|it| is_final(&it))
 }
 
 /// Whether a job is gone, or stays only for its key.
 fn has_ended(records: &Records, job: u64) -> bool {
-    let state = records.get(&state_key(job)).and_then(|it| state(it).state);
-    records.get(&job_key(job)).is_none() || matches!(state, Some(State::DoneUntilMs(_)))
+    let state = records
+        .peek(&state_key(job))
+        .and_then(|it| state(&it).state);
+    records.peek(&job_key(job)).is_none() || matches!(state, Some(State::DoneUntilMs(_)))
 }
 
 /// Faster than [`shared`] for a message without a body.

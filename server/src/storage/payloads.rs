@@ -14,7 +14,6 @@ use bytes::Bytes;
 use conclave_core::{
     allowance::Allowance,
     disk::{Disk as _, FileDisk},
-    keyspace::KeyRange,
     payloads::{self, Importer, Missing, Payload, PayloadRef, Store, pack_name, pack_number},
     state::State,
 };
@@ -185,8 +184,8 @@ pub(super) fn copy_fresh(
 }
 
 fn references(state: &State<Coordinator>) -> Vec<PayloadRef> {
-    let all = KeyRange::prefix(b"");
-    (state.records().range(&all).filter_map(payload::of_record)).collect()
+    let all = state.records().scan(b"");
+    all.filter_map(|it| payload::of_record(&it)).collect()
 }
 
 /// Reads all payloads of a state, and adds their sizes to `read_bytes` meanwhile.

@@ -15,7 +15,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use conclave_proto::etcd::v3lockpb::{LockRequest, lock_client::LockClient};
+use conclave_proto::etcd::{
+    etcdserverpb::{DefragmentRequest, maintenance_client::MaintenanceClient},
+    v3lockpb::{LockRequest, lock_client::LockClient},
+};
 use tokio::{
     task,
     time::{self, sleep, sleep_until},
@@ -69,20 +72,20 @@ fn start_with(
     (cluster, is_capped)
 }
 
+/// A size in the `status` file of a server's process, in bytes.
+fn memory(cluster: &Cluster, node: usize, field: &str) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(node))).unwrap();
+    let (_, rest) = status.split_once(field).unwrap();
+    let kib: u64 = rest.split_whitespace().next().unwrap().parse().unwrap();
+    1_024 * kib
+}
+
 /// Checks that a server runs, and that its resident memory has never exceeded the limit. Returns
 /// its peak.
 #[expect(clippy::print_stdout, reason = "the soak shows the margins")]
 fn check_peak(cluster: &mut Cluster, node: usize, limit: u64) -> u64 {
     assert!(cluster.is_running(node), "{}", cluster.log(node));
-    let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(node))).unwrap();
-    let line = status.lines().find(|it| it.starts_with("VmHWM:")).unwrap();
-    let peak = 1_024
-        * line
-            .split_whitespace()
-            .nth(1)
-            .unwrap()
-            .parse::<u64>()
-            .unwrap();
+    let peak = memory(cluster, node, "VmHWM:");
     let report = format!("n{node} peaked at {} of {} MiB", peak / MIB, limit / MIB);
     println!("{report}");
     assert!(peak <= limit, "{report}");
@@ -222,6 +225,26 @@ async fn a_member_stays_within_the_formula_while_one_command_deletes_all_keys() 
     let deleted = loads::fill_and_delete(port, keys).await;
     assert_eq!(deleted, keys);
     check_peak(&mut cluster, 0, limit);
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+#[ignore = ".ci/run memory"]
+async fn loading_a_backlog_takes_little_more_memory_than_keeping_it() {
+    // Freed memory returns at once, so that what is resident is what the member needs.
+    let variables = &[("MIMALLOC_PURGE_DELAY", "0")];
+    let (mut cluster, _) = start_with("start-peak", 1, 1_024 * MIB, Vec::new(), variables);
+    let port = cluster.ports(0).0;
+    ready(port).await;
+    backlogs::put_plain(port, 400).await;
+    // This writes a checkpoint, from which the member then starts.
+    let mut maintenance = MaintenanceClient::new(backlogs::connect(port));
+    maintenance.defragment(DefragmentRequest {}).await.unwrap();
+    cluster.kill(0);
+    cluster.spawn(0);
+    ready(port).await;
+    let needed = memory(&cluster, 0, "VmRSS:");
+    check_peak(&mut cluster, 0, needed + needed / 8);
 }
 
 /// A single member under the formula's limit.

@@ -44,6 +44,23 @@ pub async fn fill(port: u16, place: fn(u64) -> (String, String)) {
     }
 }
 
+/// Enqueues jobs of 100 bytes, a thousand at a time.
+pub async fn put_plain(port: u16, thousands: usize) {
+    let mut queues = QueueClient::new(connect(port));
+    let job = NewJob {
+        queue: "mail".to_owned(),
+        body: vec![1; 100].into(),
+        ..NewJob::default()
+    };
+    for _ in 0..thousands {
+        let request = PutJobsRequest {
+            jobs: vec![job.clone(); 1_000],
+            ..PutJobsRequest::default()
+        };
+        queues.put(request).await.unwrap();
+    }
+}
+
 /// Lets every job of a queue fail once, with a long error.
 pub async fn fail_all(port: u16, queue: &str) {
     let mut queues = QueueClient::new(connect(port));
