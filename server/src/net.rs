@@ -5,10 +5,13 @@ pub(crate) mod authority;
 pub(crate) mod batched;
 pub(crate) mod client_stream;
 pub(crate) mod keepalive;
+mod places;
 
 use std::{
     fs, io,
-    net::{SocketAddr, TcpListener as StdListener, TcpStream as StdStream, ToSocketAddrs as _},
+    net::{
+        IpAddr, SocketAddr, TcpListener as StdListener, TcpStream as StdStream, ToSocketAddrs as _,
+    },
     os::{
         fd::OwnedFd,
         unix::{fs::FileTypeExt as _, net::UnixStream},
@@ -19,18 +22,21 @@ use std::{
 };
 
 use rustix::{
-    io::{FdFlags, fcntl_setfd, ioctl_fionbio},
+    io::{Errno, FdFlags, fcntl_setfd, ioctl_fionbio},
     net::{AddressFamily, SocketAddrUnix, SocketType, getsockname, socket, sockopt},
-    process::{Resource, Rlimit, getrlimit, setrlimit},
 };
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream, UnixListener},
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{Semaphore, mpsc},
     time,
 };
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 
-use self::acceptor::Acceptor;
+pub(crate) use self::places::Places;
+use self::{
+    acceptor::Acceptor,
+    places::{Place, files_for_clients},
+};
 use crate::config::options::{Address, Url};
 
 /// The listen backlog. After a restart, all of the cluster's clients connect at once.
@@ -38,9 +44,6 @@ const BACKLOG: u32 = 1_024;
 /// Accepted connections buffered per thread. It absorbs a burst of reconnects while the thread is
 /// busy; further ones wait in the listen backlog.
 const ACCEPTED_MAX: usize = 256;
-/// File descriptors reserved for the log, checkpoints and peer links, so that a flood of client
-/// connections cannot make their opens fail.
-const FILES_RESERVED: usize = 256;
 /// Backoff after a failed accept, usually caused by the open file limit.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -144,8 +147,8 @@ pub(crate) struct Connection<S = TcpStream> {
     pub(crate) stream: S,
     /// The acceptor of its listener, which may need to run a handshake first.
     pub(crate) acceptor: Arc<Acceptor>,
-    /// Its permit, if it counts against the client connection limit.
-    pub(crate) place: Option<OwnedSemaphorePermit>,
+    /// Its place, if it counts against the client connection limit.
+    pub(crate) place: Option<Place>,
 }
 
 /// Sends accepted connections to one thread.
@@ -160,20 +163,9 @@ pub(crate) fn connections() -> (ConnectionSender, ConnectionReceiver) {
 /// Returns a semaphore that limits client connections to the open file limit minus a reserve. First
 /// raises the soft limit to the hard limit; it is usually low only to protect users of `select`.
 pub fn places_for_clients() -> Arc<Semaphore> {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: maximum,
-        maximum,
-    };
-    let limit = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => maximum,
-        Err(_) => current,
-    };
-    let files = limit.map_or(Semaphore::MAX_PERMITS, |limit| {
-        usize::try_from(limit).unwrap_or(usize::MAX)
-    });
-    let places = files - FILES_RESERVED.min(files / 2);
-    Arc::new(Semaphore::new(places.min(Semaphore::MAX_PERMITS)))
+    Arc::new(Semaphore::new(
+        files_for_clients().min(Semaphore::MAX_PERMITS),
+    ))
 }
 
 enum Listener {
@@ -190,16 +182,17 @@ impl Listener {
         TcpListener::from_std(listener).map(Self::Tcp)
     }
 
-    async fn accept(&self) -> io::Result<StdStream> {
+    /// Also returns the remote address, unless this is a Unix socket.
+    async fn accept(&self) -> io::Result<(StdStream, Option<IpAddr>)> {
         match self {
             Self::Tcp(listener) => {
-                let (stream, _) = listener.accept().await?;
+                let (stream, from) = listener.accept().await?;
                 stream.set_nodelay(true)?;
-                stream.into_std()
+                Ok((stream.into_std()?, Some(from.ip().to_canonical())))
             }
             Self::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
-                Ok(OwnedFd::from(stream.into_std()?).into())
+                Ok((OwnedFd::from(stream.into_std()?).into(), None))
             }
         }
     }
@@ -211,24 +204,19 @@ pub(crate) async fn accept(
     listener: StdListener,
     acceptor: Arc<Acceptor>,
     servers: Vec<ConnectionSender>,
-    places: Option<Arc<Semaphore>>,
+    places: Option<Arc<Places>>,
     accepted: impl Fn(),
 ) -> io::Result<()> {
     let listener = Listener::new(listener)?;
-    let mut is_full = false;
     for server in servers.iter().cycle() {
         let (stream, place) = loop {
-            let stream = next(&listener).await;
+            let (stream, from) = next(&listener, places.as_deref()).await;
             let Some(places) = &places else {
                 break (stream, None);
             };
-            let place = Arc::clone(places).try_acquire_owned().ok();
-            let was_full = std::mem::replace(&mut is_full, place.is_none());
-            if place.is_some() {
-                break (stream, place);
-            }
-            if !was_full {
-                tracing::warn!("connection limit reached: raise the open file limit");
+            match places.take(from) {
+                Some(place) => break (stream, Some(place)),
+                None => places.warn(),
             }
         };
         accepted();
@@ -245,18 +233,21 @@ pub(crate) async fn accept(
 }
 
 /// Accepts the next connection; retries after errors.
-async fn next(listener: &Listener) -> StdStream {
+async fn next(listener: &Listener, places: Option<&Places>) -> (StdStream, Option<IpAddr>) {
     let mut failing = false;
     loop {
-        match listener.accept().await {
-            Ok(stream) => return stream,
-            Err(error) => {
-                if !std::mem::replace(&mut failing, true) {
-                    tracing::warn!(%error, "cannot accept a connection");
-                }
-                time::sleep(ACCEPT_PAUSE).await;
-            }
+        let error = match listener.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => error,
+        };
+        // Other files can use up the reserve, so that the limit comes before the last place.
+        let lacks_files = Errno::from_io_error(&error) == Some(Errno::MFILE);
+        if let Some(places) = places.filter(|_| lacks_files) {
+            places.warn();
+        } else if !std::mem::replace(&mut failing, true) {
+            tracing::warn!(%error, "cannot accept a connection");
         }
+        time::sleep(ACCEPT_PAUSE).await;
     }
 }
 
@@ -386,7 +377,7 @@ mod tests {
         let listener = listen(&address("http://127.0.0.1:0")).unwrap();
         let address = listener.local_addr().unwrap();
         let (server, mut served) = connections();
-        let places = Some(Arc::new(Semaphore::new(1)));
+        let places = Some(Places::new(1));
         let accepting = tokio::spawn(accept(listener, acceptor(), vec![server], places, || ()));
         let connect = async || TcpStream::connect(address).await.unwrap();
         let first = connect().await;

@@ -38,7 +38,7 @@ use std::{
 use conclave_core::replica::{Fatal, Role, Status};
 use tokio::{
     runtime::{Builder, Runtime},
-    sync::{Semaphore, watch},
+    sync::watch,
     time,
 };
 use tokio_util::task::TaskTracker;
@@ -107,7 +107,7 @@ pub struct Server {
     /// Completes when all client connections are closed.
     clients_served: TaskTracker,
     /// Limits the number of client connections.
-    places: Arc<Semaphore>,
+    places: Arc<net::Places>,
     metrics: Vec<Listener>,
     addresses: Addresses,
     /// Publishes to the health service whether this member is serving.
@@ -249,7 +249,7 @@ impl Server {
             clients,
             client_threads,
             clients_served,
-            places: net::places_for_clients(),
+            places: net::Places::for_clients(),
             metrics,
             addresses,
             serves,

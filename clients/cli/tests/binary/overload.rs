@@ -16,15 +16,18 @@ use conclave_proto::v1::{
     AcquireRequest, OpenSessionRequest, ReleaseRequest, WatchSessionsRequest,
     lock_client::LockClient, session_client::SessionClient,
 };
+use conclave_testkit::free_ports;
 use rustix::process::Signal;
-use tokio::{task::JoinSet, time::timeout};
+use tokio::{io::AsyncReadExt as _, task::JoinSet, time::timeout};
 use tonic::{
     Code,
     codegen::tokio_stream,
     transport::{Channel, Endpoint},
 };
 
-use crate::support::{Cluster, Process, TIMEOUT, eventually, running};
+use crate::support::{
+    Cluster, Directory, Process, TIMEOUT, conclave_at, eventually, ready, reported, running,
+};
 
 /// The most concurrent calls.
 const CALLS: usize = 6_000;
@@ -78,6 +81,46 @@ async fn assert_healthy(cluster: &mut Cluster, holder: Process) {
         assert!(cluster.is_running(node));
         assert!(!cluster.log(node).contains("panicked"), "n{node}");
     }
+}
+
+/// Connects to a port on this machine from another loopback address.
+async fn connect_from(host: u8, port: u16) -> tokio::net::TcpStream {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+    socket.connect(([127, 0, 0, 1], port).into()).await.unwrap()
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn at_the_limit_of_open_files_one_line_names_the_address_with_the_most_connections() {
+    let (directory, ports) = (Directory::new("open-files"), free_ports(2));
+    let script = format!(
+        "ulimit -n 200 && exec \"$0\" serve --listen-client-urls http://127.0.0.1:{} \
+         --listen-peer-urls http://127.0.0.1:{}",
+        ports[0], ports[1]
+    );
+    let mut shell = conclave_at("sh".as_ref());
+    shell.args(["-c", &script, env!("CARGO_BIN_EXE_conclave")]);
+    let server = Process::start(directory.path(), shell.current_dir(directory.path()));
+    ready(ports[0]).await;
+    // Clients get 100 places.
+    let mut held = Vec::new();
+    for host in [[2; 20].as_slice(), &[3; 60], &[4; 20]].concat() {
+        held.push(connect_from(host, ports[0]).await);
+    }
+    // One place keeps becoming free, so the member reaches the limit again and again.
+    for _ in 0..10 {
+        drop(held.remove(0));
+        held.push(connect_from(5, ports[0]).await);
+        let mut surplus = connect_from(5, ports[0]).await;
+        // It gets the free place instead if the member has noticed that late.
+        drop(timeout(Duration::from_millis(100), surplus.read(&mut [0])).await);
+        held.push(surplus);
+    }
+    reported(&server, r#"most_from="127.0.0.3" its_connections=60"#).await;
+    drop(held);
+    ready(ports[0]).await;
+    assert_eq!(server.stderr().matches("connection limit").count(), 1);
 }
 
 /// Counts a server's open file descriptors.

@@ -162,6 +162,14 @@ groups:
         expr: conclave_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         annotations:
           summary: "the certificate of {{ $labels.instance }} for {{ $labels.port }} ends in {{ $value | humanizeDuration }}"
+      - alert: ConclaveOpenFiles
+        # A member rejects clients once they take all files but 256, or half of a limit below 512.
+        expr: >-
+          process_open_fds > 0.8 * (process_max_fds - clamp_max(process_max_fds / 2, 256))
+          and on (job, instance) conclave_info
+        for: 1m
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} open files, and rejects new connections now or soon"
       - alert: ConclaveDiskSlow
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.25 and on (job, instance) conclave_info
         for: 10m

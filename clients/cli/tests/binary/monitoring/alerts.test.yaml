@@ -439,6 +439,30 @@ tests:
       - eval_time: 20m
         alertname: ConclaveRestoredAutomatically
         exp_alerts: []
+  - interval: 1m
+    input_series:
+      - {series: 'conclave_info{job="c",instance="calm",version="1",member="a"}', values: 1x5}
+      - {series: 'process_open_fds{job="c",instance="calm"}', values: 600x5}
+      - {series: 'process_max_fds{job="c",instance="calm"}', values: 1024x5}
+      - {series: 'conclave_info{job="c",instance="near",version="1",member="a"}', values: 1x5}
+      - {series: 'process_open_fds{job="c",instance="near"}', values: 620x5}
+      - {series: 'process_max_fds{job="c",instance="near"}', values: 1024x5}
+      - {series: 'conclave_info{job="c",instance="tiny",version="1",member="a"}', values: 1x5}
+      - {series: 'process_open_fds{job="c",instance="tiny"}', values: 110x5}
+      - {series: 'process_max_fds{job="c",instance="tiny"}', values: 256x5}
+      - {series: 'conclave_info{job="c",instance="large",version="1",member="a"}', values: 1x5}
+      - {series: 'process_open_fds{job="c",instance="large"}', values: 52000x5}
+      - {series: 'process_max_fds{job="c",instance="large"}', values: 65536x5}
+      - {series: 'process_open_fds{job="another program",instance="a"}', values: 1000x5}
+      - {series: 'process_max_fds{job="another program",instance="a"}', values: 1024x5}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: ConclaveOpenFiles
+        exp_alerts:
+          - exp_labels: {job: c, instance: near}
+            exp_annotations: {summary: "near has 620 open files, and rejects new connections now or soon"}
+          - exp_labels: {job: c, instance: tiny}
+            exp_annotations: {summary: "tiny has 110 open files, and rejects new connections now or soon"}
   - interval: 1h
     input_series:
       - {series: 'conclave_founded_beside_backups_timestamp_seconds{job="c",instance="a"}', values: 0 3600x30}
