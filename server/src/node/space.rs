@@ -179,10 +179,10 @@ fn describe(disk: &FullDisk, status: &Status) -> String {
 fn remedy(cause: &Cause, status: &Status) -> String {
     let text = match cause {
         Cause::Quota if status.is_out_of_space() => {
-            "delete keys or jobs and run `conclave compact`, or raise the quota; then run `conclave disarm`"
+            "delete jobs or keys (see `conclave kv usage`) and run `conclave compact`, or raise the quota; then run `conclave disarm`"
         }
         Cause::Quota => {
-            "drain or purge the largest queues, delete keys, or raise the quota (--quota-backend-bytes)"
+            "drain or purge the largest queues, delete keys (see `conclave kv usage`), or raise the quota (--quota-backend-bytes)"
         }
         Cause::QueueDiskBytes => "drain or purge the largest queues, or raise --queue-disk-bytes",
         Cause::Disks(full) if full.disks.iter().any(|it| it.refuses_writes) => {
@@ -199,7 +199,7 @@ fn remedy_for_disks(full: &FullDisks) -> String {
         (true, "free or add space there"),
         (
             full.deleting_helps,
-            ", or drain or purge the largest queues, or delete keys",
+            ", or drain or purge the largest queues, or delete keys (see `conclave kv usage`)",
         ),
         (
             full.compacting_helps,

@@ -78,8 +78,8 @@ pub(crate) enum ApiError {
     Revision(#[from] RevisionError),
     /// The state is at its quota, and the command would grow it.
     #[error(
-        "storage quota reached, or disks nearly full: drain or purge queues, delete keys or counters, \
-         compact, raise the quota or free disk space; then clear the alarm if `conclave status` shows one"
+        "storage quota reached, or disks nearly full: drain or purge queues, delete counters or keys \
+         (see `conclave kv usage`), compact, raise the quota or free disk space; then clear the alarm if `conclave status` shows one"
     )]
     NoSpace,
     /// This attempt got no response from the state machine.

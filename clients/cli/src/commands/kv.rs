@@ -4,6 +4,7 @@ pub(crate) mod args;
 pub(crate) mod config;
 pub(crate) mod show;
 mod txn;
+mod usage;
 
 use std::{
     ffi::OsString,
@@ -47,6 +48,7 @@ pub(crate) async fn run(args: KvArgs, global: Global) -> Result<u8, Failure> {
         KvCommand::Rollback(args) => config::rollback(&client, args, global.output).await,
         KvCommand::Export(args) => config::export(&client, args, global.output).await,
         KvCommand::Import(args) => config::import(&client, args, global.output).await,
+        KvCommand::Usage(args) => usage::run(&client, args, global.output).await,
         KvCommand::Compact(args) => compact(&client, args, global.output).await,
     }
 }

@@ -33,6 +33,7 @@ mod history_gaps;
 mod install;
 mod io_threads;
 mod kv_command;
+mod kv_usage;
 mod large_requests;
 mod late_resources;
 mod leader_priority;

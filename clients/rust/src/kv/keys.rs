@@ -72,6 +72,13 @@ impl KeyRange {
             end: Bytes::from_static(NO_END),
         }
     }
+
+    /// What is left of a range of several keys after one of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn after(&self, key: &[u8]) -> KeyRange {
+        KeyRange::between([key, b"\0"].concat(), self.end.clone())
+    }
 }
 
 macro_rules! one_key {

@@ -1,7 +1,5 @@
 //! Reads a range of any size at one revision, in pages.
 
-use bytes::Bytes;
-
 use crate::{
     error::Error,
     kv::{
@@ -39,13 +37,13 @@ pub(crate) async fn read_pages(
         };
         let read = *revision.get_or_insert(page.revision);
         let last = page.kvs.last().filter(|_| page.more);
-        let next = last.map(|last| Bytes::from([&last.key[..], b"\0"].concat()));
+        let next = last.map(|last| rest.after(&last.key));
         let bytes: usize = page.kvs.iter().map(prost::Message::encoded_len).sum();
         page.kvs.into_iter().for_each(&mut each);
         let Some(next) = next else {
             return Ok(read);
         };
-        rest.key = next;
+        rest = next;
         limit = (PAGE_BYTES / (bytes / limit).max(1)).clamp(1, limit * PAGE_FACTOR);
     }
 }

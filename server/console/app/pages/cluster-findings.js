@@ -97,7 +97,7 @@ const storage = () => {
       id: "storage",
       tone: isFull ? "danger" : "warning",
       title: isFull ? "NOSPACE alarm: writes that need space are rejected" : "Storage is nearly full",
-      detail: `${used} Compact the history, or delete keys and jobs${isFull ? ", and then clear the alarm" : ""}.`,
+      detail: `${used} Compact the history, or delete keys and jobs${isFull ? ", and then clear the alarm" : ""}. The command "conclave kv usage" shows which keys take the space.`,
       fix: is_root && [
         status.compacted_revision !== status.header.revision &&
           button("Compact", () => compact(status.header.revision)),

@@ -45,6 +45,9 @@ pub(crate) enum KvCommand {
     /// Load a JSON, YAML or .env file into a prefix, atomically.
     #[command(after_help = config::IMPORT_HELP)]
     Import(ImportArgs),
+    /// Show which prefixes take the most space.
+    #[command(after_help = USAGE_HELP)]
+    Usage(UsageArgs),
     /// Compact history below a revision.
     #[command(after_help = KV_COMPACT_HELP)]
     Compact(CompactKvArgs),
@@ -123,12 +126,33 @@ Exit codes:
   64 usage   69 cluster unreachable   1 any other failure
   75 session lost, or 128+n on signal n: the key may exist";
 
+const USAGE_HELP: &str = "\
+Sums up the keys by the next part of their name, up to a `/`, and lists the largest first.
+A key counts as it does in the quota: its name, its value and 380 bytes. Earlier versions
+of keys are left out, and so are jobs, which `conclave queue list` shows.
+It reads all values under the prefix, in pages, so you need permission to read them.
+
+Examples:
+  conclave kv usage
+  conclave kv usage /registry/ --limit 5       one level further down
+  conclave kv usage -o json | jq -r '.entries[] | [.bytes, .name] | @tsv'";
+
 const KV_COMPACT_HELP: &str = "\
 Reads below this revision are then rejected; current data is kept.
 `conclave compact` does the same without requiring a revision.
 
 Example:
   conclave kv compact 100000";
+
+#[derive(Debug, Args)]
+pub(crate) struct UsageArgs {
+    /// Count only the keys with this prefix.
+    #[arg(value_parser = flags::bytes())]
+    pub(crate) prefix: Option<OsString>,
+    /// Maximum number of rows; 0 for all.
+    #[arg(long, value_name = "N", default_value_t = 20)]
+    pub(crate) limit: usize,
+}
 
 /// The keys that a command reads, deletes or watches.
 #[derive(Clone, Debug, Args)]
