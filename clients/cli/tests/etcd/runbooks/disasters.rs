@@ -36,16 +36,18 @@ impl Machines {
 }
 
 #[tokio::test]
-async fn machines_that_have_moved_form_their_cluster_again() {
+async fn machines_that_move_twice_form_their_cluster_again() {
     let Some(mut machines) = Machines::three().await else {
         return;
     };
-    machines.move_all();
-    machines.run("all$ systemctl start conclave").await;
-    machines
-        .recover(&["Choose a disk", "From a surviving disk"])
-        .await;
-    machines.have(&["a", "b", "c"]).await;
+    for _ in 0..2 {
+        machines.move_all();
+        machines.run("all$ systemctl start conclave").await;
+        machines
+            .recover(&["Choose a disk", "From a surviving disk"])
+            .await;
+        machines.have(&["a", "b", "c"]).await;
+    }
 }
 
 #[tokio::test]
