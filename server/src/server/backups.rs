@@ -1,5 +1,6 @@
 //! Periodically saves snapshots as `NAME-20261225T031500Z.db` and deletes the oldest. A member
-//! touches only files with its own name, so members can share the directory.
+//! touches only files with its own name, so members can share the directory. An unusable directory
+//! fails the saves, but never the start, since several members may depend on one file server.
 
 use std::{
     fs, io,
@@ -9,9 +10,13 @@ use std::{
     time::Duration,
 };
 
+use futures_util::TryFutureExt as _;
 use jiff::Timestamp;
 use rustix::fs::{Access, access, statvfs};
-use tokio::{sync::OwnedSemaphorePermit, task, time};
+use tokio::{
+    sync::{OnceCell, OwnedSemaphorePermit},
+    task, time,
+};
 
 use crate::{
     api::etcd::{self, Etcd},
@@ -31,27 +36,18 @@ const SPARED_FOR_DATA_BYTES: u64 = 512 << 20;
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 impl Backups {
-    /// Creates a local directory, and checks that it is writable.
+    /// Checks the settings of a bucket, or creates a local directory and checks that it is writable.
     fn prepare_directory(&self) -> io::Result<()> {
-        if Store::is_url(&self.directory) {
+        if let Store::Bucket(_) = Store::of(&self.directory)? {
             return Ok(());
         }
-        storage::make_durable(&self.directory)?;
-        Ok(access(self.directory.join("."), Access::WRITE_OK)?)
-    }
-
-    /// Reports an unusable directory at the start, rather than when the next backup is due. That must
-    /// not keep the member from serving, since several may share one file server.
-    fn warn_of_directory(&self) {
-        let directory = self.directory.display();
-        if !Store::is_url(&self.directory) && directory.to_string().contains("://") {
+        if self.directory.to_string_lossy().contains("://") {
             tracing::warn!(
                 "--snapshot-dir looks like a URL, but only s3:// is one: it names a local directory"
             );
         }
-        if let Err(error) = self.prepare_directory() {
-            tracing::warn!(%directory, %error, "cannot write to --snapshot-dir; each save tries again");
-        }
+        storage::make_durable(&self.directory)?;
+        Ok(access(self.directory.join("."), Access::WRITE_OK)?)
     }
 
     fn series(&self, context: &ServiceContext) -> Series {
@@ -92,7 +88,6 @@ impl Backups {
         bodies: ExportReader,
         permit: OwnedSemaphorePermit,
     ) -> io::Result<()> {
-        self.prepare_directory()?;
         let (series, now) = (self.series(context), Timestamp::now());
         let path = series.make_room(now, self.keep)?;
         let mut draft = Draft::create(&path)?;
@@ -154,13 +149,17 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     };
     // The state of a member that has a rival must not become the newest backup.
     context.peers.started().await;
+    let directory = backups.directory.display();
+    // Only until it has succeeded: a directory that disappears later may have been unmounted, and
+    // creating it again would put the backups on another disk.
+    let prepared = OnceCell::new();
+    let prepare = || prepared.get_or_try_init(|| prepare(backups.clone()));
+    if let Err(error) = prepare().await {
+        tracing::warn!(%directory, %error, "cannot write to --snapshot-dir; each save tries again");
+    }
     let mut pause = Duration::ZERO;
     let series = backups.series(&context);
-    let checked = backups.clone();
-    let checking = task::spawn_blocking(move || {
-        checked.warn_of_directory();
-        at_low_priority(|| series.last_success())
-    });
+    let checking = task::spawn_blocking(move || at_low_priority(|| series.last_success()));
     if let Ok(Ok(Some(newest))) = checking.await {
         note_saved(&context, newest);
         let age = Timestamp::now().duration_since(newest).unsigned_abs();
@@ -169,13 +168,17 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     loop {
         time::sleep(pause).await;
         pause = backups.interval;
-        if let Err(error) = save(Etcd(Arc::clone(&context)), backups.clone()).await {
-            let directory = backups.directory.display();
+        let saved = prepare().and_then(|()| save(Etcd(Arc::clone(&context)), backups.clone()));
+        if let Err(error) = saved.await {
             tracing::error!(%directory, %error, "cannot save a snapshot");
             note_failure(&context);
             pause = pause.min(RETRY_AFTER);
         }
     }
+}
+
+async fn prepare(backups: Backups) -> io::Result<()> {
+    task::spawn_blocking(move || backups.prepare_directory()).await?
 }
 
 async fn save(etcd: Etcd, backups: Backups) -> io::Result<()> {

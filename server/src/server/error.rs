@@ -25,7 +25,7 @@ pub enum ServerError {
     /// The server cannot form a new cluster from its data.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The location for snapshots is invalid.
+    /// Not returned any more: a server whose snapshot directory is not writable only warns.
     #[error("cannot write to --snapshot-dir")]
     Backups(#[source] io::Error),
     /// The server cannot listen on an address.

@@ -12,7 +12,7 @@ use crate::{
     },
     peers::{Dialler, joining},
     server::{error::ServerError, listeners::bind_all, runtime},
-    storage::{self, StorageError, members, restore, snapshot::Store},
+    storage::{self, StorageError, members, restore},
 };
 
 /// Resolves the membership, validates the options and checks the files that they name. The caller
@@ -59,9 +59,6 @@ fn check_files(settings: &Settings) -> Result<(), ServerError> {
         if let Some(tls) = tls {
             tls.check_files(dials)?;
         }
-    }
-    if let Some(backups) = &settings.backups {
-        Store::of(&backups.directory).map_err(ServerError::Backups)?;
     }
     Ok(())
 }
