@@ -154,7 +154,9 @@ async fn commands_that_an_outage_has_stopped_start_again_without_a_bench() {
     };
     starts(2).await;
     cluster.signal(0, Signal::STOP);
-    reported(&host, "cannot renew").await;
+    for slot in 0..2 {
+        reported(&host, &format!("`shards/{slot}` lost: cannot renew")).await;
+    }
     cluster.signal(0, Signal::CONT);
     starts(4).await;
     assert_eq!(
