@@ -9,7 +9,8 @@ use std::{
 };
 
 use conclave_client::Put;
-use conclave_testkit::free_ports;
+use conclave_testkit::{free_ports, machines::becomes_true};
+use rustix::process::Signal;
 
 use crate::{
     disk::Shimmed,
@@ -20,11 +21,12 @@ use crate::{
 const SILENCE: Duration = Duration::from_secs(1);
 
 /// An HTTP/2 connection that only pings, as etcd's clients do to find out whether a server is alive.
-struct Pinger(TcpStream);
+struct Pinger {
+    stream: TcpStream,
+    sent: u64,
+}
 
 impl Pinger {
-    const PING: u8 = 6;
-
     fn connect(port: u16) -> Self {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
         stream
@@ -32,23 +34,38 @@ impl Pinger {
             .unwrap();
         let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         stream.write_all(&empty_settings).unwrap();
-        Self(stream)
+        Self { stream, sent: 0 }
     }
 
-    fn ping(&mut self, timeout: Duration) -> io::Result<()> {
-        let mut ping = [0; 17];
-        ping[2..4].copy_from_slice(&[8, Self::PING]);
-        self.0.write_all(&ping)?;
-        self.0.set_read_timeout(Some(timeout))?;
+    fn ping(&mut self) {
+        self.sent += 1;
+        let header = [0, 0, 8, 6, 0, 0, 0, 0, 0];
+        self.stream
+            .write_all(&[&header[..], &self.sent.to_be_bytes()].concat())
+            .unwrap();
+    }
+
+    /// Waits for the response to the last ping, which repeats its payload.
+    fn response(&mut self, timeout: Duration) -> io::Result<()> {
+        self.stream.set_read_timeout(Some(timeout))?;
         loop {
             let mut header = [0; 9];
-            self.0.read_exact(&mut header)?;
-            let length = u16::from_be_bytes([header[1], header[2]]);
-            self.0.read_exact(&mut vec![0; length.into()])?;
-            if header[3] == Self::PING {
+            self.stream.read_exact(&mut header)?;
+            let mut payload = vec![0; u16::from_be_bytes([header[1], header[2]]).into()];
+            self.stream.read_exact(&mut payload)?;
+            if payload == self.sent.to_be_bytes() {
                 return Ok(());
             }
         }
+    }
+
+    /// Pings until a ping goes unanswered.
+    fn await_silence(&mut self) {
+        let is_silent = || {
+            self.ping();
+            self.response(SILENCE).is_err()
+        };
+        assert!(becomes_true(TIMEOUT, is_silent));
     }
 }
 
@@ -81,18 +98,19 @@ async fn the_setting_chooses_the_number_of_threads_and_the_log_shows_it() {
 
 #[tokio::test]
 async fn a_hung_sync_silences_a_server_without_io_threads() {
-    falls_silent_and_recovers("--io-threads=0").await;
+    falls_silent_and_recovers(0).await;
 }
 
 #[tokio::test]
 async fn a_hung_sync_silences_a_server_with_io_threads() {
-    falls_silent_and_recovers("--io-threads=2").await;
+    falls_silent_and_recovers(2).await;
 }
 
-async fn falls_silent_and_recovers(mode: &'static str) {
+async fn falls_silent_and_recovers(io_threads: usize) {
+    let mode = format!("--io-threads={io_threads}");
     let probes = free_ports(1)[0];
     let listen = format!("--listen-metrics-urls=http://127.0.0.1:{probes}");
-    let flags = Vec::leak(vec![mode, listen.leak()]);
+    let flags = Vec::leak(vec![&*mode.leak(), listen.leak()]);
     let Some(mut shimmed) = Shimmed::start_on("silent", ("hold", ""), 1, flags) else {
         return;
     };
@@ -100,25 +118,28 @@ async fn falls_silent_and_recovers(mode: &'static str) {
     // Threads take connections in turn, so each gets one.
     let mut pingers = [(); 2].map(|()| Pinger::connect(shimmed.cluster.ports(0).0));
     for pinger in &mut pingers {
-        pinger.ping(TIMEOUT).unwrap();
+        pinger.ping();
+        pinger.response(TIMEOUT).unwrap();
     }
 
     hang(&shimmed, 1).await;
-    for pinger in &mut pingers {
-        let is_silent = || pinger.ping(SILENCE).is_err();
-        assert!(conclave_testkit::machines::becomes_true(TIMEOUT, is_silent));
-    }
+    pingers.iter_mut().for_each(Pinger::await_silence);
     assert!(http_get(probes, "/metrics").is_some_and(|page| page.contains("conclave_")));
 
     shimmed.restore(0);
     for pinger in &mut pingers {
-        pinger.ping(TIMEOUT).unwrap();
+        pinger.response(TIMEOUT).unwrap();
     }
     let kv = shimmed.cluster.client().kv();
     eventually("a write", async || kv.put(Put::new("after", "")).await.ok()).await;
 
     hang(&shimmed, 2).await;
-    assert_eq!(shimmed.cluster.stop(0).await, 0);
+    pingers[0].await_silence();
+    shimmed.cluster.signal(0, Signal::TERM);
+    // I/O threads wake up to send their clients away. The node's thread cannot.
+    let has_woken = pingers[0].response(TIMEOUT).is_ok();
+    assert_eq!(has_woken, io_threads > 0);
+    assert_eq!(shimmed.cluster.ended(0).await, 0);
 }
 
 /// Makes a write hang, and waits until the server has logged that so many times.
