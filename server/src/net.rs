@@ -244,7 +244,8 @@ async fn next(listener: &Listener, places: Option<&Places>) -> (StdStream, Optio
         let lacks_files = Errno::from_io_error(&error) == Some(Errno::MFILE);
         if let Some(places) = places.filter(|_| lacks_files) {
             places.warn();
-        } else if !std::mem::replace(&mut failing, true) {
+        }
+        if !std::mem::replace(&mut failing, true) {
             tracing::warn!(%error, "cannot accept a connection");
         }
         time::sleep(ACCEPT_PAUSE).await;
