@@ -321,6 +321,11 @@ impl Tls {
                 self.accept_with(pair.clone())?;
                 self.connector().map(drop)
             }
+            // The acceptor needs the certificate, which is only generated in the data directory.
+            Own::Made { .. } if self.demands && self.trust.authorities.is_some() => {
+                let servers = Servers::Trusted(self.trust.clone());
+                Connector::new(None, servers, self.protocol.clone()).map(drop)
+            }
             Own::Made { .. } => Ok(()),
         }
     }

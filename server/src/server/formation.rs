@@ -87,12 +87,12 @@ pub fn run(
     plan: &Plan,
     shutdown: Shutdown,
 ) -> Result<(), ServerError> {
-    run_and_note(options, extra, plan, shutdown, &mut false)
+    run_noting_membership(options, extra, plan, shutdown, &mut false)
 }
 
 /// Like [`run`]. Sets `was_member` once a run as a member has ended and the server goes on, since a
 /// restart would then forget why it must not serve.
-pub fn run_and_note(
+pub fn run_noting_membership(
     options: &Options,
     extra: &ExtraOptions,
     plan: &Plan,

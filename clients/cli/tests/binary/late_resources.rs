@@ -90,6 +90,10 @@ async fn only_a_file_that_is_missing_or_empty_is_retried() {
             assert_eq!(exit_codes(&directory, &flags).await, (64, code), "{flags}");
         }
     }
+    let generated = format!(
+        "--listen-client-urls https://127.0.0.1:{port} --auto-tls --trusted-ca-file missing"
+    );
+    assert_eq!(exit_codes(&directory, &generated).await, (64, RETRY));
     assert_eq!(
         exit_codes(&directory, "--config-file missing").await,
         (64, RETRY)
@@ -101,6 +105,7 @@ async fn only_a_file_that_is_missing_or_empty_is_retried() {
     for flags in [
         "--config-file empty",
         "--join 127.0.0.1:1 --cacert missing",
+        "--join 127.0.0.1:1 --auth-jwt-token-file missing",
         "--discovery-token t --discovery-endpoints 127.0.0.1:1 --discovery-cacert empty",
     ] {
         let peer = format!("--listen-peer-urls http://127.0.0.1:{}", free_ports(1)[0]);
@@ -137,4 +142,14 @@ async fn a_server_whose_backup_folder_is_unusable_serves_and_saves_once_it_can()
         cluster.log(0).find("saved a snapshot")
     })
     .await;
+
+    // As if its disk were unmounted.
+    let failures = || cluster.log(0).matches("cannot save a snapshot").count();
+    let before = failures();
+    fs::rename(&obstacle, obstacle.with_extension("gone")).unwrap();
+    eventually("further failures", async || {
+        (failures() > before + 1).then_some(())
+    })
+    .await;
+    assert!(!obstacle.exists());
 }

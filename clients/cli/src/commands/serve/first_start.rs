@@ -70,7 +70,11 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
 pub(super) fn check_client_files(global: &Global, retry: Retry) -> Result<(), Failure> {
     retry.check_file("cacert", global.access.cacert.as_ref())?;
     retry.check_file("cert", global.access.client_cert.as_ref())?;
-    retry.check_file("key", global.access.client_key.as_ref())
+    retry.check_file("key", global.access.client_key.as_ref())?;
+    retry.check_file(
+        "auth-jwt-token-file",
+        global.access.auth_jwt_token_file.as_ref(),
+    )
 }
 
 /// Undoes [`join`] for a member that could not start.

@@ -50,7 +50,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<(), Failure> {
     let exit_to_retry = args.exit_to_retry;
     let options = Options::from(args);
     let mut was_member = false;
-    let served = formation::run_and_note(
+    let served = formation::run_noting_membership(
         &options,
         &extra,
         &plan,
