@@ -30,9 +30,11 @@ pub(crate) async fn warn_if_unreached(context: Arc<ServiceContext>) {
             ),
             None => tracing::warn!(
                 "no leader has reached this member at {}; if that address is wrong, run `conclave \
-                 member update {} --peer-urls URL`",
+                 member update {} --peer-urls URL`; otherwise check that the others are at {}",
                 own.peer_url,
-                own.id
+                own.id,
+                Vec::from_iter(topology.others().map(|member| member.peer_url.to_string()))
+                    .join(", ")
             ),
         }
     }

@@ -84,18 +84,22 @@ pub(crate) fn force_if_asked(
 /// The peer address after a forced start. The machine may have moved, and nobody could join it at an
 /// address that the list contradicts.
 fn forced_url(options: &Options, settings: &Settings) -> Result<Url, OptionsError> {
-    if !options.initial_advertise_peer_urls.is_empty() {
-        return Ok(own_member(options)?.peer_url);
+    let mut entries = settings.extra.list.iter();
+    let entry = entries.find(|entry| entry.name == settings.name);
+    let listed = entry
+        .map(|entry| Url::parse_peer("members", &entry.peer_url))
+        .transpose()?;
+    if options.initial_advertise_peer_urls.is_empty() {
+        return Ok(listed.unwrap_or_else(|| settings.topology.own().peer_url.clone()));
     }
-    match settings
-        .extra
-        .list
-        .iter()
-        .find(|entry| entry.name == settings.name)
-    {
-        Some(entry) => Url::parse_peer("members", &entry.peer_url),
-        None => Ok(settings.topology.own().peer_url.clone()),
+    let advertised = own_member(options)?.peer_url;
+    if let Some(listed) = listed.filter(|url| !url.is_same_endpoint(&advertised)) {
+        tracing::warn!(
+            "--initial-advertise-peer-urls puts this member at {advertised}, but --members at \
+             {listed}; if the others cannot reach it, run `conclave member update`"
+        );
     }
+    Ok(advertised)
 }
 
 /// Recovers the IDs from the log without `members.json`. Works only if this member needs no peer
