@@ -233,8 +233,6 @@ plants! {
     WriteToAReplacedDirectory "write-to-a-replaced-directory" 1,
     GrantASeatUnchecked "grant-a-seat-unchecked" 1,
     TrustAnyAddress "trust-any-address" 1,
-    ForgetARemoval "forget-a-removal" 1,
-    TrustAnyClusterAfterARemoval "trust-any-cluster-after-a-removal" 1,
     CountAProcessTwice "count-a-process-twice" 35,
     ForgetALearner "forget-a-learner" 4,
     CompactForOneDisk "compact-for-one-disk" 10,
@@ -249,6 +247,8 @@ plants! {
     ReturnAttemptsForEver "return-attempts-for-ever" 1,
     NeverHalveALimit "never-halve-a-limit" 1,
     WaitForAFreeWorker "wait-for-a-free-worker" 3,
+    ForgetARemoval "forget-a-removal" 1,
+    TrustAnyClusterAfterARemoval "trust-any-cluster-after-a-removal" 1,
 }
 
 /// The planted bugs of payloads.

@@ -48,9 +48,7 @@ pub use self::error::is_missing;
 pub use self::{error::ServerError, listeners::Addresses};
 use self::{
     halt::Halt,
-    listeners::{
-        Listener, bind_all, client_acceptors, listen_all, local_addresses, peer_acceptors,
-    },
+    listeners::{Listener, bind_all, client_acceptors, listen_all, peer_acceptors},
     log::{log_leader, log_start, warn_if_unreached, warn_of_absent_founders, warn_of_dangers},
     shutdown::{Requests, Shutdown},
     wiring::{open_node, run_node, serve_peers},
@@ -206,11 +204,7 @@ impl Server {
         let clients = listen_all(clients, &acceptor)?;
         let peer_listeners = listen_all(peers, peer_acceptor)?;
         let metrics = listen_all(metrics, &acceptor)?;
-        let addresses = Addresses {
-            clients: local_addresses(&clients),
-            peers: local_addresses(&peer_listeners),
-            metrics: local_addresses(&metrics),
-        };
+        let addresses = Addresses::of(&clients, &peer_listeners, &metrics);
         restore::clear_markers(options)?;
         log_start(&settings, &addresses);
         let (phase, phases) = watch::channel(Phase::Serving);

@@ -93,7 +93,8 @@ impl Places {
         let (connections, most) = (taken.total, taken.most());
         // Writing the log may block.
         drop(taken);
-        let name = |from: Option<IpAddr>| from.map_or("unix".to_owned(), |it| it.to_string());
+        let name =
+            |from: Option<IpAddr>| from.map_or_else(|| "unix".to_owned(), |it| it.to_string());
         tracing::warn!(
             connections,
             most_from = most.map(|(from, _)| name(from)),

@@ -33,6 +33,16 @@ pub struct Addresses {
     pub metrics: Vec<SocketAddr>,
 }
 
+impl Addresses {
+    pub(crate) fn of(clients: &[Listener], peers: &[Listener], metrics: &[Listener]) -> Self {
+        Self {
+            clients: local_addresses(clients),
+            peers: local_addresses(peers),
+            metrics: local_addresses(metrics),
+        }
+    }
+}
+
 /// Binds each address. An address listed with and without TLS gets one socket that accepts both.
 pub(crate) fn bind_all(addresses: &[Address]) -> Result<Vec<(Bound, TlsMode)>, ServerError> {
     let mut bound: Vec<(Bound, TlsMode)> = Vec::new();
@@ -68,7 +78,7 @@ fn tls_acceptor(
     Ok(acceptor.map(Arc::new))
 }
 
-pub(crate) fn local_addresses(listeners: &[Listener]) -> Vec<SocketAddr> {
+fn local_addresses(listeners: &[Listener]) -> Vec<SocketAddr> {
     let addresses = listeners.iter().map(|(listener, _)| listener.local_addr());
     addresses.filter_map(Result::ok).collect()
 }
