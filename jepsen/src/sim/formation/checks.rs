@@ -46,7 +46,7 @@ impl Record {
     pub(super) fn note(&mut self, fault: Fault, now: u64) {
         self.disturbed_at = now;
         self.is_ambiguous |= fault == Fault::Replace;
-        self.has_had_stale_records |= fault == Fault::StaleRecord;
+        self.has_had_stale_records |= fault.makes_records_stale();
     }
 }
 
@@ -454,7 +454,8 @@ impl Site {
         let original = data
             .copied_from
             .filter(|it| *it != machine.address && it.to_string() == *recorded);
-        let is_listed = |it| process.list.contains(&it);
+        // No server can recognize an address that its list spells in another way.
+        let is_listed = |address| process.entries.contains(&self.entry(address));
         let what = if original.is_some_and(is_listed) && is_listed(machine.address) {
             "with a copy of another listed server's disk".to_owned()
         } else if let Some(position) = process.witness.rivals.first() {

@@ -56,6 +56,9 @@ pub(super) enum Fault {
     UnmountAll,
     /// One of its DNS records is missing, or leads to another machine, perhaps of staging.
     StaleRecord,
+    /// It loses its disk. Once it has had its member removed, its cluster goes down, and one of its
+    /// records leads to staging.
+    MisleadAfterARemoval,
     /// Its hosts file gets another entry for its own name.
     OwnName,
     /// It restarts with 0.1.5, or with the current release.
@@ -63,7 +66,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 26] = [
+    pub(super) const ALL: [Self; 27] = [
         Self::Kill,
         Self::Wipe,
         Self::WipeAll,
@@ -88,15 +91,20 @@ impl Fault {
         Self::Mount,
         Self::UnmountAll,
         Self::StaleRecord,
+        Self::MisleadAfterARemoval,
         Self::OwnName,
         Self::Version,
     ];
+
+    pub(super) fn makes_records_stale(self) -> bool {
+        [Self::StaleRecord, Self::MisleadAfterARemoval].contains(&self)
+    }
 }
 
 impl Site {
     /// Adds the machines that these faults need.
     pub(super) fn prepare(&mut self, kinds: &[Fault]) {
-        if kinds.contains(&Fault::StaleRecord) {
+        if kinds.iter().any(|kind| kind.makes_records_stale()) {
             self.active.extend(STAGING);
         }
         if kinds.contains(&Fault::StartATwin) || kinds.contains(&Fault::Replace) {
@@ -141,6 +149,7 @@ impl Site {
             Fault::Mount => self.mount(index),
             Fault::UnmountAll => self.unmount_all(index),
             Fault::StaleRecord => self.make_stale(index),
+            Fault::MisleadAfterARemoval => self.mislead_after_a_removal(index)?,
             Fault::OwnName => self.change_own_name(index),
             Fault::Version => (machine.is_old, machine.process) = (!machine.is_old, None),
         }
@@ -441,6 +450,22 @@ impl Site {
                 other.stale = stale;
             }
         }
+    }
+
+    /// Chance alone would rarely strike between a server's two requests.
+    fn mislead_after_a_removal(&mut self, machine: usize) -> Verdict {
+        self.wipe(machine);
+        self.settle(&[machine], 1)?;
+        for other in self
+            .production()
+            .into_iter()
+            .filter(|other| *other != machine)
+        {
+            self.machines[other].process = None;
+        }
+        let address = self.list[self.rng.index(self.list.len())];
+        self.machines[machine].stale = Some((address, Some(STAGING[0])));
+        self.settle(&[machine], 1)
     }
 
     fn change_own_name(&mut self, machine: usize) {
