@@ -236,9 +236,10 @@ impl Permit<'_> {
 
     /// Rejects a session that belongs to another user.
     pub(crate) fn check_owner(&self, session: &Session) -> Result<(), Denied> {
-        match session.owner.is_none() || self.owns(session) {
-            true => Ok(()),
-            false => Err(Denied::NotPermitted),
+        if session.owner.is_none() || self.owns(session) {
+            Ok(())
+        } else {
+            Err(Denied::NotPermitted)
         }
     }
 
@@ -250,9 +251,10 @@ impl Permit<'_> {
     fn check(&self, is_permitted: impl Fn(&EffectivePermissions) -> bool) -> Result<(), Denied> {
         let permits =
             |(_, rights): (_, &EffectivePermissions)| rights.is_root || is_permitted(rights);
-        match self.user.is_none_or(permits) {
-            true => Ok(()),
-            false => Err(Denied::NotPermitted),
+        if self.user.is_none_or(permits) {
+            Ok(())
+        } else {
+            Err(Denied::NotPermitted)
         }
     }
 }

@@ -219,10 +219,12 @@ impl Candidate {
             }
             Directory::Removed(..) | Directory::Empty => {}
         }
-        let step = match clusters.is_empty() {
-            _ if !self.has_reached_itself(round) => Err(Obstacle::OwnAddress),
-            true => self.found(round),
-            false => choose(clusters).and_then(|view| self.join(view)),
+        let step = if !self.has_reached_itself(round) {
+            Err(Obstacle::OwnAddress)
+        } else if clusters.is_empty() {
+            self.found(round)
+        } else {
+            choose(clusters).and_then(|view| self.join(view))
         };
         if let Ok(Step::Request(cluster, Request::Vacate { node, .. })) = step
             && !planted!(ForgetARemoval)
@@ -261,9 +263,10 @@ impl Candidate {
         let is_unchanged = planted!(IgnoreARestart, !self.empty.is_empty(), self.empty == empty);
         self.empty = empty;
         let is_first = self.list.first() == Some(&self.own) || planted!(LetAnyoneFound);
-        match is_first && (is_unchanged || planted!(FoundAfterOneRound)) {
-            true => Ok(Step::Found),
-            false => Err(Obstacle::Founder),
+        if is_first && (is_unchanged || planted!(FoundAfterOneRound)) {
+            Ok(Step::Found)
+        } else {
+            Err(Obstacle::Founder)
         }
     }
 

@@ -142,9 +142,10 @@ impl<T: Keyed> DenseMap<T> {
         let within = iter::from_fn(move || {
             let chunk = (!has_ended).then(|| chunks.next())??;
             has_ended = chunk.last().is_some_and(|last| !is_within(last));
-            Some(match has_ended {
-                true => &chunk[..chunk.partition_point(is_within)],
-                false => chunk,
+            Some(if has_ended {
+                &chunk[..chunk.partition_point(is_within)]
+            } else {
+                chunk
             })
         });
         within.flatten()
@@ -226,9 +227,10 @@ mod tests {
             for (step, (inserts, start, count, from, to)) in (1..).zip(steps) {
                 for key in start..=start.saturating_add(count) {
                     assert_eq!(dense.get(&key).map(|it| &it.1), model.get(&key));
-                    let (found, expected) = match inserts {
-                        true => (dense.insert((key, step)), model.insert(key, step)),
-                        false => (dense.remove(&key), model.remove(&key)),
+                    let (found, expected) = if inserts {
+                        (dense.insert((key, step)), model.insert(key, step))
+                    } else {
+                        (dense.remove(&key), model.remove(&key))
                     };
                     assert_eq!(found.map(|it| it.1), expected);
                 }

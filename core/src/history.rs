@@ -174,9 +174,10 @@ impl History {
         self.newest += 1;
         event.number = self.newest;
         let has_sources = apply_version >= BUSY_SOURCES_SINCE;
-        match has_sources {
-            true => limit_fields(event),
-            false => limit_main_fields(event),
+        if has_sources {
+            limit_fields(event);
+        } else {
+            limit_main_fields(event);
         }
         let encoded = event.encode_length_delimited_to_vec();
         self.digest = xxh3_64_with_seed(&encoded, self.digest);

@@ -397,11 +397,12 @@ impl Keyspace {
             }
         }
         self.past.add(self.revision, ended);
-        match has_repeats {
-            true => self.index_net(&changes),
-            false => changes.iter().for_each(|change| {
+        if has_repeats {
+            self.index_net(&changes);
+        } else {
+            changes.iter().for_each(|change| {
                 self.index(change, change.after.as_ref());
-            }),
+            });
         }
         changes
     }
@@ -653,11 +654,11 @@ fn versions<'a>(
             (Some(past), Some(live)) => past.record.key <= live.key,
             (past, _) => past.is_some(),
         };
-        match is_past {
-            true => past
-                .next()
-                .map(|Past { ended, record }| (Some(*ended), record)),
-            false => live.next().map(|record| (None, record)),
+        if is_past {
+            past.next()
+                .map(|Past { ended, record }| (Some(*ended), record))
+        } else {
+            live.next().map(|record| (None, record))
         }
     })
 }

@@ -478,9 +478,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let Some(give_up_us) = self.give_up_us else {
             return Ok(Progress::GoOn);
         };
-        Ok(match self.wind_down() || now().boot_us >= give_up_us {
-            true => Progress::Stopped,
-            false => Progress::GoOn,
+        Ok(if self.wind_down() || now().boot_us >= give_up_us {
+            Progress::Stopped
+        } else {
+            Progress::GoOn
         })
     }
 

@@ -207,9 +207,10 @@ impl<T> Block<T> {
             len if len < self.items.capacity() => {}
             len => (self.items).reserve_exact(len.max(3).min(BLOCK as usize - len)),
         }
-        match at == self.items.len() {
-            true => self.items.push_back(item),
-            false => self.items.insert(at, item),
+        if at == self.items.len() {
+            self.items.push_back(item);
+        } else {
+            self.items.insert(at, item);
         }
         None
     }

@@ -32,9 +32,10 @@ impl<T: Copy> Page<T> {
                 page.next = last;
                 break;
             }
-            match is_shown {
-                true => page.shown.push(entry),
-                false => page.skipped += 1,
+            if is_shown {
+                page.shown.push(entry);
+            } else {
+                page.skipped += 1;
             }
             last = Some(entry);
         }

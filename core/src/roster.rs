@@ -129,10 +129,12 @@ impl Roster {
             return Err(Refusal::IdTaken);
         }
         self.check_url(node, &add.peer_url)?;
-        let suffrage = match add.is_learner {
-            true if self.learners() >= add.learners_max as usize => Err(Refusal::TooManyLearners),
-            true => Ok(Suffrage::Learner),
-            false => self.check_room().map(|()| Suffrage::Staging),
+        let suffrage = if !add.is_learner {
+            self.check_room().map(|()| Suffrage::Staging)
+        } else if self.learners() >= add.learners_max as usize {
+            Err(Refusal::TooManyLearners)
+        } else {
+            Ok(Suffrage::Learner)
         }?;
         Ok(self.with(node, |member| {
             member.peer_url.clone_from(&add.peer_url);
@@ -158,16 +160,18 @@ impl Roster {
     }
 
     fn check_room(&self) -> Result<(), Refusal> {
-        match self.seats.len() - self.learners() < limits::VOTERS_MAX {
-            true => Ok(()),
-            false => Err(Refusal::TooManyVoters),
+        if self.seats.len() - self.learners() < limits::VOTERS_MAX {
+            Ok(())
+        } else {
+            Err(Refusal::TooManyVoters)
         }
     }
 
     fn check_url(&self, node: NodeId, url: &str) -> Result<(), Refusal> {
-        match self.others(node).any(|id| self.seats[&id].peer_url == url) {
-            true => Err(Refusal::UrlTaken),
-            false => Ok(()),
+        if self.others(node).any(|id| self.seats[&id].peer_url == url) {
+            Err(Refusal::UrlTaken)
+        } else {
+            Ok(())
         }
     }
 

@@ -184,9 +184,10 @@ fn encoded_bytes(bytes: u64, count: usize) -> u64 {
 /// The size of the state without the history that can be compacted.
 #[inline]
 fn kept_bytes(state: &View<'_>, counts_history: bool) -> u64 {
-    match counts_history {
-        true => state.bytes(),
-        false => state.bytes() - state.keyspace.history_bytes(),
+    if counts_history {
+        state.bytes()
+    } else {
+        state.bytes() - state.keyspace.history_bytes()
     }
 }
 

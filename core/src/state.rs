@@ -271,9 +271,10 @@ impl<M: Machine> State<M> {
     /// Starts hashing at a revision (`None` for the current one), aborting any hash in progress.
     pub(crate) fn begin_hash(&mut self, revision: Option<Revision>) -> Result<(), RevisionError> {
         // Version 1 members hash the entire history, and operators compare hashes across members.
-        let scope = match self.system.apply_version() < REVISION_HASH_SINCE {
-            true => Scope::History,
-            false => Scope::Revision,
+        let scope = if self.system.apply_version() < REVISION_HASH_SINCE {
+            Scope::History
+        } else {
+            Scope::Revision
         };
         self.keyspace.begin_hash(revision, scope)
     }
@@ -530,11 +531,32 @@ impl<M: Machine> State<M> {
         self.system.is_busy = applied.work >= limits::ENTRY_KEYS_MAX;
     }
 
+    /// Takes the command's caller and address for the history. Returns whose permissions apply to it.
+    fn begin_call(&mut self, command: &mut Command, is_own: bool) -> Caller {
+        let is_of_client = access::is_of_client(command);
+        self.call = Call {
+            caller: if self.system.auth.is_enabled() {
+                Caller::from_schema(command.caller.take())
+            } else {
+                Caller::Member
+            },
+            address: std::mem::take(&mut command.address),
+            is_own,
+            is_for_leader: false,
+            sender: None,
+        };
+        if is_of_client {
+            self.call.caller.clone()
+        } else {
+            Caller::Member
+        }
+    }
+
     fn apply_command(
         &mut self,
         index: Index,
         term: Term,
-        command: Command,
+        mut command: Command,
         needs_results: bool,
         applied: &mut Applied<M>,
     ) -> Result<(), Fatal> {
@@ -542,21 +564,7 @@ impl<M: Machine> State<M> {
             index,
             what: what.to_owned(),
         };
-        let is_of_client = access::is_of_client(&command);
-        self.call = Call {
-            caller: match self.system.auth.is_enabled() {
-                true => Caller::from_schema(command.caller),
-                false => Caller::Member,
-            },
-            address: command.address,
-            is_own: needs_results,
-            is_for_leader: false,
-            sender: None,
-        };
-        let caller = match is_of_client {
-            true => self.call.caller.clone(),
-            false => Caller::Member,
-        };
+        let caller = self.begin_call(&mut command, needs_results);
         let body = command
             .body
             .ok_or_else(|| unknown("unknown command type"))?;

@@ -556,9 +556,10 @@ impl Hub {
                 self.fall_behind(id, revision);
                 continue;
             }
-            let events = match count == events.len() {
-                true => Arc::clone(&events),
-                false => taken.cloned().collect(),
+            let events = if count == events.len() {
+                Arc::clone(&events)
+            } else {
+                taken.cloned().collect()
             };
             self.deliveries_left -= count;
             if !self.admits(id, &events) {
@@ -608,9 +609,10 @@ impl Hub {
         if let Some(watcher) = self.watchers.get_mut(&id) {
             watcher.next = next;
         }
-        let stage = match self.is_full(id) {
-            true => Stage::Stalled,
-            false => Stage::Behind,
+        let stage = if self.is_full(id) {
+            Stage::Stalled
+        } else {
+            Stage::Behind
         };
         self.set_stage(id, stage);
     }
@@ -629,9 +631,10 @@ impl Hub {
     /// The unread bytes at which a stream stalls. Half of the shared buffer is kept for revisions
     /// that do not fit in a stream's own, so that slow readers rarely hold up the others.
     fn window(&self) -> u64 {
-        match self.shared_bytes < self.shared_bytes_max / 2 {
-            true => self.queue_bytes_max,
-            false => self.queue_bytes_max.min(limits::WATCH_OWN_BYTES / 2),
+        if self.shared_bytes < self.shared_bytes_max / 2 {
+            self.queue_bytes_max
+        } else {
+            self.queue_bytes_max.min(limits::WATCH_OWN_BYTES / 2)
         }
     }
 

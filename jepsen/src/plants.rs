@@ -211,21 +211,23 @@ pub(crate) struct Options {
 /// Activates a planted bug in this process.
 #[cfg(feature = "plants")]
 pub(crate) fn plant(name: &str) -> Result<(), String> {
-    match conclave_core::plant::choose(name) {
-        true => Ok(()),
-        false => Err(unknown(name)),
+    if conclave_core::plant::choose(name) {
+        Ok(())
+    } else {
+        Err(unknown(name))
     }
 }
 
 /// Always fails, since this build has no planted bugs.
 #[cfg(not(feature = "plants"))]
 pub(crate) fn plant(name: &str) -> Result<(), String> {
-    match is_known(name) {
-        true => Err(
+    if is_known(name) {
+        Err(
             "this build has no planted bugs; enable them with `cargo run --features plants`"
                 .to_owned(),
-        ),
-        false => Err(unknown(name)),
+        )
+    } else {
+        Err(unknown(name))
     }
 }
 

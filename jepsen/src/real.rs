@@ -259,9 +259,10 @@ fn prepare_and_run(options: &Options, seed: u64) -> io::Result<ExitCode> {
         if options.disasters || options.formation {
             // These runs write few entries.
             cluster.checkpoint_every = 40;
-            return match options.formation {
-                true => formation::run(cluster, Rng::new(seed), length).await,
-                false => disasters::run(cluster, Rng::new(seed), length).await,
+            return if options.formation {
+                formation::run(cluster, Rng::new(seed), length).await
+            } else {
+                disasters::run(cluster, Rng::new(seed), length).await
             };
         }
         let locks = u64::from(options.locks);

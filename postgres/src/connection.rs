@@ -121,9 +121,10 @@ impl Drop for Connection {
 
 fn connector(tls: Tls) -> Result<MakeRustlsConnect, conclave_tls::Error> {
     let connector = Connector::new(tls.pair, tls.servers, Protocol::default())?;
-    let mut config = match tls.checks_host {
-        true => connector.config(),
-        false => connector.for_any_host().config(),
+    let mut config = if tls.checks_host {
+        connector.config()
+    } else {
+        connector.for_any_host().config()
     };
     // `sslnegotiation=direct` requires it.
     config.alpn_protocols = vec![b"postgresql".to_vec()];

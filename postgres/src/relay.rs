@@ -98,9 +98,12 @@ impl Relay {
             ..SessionOptions::default()
         };
         let session = state.session.insert(self.client.session(options).await?);
-        let explain = |error| match is_forbidden(&error) {
-            true => Error::Forbidden(name.clone()),
-            false => error.into(),
+        let explain = |error| {
+            if is_forbidden(&error) {
+                Error::Forbidden(name.clone())
+            } else {
+                error.into()
+            }
         };
         // A standby must not learn of a missing permission only when it is needed.
         let own = session.queue(&name);

@@ -208,9 +208,10 @@ impl Tls {
             revoked: take("sslcrl").map(PathBuf::from),
             ..Trust::default()
         };
-        let servers = match checks_host || trust.authorities.is_some() {
-            true => Servers::Trusted(trust),
-            false => Servers::Any,
+        let servers = if checks_host || trust.authorities.is_some() {
+            Servers::Trusted(trust)
+        } else {
+            Servers::Any
         };
         let pair = match ["sslcert", "sslkey"].map(|name| take(name).map(PathBuf::from)) {
             [Some(cert), Some(key)] => Some(Pair { cert, key }),

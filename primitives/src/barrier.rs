@@ -169,9 +169,10 @@ impl Primitive for Barriers {
     }
 
     fn known_since(command: &BarrierCommand) -> u32 {
-        match command.party.is_empty() {
-            true => BARRIERS_SINCE,
-            false => PARTIES_SINCE,
+        if command.party.is_empty() {
+            BARRIERS_SINCE
+        } else {
+            PARTIES_SINCE
         }
     }
 

@@ -131,9 +131,10 @@ impl From<queue::Notice> for Event {
 
 /// Like `extend`, but an empty list takes over the memory of the items' vector if they fit.
 fn append<T>(list: &mut Vec<T>, items: impl Iterator<Item = T>) {
-    match list.is_empty() {
-        true => *list = items.collect(),
-        false => list.extend(items),
+    if list.is_empty() {
+        *list = items.collect();
+    } else {
+        list.extend(items);
     }
 }
 

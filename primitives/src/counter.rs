@@ -324,9 +324,10 @@ impl Primitive for Counters {
     }
 
     fn next_due(&self) -> Option<LogTime> {
-        match self.reached.is_empty() {
-            true => self.waits.next_due(),
-            false => Some(0),
+        if self.reached.is_empty() {
+            self.waits.next_due()
+        } else {
+            Some(0)
         }
     }
 
@@ -389,9 +390,10 @@ impl Counters {
     fn note_value(&mut self, name: &Bytes, value: i64) {
         let first = self.waits.lowest_target(name);
         let first = first.filter(|_| !planted!(ForgetWhoWaitsForACount));
-        match first.is_some_and(|at_least| at_least <= value) {
-            true => self.reached.insert(name.clone(), value),
-            false => self.reached.remove(name),
+        if first.is_some_and(|at_least| at_least <= value) {
+            self.reached.insert(name.clone(), value);
+        } else {
+            self.reached.remove(name);
         };
     }
 

@@ -497,9 +497,10 @@ impl Primitive for Queues {
     }
 
     fn next_due(&self) -> Option<LogTime> {
-        match self.0.first_match().is_some() || self.0.batches.first_failed().is_some() {
-            true => Some(0),
-            false => self.0.timers.next_due(),
+        if self.0.first_match().is_some() || self.0.batches.first_failed().is_some() {
+            Some(0)
+        } else {
+            self.0.timers.next_due()
         }
     }
 

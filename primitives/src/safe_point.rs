@@ -245,9 +245,10 @@ impl SafePoints {
     }
 
     fn advance(&self, context: &mut Context<'_>, name: &str, target: u64) -> Reply {
-        match exists(context.view(), name) {
-            true => context.gives_back(),
-            false => needs_space(context, &point_key(name)),
+        if exists(context.view(), name) {
+            context.gives_back();
+        } else {
+            needs_space(context, &point_key(name));
         }
         let old = point(context.view(), name);
         let allowed = self.oldest_reader(name).map_or(target, |it| it.min(target));

@@ -65,12 +65,13 @@ impl Bucket {
     /// `object_store` takes any well-formed web page for an empty listing. Only an S3 server also
     /// has the right error for a missing object, which depends on the caller's permissions.
     fn check_is_s3(&self, folder: &Url) -> io::Result<()> {
-        match self.has(folder.key.clone().join("conclave-missing-object"))? {
-            false => Ok(()),
-            true => Err(io::Error::other(format!(
+        if self.has(folder.key.clone().join("conclave-missing-object"))? {
+            Err(io::Error::other(format!(
                 "{} is not an S3 server",
                 self.0.server
-            ))),
+            )))
+        } else {
+            Ok(())
         }
     }
 

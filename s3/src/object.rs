@@ -95,9 +95,10 @@ impl Object {
         let (key, tag) = (self.meta.location.clone(), self.meta.e_tag.clone());
         let (meta, block) = fetch(&self.client, key, start..start + bytes, tag)?;
         // Not every server honors `If-Match`.
-        match meta.e_tag == self.meta.e_tag && block.range.contains(&at) {
-            true => Ok(block),
-            false => Err(io::Error::other("the file has changed while being read")),
+        if meta.e_tag == self.meta.e_tag && block.range.contains(&at) {
+            Ok(block)
+        } else {
+            Err(io::Error::other("the file has changed while being read"))
         }
     }
 }

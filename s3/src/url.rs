@@ -37,9 +37,10 @@ impl FromStr for Url {
 impl Url {
     /// Fails if it can only be a bucket or a folder.
     pub fn check_object(&self) -> io::Result<()> {
-        match self.is_folder {
-            true => Err(invalid("it names no file, as s3://BUCKET/backup.db does")),
-            false => Ok(()),
+        if self.is_folder {
+            Err(invalid("it names no file, as s3://BUCKET/backup.db does"))
+        } else {
+            Ok(())
         }
     }
 }

@@ -180,16 +180,17 @@ impl Peers {
     /// Rejects a member that has lost its data directory, and thus its votes.
     fn check_directory(&self, theirs: &PeerGreeting) -> Result<(), String> {
         let node = NodeId(theirs.node);
-        match self
+        if self
             .known
             .borrow()
             .membership
             .is_taken_from(node, theirs.incarnation)
         {
-            true => Err(format!(
+            Err(format!(
                 "member {node} is registered with another data directory"
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -115,9 +115,10 @@ impl Storage {
         let opened = disk.map_or(Ok(None), |disk| Log::open_lazily(disk, layout(settings)));
         let opened = opened.map_err(unusable(path))?;
         let Some(((log, recovered, evicted), log_reader)) = opened.zip(log_reader) else {
-            return match path.join(CHECKPOINTS).is_dir() || payloads::exist(path) {
-                true => Err(StorageError::LogGone { path: path.clone() }),
-                false => Ok(None),
+            return if path.join(CHECKPOINTS).is_dir() || payloads::exist(path) {
+                Err(StorageError::LogGone { path: path.clone() })
+            } else {
+                Ok(None)
             };
         };
         let mut checkpoints = open_checkpoints(path)?;

@@ -257,13 +257,13 @@ pub(crate) fn deprioritize() {
 
 /// Makes a task that works for clients run in time slices. It must wrap the whole task.
 pub(crate) fn sliced<F>(task: F) -> Sliced<F> {
-    let priority =
-        SCHEDULER.with_borrow_mut(
-            |scheduler| match mem::take(&mut scheduler.next_task_inherits) {
-                true => scheduler.running,
-                false => Priority::Others,
-            },
-        );
+    let priority = SCHEDULER.with_borrow_mut(|scheduler| {
+        if mem::take(&mut scheduler.next_task_inherits) {
+            scheduler.running
+        } else {
+            Priority::Others
+        }
+    });
     Sliced {
         task,
         priority,

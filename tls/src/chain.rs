@@ -47,9 +47,10 @@ impl Search<'_> {
         for presented in [leaf].into_iter().chain(self.intermediates) {
             self.revoked.check(presented)?;
         }
-        match self.roots.contains(leaf) {
-            true => Ok(()),
-            false => self.complete(&[leaf], &mut Work::default()),
+        if self.roots.contains(leaf) {
+            Ok(())
+        } else {
+            self.complete(&[leaf], &mut Work::default())
         }
     }
 
@@ -74,9 +75,12 @@ impl Search<'_> {
             let is_root = index < roots.len();
             let outcome = signature::check_certificate(child, issuer, self.algorithms)
                 .and_then(|()| self.check_issuer(issuer, is_root, chain.len() - 1))
-                .and_then(|()| match is_root {
-                    true => constraints::check(&longer, &mut work.comparisons),
-                    false => self.complete(&longer, work),
+                .and_then(|()| {
+                    if is_root {
+                        constraints::check(&longer, &mut work.comparisons)
+                    } else {
+                        self.complete(&longer, work)
+                    }
                 });
             match outcome {
                 Ok(()) => return Ok(()),

@@ -54,9 +54,12 @@ pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {
 
 /// A reason may quote any name of the peer, in which a line break would forge a line of the log.
 fn escape_controls(text: &str) -> String {
-    String::from_iter(text.chars().map(|it| match it.is_control() {
-        true => it.escape_debug().to_string(),
-        false => it.to_string(),
+    String::from_iter(text.chars().map(|it| {
+        if it.is_control() {
+            it.escape_debug().to_string()
+        } else {
+            it.to_string()
+        }
     }))
 }
 

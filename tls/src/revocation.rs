@@ -34,9 +34,10 @@ impl Revoked {
             normalized(certificate.issuer()),
             certificate.serial.to_bytes_be(),
         );
-        match self.0.contains(&entry) {
-            true => Err(CertificateError::Revoked),
-            false => Ok(()),
+        if self.0.contains(&entry) {
+            Err(CertificateError::Revoked)
+        } else {
+            Ok(())
         }
     }
 }

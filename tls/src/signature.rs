@@ -74,9 +74,10 @@ pub(crate) fn check_tls12(
         *scheme == signed.scheme
             && has_signed(&certificate, candidates, message, signed.signature())
     });
-    match is_valid {
-        true => Ok(HandshakeSignatureValid::assertion()),
-        false => Err(unproven(&certificate)),
+    if is_valid {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(unproven(&certificate))
     }
 }
 

@@ -160,12 +160,13 @@ impl ClientBuilder {
     }
 
     fn connector(self) -> Result<Arc<Connector>, Error> {
-        let servers = match self.trusts_any {
-            true => Servers::Any,
-            false => Servers::Trusted(Trust {
+        let servers = if self.trusts_any {
+            Servers::Any
+        } else {
+            Servers::Trusted(Trust {
                 authorities: self.authorities,
                 ..Trust::default()
-            }),
+            })
         };
         let connector = Connector::new(self.pair, servers, Protocol::default());
         connector.map(Arc::new).map_err(|error| Error::Tls {

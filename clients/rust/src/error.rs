@@ -240,9 +240,10 @@ impl Error {
 
 /// A wrong port rejects a newer service just as an old server does, so the message names both.
 fn older_server_message(cause: &str) -> String {
-    match cause.ends_with(WRONG_PORT) {
-        true => format!("{cause}. If the address is right, {OLDER_SERVER}"),
-        false => OLDER_SERVER.to_owned(),
+    if cause.ends_with(WRONG_PORT) {
+        format!("{cause}. If the address is right, {OLDER_SERVER}")
+    } else {
+        OLDER_SERVER.to_owned()
     }
 }
 

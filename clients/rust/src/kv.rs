@@ -348,9 +348,10 @@ async fn while_server_alive<T>(
 pub(crate) async fn revision_reached(line: Line, key: Bytes) -> Result<Option<i64>, Status> {
     let read = pb::RangeRequest {
         // An empty key is invalid.
-        key: match key.is_empty() {
-            true => Bytes::from_static(b"\0"),
-            false => key,
+        key: if key.is_empty() {
+            Bytes::from_static(b"\0")
+        } else {
+            key
         },
         keys_only: true,
         ..pb::RangeRequest::default()

@@ -95,9 +95,10 @@ impl Namespace {
 
     /// Fails in a namespace. Jobs are addressed by cluster-wide numbers, which no prefix confines.
     pub(crate) fn allow_queues(&self) -> Result<(), Error> {
-        match self.0.is_empty() {
-            true => Ok(()),
-            false => Err(self.rejects("job queues are cluster-wide")),
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err(self.rejects("job queues are cluster-wide"))
         }
     }
 

@@ -90,10 +90,12 @@ impl FirstCheckpoint {
     pub fn finish(mut self, cluster: u64, revision: Revision) -> [Bytes; 2] {
         let apply_version = self.continuation.apply_version(self.system.apply_version);
         // The new cluster takes its time from its own clocks, since the old ones may have been wrong.
-        let backup_date_ms = match self.system.is_restoring {
-            _ if self.system.apply_version < HISTORY_GAPS_SINCE => 0,
-            true => self.system.backup_date_ms,
-            false => self.system.date_ms,
+        let backup_date_ms = if self.system.apply_version < HISTORY_GAPS_SINCE {
+            0
+        } else if self.system.is_restoring {
+            self.system.backup_date_ms
+        } else {
+            self.system.date_ms
         };
         let system = encode(Body::System(CheckpointSystem {
             log_time_ms: self.system.log_time_ms,

@@ -179,9 +179,10 @@ impl CheckpointStore for FjallCheckpoints {
 
     fn remove(&mut self, slot: Slot) -> io::Result<()> {
         let read = self.being_read();
-        match read.contains_key(&slot) {
-            true => Ok(()),
-            false => remove_directory(&self.directory(slot)?),
+        if read.contains_key(&slot) {
+            Ok(())
+        } else {
+            remove_directory(&self.directory(slot)?)
         }
     }
 }

@@ -211,9 +211,10 @@ impl Verifier {
             let found = manifest.format;
             return Err(Invalid::Format { found });
         }
-        match self.sum.seal(manifest) == manifest {
-            true => Ok(manifest),
-            false => Err(Invalid::Mismatch),
+        if self.sum.seal(manifest) == manifest {
+            Ok(manifest)
+        } else {
+            Err(Invalid::Mismatch)
         }
     }
 

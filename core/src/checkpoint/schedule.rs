@@ -86,9 +86,10 @@ impl Schedule {
     }
 
     fn threshold_entries(&self, state_bytes: u64) -> Index {
-        match self.follows_state {
-            true => self.every.max(state_bytes / STATE_BYTES_PER_ENTRY),
-            false => self.every,
+        if self.follows_state {
+            self.every.max(state_bytes / STATE_BYTES_PER_ENTRY)
+        } else {
+            self.every
         }
     }
 

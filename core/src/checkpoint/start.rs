@@ -121,9 +121,10 @@ pub(super) fn read_for<M: Machine>(
 
 /// Verifies a newly written checkpoint. Unlike [`read`], does not interpret or retain its records.
 pub fn verify(store: &impl CheckpointStore, at: Index) -> Result<(), ReadError> {
-    match manifest(store, at.into())?.applied == at {
-        true => Ok(()),
-        false => Err(Invalid::Mismatch.into()),
+    if manifest(store, at.into())?.applied == at {
+        Ok(())
+    } else {
+        Err(Invalid::Mismatch.into())
     }
 }
 

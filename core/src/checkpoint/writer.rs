@@ -295,9 +295,10 @@ fn receive(
 ) -> Result<(), WriteError> {
     let chunks = std::iter::from_fn(|| next(records, is_aborted));
     store.write(Slot::Incoming, &mut chunks.flatten())?;
-    match is_aborted.load(Ordering::Relaxed) {
-        true => Err(WriteError::Ended),
-        false => Ok(()),
+    if is_aborted.load(Ordering::Relaxed) {
+        Err(WriteError::Ended)
+    } else {
+        Ok(())
     }
 }
 
@@ -416,9 +417,10 @@ impl WriteError {
 
 impl From<io::Error> for WriteError {
     fn from(error: io::Error) -> Self {
-        match is_full(&error) {
-            true => Self::Full(error),
-            false => Self::Io(error),
+        if is_full(&error) {
+            Self::Full(error)
+        } else {
+            Self::Io(error)
         }
     }
 }

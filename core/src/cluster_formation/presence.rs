@@ -113,9 +113,10 @@ impl View {
             list.iter().any(|it| {
                 let (has_name, has_address) = (seat.name == it.name, seat.peer_url == it.peer_url);
                 let awaits_server = seat.is_vacant() && it.name == name;
-                match self.list.is_empty() {
-                    true => has_name || has_address || seat.name == DEFAULT_NAME,
-                    false => has_address && (has_name || awaits_server),
+                if self.list.is_empty() {
+                    has_name || has_address || seat.name == DEFAULT_NAME
+                } else {
+                    has_address && (has_name || awaits_server)
                 }
             })
         });

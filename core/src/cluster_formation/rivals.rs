@@ -53,9 +53,10 @@ impl Identity {
     /// If it `has_started` to serve, it ignores a rival that has not. That one is the one to stop,
     /// so a mistaken start does not take both down.
     pub fn yields_to(&self, view: &View, has_started: bool) -> bool {
-        let counts = match has_started {
-            true => view.voters_needed == 0 && !planted!(IgnoreALateRival),
-            false => !planted!(ServeWithoutASecondRound),
+        let counts = if has_started {
+            view.voters_needed == 0 && !planted!(IgnoreALateRival)
+        } else {
+            !planted!(ServeWithoutASecondRound)
         };
         counts && view.leader == Leader::Reported && self.is_sole_voter() && self.is_foreign(view)
     }

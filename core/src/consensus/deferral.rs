@@ -189,9 +189,12 @@ impl Deferral {
         let is_late = self.is_late;
         let is_due = |held: &DeferredAppend| is_late || held.due_us <= now_us;
         let due = self.held.extract_if(.., |_, held| is_due(held));
-        leaving.extend(due.map(|(_, held)| match is_late {
-            true => held.append,
-            false => lazily_synced(held.append),
+        leaving.extend(due.map(|(_, held)| {
+            if is_late {
+                held.append
+            } else {
+                lazily_synced(held.append)
+            }
         }));
         leaving
     }

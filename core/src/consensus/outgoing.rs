@@ -50,9 +50,10 @@ impl Consensus {
         let raft = &mut self.raw.raft;
         let limit = |(id, progress): (u64, &Progress)| {
             let backlog = raft.store().bytes_from(progress.matched + 1);
-            match backlog.is_some_and(|bytes| bytes < limits::BACKLOG_BYTES_MAX) {
-                true => (id, limits::APPENDS_INFLIGHT_MAX),
-                false => (id, self.config.allowance.large_appends()),
+            if backlog.is_some_and(|bytes| bytes < limits::BACKLOG_BYTES_MAX) {
+                (id, limits::APPENDS_INFLIGHT_MAX)
+            } else {
+                (id, self.config.allowance.large_appends())
             }
         };
         for (follower, appends) in Vec::from_iter(followers(raft).map(limit)) {

@@ -199,10 +199,12 @@ impl Candidate {
             }
             Directory::Removed(..) | Directory::Empty => {}
         }
-        let step = match clusters.is_empty() {
-            _ if !self.has_reached_itself(round) => Err(Obstacle::OwnAddress),
-            true => self.found(round),
-            false => choose(clusters).and_then(|view| self.join(view)),
+        let step = if !self.has_reached_itself(round) {
+            Err(Obstacle::OwnAddress)
+        } else if clusters.is_empty() {
+            self.found(round)
+        } else {
+            choose(clusters).and_then(|view| self.join(view))
         };
         step.unwrap_or_else(Step::Wait)
     }
@@ -243,9 +245,10 @@ impl Candidate {
         let is_unchanged = self.empty == empty;
         self.empty = empty;
         let is_first = self.list.first() == Some(&self.own);
-        match is_first && is_unchanged {
-            true => Ok(Step::Found),
-            false => Err(Obstacle::Founder),
+        if is_first && is_unchanged {
+            Ok(Step::Found)
+        } else {
+            Err(Obstacle::Founder)
         }
     }
 

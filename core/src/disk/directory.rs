@@ -37,13 +37,14 @@ impl OpenDirectory {
 
     /// The path, to change files with. Fails if the directory [was replaced](Self::is_replaced).
     pub fn checked_path(&self) -> io::Result<&Path> {
-        match self.is_replaced() {
-            false => Ok(&self.path),
-            true => Err(io::Error::other(format!(
+        if self.is_replaced() {
+            Err(io::Error::other(format!(
                 "{} was moved or deleted, or a volume was mounted or unmounted there; start \
                  again once the right directory is in place",
                 self.path.display()
-            ))),
+            )))
+        } else {
+            Ok(&self.path)
         }
     }
 

@@ -58,9 +58,10 @@ impl Lanes {
             Some(Message::Forward(_)) => true,
             _ => false,
         };
-        let lane = match is_ordered || planted!(UseOneLane) {
-            true => &mut self.ordered,
-            false => &mut self.urgent,
+        let lane = if is_ordered || planted!(UseOneLane) {
+            &mut self.ordered
+        } else {
+            &mut self.urgent
         };
         if lane.messages.len() >= MESSAGES_MAX || lane.bytes >= lane.bytes_max {
             return Err(message);

@@ -84,11 +84,12 @@ impl<T> Window<T> {
 
     /// Admits a command of a flow. It never overtakes a command of the same flow.
     pub fn admit(&mut self, flow: Flow, bytes: u64, command: T, now_us: u64) -> Admission<T> {
-        match self.is_waiting() && self.is_backlog_full(flow, bytes)
+        if self.is_waiting() && self.is_backlog_full(flow, bytes)
             || self.rate_limiter.rejects(flow, bytes)
         {
-            true => Admission::Rejected(command),
-            false => self.start_or_queue(flow, bytes, (command, now_us + WAIT_US_MAX)),
+            Admission::Rejected(command)
+        } else {
+            self.start_or_queue(flow, bytes, (command, now_us + WAIT_US_MAX))
         }
     }
 

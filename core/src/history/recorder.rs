@@ -51,9 +51,10 @@ pub struct Recorder<'a> {
 impl Recorder<'_> {
     /// Adds an event with the current time. In the categories of calls, it names the caller.
     pub fn record(&mut self, category: Category, event: Event) {
-        let mut event = match category.is_audited() {
-            true => self.by_caller(event),
-            false => event,
+        let mut event = if category.is_audited() {
+            self.by_caller(event)
+        } else {
+            event
         };
         event.time_ms = self.date_ms;
         let is_quiet = self.history.add(category, &mut event, self.apply_version);

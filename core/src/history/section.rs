@@ -42,9 +42,10 @@ impl Section {
     }
 
     pub(super) fn ring(&mut self, is_busy: bool) -> &mut Ring {
-        match is_busy {
-            true => &mut self.busy,
-            false => &mut self.quiet,
+        if is_busy {
+            &mut self.busy
+        } else {
+            &mut self.quiet
         }
     }
 
@@ -79,9 +80,12 @@ impl Section {
         let [mut quiet, mut busy] =
             [&self.quiet, &self.busy].map(|it| it.newest_first(before, needle).peekable());
         let number = |event: Option<&Event>| event.map(|it| it.number);
-        iter::from_fn(move || match number(quiet.peek()) > number(busy.peek()) {
-            true => quiet.next(),
-            false => busy.next(),
+        iter::from_fn(move || {
+            if number(quiet.peek()) > number(busy.peek()) {
+                quiet.next()
+            } else {
+                busy.next()
+            }
         })
     }
 }

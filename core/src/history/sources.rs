@@ -126,9 +126,10 @@ impl Sources {
         let (name, client) = (Source::name_of(event), Source::client_of(event).slots());
         let now_ms = event.time_ms;
         let is_heavy = self.level_ms(client, now_ms) > FULL_MS / 2;
-        let charged = match is_heavy && self.level_ms(name.slots(), now_ms) <= FULL_MS {
-            true => name.slots().map(|slot| TABLE + slot),
-            false => name.slots(),
+        let charged = if is_heavy && self.level_ms(name.slots(), now_ms) <= FULL_MS {
+            name.slots().map(|slot| TABLE + slot)
+        } else {
+            name.slots()
         };
         let is_busy = self.fills(charged, cost_ms, now_ms)
             || self.fills(client, cost_ms / NAMES_PER_CLIENT, now_ms);

@@ -256,9 +256,10 @@ mod tests {
     fn write(keyspace: &mut Keyspace, writes: impl IntoIterator<Item = (Bytes, bool)>) {
         let mut overlay = keyspace.overlay();
         for (key, is_put) in writes {
-            match is_put {
-                true => overlay.put(key, Bytes::new(), None),
-                false => drop(overlay.delete(&key)),
+            if is_put {
+                overlay.put(key, Bytes::new(), None);
+            } else {
+                overlay.delete(&key);
             }
         }
         let writes = overlay.into_writes();
@@ -296,9 +297,10 @@ mod tests {
         write(&mut keyspace, (0..keys).map(|it| (numbered(it), true)));
         let (first_revision, mut steps) = (keyspace.revision(), 0);
         for from in (0..keys).step_by(3 * 50) {
-            let at = match is_pinned {
-                true => first_revision,
-                false => keyspace.revision(),
+            let at = if is_pinned {
+                first_revision
+            } else {
+                keyspace.revision()
             };
             let range = KeyRange::new(numbered(from), "k0".into());
             let expected = keyspace.range(&range, Some(at)).count() as u64;

@@ -147,9 +147,10 @@ impl Keyspace {
             Kind::Delete => None,
         };
         let is_new = after.is_some_and(|after| after.create_revision == *revision);
-        let before = match is_new {
-            true => None,
-            false => self.past.ended_at(key, *revision),
+        let before = if is_new {
+            None
+        } else {
+            self.past.ended_at(key, *revision)
         };
         Event {
             key: key.clone(),

@@ -79,9 +79,10 @@ impl Walk {
                 (None, Some(_)) => false,
                 (None, None) => return true,
             };
-            let (ended, record) = match is_past {
-                true => past.next().map(|Past { ended, record }| (*ended, record)),
-                false => live.next().map(|record| (STILL_LIVE, record)),
+            let (ended, record) = if is_past {
+                past.next().map(|Past { ended, record }| (*ended, record))
+            } else {
+                live.next().map(|record| (STILL_LIVE, record))
             }
             .expect("the item was just peeked");
             walked = Some((&record.key, ended));

@@ -193,9 +193,10 @@ mod tests {
             let mut map = KeyMap::from(first);
             for (step, (inserts, key, from, to)) in (0..).zip(steps) {
                 assert_eq!(map.get(&key).map(|it| &it.1), model.get(&key));
-                let (found, expected) = match inserts {
-                    true => (map.insert((key.clone(), step)), model.insert(key, step)),
-                    false => (map.remove(&key), model.remove(&key)),
+                let (found, expected) = if inserts {
+                    (map.insert((key.clone(), step)), model.insert(key, step))
+                } else {
+                    (map.remove(&key), model.remove(&key))
                 };
                 assert_eq!(found.map(|it| it.1), expected);
                 let bounds = (borrowed(&from), borrowed(&to));

@@ -222,9 +222,10 @@ mod tests {
                     assert_eq!(live.get(&key), model.get(&key));
                     revision += 1;
                     let new = record(key.clone(), revision);
-                    match inserts {
-                        true => assert_eq!(live.insert(new.clone()), model.insert(key, new)),
-                        false => assert_eq!(live.remove(&key), model.remove(&key)),
+                    if inserts {
+                        assert_eq!(live.insert(new.clone()), model.insert(key, new));
+                    } else {
+                        assert_eq!(live.remove(&key), model.remove(&key));
                     }
                 }
                 if cools {

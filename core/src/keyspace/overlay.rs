@@ -193,9 +193,10 @@ impl<'a> Overlay<'a> {
         self.has_repeats |= found.iter().any(|it| it.mod_revision == self.revision);
         self.changes.reserve(found.len());
         for record in found {
-            match is_large {
-                true => self.push(record.key.clone(), Some(record), None),
-                false => self.write(record.key.clone(), Some(record), None),
+            if is_large {
+                self.push(record.key.clone(), Some(record), None);
+            } else {
+                self.write(record.key.clone(), Some(record), None);
             }
         }
         if is_large {

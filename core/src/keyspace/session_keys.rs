@@ -72,12 +72,11 @@ impl SessionKeys {
 impl Keys {
     fn restore(keys: impl ExactSizeIterator<Item = Bytes>) -> Self {
         let mut restored = Self::default();
-        match keys.len() <= RECENT_MAX {
-            true => restored.recent = keys.collect(),
-            false => {
-                let keys = Vec::from_iter(keys.map(|key| (key, ())));
-                restored.rest = Some(Box::new(keys.into()));
-            }
+        if keys.len() <= RECENT_MAX {
+            restored.recent = keys.collect();
+        } else {
+            let keys = Vec::from_iter(keys.map(|key| (key, ())));
+            restored.rest = Some(Box::new(keys.into()));
         }
         restored
     }
@@ -144,12 +143,11 @@ mod tests {
             let mut set = BTreeSet::new();
             for pick in picked {
                 let key = Bytes::from(vec![pick]);
-                match set.remove(&key) {
-                    true => index.remove(SESSION, &key),
-                    false => {
-                        index.insert(SESSION, key.clone());
-                        set.insert(key);
-                    }
+                if set.remove(&key) {
+                    index.remove(SESSION, &key);
+                } else {
+                    index.insert(SESSION, key.clone());
+                    set.insert(key);
                 }
                 prop_assert!(index.keys_of(SESSION).eq(&set));
                 prop_assert_eq!(index.count(SESSION), set.len());

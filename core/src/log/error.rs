@@ -88,17 +88,18 @@ impl LogError {
     pub(super) fn io(doing: &'static str, file: &str) -> impl FnOnce(io::Error) -> Self {
         move |source| {
             let file = file.to_owned();
-            match crate::disk::is_full(&source) {
-                true => Self::Full {
+            if crate::disk::is_full(&source) {
+                Self::Full {
                     doing,
                     file,
                     source,
-                },
-                false => Self::Io {
+                }
+            } else {
+                Self::Io {
                     doing,
                     file,
                     source,
-                },
+                }
             }
         }
     }

@@ -364,10 +364,12 @@ impl ScannedLog {
 
     fn inspection(mut self) -> Inspection {
         let Link { at, attested, .. } = self.tail;
-        let unattested_bytes = match attested.segment == at.segment {
-            _ if self.is_marked => 0,
-            true => at.offset - attested.offset,
-            false => at.offset,
+        let unattested_bytes = if self.is_marked {
+            0
+        } else if attested.segment == at.segment {
+            at.offset - attested.offset
+        } else {
+            at.offset
         };
         let older = self.older.iter().map(|older| (older.number, older.length));
         let rows = older.chain([(self.newest.number, self.length)]);

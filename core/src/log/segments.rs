@@ -49,9 +49,10 @@ impl Layout {
 
     /// The padding that suits syncs of this size.
     pub(super) fn padding(self, sync_bytes: u64) -> Padding {
-        match sync_bytes < self.step_bytes / SYNCS_PER_STEP_MIN {
-            true => Padding::Written,
-            false => Padding::Hole,
+        if sync_bytes < self.step_bytes / SYNCS_PER_STEP_MIN {
+            Padding::Written
+        } else {
+            Padding::Hole
         }
     }
 }

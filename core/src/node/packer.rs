@@ -142,9 +142,10 @@ impl Worker {
                 self.next_tick_us = boot_us() + TICK_US;
                 self.tick()?;
             }
-            wait_us = match !self.is_busy() && self.merge()? {
-                true => 0,
-                false => self.next_tick_us.saturating_sub(boot_us()),
+            wait_us = if !self.is_busy() && self.merge()? {
+                0
+            } else {
+                self.next_tick_us.saturating_sub(boot_us())
             };
         }
     }
@@ -162,10 +163,13 @@ impl Worker {
     }
 
     fn tolerance(&self) -> Tolerance {
-        match boot_us() >= self.last_death_us + IDLE_AFTER_US {
-            _ if self.space.is_tight.load(Ordering::Relaxed) => Tolerance::Low,
-            true => Tolerance::Normal,
-            false => Tolerance::High,
+        let is_idle = boot_us() >= self.last_death_us + IDLE_AFTER_US;
+        if self.space.is_tight.load(Ordering::Relaxed) {
+            Tolerance::Low
+        } else if is_idle {
+            Tolerance::Normal
+        } else {
+            Tolerance::High
         }
     }
 

@@ -49,9 +49,10 @@ impl<M: Machine> Scans<M> {
         }
         let keys = reach::of_command(keyspace, &command.body);
         self.countable = self.countable.saturating_sub(keys);
-        match keys > limits::ENTRY_KEYS_MAX {
-            true => self.waiting.offer(request),
-            false => Decision::Start(request),
+        if keys > limits::ENTRY_KEYS_MAX {
+            self.waiting.offer(request)
+        } else {
+            Decision::Start(request)
         }
     }
 

@@ -155,16 +155,13 @@ impl Catalog {
         is_intact: bool,
     ) -> bool {
         let is_there = self.location(id) == Some(location);
-        match is_intact {
-            _ if !is_there => {}
-            true => self.corrupt.remove(id),
-            false if self.corrupt.contains(id) => {}
-            false => {
-                self.corrupt.insert(id);
-                self.packs
-                    .entry(location.pack)
-                    .and_modify(|it| it.is_suspect = true);
-            }
+        if is_there && is_intact {
+            self.corrupt.remove(id);
+        } else if is_there && !self.corrupt.contains(id) {
+            self.corrupt.insert(id);
+            self.packs
+                .entry(location.pack)
+                .and_modify(|it| it.is_suspect = true);
         }
         is_there
     }

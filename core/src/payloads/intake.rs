@@ -89,9 +89,10 @@ impl Intake {
     pub(crate) fn held_bytes(&self, live_bytes: u64) -> u64 {
         let usage = self.store.usage();
         let stored = usage.intact_bytes + self.store.fresh_bytes();
-        match usage.knows_absent && usage.missing == 0 {
-            true => live_bytes,
-            false => live_bytes.min(stored),
+        if usage.knows_absent && usage.missing == 0 {
+            live_bytes
+        } else {
+            live_bytes.min(stored)
         }
     }
 

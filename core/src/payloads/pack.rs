@@ -222,8 +222,9 @@ pub(super) fn decode_frame(
     let within = (range.start - start) as usize..(range.end - start) as usize;
     let mut data = (within.end <= run.len()).then(|| run.slice(within))?;
     let hash = data.get_u64_le();
-    match planted!(TrustAPack) {
-        true => Some(Payload { id, hash, data }),
-        false => Payload::verified(id, hash, data),
+    if planted!(TrustAPack) {
+        Some(Payload { id, hash, data })
+    } else {
+        Payload::verified(id, hash, data)
     }
 }

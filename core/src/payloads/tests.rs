@@ -273,9 +273,12 @@ fn a_bad_sector_in_one_copy_of_an_index_loses_nothing() {
     for errno in [Errno::IO, Errno::NODATA, Errno::ILSEQ] {
         let member = Member::with_packs(1);
         let intact = member.disk.shared_reader();
-        let reader = move |file: &str, range: std::ops::Range<u64>| match range.contains(&600) {
-            true => Err(errno.into()),
-            false => intact(file, range),
+        let reader = move |file: &str, range: std::ops::Range<u64>| {
+            if range.contains(&600) {
+                Err(errno.into())
+            } else {
+                intact(file, range)
+            }
         };
         let store = Store::open(member.disk.fork(), Arc::new(reader), MEMORY).unwrap();
         assert_eq!(Member { store, ..member }.lacks_live(), []);

@@ -360,9 +360,10 @@ impl Importer {
         }
         self.bytes += fresh::cost(&payload);
         self.payloads.push(payload);
-        match self.bytes >= self.store.pack_bytes {
-            true => self.flush(),
-            false => Ok(()),
+        if self.bytes >= self.store.pack_bytes {
+            self.flush()
+        } else {
+            Ok(())
         }
     }
 

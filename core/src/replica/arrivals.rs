@@ -96,9 +96,10 @@ impl Arrivals {
         let address = command
             .address
             .filter(|_| version >= CLIENT_ADDRESSES_SINCE);
-        let caller = match version >= AUTH_SINCE {
-            true => command.caller.to_schema(),
-            false => None,
+        let caller = if version >= AUTH_SINCE {
+            command.caller.to_schema()
+        } else {
+            None
         };
         let origin = Origin {
             node: base.config.node.0,

@@ -157,9 +157,10 @@ impl<M: Machine> Base<M> {
 
     fn response(&self, body: AnswerBody<M>) -> Answer<M> {
         Answer {
-            revision: match self.is_loading {
-                true => self.status.revision,
-                false => self.state.keyspace().revision(),
+            revision: if self.is_loading {
+                self.status.revision
+            } else {
+                self.state.keyspace().revision()
             },
             term: self.consensus.term(),
             has_waited: false,
@@ -218,9 +219,10 @@ impl<M: Machine> Base<M> {
 
     /// The highest apply version that this member accepts.
     fn published_version(&self) -> u32 {
-        match self.config.hold_upgrade {
-            true => self.apply_version().max(APPLY_VERSION_FIRST),
-            false => M::apply_version_max(),
+        if self.config.hold_upgrade {
+            self.apply_version().max(APPLY_VERSION_FIRST)
+        } else {
+            M::apply_version_max()
         }
     }
 }

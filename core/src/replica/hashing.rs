@@ -57,9 +57,10 @@ impl HashRequests {
         let Some(first) = self.asked.front() else {
             return;
         };
-        let begun = match self.is_begun {
-            true => Ok(()),
-            false => base.state.begin_hash(first.revision),
+        let begun = if self.is_begun {
+            Ok(())
+        } else {
+            base.state.begin_hash(first.revision)
         };
         self.is_begun = begun.is_ok();
         let (max, max_bytes) = (

@@ -83,9 +83,10 @@ impl<M: Machine> Replica<M> {
 
     /// Serves a read once this member has everything that was committed at its arrival.
     fn read(&mut self, read: Read<M>) {
-        match planted!(SerializableAsLinearizable) {
-            true => self.queries.enqueue(&mut self.base, read),
-            false => self.reads.add(&self.base, Unconfirmed::Read(read)),
+        if planted!(SerializableAsLinearizable) {
+            self.queries.enqueue(&mut self.base, read);
+        } else {
+            self.reads.add(&self.base, Unconfirmed::Read(read));
         }
     }
 

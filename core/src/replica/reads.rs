@@ -121,9 +121,10 @@ impl<M: Machine> Reads<M> {
             return;
         };
         for round in self.asked.drain(..=last) {
-            match Some(round.of) == of {
-                true => self.confirmed.push_back((index, round.asks)),
-                false => self.fresh.extend(round.asks),
+            if Some(round.of) == of {
+                self.confirmed.push_back((index, round.asks));
+            } else {
+                self.fresh.extend(round.asks);
             }
         }
     }

@@ -109,9 +109,10 @@ impl<M: Machine> Replica<M> {
         if status.leader.is_some() && status.term != last {
             status.leaders_seen = (seen + 1, status.term);
         }
-        status.role = match self.recovery.is_admitted() {
-            true => consensus.role(),
-            false => Role::Joining,
+        status.role = if self.recovery.is_admitted() {
+            consensus.role()
+        } else {
+            Role::Joining
         };
         status.committed = consensus.committed();
         status.last = consensus.last_index();

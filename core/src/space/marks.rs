@@ -140,10 +140,12 @@ impl<'a> Limits<'a> {
             0 => self.lowered(Mark::Ceiling, self.headroom).is_some(),
             setting => limit_bytes < setting,
         };
-        let bound = match is_lowered {
-            _ if self.headroom.checkpoints <= 0 => Bound::Full,
-            true => Bound::FreeSpace,
-            false => Bound::Setting,
+        let bound = if self.headroom.checkpoints <= 0 {
+            Bound::Full
+        } else if is_lowered {
+            Bound::FreeSpace
+        } else {
+            Bound::Setting
         };
         Some(QueueDisk {
             limit_bytes,

@@ -154,9 +154,10 @@ impl Measurement {
         let is_needed = Tightness::of(data) > Tightness::Ample
             && self.old_log_bytes + outdated >= worth
             && !planted!(NeverShrinkTheLog);
-        is_needed.then_some(match need.encoded < self.volumes.data.free_bytes {
-            true => Relief::Checkpoint,
-            false => Relief::DropFallback,
+        is_needed.then_some(if need.encoded < self.volumes.data.free_bytes {
+            Relief::Checkpoint
+        } else {
+            Relief::DropFallback
         })
     }
 
@@ -166,9 +167,10 @@ impl Measurement {
         Files {
             bytes: freeable + ALLOCATED_SEGMENTS * self.segment_bytes,
             // Old files can be deleted only after a new checkpoint, so they count only if one fits.
-            usable: match need.encoded.min(owed) < self.volumes.data.free_bytes {
-                true => freeable,
-                false => self.checkpoint_bytes.min(need.checkpoints()),
+            usable: if need.encoded.min(owed) < self.volumes.data.free_bytes {
+                freeable
+            } else {
+                self.checkpoint_bytes.min(need.checkpoints())
             },
             owed,
         }

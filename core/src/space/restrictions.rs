@@ -123,9 +123,10 @@ impl Limits<'_> {
         let setting = self.settings.payloads.filter(|_| self.is_setting_short())?;
         let smallest = u64::from(setting.inline_bytes_max);
         Some(
-            match self.footprint.payload_bytes + 3 * smallest > setting.limit_bytes {
-                true => Stopped::LargeJobs,
-                false => Stopped::LargeQueues,
+            if self.footprint.payload_bytes + 3 * smallest > setting.limit_bytes {
+                Stopped::LargeJobs
+            } else {
+                Stopped::LargeQueues
             },
         )
     }
@@ -198,9 +199,10 @@ impl Limits<'_> {
     fn fullest(&self) -> Vec<&Member> {
         let all = self.disks.members.iter();
         let headroom = |it: &&Member| it.headroom(Mark::Ceiling, self.need).least();
-        match self.headroom.least() <= 0 {
-            true => Vec::from_iter(all.filter(|it| headroom(it) <= 0)),
-            false => Vec::from_iter(all.min_by_key(headroom)),
+        if self.headroom.least() <= 0 {
+            Vec::from_iter(all.filter(|it| headroom(it) <= 0))
+        } else {
+            Vec::from_iter(all.min_by_key(headroom))
         }
     }
 }

@@ -146,12 +146,13 @@ pub(crate) fn restrictions(report: &Report, is_alarmed: bool) -> Vec<Restriction
     let by_quota = large_if(report.is_quota_short).max(is_alarmed.then_some(Stopped::Locks));
     let by_disk =
         large_if(report.is_disk_short).max(report.payloads.is_full().then_some(Stopped::Jobs));
-    let disk = match report.payloads.is_bound_by_free_space() {
-        true => Cause::Disks(FullDisks {
+    let disk = if report.payloads.is_bound_by_free_space() {
+        Cause::Disks(FullDisks {
             deleting_helps: report.payloads.used_bytes() > 0,
             ..FullDisks::default()
-        }),
-        false => Cause::QueueDiskBytes,
+        })
+    } else {
+        Cause::QueueDiskBytes
     };
     in_order([by_quota.zip(Some(Cause::Quota)), by_disk.zip(Some(disk))])
 }

@@ -164,9 +164,10 @@ impl<M: Machine> State<M> {
 
 fn permits_delete(permit: &Permit<'_>, delete: &DeleteRange) -> Result<(), Denied> {
     permit.write(&delete.key, &delete.end)?;
-    match delete.previous {
-        true => permit.read(&delete.key, &delete.end),
-        false => Ok(()),
+    if delete.previous {
+        permit.read(&delete.key, &delete.end)
+    } else {
+        Ok(())
     }
 }
 

@@ -92,9 +92,10 @@ pub(super) fn is_for_leader(body: &Body, origin: Option<Origin>) -> bool {
 }
 
 pub(super) fn alarm(was_raised: bool) -> Event {
-    cluster_changed(match was_raised {
-        true => "cleared the NOSPACE alarm",
-        false => "raised the NOSPACE alarm",
+    cluster_changed(if was_raised {
+        "cleared the NOSPACE alarm"
+    } else {
+        "raised the NOSPACE alarm"
     })
 }
 

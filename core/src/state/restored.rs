@@ -73,9 +73,10 @@ impl<M: Machine> State<M> {
         let version = self.system.apply_version();
         let saved = self.keyspace.revision();
         let revision = first_revision(saved, wall_ms, version);
-        match std::mem::take(&mut self.system.keeps_revisions) {
-            true => self.keyspace.reset_to_revision(saved),
-            false => self.keyspace.reset_to_revision(revision),
+        if std::mem::take(&mut self.system.keeps_revisions) {
+            self.keyspace.reset_to_revision(saved);
+        } else {
+            self.keyspace.reset_to_revision(revision);
         }
         let (end, floor) = (self.system.timestamps_end, self.system.timestamps_floor);
         self.system.timestamps_end = first_timestamp(end, floor, wall_ms);
@@ -118,12 +119,12 @@ impl<M: Machine> State<M> {
     /// Returns the start of that interval, or 0 if it is not known.
     fn note_lost_time(&mut self, until_ms: u64) -> u64 {
         let since_ms = std::mem::take(&mut self.system.backup_ms);
-        match self.system.apply_version() >= HISTORY_GAPS_SINCE {
-            true => self
-                .system
+        if self.system.apply_version() >= HISTORY_GAPS_SINCE {
+            self.system
                 .history
-                .add_restore(Restore { since_ms, until_ms }),
-            false => 0,
+                .add_restore(Restore { since_ms, until_ms })
+        } else {
+            0
         }
     }
 }
@@ -137,9 +138,10 @@ pub fn revisions_ahead_ms(highest: u64, wall_ms: u64) -> u64 {
 
 /// The rate that a restore assumes for a cluster that has reached this revision.
 fn revisions_per_s(revision: Revision) -> u64 {
-    match revision >= LARGE_REVISIONS_FROM {
-        true => LARGE_REVISIONS_PER_S,
-        false => REVISIONS_PER_S,
+    if revision >= LARGE_REVISIONS_FROM {
+        LARGE_REVISIONS_PER_S
+    } else {
+        REVISIONS_PER_S
     }
 }
 
@@ -149,9 +151,10 @@ fn revisions_per_s(revision: Revision) -> u64 {
 fn first_timestamp(saved: u64, floor: u64, wall_ms: u64) -> u64 {
     let lead = oracle::first_of(oracle::LEAD_MS_MAX);
     let by_clock = oracle::first_of(wall_ms) + lead;
-    match floor != 0 && floor.saturating_add(lead) >= saved {
-        true => floor.max(saved).max(by_clock),
-        false => beyond(saved, by_clock, oracle::first_of(ASSUMED_AGE_MS)),
+    if floor != 0 && floor.saturating_add(lead) >= saved {
+        floor.max(saved).max(by_clock)
+    } else {
+        beyond(saved, by_clock, oracle::first_of(ASSUMED_AGE_MS))
     }
 }
 
@@ -196,9 +199,10 @@ pub(super) fn by_clock_and_margin(wall_ms: u64, per_s: u64) -> (Revision, u64) {
 /// Returns the number that the clock gives, or `saved + margin` if the snapshot has reached that
 /// number.
 pub(super) fn beyond(saved: u64, by_clock: u64, margin: u64) -> u64 {
-    match by_clock > saved {
-        true => by_clock,
-        false => saved.saturating_add(margin),
+    if by_clock > saved {
+        by_clock
+    } else {
+        saved.saturating_add(margin)
     }
 }
 

@@ -54,9 +54,10 @@ impl<M: Machine> State<M> {
     pub(super) fn new_owner(&self, permit: &Permit<'_>, id: SessionId) -> Option<String> {
         let session = self.session_to_check(permit, id)?;
         let is_unclaimed = session.owner.is_none() && session.secret.is_some();
-        match is_unclaimed && self.has_unified_access() {
-            true => permit.owner(),
-            false => None,
+        if is_unclaimed && self.has_unified_access() {
+            permit.owner()
+        } else {
+            None
         }
     }
 

@@ -206,10 +206,11 @@ impl System {
             marks,
         } = stamp;
         self.log_time = self.log_time.max(log_time_ms);
-        self.wall_ms = match self.apply_version >= WALL_CLOCK_SINCE {
+        self.wall_ms = if self.apply_version >= WALL_CLOCK_SINCE {
             // An entry proposed before the upgrade has no agreed time.
-            true => self.wall_ms.max(agreed_date_ms),
-            false => date_ms,
+            self.wall_ms.max(agreed_date_ms)
+        } else {
+            date_ms
         };
         self.lacks_room = lacks_room;
         self.quota_bytes = quota_bytes;

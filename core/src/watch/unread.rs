@@ -40,9 +40,10 @@ impl Unread {
     /// Adds events whose size is `bytes`. The keyspace has let go of revisions up to `released`.
     pub(super) fn add(&mut self, events: &[Event], bytes: u64, released: Revision) {
         let first = events.first().map_or(0, |event| event.revision);
-        let owned_bytes = match first <= released {
-            true => bytes,
-            false => bytes.min(events.len() as u64 * EVENT_HANDLES_BYTES),
+        let owned_bytes = if first <= released {
+            bytes
+        } else {
+            bytes.min(events.len() as u64 * EVENT_HANDLES_BYTES)
         };
         self.bytes += bytes;
         self.owned_bytes += owned_bytes;

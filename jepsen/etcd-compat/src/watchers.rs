@@ -124,9 +124,12 @@ async fn open(
     watchers: std::ops::Range<usize>,
     is_idle: bool,
 ) -> Result<WatchStream, Failure> {
-    let key_of = |watcher| match is_idle {
-        true => format!("idle/{watcher:08}"),
-        false => "watched".to_owned(),
+    let key_of = |watcher| {
+        if is_idle {
+            format!("idle/{watcher:08}")
+        } else {
+            "watched".to_owned()
+        }
     };
     let options = || Some(WatchOptions::new());
     let mut stream = client.watch(key_of(watchers.start), options()).await?;

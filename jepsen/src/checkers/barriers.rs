@@ -81,9 +81,10 @@ impl Barriers {
             (None, End::TimedOut) => party.is_overdue(now_ms),
             (None, End::Withdrawn | End::SessionEnded) => is_called_off(party.id),
         };
-        match is_right {
-            true => Ok(()),
-            false => broken(NAME, format!("{party:?} got {end:?}, but {due:?} was due")),
+        if is_right {
+            Ok(())
+        } else {
+            broken(NAME, format!("{party:?} got {end:?}, but {due:?} was due"))
         }
     }
 

@@ -54,12 +54,13 @@ impl FullDisks {
         let tight = (self.measured.iter())
             .filter(|(_, at_us, spare)| now_us <= at_us + REPORT_LASTS_US && *spare < needed);
         let tight = BTreeSet::from_iter(tight.map(|(node, ..)| node)).len();
-        match tight > voters / 2 {
-            true => Ok(()),
-            false => broken(
+        if tight > voters / 2 {
+            Ok(())
+        } else {
+            broken(
                 NAME,
                 format!("the history was compacted for {tight} of {voters} disks"),
-            ),
+            )
         }
     }
 }

@@ -11,9 +11,10 @@ const REJECTIONS_MAX: u32 = 30;
 
 /// A call of this kind has been open for so long during the saturation.
 pub(crate) fn took(call: &str, us: u64) -> Verdict {
-    match us <= SLOWEST_US {
-        true => Ok(()),
-        false => broken(NAME, format!("{call} took {us} us beside a busy producer")),
+    if us <= SLOWEST_US {
+        Ok(())
+    } else {
+        broken(NAME, format!("{call} took {us} us beside a busy producer"))
     }
 }
 
@@ -24,9 +25,10 @@ pub(crate) fn failed(how: &str) -> Verdict {
 
 /// The terms before and after the saturation.
 pub(crate) fn terms(before: u64, after: u64) -> Verdict {
-    match before == after {
-        true => Ok(()),
-        false => broken(NAME, "a busy producer caused an election".to_owned()),
+    if before == after {
+        Ok(())
+    } else {
+        broken(NAME, "a busy producer caused an election".to_owned())
     }
 }
 
@@ -45,9 +47,10 @@ pub(crate) fn keys_beyond_their_mark(projected_bytes: u64) -> Verdict {
 
 /// A client that has space, or a cycle that needs none, has been rejected so often in a row.
 pub(crate) fn rejected(what: &str, times: u32) -> Verdict {
-    match times < REJECTIONS_MAX {
-        true => Ok(()),
-        false => broken(NAME, format!("{what} was rejected {times} times in a row")),
+    if times < REJECTIONS_MAX {
+        Ok(())
+    } else {
+        broken(NAME, format!("{what} was rejected {times} times in a row"))
     }
 }
 

@@ -218,9 +218,10 @@ impl Leases {
         let (first, second) = (meant.next(), meant.next());
         if reported == Reported::Over {
             let is_alive = first.is_some_and(|one| one.is_alive_throughout(within.0, within.1));
-            return match is_alive {
-                true => broken(NAME, format!("live lease {id:x} reported as ended")),
-                false => Ok(()),
+            return if is_alive {
+                broken(NAME, format!("live lease {id:x} reported as ended"))
+            } else {
+                Ok(())
             };
         }
         let Some(opening) = first else {

@@ -55,12 +55,13 @@ impl Majority {
                 .count()
                 > membership.voters().count()
         };
-        match self.memberships.range(version..).any(is_majority) {
-            true => Ok(()),
-            false => broken(
+        if self.memberships.range(version..).any(is_majority) {
+            Ok(())
+        } else {
+            broken(
                 NAME,
                 format!("entry {entry:?} is applied, but only {holders:?} have it"),
-            ),
+            )
         }
     }
 }

@@ -124,18 +124,20 @@ impl Model {
         if asked < compacted {
             return Err(RevisionError::Compacted { asked, compacted });
         }
-        match asked > newest {
-            true => Err(RevisionError::Future { asked, newest }),
-            false => Ok(()),
+        if asked > newest {
+            Err(RevisionError::Future { asked, newest })
+        } else {
+            Ok(())
         }
     }
 
     /// Runs a compaction.
     pub(crate) fn compact(&mut self, asked: Revision) -> Outcome {
         let compacted = self.compacted;
-        let outcome = match asked <= compacted {
-            true => Err(RevisionError::Compacted { asked, compacted }),
-            false => self.readable(asked),
+        let outcome = if asked <= compacted {
+            Err(RevisionError::Compacted { asked, compacted })
+        } else {
+            self.readable(asked)
         };
         if outcome.is_ok() {
             self.compacted = asked;

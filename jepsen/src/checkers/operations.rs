@@ -50,12 +50,13 @@ impl OperationsChecker {
         };
         let failing = u64::from(waiter.job.priority.unsigned_abs());
         let failed = counts.dead + counts.cancelled;
-        match counts.done + failed == MEMBERS && failed >= failing {
-            true => Ok(()),
-            false => broken(
+        if counts.done + failed == MEMBERS && failed >= failing {
+            Ok(())
+        } else {
+            broken(
                 OUTCOME,
                 format!("job {number} was released with {counts:?}"),
-            ),
+            )
         }
     }
 }
@@ -68,9 +69,10 @@ fn check_group(job: &JobInfo, jobs: &[JobInfo]) -> Verdict {
     let claims = peers().filter(|it| matches!(it.status, Status::Claimed(_)));
     let is_offered = |it: &JobInfo| it.status == Status::Ready && !it.is_blocked;
     let is_served = peers().any(|it| is_offered(it) && it.job.priority >= job.job.priority);
-    match is_served || claims.count() >= GROUP_CONCURRENCY as usize {
-        true => Ok(()),
-        false => broken(UNORDERED, format!("job {} is blocked", job.number)),
+    if is_served || claims.count() >= GROUP_CONCURRENCY as usize {
+        Ok(())
+    } else {
+        broken(UNORDERED, format!("job {} is blocked", job.number))
     }
 }
 

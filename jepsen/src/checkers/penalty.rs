@@ -75,9 +75,10 @@ impl Penalties {
             let receiver = healthy.or_else(|| (!is_entitled).then_some(fewest));
             receiver.is_some_and(|receiver| it.kept.len() >= receiver + 2)
         };
-        match sizes.sum::<usize>() != self.count || self.instances.values().any(has_too_many) {
-            true => broken(UNEVEN, format!("the shares stay uneven: {self:?}")),
-            false => Ok(()),
+        if sizes.sum::<usize>() != self.count || self.instances.values().any(has_too_many) {
+            broken(UNEVEN, format!("the shares stay uneven: {self:?}"))
+        } else {
+            Ok(())
         }
     }
 

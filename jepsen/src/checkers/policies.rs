@@ -75,20 +75,22 @@ impl Policies {
 
     /// Checks the remaining time of a claim.
     pub(crate) fn time_left(number: u64, left_ms: Option<u64>) -> Verdict {
-        match left_ms.is_some_and(|left_ms| left_ms <= ATTEMPT_TIMEOUT_MS + 1) {
-            true => Ok(()),
-            false => broken(
+        if left_ms.is_some_and(|left_ms| left_ms <= ATTEMPT_TIMEOUT_MS + 1) {
+            Ok(())
+        } else {
+            broken(
                 TIMEOUT,
                 format!("an attempt of job {number} has {left_ms:?} ms left"),
-            ),
+            )
         }
     }
 
     /// Checks the result of a retained job; `kept` is `None` if the result was dropped.
     pub(crate) fn result(number: u64, kept: Option<&[u8]>, acked: &[u8]) -> Verdict {
-        match kept.is_none_or(|kept| kept == acked) {
-            true => Ok(()),
-            false => broken(RESULT, format!("job {number} has wrong result {kept:?}")),
+        if kept.is_none_or(|kept| kept == acked) {
+            Ok(())
+        } else {
+            broken(RESULT, format!("job {number} has wrong result {kept:?}"))
         }
     }
 

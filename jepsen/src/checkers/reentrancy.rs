@@ -27,9 +27,10 @@ pub(crate) fn released_again(token: u64) -> Verdict {
 
 /// A holder acquires its lock again, and gets the same token.
 pub(crate) fn joined(token: u64, may_share: bool) -> Verdict {
-    match may_share {
-        true => Ok(()),
-        false => broken(NAME, format!("non-reentrant token {token} is shared")),
+    if may_share {
+        Ok(())
+    } else {
+        broken(NAME, format!("non-reentrant token {token} is shared"))
     }
 }
 

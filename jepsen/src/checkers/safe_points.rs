@@ -69,27 +69,30 @@ impl SafePoint {
             Command::Release(_) => false,
             Command::StartPin(_) | Command::MovePin(_) => !self.pins.contains_key(&session),
         };
-        match is_new {
-            true => Ok(()),
-            false => broken(NAME, format!("{command:?} adds nothing, but got NO_SPACE")),
+        if is_new {
+            Ok(())
+        } else {
+            broken(NAME, format!("{command:?} adds nothing, but got NO_SPACE"))
         }
     }
 
     /// A transaction of this session reads at `start`, which is valid while its pin lasts.
     pub(crate) fn read(&self, session: i64, start: u64) -> Verdict {
-        match self.pins.contains_key(&session) {
-            true => self.covers(start),
-            false => Ok(()),
+        if self.pins.contains_key(&session) {
+            self.covers(start)
+        } else {
+            Ok(())
         }
     }
 
     fn covers(&self, timestamp: u64) -> Verdict {
-        match self.at.unwrap_or(0) <= timestamp {
-            true => Ok(()),
-            false => broken(
+        if self.at.unwrap_or(0) <= timestamp {
+            Ok(())
+        } else {
+            broken(
                 NAME,
                 format!("the safe point has passed {timestamp}: {self:?}"),
-            ),
+            )
         }
     }
 }

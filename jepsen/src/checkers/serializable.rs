@@ -178,9 +178,10 @@ impl Serializable {
                 asked == at && asked > newest && newest == revision
             }
         };
-        match is_true {
-            true => Ok(()),
-            false => broken(NAME, format!("{read:?} at {revision} rejected: {error}")),
+        if is_true {
+            Ok(())
+        } else {
+            broken(NAME, format!("{read:?} at {revision} rejected: {error}"))
         }
     }
 

@@ -12,17 +12,19 @@ const WRITE_US_MAX: u64 = 1_500_000;
 
 /// No member has renewed a session for so long, although a majority is healthy.
 pub(crate) fn not_renewed_for(us: u64) -> Verdict {
-    match us <= RENEWAL_GAP_US_MAX {
-        true => Ok(()),
-        false => broken(NAME, format!("no member has renewed a session for {us} us")),
+    if us <= RENEWAL_GAP_US_MAX {
+        Ok(())
+    } else {
+        broken(NAME, format!("no member has renewed a session for {us} us"))
     }
 }
 
 /// One of many concurrent writes has been open for so long, although the links are idle.
 pub(crate) fn write_took(us: u64) -> Verdict {
-    match us <= WRITE_US_MAX {
-        true => Ok(()),
-        false => broken(NAME, format!("a write took {us} us on uneven disks")),
+    if us <= WRITE_US_MAX {
+        Ok(())
+    } else {
+        broken(NAME, format!("a write took {us} us on uneven disks"))
     }
 }
 

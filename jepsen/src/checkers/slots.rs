@@ -152,16 +152,18 @@ impl Slots {
         let (share, remainder) = (self.count / self.active(), self.count % self.active());
         let excess = self.members.iter().map(|(session, is_draining)| {
             let kept = self.kept(*session);
-            match is_draining {
-                true if kept > 0 => usize::MAX,
-                _ => kept.saturating_sub(share),
+            if *is_draining && kept > 0 {
+                usize::MAX
+            } else {
+                kept.saturating_sub(share)
             }
         });
         let excess = Vec::from_iter(excess.filter(|it| *it > 0));
         let is_even = excess.len() <= remainder && excess.iter().all(|it| *it == 1);
-        match is_even && self.owners.len() == self.count {
-            true => Ok(()),
-            false => self.uneven("the shares stay uneven"),
+        if is_even && self.owners.len() == self.count {
+            Ok(())
+        } else {
+            self.uneven("the shares stay uneven")
         }
     }
 

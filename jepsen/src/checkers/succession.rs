@@ -151,9 +151,10 @@ impl Succession {
 
     /// A client learns that its campaign has won.
     pub(crate) fn responded(&self, session: i64, token: u64) -> Verdict {
-        match self.terms.get(&token) == Some(&session) {
-            true => Ok(()),
-            false => broken(TOLD, format!("session {session:x} never led in {token}")),
+        if self.terms.get(&token) == Some(&session) {
+            Ok(())
+        } else {
+            broken(TOLD, format!("session {session:x} never led in {token}"))
         }
     }
 
@@ -186,9 +187,10 @@ impl Succession {
             match key {
                 Some(key) if key.token == self.queue[at].token => {
                     let is_forced_out = key.is_delay && self.queue[at].delay_until_ms.is_none();
-                    return match is_forced_out {
-                        true => self.forced_out(now_ms, at),
-                        false => Ok(()),
+                    return if is_forced_out {
+                        self.forced_out(now_ms, at)
+                    } else {
+                        Ok(())
                     };
                 }
                 Some(key) if change.campaign.is_none() => return self.moved(at, key.token),
@@ -319,13 +321,17 @@ impl Succession {
         let has_priorities =
             (self.queue.iter()).any(|it| it.priority() != 0 && it.delay_until_ms.is_none());
         let backwards = Vec::from_iter(self.waiters().rev().take_while(|it| !it.is_pinned()));
-        let is_sorted = backwards.is_sorted_by(|later, earlier| match has_priorities {
-            true => earlier.rank() < later.rank(),
-            false => earlier.rank().0 <= later.rank().0,
+        let is_sorted = backwards.is_sorted_by(|later, earlier| {
+            if has_priorities {
+                earlier.rank() < later.rank()
+            } else {
+                earlier.rank().0 <= later.rank().0
+            }
         });
-        match is_sorted && !self.waiters().skip(1).any(|it| it.is_chosen) {
-            true => Ok(()),
-            false => broken(BEST, format!("the waiters are unsorted: {:?}", self.queue)),
+        if is_sorted && !self.waiters().skip(1).any(|it| it.is_chosen) {
+            Ok(())
+        } else {
+            broken(BEST, format!("the waiters are unsorted: {:?}", self.queue))
         }
     }
 
@@ -344,9 +350,10 @@ impl Succession {
         let is_late = preempting.is_some() && preempting == was_preempting
             || is_past(leader.delay_until_ms.or(leader.deadline_ms))
             || self.waiters().any(|it| is_past(it.after(|it| it.wait_ms)));
-        match is_late {
-            true => broken(TIMERS, format!("overdue at {now_ms} ms: {:?}", self.queue)),
-            false => Ok(()),
+        if is_late {
+            broken(TIMERS, format!("overdue at {now_ms} ms: {:?}", self.queue))
+        } else {
+            Ok(())
         }
     }
 }

@@ -67,9 +67,10 @@ impl Suspects {
         }
         let job = self.jobs.entry(number).or_default();
         (job.attempts_max, job.session, job.runs) = (attempts_max, Some(session), job.runs + 1);
-        match job.is_dead {
-            true => broken(RUNS, format!("job {number} runs once more: {job:?}")),
-            false => Ok(()),
+        if job.is_dead {
+            broken(RUNS, format!("job {number} runs once more: {job:?}"))
+        } else {
+            Ok(())
         }
     }
 

@@ -167,16 +167,17 @@ impl Watched {
         // A checkpoint does not hold all events of the compacted revision itself.
         let is_true =
             known.next.is_some_and(|next| next < compacted) && compacted <= model.compacted() + 1;
-        match is_true {
-            true => Ok(()),
-            false => broken(
+        if is_true {
+            Ok(())
+        } else {
+            broken(
                 NAME,
                 format!(
                     "watcher {watcher} at {:?} cancelled as compacted at {compacted} (model: {})",
                     known.next,
                     model.compacted()
                 ),
-            ),
+            )
         }
     }
 }
@@ -210,15 +211,16 @@ mod tests {
     fn operation(key: &'static str, is_put: bool) -> Operation {
         let key = Bytes::from(key);
         Operation {
-            operation: Some(match is_put {
-                true => operation::Operation::Put(Put {
+            operation: Some(if is_put {
+                operation::Operation::Put(Put {
                     key,
                     ..Put::default()
-                }),
-                false => operation::Operation::DeleteRange(DeleteRange {
+                })
+            } else {
+                operation::Operation::DeleteRange(DeleteRange {
                     key,
                     ..DeleteRange::default()
-                }),
+                })
             }),
         }
     }

@@ -64,9 +64,10 @@ pub(crate) async fn run(world: Arc<World>, rng: Rng) {
 
 impl Caller {
     async fn step(&mut self, queue: &Queue) -> Result<(), Error> {
-        match self.waiting.len() < JOBS {
-            true => self.put(queue).await,
-            false => self.take(queue, 2).await,
+        if self.waiting.len() < JOBS {
+            self.put(queue).await
+        } else {
+            self.take(queue, 2).await
         }
     }
 
@@ -86,9 +87,10 @@ impl Caller {
             self.world.note(verdict);
             self.world.completed(DELIVERED, "ok", Completion::Ok);
         }
-        match claims.is_empty() {
-            true => Ok(()),
-            false => queue.ack_all(claims).await.map(drop),
+        if claims.is_empty() {
+            Ok(())
+        } else {
+            queue.ack_all(claims).await.map(drop)
         }
     }
 

@@ -119,14 +119,15 @@ async fn check_collection(
         }
     }
     let stalls = progress.lock().await.note(safe_point);
-    Ok(match older <= ACCOUNTS && stalls <= STALLS_MAX {
-        true => Ok(()),
-        false => broken(
+    Ok(if older <= ACCOUNTS && stalls <= STALLS_MAX {
+        Ok(())
+    } else {
+        broken(
             NAME,
             format!(
                 "the safe point {safe_point} has stalled {stalls} times, with {older} keys below"
             ),
-        ),
+        )
     })
 }
 

@@ -159,9 +159,10 @@ impl Cluster {
             .env_clear()
             .kill_on_drop(true);
         let output = timeout(WAIT_TIMEOUT, command.output()).await??;
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(io::Error::other(format!("{line}: {output:?}"))),
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(io::Error::other(format!("{line}: {output:?}")))
         }
     }
 

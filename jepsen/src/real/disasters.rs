@@ -288,11 +288,12 @@ impl Run {
 /// Sleeps before the next call to a member, and reports a violation after the deadline.
 async fn pause_or_give_up(until: Instant, node: usize) -> Result<(), Stop> {
     sleep(POLL_INTERVAL).await;
-    match Instant::now() < until {
-        true => Ok(()),
-        false => Err(Stop::Violation(Violation {
+    if Instant::now() < until {
+        Ok(())
+    } else {
+        Err(Stop::Violation(Violation {
             checker: "liveness",
             what: format!("{} is not serving requests", name(node)),
-        })),
+        }))
     }
 }

@@ -118,9 +118,10 @@ pub(crate) fn make_certificates(binary: &Path, directory: &Path) -> io::Result<P
         .arg(&files)
         .args(["--hosts", "127.0.0.1"])
         .output()?;
-    match made.status.success() {
-        true => Ok(files),
-        false => Err(io::Error::other(String::from_utf8_lossy(&made.stderr))),
+    if made.status.success() {
+        Ok(files)
+    } else {
+        Err(io::Error::other(String::from_utf8_lossy(&made.stderr)))
     }
 }
 

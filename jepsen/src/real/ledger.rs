@@ -69,12 +69,13 @@ impl Ledger {
         let found = timeout(RESPONDS_WITHIN, kv.get(Get::new(KeyRange::prefix(PREFIX)))).await;
         let found = BTreeSet::from_iter(found.ok()?.ok()?.kvs.into_iter().map(|it| it.key));
         let (lost, back) = (&self.acknowledged - &found, &self.undone & &found);
-        Some(match lost.is_empty() && back.is_empty() {
-            true => Ok(()),
-            false => broken(
+        Some(if lost.is_empty() && back.is_empty() {
+            Ok(())
+        } else {
+            broken(
                 NAME,
                 format!("{server} lacks writes {lost:?}, and has rolled-back writes {back:?}"),
-            ),
+            )
         })
     }
 
@@ -90,12 +91,13 @@ impl Ledger {
                 }
             }
         }
-        Ok(match found == self.jobs {
-            true => Ok(()),
-            false => broken(
+        Ok(if found == self.jobs {
+            Ok(())
+        } else {
+            broken(
                 NAME,
                 format!("{server} has the jobs {found:?}, not {:?}", self.jobs),
-            ),
+            )
         })
     }
 

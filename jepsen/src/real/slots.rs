@@ -113,9 +113,10 @@ fn check_shares(slots: &SlotsInfo) -> Verdict {
     let share = COUNT as usize / MEMBERS;
     let is_settled = (slots.owned, slots.stepping_down, slots.members.len()) == (COUNT, 0, MEMBERS);
     let mut shares = slots.members.iter().map(|it| it.slots.len());
-    match is_settled && shares.all(|it| (share..=share + 1).contains(&it)) {
-        true => Ok(()),
-        false => broken(SHARES, format!("the shares stay uneven: {slots:?}")),
+    if is_settled && shares.all(|it| (share..=share + 1).contains(&it)) {
+        Ok(())
+    } else {
+        broken(SHARES, format!("the shares stay uneven: {slots:?}"))
     }
 }
 

@@ -39,9 +39,10 @@ impl Transfers {
         let by_preemption = since_us + conclave_core::limits::TRANSFER_WITHIN_MS_DEFAULT * 900;
         // Clocks drift by at most 5 %.
         let due_us = by_transfer.map_or(by_preemption, |it| by_preemption.min(it - WITHIN_US / 10));
-        match at_us < due_us {
-            true => broken(EARLY, format!("term {term} ended before {due_us} us")),
-            false => Ok(()),
+        if at_us < due_us {
+            broken(EARLY, format!("term {term} ended before {due_us} us"))
+        } else {
+            Ok(())
         }
     }
 }
@@ -60,9 +61,10 @@ pub(crate) fn check_order(candidates: &[Contender]) -> Verdict {
     };
     let tail = waiters.rsplit(|it| !it.candidate).next();
     let is_sorted = tail.is_none_or(|tail| tail.is_sorted_by_key(rank));
-    match is_sorted && !waiters.iter().skip(1).any(|it| it.chosen) {
-        true => Ok(()),
-        false => broken(BEST, format!("the waiters are unsorted: {candidates:?}")),
+    if is_sorted && !waiters.iter().skip(1).any(|it| it.chosen) {
+        Ok(())
+    } else {
+        broken(BEST, format!("the waiters are unsorted: {candidates:?}"))
     }
 }
 

@@ -98,9 +98,10 @@ async fn finish(
     let claimed = named(serial, &claim);
     let now_us = monotonic_us();
     // The last time at which the worker was certain to hold the claim.
-    let until_us = match session.remaining().is_zero() {
-        true => since_us,
-        false => now_us,
+    let until_us = if session.remaining().is_zero() {
+        since_us
+    } else {
+        now_us
     };
     let body = next.unwrap_or_default();
     say(&format!("ends {claimed} {body} {since_us} {until_us}\n"));

@@ -381,9 +381,10 @@ pub(crate) struct SimContext {
 impl SimContext {
     /// The identity of a client or the operator.
     pub(crate) fn caller(&self, is_operator: bool) -> Caller {
-        match self.settings.users {
-            true => users::caller(is_operator),
-            false => Caller::Nobody,
+        if self.settings.users {
+            users::caller(is_operator)
+        } else {
+            Caller::Nobody
         }
     }
 

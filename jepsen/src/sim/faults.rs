@@ -129,9 +129,10 @@ fn leader(nodes: &[Node], context: &mut SimContext) -> usize {
 }
 
 fn end_later(since: u64, context: &mut SimContext) {
-    let until_us = match context.rng.chance(800_000) {
-        true => context.now_us + context.rng.between(100_000, 2_500_000),
-        false => context.now_us + context.rng.between(2_500_000, 8_000_000),
+    let until_us = if context.rng.chance(800_000) {
+        context.now_us + context.rng.between(100_000, 2_500_000)
+    } else {
+        context.now_us + context.rng.between(2_500_000, 8_000_000)
     };
     context.schedule(until_us, Event::NetworkHeals { since });
 }
@@ -149,9 +150,10 @@ fn partition(kind: Kind, nodes: &[Node], actors: usize, context: &mut SimContext
         }
         Kind::OneWay => {
             context.tally.fault(Fault::OneWay);
-            let node = match context.rng.chance(500_000) {
-                true => leader(nodes, context),
-                false => context.any_server(),
+            let node = if context.rng.chance(500_000) {
+                leader(nodes, context)
+            } else {
+                context.any_server()
             };
             side[node] = true;
         }
@@ -260,9 +262,10 @@ fn crash(kind: Kind, nodes: &mut [Node], context: &mut SimContext) {
     });
     for victim in victims {
         nodes[victim].crash(context);
-        let back_us = match context.rng.chance(700_000) {
-            true => context.now_us + context.rng.between(10_000, 800_000),
-            false => context.now_us + context.rng.between(800_000, 5_000_000),
+        let back_us = if context.rng.chance(700_000) {
+            context.now_us + context.rng.between(10_000, 800_000)
+        } else {
+            context.now_us + context.rng.between(800_000, 5_000_000)
         };
         context.schedule(back_us, Event::Start { node: victim });
     }
@@ -275,9 +278,10 @@ fn pause(kind: Kind, nodes: &mut [Node], context: &mut SimContext) {
         Kind::PauseLeader => Fault::PauseOfLeader,
         _ => Fault::PauseOfAll,
     });
-    let span_us = match context.rng.chance(700_000) {
-        true => context.rng.between(50_000, 1_000_000),
-        false => context.rng.between(1_000_000, 4_000_000),
+    let span_us = if context.rng.chance(700_000) {
+        context.rng.between(50_000, 1_000_000)
+    } else {
+        context.rng.between(1_000_000, 4_000_000)
     };
     for victim in victims {
         let wobble_us = context.rng.below(20_000);

@@ -61,13 +61,14 @@ impl Resizer {
         let any = id(context.any_server());
         // A member without state cannot lead, so the others must remain a majority.
         let may_remove = context.without_state.is_none() && !may_lose_a_last_copy(context);
-        match self.size < members && may_remove {
-            true => (any, Change::Remove(true), Operation::MemberRemoved),
-            false => (
+        if self.size < members && may_remove {
+            (any, Change::Remove(true), Operation::MemberRemoved)
+        } else {
+            (
                 any,
                 Change::UpdatePeerUrl(peer_url),
                 Operation::MemberUpdated,
-            ),
+            )
         }
     }
 }
@@ -115,9 +116,10 @@ impl Paced for Resizer {
         }
         self.pace.link.served(context);
         // Changes in quick succession are the dangerous ones.
-        let idle_us = match context.rng.chance(400_000) {
-            true => context.rng.below(2_000),
-            false => context.rng.below(3_000_000),
+        let idle_us = if context.rng.chance(400_000) {
+            context.rng.below(2_000)
+        } else {
+            context.rng.below(3_000_000)
         };
         self.pace.idle(idle_us, context);
     }

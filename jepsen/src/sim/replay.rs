@@ -281,15 +281,16 @@ impl Replay {
         }
         let newest = self.state.keyspace().revision();
         self.others(newest, histories);
-        match histories.keys.model.revision() == newest {
-            true => Ok(()),
-            false => broken(
+        if histories.keys.model.revision() == newest {
+            Ok(())
+        } else {
+            broken(
                 LEASES,
                 format!(
                     "keys changed that no command wrote: {:?}",
                     self.events_of(histories.keys.model.revision() + 1)
                 ),
-            ),
+            )
         }
     }
 
@@ -371,9 +372,10 @@ impl Replay {
             }
             Body::NoSpace(alarm) => {
                 self.alarm(alarm);
-                match alarm.raised {
-                    true => self.justified.raised(term),
-                    false => Ok(()),
+                if alarm.raised {
+                    self.justified.raised(term)
+                } else {
+                    Ok(())
                 }
             }
             Body::ChangeAuth(change) => {
@@ -407,11 +409,11 @@ impl Replay {
     }
 
     fn alarm(&mut self, alarm: &NoSpace) {
-        match alarm.raised {
-            true => self.alarms.push(alarm.member),
-            false => self
-                .alarms
-                .retain(|member| alarm.member != 0 && *member != alarm.member),
+        if alarm.raised {
+            self.alarms.push(alarm.member);
+        } else {
+            self.alarms
+                .retain(|member| alarm.member != 0 && *member != alarm.member);
         }
     }
 

@@ -256,9 +256,10 @@ impl Settings {
             sync_us: *pick(rng, &[100, 300, 1_000]),
             checkpoint_every: *pick(rng, &[30, 100, 500, 1_000_000]),
             log_bytes_max: *pick(rng, &[16 << 10, 64 << 10, 1 << 30]),
-            quota_bytes: match mix.has(Workload::Alarms) {
-                true => *pick(rng, &[40 << 10, 60 << 10]),
-                false => limits::QUOTA_BYTES_DEFAULT,
+            quota_bytes: if mix.has(Workload::Alarms) {
+                *pick(rng, &[40 << 10, 60 << 10])
+            } else {
+                limits::QUOTA_BYTES_DEFAULT
             },
             watch_queue_bytes: *pick(rng, &[1 << 10, 4 << 10, limits::WATCH_QUEUE_BYTES_MAX]),
             hold_upgrade: rng.chance(150_000),

@@ -83,19 +83,21 @@ pub(crate) fn step(nodes: &mut [Node], context: &mut SimContext) {
         return context.schedule(context.now_us + PAUSE_US, Event::Sickness);
     }
     let is_everywhere = context.settings.all_uneven && context.now_us < ALL_UNEVEN_US.end;
-    let (until_us, (files, symptom, fault)) = match is_everywhere {
-        true => (ALL_UNEVEN_US.end, KINDS[0]),
-        false => (
+    let (until_us, (files, symptom, fault)) = if is_everywhere {
+        (ALL_UNEVEN_US.end, KINDS[0])
+    } else {
+        (
             context.now_us + context.rng.between(LASTS_US.start, LASTS_US.end),
             KINDS[context.rng.index(KINDS.len())],
-        ),
+        )
     };
     if until_us >= context.settings.heal_us {
         return;
     }
-    let victim = match context.rng.chance(700_000) {
-        true => context.leader.node,
-        false => context.any_server(),
+    let victim = if context.rng.chance(700_000) {
+        context.leader.node
+    } else {
+        context.any_server()
     };
     context.trace(format_args!(
         "node {victim}: {files:?} {symptom:?} until {until_us}"

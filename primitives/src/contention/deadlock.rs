@@ -239,14 +239,14 @@ impl Queue<'_> {
         if !mode(first).is_shared() || !mode(at).is_shared() {
             return Some(first);
         }
-        match at == self.next {
+        if at == self.next {
             // Only the permits of others block it.
-            true => self
-                .holders
+            self.holders
                 .iter()
                 .copied()
-                .find(|it| mode(*it).permits() != 0),
-            false => Some(self.next),
+                .find(|it| mode(*it).permits() != 0)
+        } else {
+            Some(self.next)
         }
     }
 }

@@ -277,9 +277,10 @@ pub(crate) fn leads(first: &Record) -> bool {
 /// Rejects a value that would make the candidate look like a lock contender. Servers check the
 /// length, since the etcd API has a higher limit than the native one.
 fn validate_value(value: &Bytes) -> Result<(), Invalid> {
-    match value::is_lock_value(value) {
-        true => Err(Invalid::ValueOfLock),
-        false => Ok(()),
+    if value::is_lock_value(value) {
+        Err(Invalid::ValueOfLock)
+    } else {
+        Ok(())
     }
 }
 

@@ -69,9 +69,10 @@ pub fn validate_locks(locks: &[LockSpec], is_reentrant: bool) -> Result<(), Inva
             return Err(Invalid::LockTwice);
         }
     }
-    match is_reentrant && locks.len() > 1 {
-        true => Err(Invalid::ReentrantSet),
-        false => Ok(()),
+    if is_reentrant && locks.len() > 1 {
+        Err(Invalid::ReentrantSet)
+    } else {
+        Ok(())
     }
 }
 

@@ -122,9 +122,10 @@ fn count(
         || version(context) < PENALTY_LIMITS_SINCE
         || planted!(BenchAtTheFirstFailure);
     amend(context, instance, |it| {
-        match penalizes_at_once || it.forget_ms != 0 {
-            true => penalize(it, failure, ttl_ms, now),
-            false => it.forget_ms = now + limits::BENCH_MS_MAX,
+        if penalizes_at_once || it.forget_ms != 0 {
+            penalize(it, failure, ttl_ms, now);
+        } else {
+            it.forget_ms = now + limits::BENCH_MS_MAX;
         }
     });
 }

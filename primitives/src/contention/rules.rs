@@ -149,10 +149,13 @@ fn must_keep(contenders: &Contenders, context: &Context<'_>, record: &Record) ->
         let companion = context.overlay.get(&key);
         companion.is_some_and(|it| it.mod_revision > record.create_revision)
     };
-    let has_other_callers = || match is_joined(context, record) {
-        // A reentrant acquire can be undone alone.
-        true => native(record).is_some_and(|value| value.inner.is_empty()),
-        false => companions(contenders, &record.key).any(is_newer),
+    let has_other_callers = || {
+        if is_joined(context, record) {
+            // A reentrant acquire can be undone alone.
+            native(record).is_some_and(|value| value.inner.is_empty())
+        } else {
+            companions(contenders, &record.key).any(is_newer)
+        }
     };
     context.view().system.apply_version() >= JOINED_GRANTS_KEPT_SINCE
         && has_other_callers()
@@ -164,9 +167,10 @@ fn forestall(context: &mut Context<'_>, id: SessionId, number: u64) -> Result<()
     if context.status(id, number) != Some(RequestStatus::New) {
         return Ok(());
     }
-    match context.forestall(id, number) {
-        true => Ok(()),
-        false => Err(Rejection::TooManyRequests),
+    if context.forestall(id, number) {
+        Ok(())
+    } else {
+        Err(Rejection::TooManyRequests)
     }
 }
 
@@ -223,9 +227,10 @@ pub(crate) fn waits_long(
 
 /// When the next wait times out or lock-delay ends; immediately if a set has ended.
 pub(crate) fn next_due(contenders: &Contenders) -> Option<LogTime> {
-    match contenders.sets.ended.is_empty() {
-        true => contenders.first_timer().map(|(end, _)| *end),
-        false => Some(0),
+    if contenders.sets.ended.is_empty() {
+        contenders.first_timer().map(|(end, _)| *end)
+    } else {
+        Some(0)
     }
 }
 
@@ -471,15 +476,14 @@ pub(crate) fn waiting_on(record: &Record) -> Executed {
 
 /// The grant or wait for a request that shares an existing contender.
 pub(crate) fn found(contenders: &Contenders, lock: &Bytes, record: &Record) -> Executed {
-    match is_holder(contenders, lock, record) {
-        true => {
-            let (key, token) = (record.key.clone(), record.create_revision);
-            done(Reply::Granted { key, token }, Note::Kept)
-        }
-        false => Executed {
+    if is_holder(contenders, lock, record) {
+        let (key, token) = (record.key.clone(), record.create_revision);
+        done(Reply::Granted { key, token }, Note::Kept)
+    } else {
+        Executed {
             outcome: Outcome::Waiting(contenders.candidates.wait_of(Ticket::of(record, lock))),
             note: Note::Kept,
-        },
+        }
     }
 }
 
@@ -600,9 +604,10 @@ pub(crate) fn handle_retry(
         return;
     }
     if let Some((companion, before)) = companions(contenders, &record.key).find_map(noted) {
-        let request = match is_holder(contenders, lock, record) {
-            true => 0,
-            false => request,
+        let request = if is_holder(contenders, lock, record) {
+            0
+        } else {
+            request
         };
         let campaign = Campaign { request, ..before };
         put_companion(context, companion, &campaign, record.lease);

@@ -279,9 +279,10 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &By
             );
         }
         Step::StepDown(id) => {
-            let index = match version < SLOT_MOVES_SINCE {
-                true => v7::next_to_give_up(&pool.members[id]),
-                false => pool.members[id].next_to_give_up(),
+            let index = if version < SLOT_MOVES_SINCE {
+                v7::next_to_give_up(&pool.members[id])
+            } else {
+                pool.members[id].next_to_give_up()
             };
             let owner = index.and_then(|index| contenders.first(&slot_name(name, index)));
             let owner = owner.expect("the slot is owned");

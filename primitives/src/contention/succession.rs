@@ -103,9 +103,10 @@ impl Contenders {
 
     /// The priority with which a candidate waits.
     fn priority(&self, name: &[u8], campaign: &Campaign) -> u32 {
-        match is_penalized(self.instances.of(name), campaign.instance) {
-            true => planted!(KeepPriorityOnTheBench, campaign.priority, 0),
-            false => campaign.priority,
+        if is_penalized(self.instances.of(name), campaign.instance) {
+            planted!(KeepPriorityOnTheBench, campaign.priority, 0)
+        } else {
+            campaign.priority
         }
     }
 

@@ -50,9 +50,10 @@ pub fn more_dates(
         return None;
     }
     let known_ms = known_ms(schedule, wall_ms);
-    let missed = match schedule.skips_missed {
-        true => calendar.last_up_to(wall_ms, known_ms),
-        false => None,
+    let missed = if schedule.skips_missed {
+        calendar.last_up_to(wall_ms, known_ms)
+    } else {
+        None
     };
     let missed = missed.filter(|missed| *missed > known_ms);
     let skipped = missed

@@ -175,12 +175,13 @@ impl<'a, 'b> Commands<'a, 'b> {
     }
 
     fn job(&self, new: NewJob, growth: &Growth) -> Job {
-        let new = match planted!(HalveTheDelay) {
-            true => NewJob {
+        let new = if planted!(HalveTheDelay) {
+            NewJob {
                 delay_ms: new.delay_ms / 2,
                 ..new
-            },
-            false => new,
+            }
+        } else {
+            new
         };
         let now = self.context.now();
         let queue = self
@@ -203,9 +204,10 @@ impl<'a, 'b> Commands<'a, 'b> {
             attempt_timeout_ms: new.attempt_timeout_ms,
             result_kept_ms: new.result_kept_ms,
             scheduled_ms: growth.scheduled_ms,
-            schedule: match self.context.has_history() {
-                true => growth.schedule.clone(),
-                false => String::new(),
+            schedule: if self.context.has_history() {
+                growth.schedule.clone()
+            } else {
+                String::new()
             },
             batch: new.batch,
             even_if_failed: new.even_if_failed && !new.after.is_empty(),

@@ -47,12 +47,13 @@ pub(super) fn record_failure(recorder: &mut Recorder<'_>, number: JobNumber, cha
         detail: after.error,
         ..attempt(recorder.sessions, (number, &job), &before, session)
     };
-    match has_died {
-        true => recorder.record(
+    if has_died {
+        recorder.record(
             category_of(recorder.records, &job),
             ended(failed, &job, "died"),
-        ),
-        false => recorder.record(Category::Attempts, failed),
+        );
+    } else {
+        recorder.record(Category::Attempts, failed);
     }
 }
 
@@ -246,9 +247,10 @@ fn ended(event: Event, job: &Job, action: &str) -> Event {
 
 fn put(name: &str, schedule: &JobSchedule, numbers: &Numbers) -> Event {
     let replaces = schedule.job.as_ref().is_some_and(|job| job.replace);
-    let run = match numbers.known.is_empty() || replaces {
-        true => event(Subject::Schedule, name, "enqueued"),
-        false => skipped(name, "an earlier job still had its key"),
+    let run = if numbers.known.is_empty() || replaces {
+        event(Subject::Schedule, name, "enqueued")
+    } else {
+        skipped(name, "an earlier job still had its key")
     };
     let jobs = numbers.all.clone();
     Event { jobs, ..run }
@@ -272,9 +274,10 @@ fn category_of(records: &Records, job: &Job) -> Category {
 
 fn runs_of(schedule: &JobSchedule) -> Category {
     let next_ms = schedule.dates.first().copied().unwrap_or(u64::MAX);
-    match next_ms.saturating_sub(schedule.reached_ms) < FREQUENT_MS {
-        true => Category::FrequentRuns,
-        false => Category::Runs,
+    if next_ms.saturating_sub(schedule.reached_ms) < FREQUENT_MS {
+        Category::FrequentRuns
+    } else {
+        Category::Runs
     }
 }
 

@@ -64,8 +64,9 @@ pub(super) fn is_suspect_v7(job: &Job, state: &JobState) -> bool {
 /// A job that has lost its worker is a suspect if its next attempt is at least its third, or its last.
 /// Returns when that mark lapses, which is ten minutes after the job is due; 0 for no mark.
 pub(super) fn suspect_until_v8((attempts, attempts_max): (u32, u32), due: LogTime) -> LogTime {
-    match attempts.saturating_add(1) >= attempts_max.min(3) {
-        true => due.saturating_add(10 * 60_000),
-        false => 0,
+    if attempts.saturating_add(1) >= attempts_max.min(3) {
+        due.saturating_add(10 * 60_000)
+    } else {
+        0
     }
 }

@@ -33,9 +33,10 @@ impl Bucket {
     pub(super) fn of(policy: QueuePolicy) -> Option<Self> {
         let rate = Some(u64::from(policy.rate_max())).filter(|rate| *rate != 0)?;
         let period_ms = or(policy.rate_period_ms(), 1_000);
-        let late = match period_ms > rate * SLOW_MS {
-            true => 0,
-            false => (rate * LATE_MS).div_ceil(period_ms),
+        let late = if period_ms > rate * SLOW_MS {
+            0
+        } else {
+            (rate * LATE_MS).div_ceil(period_ms)
         };
         Some(Self {
             period_ms,

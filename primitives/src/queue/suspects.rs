@@ -161,9 +161,10 @@ pub(super) fn describe_attempt(
 ) {
     job.last_attempt = state.attempts >= attempts_max(job, settings) && state.restart.is_none();
     job.suspect_limit = limit(state);
-    job.suspect = match apply_version >= SUSPECTS_SINCE {
-        true => job.suspect_limit != 0,
-        false => legacy::is_suspect_v7(job, state),
+    job.suspect = if apply_version >= SUSPECTS_SINCE {
+        job.suspect_limit != 0
+    } else {
+        legacy::is_suspect_v7(job, state)
     };
 }
 

@@ -110,9 +110,10 @@ impl World {
                     max,
                     bound: is_bound,
                 });
-                let expected = match is_within {
-                    true => Ok(sum),
-                    false => Err(Rejection::OutOfBounds { value }),
+                let expected = if is_within {
+                    Ok(sum)
+                } else {
+                    Err(Rejection::OutOfBounds { value })
                 };
                 self.write(name, id, is_bound, add, expected);
             }
@@ -122,9 +123,10 @@ impl World {
                     expected,
                     bound: is_bound,
                 });
-                let outcome = match expected.is_none_or(|expected| expected == value) {
-                    true => Ok(new),
-                    false => Err(Rejection::NotExpected { value }),
+                let outcome = if expected.is_none_or(|expected| expected == value) {
+                    Ok(new)
+                } else {
+                    Err(Rejection::NotExpected { value })
                 };
                 self.write(name, id, is_bound, set, outcome);
             }

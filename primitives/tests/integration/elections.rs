@@ -464,9 +464,10 @@ impl World {
             mine.value = value_of(value);
             mine.proclaimed = revision;
         }
-        let result = match leads {
-            true => Ok(Reply::Proclaimed),
-            false => Err(self.not_holder(who, token)),
+        let result = if leads {
+            Ok(Reply::Proclaimed)
+        } else {
+            Err(self.not_holder(who, token))
         };
         let result = Some(result);
         (
@@ -658,18 +659,17 @@ impl World {
 
     fn end(&mut self, session: usize, expires: bool) -> (Step, Expected) {
         let id = self.sessions[session];
-        let (step, reason) = match expires {
-            true => (self.driver.expire(id), EndReason::Expired),
-            false => {
-                let close = CloseSession {
-                    session_id: id.0,
-                    attachment: 0,
-                };
-                (
-                    self.driver.run(Body::CloseSession(close)),
-                    EndReason::Closed,
-                )
-            }
+        let (step, reason) = if expires {
+            (self.driver.expire(id), EndReason::Expired)
+        } else {
+            let close = CloseSession {
+                session_id: id.0,
+                attachment: 0,
+            };
+            (
+                self.driver.run(Body::CloseSession(close)),
+                EndReason::Closed,
+            )
         };
         let gone = self.places.iter().filter(|place| place.session == Some(id));
         let expected = Expected {

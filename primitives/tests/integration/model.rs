@@ -565,9 +565,10 @@ impl Model {
         match self.places.iter_mut().find(|there| there.key == place.key) {
             Some(there) => {
                 // A contender that overwrites a lock delay gets a new token.
-                let token = match there.is_delay() && !place.is_delay() {
-                    true => place.token,
-                    false => there.token,
+                let token = if there.is_delay() && !place.is_delay() {
+                    place.token
+                } else {
+                    there.token
                 };
                 *there = Waiter { token, ..place }
             }
@@ -1051,9 +1052,10 @@ impl World {
             .filter(|p| self.model.holds(p));
         let held: BTreeSet<_> = held
             .map(|p| {
-                let entries = match p.is_native {
-                    true => p.requests.clone(),
-                    false => vec![0],
+                let entries = if p.is_native {
+                    p.requests.clone()
+                } else {
+                    vec![0]
                 };
                 (Bytes::from(p.key.clone()), p.token, entries)
             })

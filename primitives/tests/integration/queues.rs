@@ -311,9 +311,10 @@ impl World {
         self.totals(queue).failed += 1;
         self.jobs[at].is_suspect = false;
         let delay_ms = delay_ms.unwrap_or(BACKOFF_MS << (attempts - 1));
-        match attempts >= ATTEMPTS_MAX {
-            true => self.die(at),
-            false => self.jobs[at].status = Status::Waits(self.after(delay_ms)),
+        if attempts >= ATTEMPTS_MAX {
+            self.die(at);
+        } else {
+            self.jobs[at].status = Status::Waits(self.after(delay_ms));
         }
     }
 
@@ -454,12 +455,13 @@ impl World {
                 return Err(Rejection::Full(queue.to_owned()));
             }
             self.newest += 1;
-            let (status, expires) = match new.has_due_time && new.delay_ms != 0 {
-                true => (Status::Due(self.driver.now + new.delay_ms), u64::MAX),
-                false => (
+            let (status, expires) = if new.has_due_time && new.delay_ms != 0 {
+                (Status::Due(self.driver.now + new.delay_ms), u64::MAX)
+            } else {
+                (
                     Status::Waits(self.after(new.delay_ms)),
                     self.after(new.delay_ms + WAITING_MS_MAX),
-                ),
+                )
             };
             self.jobs.push(Job {
                 number: self.newest,
@@ -665,9 +667,10 @@ impl World {
                 self.totals(queue).done += 1;
                 self.keep(queue, number, Some(result(number)));
                 let JobSpec { key, keeps_key, .. } = self.jobs[at].new;
-                match key != 0 && keeps_key {
-                    true => self.jobs[at].status = Status::Done(self.after(KEY_KEPT_MS)),
-                    false => drop(self.jobs.remove(at)),
+                if key != 0 && keeps_key {
+                    self.jobs[at].status = Status::Done(self.after(KEY_KEPT_MS));
+                } else {
+                    self.jobs.remove(at);
                 }
             }
             End::Failed(delay_ms) => self.fail(at, delay_ms),
@@ -892,9 +895,10 @@ fn schema(queue: &str, new: JobSpec, now: u64) -> NewJob {
         headers: Vec::new(),
         priority: new.priority,
         delay_ms: if new.has_due_time { 0 } else { new.delay_ms },
-        due_ms: match new.has_due_time && new.delay_ms != 0 {
-            true => EPOCH_MS + now + new.delay_ms,
-            false => 0,
+        due_ms: if new.has_due_time && new.delay_ms != 0 {
+            EPOCH_MS + now + new.delay_ms
+        } else {
+            0
         },
         group: name(new.group),
         key: name(new.key),

@@ -48,9 +48,12 @@ impl Model {
 
     fn run(&mut self, session: SessionId, command: Command, now: u64) -> Result<Reply, Rejection> {
         let safe_point = self.safe_point;
-        let readable = |at| match at < safe_point {
-            true => Err(Rejection::TooOld { safe_point }),
-            false => Ok(at),
+        let readable = |at| {
+            if at < safe_point {
+                Err(Rejection::TooOld { safe_point })
+            } else {
+                Ok(at)
+            }
         };
         Ok(Reply::At(match command {
             Command::StartPin(at) => *self

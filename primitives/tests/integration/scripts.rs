@@ -604,9 +604,10 @@ impl Script {
                 for Waiting { contends, request } in waiting {
                     let owner = with_owner(&contends.owner);
                     let (lock, token) = (contends.lock, contends.token);
-                    let verb = match contends.is_candidate {
-                        true => "campaigns for",
-                        false => "waits for",
+                    let verb = if contends.is_candidate {
+                        "campaigns for"
+                    } else {
+                        "waits for"
                     };
                     writeln!(
                         out,

@@ -124,9 +124,10 @@ impl Model {
     }
 
     fn leave(&mut self, session: SessionId, drain: bool) {
-        match drain {
-            true => drop(self.draining.insert(session)),
-            false => self.forget(session),
+        if drain {
+            self.draining.insert(session);
+        } else {
+            self.forget(session);
         }
         self.run(Command::SlotsLeave(SlotsLeave {
             name: NAME.to_owned(),

@@ -128,9 +128,10 @@ async fn serve_one(
     let from = acceptor::address(&stream);
     let opening = Arc::clone(&acceptor);
     let opening = async move { opening.open(stream).await };
-    let opened = match acceptor.has_tls() {
-        true => Box::pin(worker::run(opening)).await,
-        false => Box::pin(opening).await,
+    let opened = if acceptor.has_tls() {
+        Box::pin(worker::run(opening)).await
+    } else {
+        Box::pin(opening).await
     };
     let Some(stream) = opened else {
         return;

@@ -209,11 +209,12 @@ impl Etcd {
                 let target = request.target();
                 let work = pin!(work(request));
                 let work = pin!(self.measure((method, &target), work));
-                match method.may_wait() {
+                if method.may_wait() {
                     // Dropping the call withdraws it, so it has no effect.
-                    true => (caller::while_logged_in(self, work).await)
-                        .unwrap_or(Err(Error::Api(ApiError::Denied(Denied::LoginOver)))),
-                    false => work.await,
+                    (caller::while_logged_in(self, work).await)
+                        .unwrap_or(Err(Error::Api(ApiError::Denied(Denied::LoginOver))))
+                } else {
+                    work.await
                 }
             }
             Err(error) => Err(error),
@@ -309,9 +310,10 @@ impl Etcd {
         if (is_stream || is_starting) && self.wait_for_leader().await {
             return Ok(());
         }
-        match is_stream && is_starting {
-            true => Err(Error::Behind),
-            false => Err(Error::NoLeader),
+        if is_stream && is_starting {
+            Err(Error::Behind)
+        } else {
+            Err(Error::NoLeader)
         }
     }
 

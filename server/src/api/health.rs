@@ -51,11 +51,12 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let changes = WatchStream::new(self.serves.clone()).map(status);
-        let statuses = match is_known(&request) {
-            true => changes.left_stream(),
-            false => stream::iter([ServingStatus::ServiceUnknown])
+        let statuses = if is_known(&request) {
+            changes.left_stream()
+        } else {
+            stream::iter([ServingStatus::ServiceUnknown])
                 .chain(changes.filter_map(async |_| None))
-                .right_stream(),
+                .right_stream()
         };
         let statuses = statuses.map(|status| Ok(response(status)));
         Ok(Response::new(Box::pin(statuses)))
@@ -105,9 +106,10 @@ fn is_known(request: &Request<HealthCheckRequest>) -> bool {
 }
 
 fn status(serves: bool) -> ServingStatus {
-    match serves {
-        true => ServingStatus::Serving,
-        false => ServingStatus::NotServing,
+    if serves {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
     }
 }
 

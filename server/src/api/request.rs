@@ -83,9 +83,10 @@ impl GrpcHandler {
         // tonic would wait for the end of the body, and a client could keep the reservation that way.
         let body = Body::new(axum::body::Body::from(reader.into_buffered()));
         let response = (self.services).handle(Request::from_parts(head, body));
-        match bytes > INLINE_BYTES_MAX {
-            true => caller::on_worker(response).await,
-            false => response.await,
+        if bytes > INLINE_BYTES_MAX {
+            caller::on_worker(response).await
+        } else {
+            response.await
         }
     }
 

@@ -199,17 +199,19 @@ fn is_native(request: &Request<Body>) -> bool {
 
 /// The response to a call whose caller could not be identified.
 fn rejection(context: &ServiceContext, request: &Request<Body>, error: ApiError) -> Response<Body> {
-    match is_native(request) {
-        true => context.status_of(error).into_http(),
-        false => status::Error::from(error).into_status().into_http(),
+    if is_native(request) {
+        context.status_of(error).into_http()
+    } else {
+        status::Error::from(error).into_status().into_http()
     }
 }
 
 /// The status of a call that failed before it reached its service.
 pub(crate) fn status_for(is_native: bool, failure: Failure) -> Status {
-    match is_native {
-        true => ApiError::from(failure).into_status(None),
-        false => status::Error::from(ApiError::from(failure)).into_status(),
+    if is_native {
+        ApiError::from(failure).into_status(None)
+    } else {
+        status::Error::from(ApiError::from(failure)).into_status()
     }
 }
 

@@ -20,12 +20,14 @@ pub(super) fn is_over(context: &ServiceContext) -> bool {
 /// Waits until the member serves clients. Fails with a retryable error if that takes too long.
 pub(super) async fn hold(context: &ServiceContext, is_native: bool) -> Result<(), ApiError> {
     // etcd's clients do not retry writes. Native ones do, and are better off at another member.
-    let within = match is_native && context.handle.status().roster.seats.len() > 1 {
-        true => Duration::ZERO,
-        false => LEADER_WITHIN,
+    let within = if is_native && context.handle.status().roster.seats.len() > 1 {
+        Duration::ZERO
+    } else {
+        LEADER_WITHIN
     };
-    match context.wait_until(within, || is_over(context)).await {
-        true => Ok(()),
-        false => Err(ApiError::CatchingUp),
+    if context.wait_until(within, || is_over(context)).await {
+        Ok(())
+    } else {
+        Err(ApiError::CatchingUp)
     }
 }

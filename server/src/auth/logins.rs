@@ -99,12 +99,13 @@ impl Logins {
                     Some(issued_ms) => ttl.renew(&login.user, issued_ms, now_ms()),
                     None => apply_version < TOKEN_ISSUE_TIME_SINCE,
                 });
-                match is_valid {
-                    true => Ok(Identity {
+                if is_valid {
+                    Ok(Identity {
                         key: Some(auth.key().clone()),
                         ..Caller::User(Arc::new(login)).into()
-                    }),
-                    false => Err("the token was not used within --auth-token-ttl".to_owned()),
+                    })
+                } else {
+                    Err("the token was not used within --auth-token-ttl".to_owned())
                 }
             }
             (None, Some(jwt)) => jwt.login(token),

@@ -132,9 +132,10 @@ impl Url {
 
     /// The host name or IP address; an IPv6 address has no brackets here.
     pub fn host(&self) -> &str {
-        match self.is_socket {
-            true => "localhost",
-            false => self.host.trim_start_matches('[').trim_end_matches(']'),
+        if self.is_socket {
+            "localhost"
+        } else {
+            self.host.trim_start_matches('[').trim_end_matches(']')
         }
     }
 

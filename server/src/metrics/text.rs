@@ -60,9 +60,10 @@ impl Page {
             .iter()
             .map(|(key, value)| format!("{key}=\"{}\"", escape(value)))
             .collect();
-        let labels = match labels.is_empty() {
-            true => String::new(),
-            false => format!("{{{}}}", labels.join(",")),
+        let labels = if labels.is_empty() {
+            String::new()
+        } else {
+            format!("{{{}}}", labels.join(","))
         };
         writeln!(self.text, "{name}{labels} {value}").expect("cannot fail");
     }

@@ -64,9 +64,10 @@ impl IdleTimer {
             return Ok(());
         }
         while self.timer.as_mut().poll(context).is_ready() {
-            self.looks = match std::mem::take(&mut self.is_broken) {
-                true => 0,
-                false => self.looks + 1,
+            self.looks = if std::mem::take(&mut self.is_broken) {
+                0
+            } else {
+                self.looks + 1
             };
             if self.looks == CHECKS_PER_TIMEOUT {
                 return Err(io::ErrorKind::TimedOut.into());

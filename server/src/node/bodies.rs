@@ -180,9 +180,10 @@ impl Bodies {
                 }
             }
         }
-        match incoming.has_unreadable {
-            true => Err(FetchError::Unreadable),
-            false => Ok(()),
+        if incoming.has_unreadable {
+            Err(FetchError::Unreadable)
+        } else {
+            Ok(())
         }
     }
 

@@ -81,9 +81,10 @@ pub(crate) async fn while_logged_in<F: Future>(
     let mut expiry = left.map(|left| Box::pin(time::sleep(left)));
     poll_fn(|context| {
         expiry.take_if(|expiry| expiry.as_mut().poll(context).is_ready());
-        match is_invalid() {
-            true => Poll::Ready(Err(ApiError::LoginEnded)),
-            false => work.as_mut().poll(context).map(Ok),
+        if is_invalid() {
+            Poll::Ready(Err(ApiError::LoginEnded))
+        } else {
+            work.as_mut().poll(context).map(Ok)
         }
     })
     .await

@@ -216,9 +216,10 @@ impl ServiceContext {
         command: Guarded,
         renews: Option<SessionId>,
     ) -> impl Future<Output = Result<Answer, ApiError>> {
-        let request = match command.command.frees() {
-            true => Request::PriorityCommand,
-            false => Request::Command,
+        let request = if command.command.frees() {
+            Request::PriorityCommand
+        } else {
+            Request::Command
         };
         let flow = command.command.flow();
         let body = coordinator::command(command);
@@ -315,9 +316,10 @@ impl ServiceContext {
                 body: AnswerBody::Machine(Err(rejection)),
                 has_waited,
                 ..
-            } => Err(match has_waited {
-                true => ApiError::WaitEnded(rejection),
-                false => ApiError::Rejected(rejection),
+            } => Err(if has_waited {
+                ApiError::WaitEnded(rejection)
+            } else {
+                ApiError::Rejected(rejection)
             }),
             Answer {
                 body:

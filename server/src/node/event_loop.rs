@@ -64,9 +64,10 @@ pub(crate) async fn run(
             for _ in 0..YIELDS_AFTER_SEND {
                 task::yield_now().await;
             }
-            match node.has_arrived() || save.bytes() > INLINE_SAVE_BYTES_MAX {
-                true => wal_writer.save(save),
-                false => node.saved(timer.run(save))?,
+            if node.has_arrived() || save.bytes() > INLINE_SAVE_BYTES_MAX {
+                wal_writer.save(save);
+            } else {
+                node.saved(timer.run(save))?;
             }
         }
         if node.finish_turn()? == Progress::Stopped {

@@ -99,10 +99,11 @@ async fn read(
             filter: Filter::default(),
             limit: usize::MAX,
         };
-        let response = match records.is_empty() {
-            true => context.read(query).await?,
+        let response = if records.is_empty() {
+            context.read(query).await?
+        } else {
             // The revision is confirmed, so a local read is enough.
-            false => context.read_local(query).await?,
+            context.read_local(query).await?
         };
         let AnswerBody::Range(Ok(piece)) = response.body else {
             return Err(UNEXPECTED_RESPONSE);

@@ -54,10 +54,12 @@ pub(crate) fn checked(mut schedule: JobSchedule, now_ms: u64) -> Result<JobSched
     if let Some(translated) = translate(&written).map_err(|why| wrong(&why))? {
         schedule.cron_as_written = std::mem::replace(&mut schedule.cron, translated);
     }
-    match calendar(&schedule)?.after(now_ms, 1).is_empty() {
-        true if schedule.every_ms == 0 => Err(wrong("matches no time in the future")),
-        true => Err(ApiError::Wrong("every_ms: too large".to_owned())),
-        false => Ok(schedule),
+    if !calendar(&schedule)?.after(now_ms, 1).is_empty() {
+        Ok(schedule)
+    } else if schedule.every_ms == 0 {
+        Err(wrong("matches no time in the future"))
+    } else {
+        Err(ApiError::Wrong("every_ms: too large".to_owned()))
     }
 }
 

@@ -70,12 +70,13 @@ impl WalWriter {
     /// Returns the result of a finished save. Blocks once the save has exceeded [`SAVE_OVERLAP_MAX`].
     pub(crate) fn saved(&mut self) -> Option<Saved<FileDisk>> {
         let is_late = self.since?.elapsed() > SAVE_OVERLAP_MAX;
-        let saved = match is_late {
-            true => Some(self.from.recv().expect(LIVES)),
-            false => match self.from.try_recv() {
+        let saved = if is_late {
+            Some(self.from.recv().expect(LIVES))
+        } else {
+            match self.from.try_recv() {
                 Err(TryRecvError::Disconnected) => panic!("{LIVES}"),
                 saved => saved.ok(),
-            },
+            }
         };
         self.since = self.since.filter(|_| saved.is_none());
         saved

@@ -73,9 +73,10 @@ async fn keep_link(peers: Arc<Peers>, peer: NodeId, handle: Handle<Coordinator>)
         if pause < PAUSE_MAX && failure.is_some_and(|it| it.finds_no_process()) {
             handle.peer_died(peer);
         }
-        pause = match began.elapsed() > PAUSE_MAX {
-            true => PAUSE_MIN,
-            false => (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX),
+        pause = if began.elapsed() > PAUSE_MAX {
+            PAUSE_MIN
+        } else {
+            (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX)
         };
         time::sleep(pause).await;
     }

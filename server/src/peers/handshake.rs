@@ -199,9 +199,10 @@ impl Peers {
     /// The random ID of a member's process, which changes at each start. For a peer, it is that of
     /// the process that last responded.
     pub(crate) fn boot_of(&self, member: NodeId) -> Option<u64> {
-        match member.0 == self.greeting.node {
-            true => Some(self.greeting.boot),
-            false => self.boots().get(&member).copied(),
+        if member.0 == self.greeting.node {
+            Some(self.greeting.boot)
+        } else {
+            self.boots().get(&member).copied()
         }
     }
 

@@ -184,9 +184,12 @@ async fn import(
 ) -> Result<Importer, FetchError> {
     let written = task::spawn_blocking(move || write(&mut importer).map(|()| importer));
     let written = written.await.map_err(|_| FetchError::Ending)?;
-    written.map_err(|error| match is_full(&error) {
-        true => FetchError::Full,
-        false => FetchError::Disk(error),
+    written.map_err(|error| {
+        if is_full(&error) {
+            FetchError::Full
+        } else {
+            FetchError::Disk(error)
+        }
     })
 }
 

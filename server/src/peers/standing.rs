@@ -52,10 +52,12 @@ pub(crate) fn read(frame: PeerFrame) -> Result<Presence, LinkError> {
             node: NodeId(greeting.node),
             process,
             list,
-            leader: match frame.has_leader {
-                true if roster.is_voter(NodeId(greeting.node)) => Leader::Reported,
-                false if is_current => Leader::Absent,
-                _ => Leader::Presumed,
+            leader: if frame.has_leader && roster.is_voter(NodeId(greeting.node)) {
+                Leader::Reported
+            } else if !frame.has_leader && is_current {
+                Leader::Absent
+            } else {
+                Leader::Presumed
             },
             roster,
             voters_needed: standing.voters_needed as usize,

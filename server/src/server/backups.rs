@@ -99,9 +99,12 @@ impl Backups {
             self.check_room(&context.settings.data_dir, export.bytes(), saved)?;
         }
         let rate = context.settings.extra.transfer_bytes_per_second;
-        let put = |pages: Vec<u8>| match context.pending_cleanup.is_closed() {
-            true => Err(io::Error::other("the server is stopping")),
-            false => draft.writer().write_all(&pages),
+        let put = |pages: Vec<u8>| {
+            if context.pending_cleanup.is_closed() {
+                Err(io::Error::other("the server is stopping"))
+            } else {
+                draft.writer().write_all(&pages)
+            }
         };
         let hash = export.write(rate, |some| bodies.read(some), put)?;
         // Completing and checking an upload can take minutes, and needs no copy of the state.

@@ -50,10 +50,12 @@ pub(crate) fn bind_all(addresses: &[Address]) -> Result<Vec<(Bound, TlsMode)>, S
         let other = address.clone().with_tls(!address.is_tls());
         let is_chosen_later = address.url().is_some_and(|url| url.port() == 0);
         let is_first = !addresses[..index].contains(&other);
-        let mode = match address.is_tls() {
-            _ if addresses.contains(&other) && !is_chosen_later => TlsMode::Both,
-            true => TlsMode::Tls,
-            false => TlsMode::Plain,
+        let mode = if addresses.contains(&other) && !is_chosen_later {
+            TlsMode::Both
+        } else if address.is_tls() {
+            TlsMode::Tls
+        } else {
+            TlsMode::Plain
         };
         if is_first || is_chosen_later {
             bound.push((net::bind(address)?, mode));

@@ -27,12 +27,13 @@ pub(super) async fn warn_while_short(context: Arc<ServiceContext>) {
     loop {
         time::sleep(CHECK_EVERY).await;
         let notices = context.space_notices();
-        logged.retain(
-            |known, at| match notices.iter().any(|it| subject(it) == *known) {
-                true => at.elapsed() < WARN_EVERY,
-                false => at.elapsed() < WARN_ANEW_AFTER,
-            },
-        );
+        logged.retain(|known, at| {
+            if notices.iter().any(|it| subject(it) == *known) {
+                at.elapsed() < WARN_EVERY
+            } else {
+                at.elapsed() < WARN_ANEW_AFTER
+            }
+        });
         // The leader logs a compaction as it proposes it.
         for notice in notices.iter().filter(|it| it.kind != "history") {
             if !logged.contains_key(&subject(notice)) && context.handle.knows_users() {

@@ -79,15 +79,17 @@ pub(crate) fn lacking_bytes(data_dir: &Path) -> io::Result<u64> {
     let packs = data_dir.join(PAYLOADS);
     let state = bytes_in(&data_dir.join(CHECKPOINTS))? + bytes_in(&data_dir.join(LOG))?;
     let lacks = |path, bytes: u64| Volume::of(path).map(|it| bytes.saturating_sub(it.free_bytes));
-    match packs.exists() && packs.metadata()?.dev() != data_dir.metadata()?.dev() {
-        true => Ok(lacks(data_dir, state)? + lacks(&packs, bytes_in(&packs)?)?),
-        false => lacks(data_dir, state + bytes_in(&packs)?),
+    if packs.exists() && packs.metadata()?.dev() != data_dir.metadata()?.dev() {
+        Ok(lacks(data_dir, state)? + lacks(&packs, bytes_in(&packs)?)?)
+    } else {
+        lacks(data_dir, state + bytes_in(&packs)?)
     }
 }
 
 fn bytes_in(path: &Path) -> io::Result<u64> {
-    match path.is_dir() {
-        true => fs::read_dir(path)?.map(|it| bytes_in(&it?.path())).sum(),
-        false => Ok(path.metadata().map_or(0, |it| it.blocks() * 512)),
+    if path.is_dir() {
+        fs::read_dir(path)?.map(|it| bytes_in(&it?.path())).sum()
+    } else {
+        Ok(path.metadata().map_or(0, |it| it.blocks() * 512))
     }
 }

@@ -116,14 +116,15 @@ pub fn check(options: &Options) -> Result<(), RestoreError> {
         Some(PAYLOADS) => payloads::exist(&path),
         _ => true,
     };
-    match fs::read_dir(&path)
+    if fs::read_dir(&path)
         .into_iter()
         .flatten()
         .flatten()
         .any(is_data)
     {
-        true => Err(RestoreError::NotEmpty { path }),
-        false => Ok(()),
+        Err(RestoreError::NotEmpty { path })
+    } else {
+        Ok(())
     }
 }
 
@@ -453,9 +454,10 @@ fn move_files(data_dir: &Path) -> io::Result<()> {
 }
 
 pub(super) fn remove(directory: &Path) -> io::Result<()> {
-    match directory.exists() {
-        true => fs::remove_dir_all(directory),
-        false => Ok(()),
+    if directory.exists() {
+        fs::remove_dir_all(directory)
+    } else {
+        Ok(())
     }
 }
 

@@ -201,9 +201,10 @@ impl Snapshot {
     /// The apply version of the cluster that saved it; `None` if that was etcd. Fails if this release
     /// does not support it.
     pub fn apply_version(&self) -> io::Result<Option<u32>> {
-        match first_format::is_one(&*self.file) {
-            true => Ok(Some(APPLY_VERSION_FIRST)),
-            false => import::apply_version(&bolt::Reader::open(&*self.file)?),
+        if first_format::is_one(&*self.file) {
+            Ok(Some(APPLY_VERSION_FIRST))
+        } else {
+            import::apply_version(&bolt::Reader::open(&*self.file)?)
         }
     }
 
@@ -263,18 +264,17 @@ impl Snapshot {
             }
             sink(record)
         };
-        let (origin, revision) = match first_format::is_one(&*self.file) {
-            true => (
+        let (origin, revision) = if first_format::is_one(&*self.file) {
+            (
                 Origin::Conclave,
                 first_format::read(&*self.file, &mut counting)?,
-            ),
-            false => {
-                let mut reader = bolt::Reader::open(&*self.file)?;
-                reader.read_bytes = Arc::clone(&self.read_bytes);
-                let found = import::read(&reader, &mut counting)?;
-                import::payloads(&reader, wanted, payloads)?;
-                found
-            }
+            )
+        } else {
+            let mut reader = bolt::Reader::open(&*self.file)?;
+            reader.read_bytes = Arc::clone(&self.read_bytes);
+            let found = import::read(&reader, &mut counting)?;
+            import::payloads(&reader, wanted, payloads)?;
+            found
         };
         Ok(Contents {
             origin,

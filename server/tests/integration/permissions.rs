@@ -533,16 +533,15 @@ impl Caller {
         // Only this method reports a rejection inside a response.
         let is_watch = method.full_name() == "etcdserverpb.Watch.Watch";
         let call = async {
-            match is_watch {
-                true => {
-                    let response: Option<WatchResponse> = self.first(method, request).await?;
-                    let reason = response.unwrap_or_default().cancel_reason;
-                    match reason.split_once("desc = ") {
-                        Some((_, text)) => Err(Status::unknown(text)),
-                        None => Ok(()),
-                    }
+            if is_watch {
+                let response: Option<WatchResponse> = self.first(method, request).await?;
+                let reason = response.unwrap_or_default().cancel_reason;
+                match reason.split_once("desc = ") {
+                    Some((_, text)) => Err(Status::unknown(text)),
+                    None => Ok(()),
                 }
-                false => self.first::<()>(method, request).await.map(drop),
+            } else {
+                self.first::<()>(method, request).await.map(drop)
             }
         };
         // An authorized call may block, for example waiting for a job.
@@ -591,16 +590,13 @@ impl Caller {
         let mut grpc = Grpc::new(self.client.channel.clone());
         grpc.ready().await.unwrap();
         let codec = ProstCodec::<DynamicMessage, A>::default();
-        let responses = match method.is_client_streaming() {
+        let responses = if method.is_client_streaming() {
             // Keep the stream open, as a real client does.
-            true => {
-                let requests = once(request).chain(pending());
-                grpc.streaming(self.with_token(requests), path, codec).await
-            }
-            false => {
-                grpc.streaming(self.with_token(once(request)), path, codec)
-                    .await
-            }
+            let requests = once(request).chain(pending());
+            grpc.streaming(self.with_token(requests), path, codec).await
+        } else {
+            grpc.streaming(self.with_token(once(request)), path, codec)
+                .await
         };
         responses?.into_inner().message().await
     }

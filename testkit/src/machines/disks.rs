@@ -62,9 +62,10 @@ impl Disks {
 
     /// Whether the data directory that the machine sees belongs to a member.
     pub fn has_member(&self) -> bool {
-        let disk = match self.is_mounted {
-            true => &self.volume,
-            false => &self.mount_point,
+        let disk = if self.is_mounted {
+            &self.volume
+        } else {
+            &self.mount_point
         };
         disk.join(DATA_DIR).join("members.json").exists()
     }

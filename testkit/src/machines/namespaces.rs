@@ -71,9 +71,10 @@ impl Namespaces {
         command.args(["timeout", "--signal=KILL", seconds]);
         let output = command.args(line).output().expect("nsenter starts");
         let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-        match output.status.success() {
-            true => Ok(text(&output.stdout)),
-            false => Err(format!("{line:?}: {}", text(&output.stderr))),
+        if output.status.success() {
+            Ok(text(&output.stdout))
+        } else {
+            Err(format!("{line:?}: {}", text(&output.stderr)))
         }
     }
 }

@@ -162,9 +162,10 @@ async fn open_for(client: &Client, what: &Hold<'_>) -> Result<Session, Failure> 
         ttl: what.ttl,
         ..SessionOptions::default()
     };
-    match what.rejoins {
-        true => open_when_available(client, options).await,
-        false => open_within(client, options, what.wait).await,
+    if what.rejoins {
+        open_when_available(client, options).await
+    } else {
+        open_within(client, options, what.wait).await
     }
 }
 
@@ -259,9 +260,10 @@ async fn supervise(held: Held, args: &[OsString], signals: &mut Signals) -> Resu
         }
         Outcome::Lost => (Ended::Lost(Ok(LOST)), LOST),
     };
-    Ok(match is_stopping {
-        true => Ended::Finally(Ok(code)),
-        false => ended,
+    Ok(if is_stopping {
+        Ended::Finally(Ok(code))
+    } else {
+        ended
     })
 }
 

@@ -98,9 +98,10 @@ async fn watch_over(
     let mut is_asked = false;
     let loss = loop {
         tokio::select! {
-            code = &mut finished => return Ok(match is_asked {
-                true => Outcome::SteppedDown(code?),
-                false => Outcome::Exited(code?),
+            code = &mut finished => return Ok(if is_asked {
+                Outcome::SteppedDown(code?)
+            } else {
+                Outcome::Exited(code?)
             }),
             () = asked_to_step_down(held), if !is_asked => {
                 is_asked = true;

@@ -22,9 +22,10 @@ pub(crate) fn suspend_all(commands: &[(Group, impl Fn() -> bool)]) {
         tracing::debug!(%error, "failed to suspend this process");
     }
     for (command, may_resume) in commands {
-        match may_resume() {
-            true => command.signal(Signal::CONT),
-            false => command.kill(),
+        if may_resume() {
+            command.signal(Signal::CONT);
+        } else {
+            command.kill();
         }
     }
 }

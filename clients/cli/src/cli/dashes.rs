@@ -108,9 +108,10 @@ fn tip(command: &Command, args: &[OsString], at: usize) -> Option<String> {
     {
         return None;
     }
-    let rest = match command.get_positionals().any(Arg::is_last_set) {
-        true => " -- COMMAND",
-        false => "",
+    let rest = if command.get_positionals().any(Arg::is_last_set) {
+        " -- COMMAND"
+    } else {
+        ""
     };
     Some(format!(
         "if '{word}' is not a flag, write '-- {word}{rest}' after all flags"

@@ -33,9 +33,10 @@ fn list(command: &Command, path: &str, facts: &mut BTreeSet<String>) {
 
 fn describe(arg: &Arg, name: &str, facts: &mut BTreeSet<String>) {
     let takes_values = arg.get_action().takes_values();
-    facts.insert(match takes_values {
-        true => format!("{name} takes a value"),
-        false => format!("{name} is a switch"),
+    facts.insert(if takes_values {
+        format!("{name} takes a value")
+    } else {
+        format!("{name} is a switch")
     });
     for value in arg.get_possible_values().iter().filter(|_| takes_values) {
         facts.extend((value.get_name_and_aliases()).map(|it| format!("{name} accepts {it}")));

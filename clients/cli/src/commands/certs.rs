@@ -185,8 +185,9 @@ fn advice(files: &Certificates, hosts: &[String]) -> String {
         client.cert.display(),
         client.key.display()
     );
-    match hosts.is_empty() {
-        true => clients,
-        false => servers + &clients,
+    if hosts.is_empty() {
+        clients
+    } else {
+        servers + &clients
     }
 }

@@ -47,9 +47,10 @@ pub(crate) async fn difference(client: &Client, probes: &[Readiness]) -> Option<
 async fn gather(client: &Client, probes: &[Readiness]) -> Vec<Evidence> {
     let ready = || probes.iter().filter(|it| it.result.is_ok());
     // Servers before 0.1.6 name their leader only in their status, which may need a login.
-    let statuses = match ready().count() > 1 && ready().any(|it| it.cluster_id.is_none()) {
-        true => client.status().await,
-        false => Vec::new(),
+    let statuses = if ready().count() > 1 && ready().any(|it| it.cluster_id.is_none()) {
+        client.status().await
+    } else {
+        Vec::new()
     };
     let evidence = |probe: &Readiness| {
         let server = statuses.iter().find(|it| it.endpoint == probe.endpoint);

@@ -211,9 +211,10 @@ async fn use_cluster(
         .collect();
     let endpoints = endpoints.join(",");
     let environment = environment(&endpoints, tls);
-    let _demo = match args.demo {
-        true => Some(demo::start(&client(&endpoints, tls)?).await?),
-        false => None,
+    let _demo = if args.demo {
+        Some(demo::start(&client(&endpoints, tls)?).await?)
+    } else {
+        None
     };
     output::text(&format!("ready endpoints={endpoints}\n"))?;
     if !args.command.is_empty() {
@@ -343,9 +344,10 @@ fn url(address: &str, tls: Option<&Tls>) -> String {
 }
 
 fn start(plan: &ServerSpec, members: &str, tls: Option<&Tls>) -> Result<Server, Failure> {
-    let more: &[&str] = match members.contains(',') {
-        true => &NOT_SHARED,
-        false => &[],
+    let more: &[&str] = if members.contains(',') {
+        &NOT_SHARED
+    } else {
+        &[]
     };
     let log = File::options().create(true).append(true).open(&plan.log)?;
     let mut child = Command::new(env::current_exe()?)

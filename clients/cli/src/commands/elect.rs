@@ -214,8 +214,9 @@ fn line(leader: &Leader) -> String {
 
 /// The suffix for a line if earlier changes may have been missed.
 fn gap(missed: bool) -> &'static str {
-    match missed {
-        true => "  (earlier changes were missed)",
-        false => "",
+    if missed {
+        "  (earlier changes were missed)"
+    } else {
+        ""
     }
 }

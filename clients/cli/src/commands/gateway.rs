@@ -134,12 +134,13 @@ async fn discover(args: &GatewayArgs, domain: &str) -> Result<Vec<Target>, Failu
             }
         }
     }
-    match verified.is_empty() {
-        true => Err(Failure::new(
+    if verified.is_empty() {
+        Err(Failure::new(
             UNREACHABLE,
             "none of the discovered servers could be verified",
-        )),
-        false => Ok(verified),
+        ))
+    } else {
+        Ok(verified)
     }
 }
 

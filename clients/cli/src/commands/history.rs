@@ -147,9 +147,10 @@ fn query(args: &HistoryArgs) -> Result<HistoryQuery, Failure> {
     query = since.into_iter().fold(query, HistoryQuery::since);
     query = until.into_iter().fold(query, HistoryQuery::until);
     query = args.by.iter().fold(query, HistoryQuery::by);
-    Ok(match args.calls {
-        true => query.calls_only(),
-        false => query,
+    Ok(if args.calls {
+        query.calls_only()
+    } else {
+        query
     })
 }
 

@@ -92,9 +92,10 @@ fn write_failure(error: Error) -> Failure {
 
 async fn next(args: NextArgs, global: &Global) -> Result<u8, Failure> {
     let guard = args.guard.grant()?;
-    let value = match args.value == "-" {
-        true => stdin()?,
-        false => args.value.into_vec(),
+    let value = if args.value == "-" {
+        stdin()?
+    } else {
+        args.value.into_vec()
     };
     let mut signals = Signals::new()?;
     let purpose = format!("sequence {}", args.name);
@@ -171,18 +172,20 @@ async fn txn(client: &Client, args: TxnArgs, format: Format) -> Result<u8, Failu
     let is_on_the_line = [&args.conditions, &args.then, &args.otherwise]
         .iter()
         .any(|texts| !texts.is_empty());
-    let txn = match is_on_the_line {
-        true => txn::of_args(&args)?,
-        false => txn::of_text(&stdin()?)?,
+    let txn = if is_on_the_line {
+        txn::of_args(&args)?
+    } else {
+        txn::of_text(&stdin()?)?
     };
     let kv = guarded(client.kv(), args.guard)?;
     let done = kv.txn(txn).await.map_err(write_failure)?;
     match format {
         Format::Json => output::json(&txn_json(&done))?,
         Format::Table => {
-            let verdict = match done.succeeded {
-                true => "the conditions held",
-                false => "the conditions did not hold",
+            let verdict = if done.succeeded {
+                "the conditions held"
+            } else {
+                "the conditions did not hold"
             };
             output::text(&format!("{verdict}, revision {}\n", done.revision))?;
             for result in &done.results {
@@ -274,10 +277,7 @@ fn put_of(args: PutArgs, value: Vec<u8>) -> Put {
     if args.keep_value {
         put = put.keep_value();
     }
-    match args.prev {
-        true => put.previous(),
-        false => put,
-    }
+    if args.prev { put.previous() } else { put }
 }
 
 fn get_of(args: &GetArgs) -> Get {
@@ -303,18 +303,16 @@ fn get_of(args: &GetArgs) -> Get {
     if args.count_only {
         get = get.count_only();
     }
-    match args.serializable {
-        true => get.serializable(),
-        false => get,
+    if args.serializable {
+        get.serializable()
+    } else {
+        get
     }
 }
 
 fn delete_of(args: &DelArgs) -> Delete {
     let delete = Delete::new(range_of(&args.keys));
-    match args.prev {
-        true => delete.previous(),
-        false => delete,
-    }
+    if args.prev { delete.previous() } else { delete }
 }
 
 /// Reads all of stdin. The server enforces the size limit.

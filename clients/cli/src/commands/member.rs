@@ -134,9 +134,10 @@ pub(crate) async fn add(
             format!("another member is named `{name}`: choose another name, or remove it");
         return Err(Failure::new(GENERAL, message));
     }
-    let mut added = match is_learner {
-        true => members.add_learner(url).await?,
-        false => members.add(url).await?,
+    let mut added = if is_learner {
+        members.add_learner(url).await?
+    } else {
+        members.add(url).await?
     };
     added.name = name.to_owned();
     Ok(added)

@@ -64,9 +64,10 @@ pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> 
         }
         QueueCommand::Nack(args) => {
             let ClaimArgs { number, token } = args.claim;
-            match args.dead {
-                true => queues.bury(number, token, &args.error).await?,
-                false => queues.nack(number, token, &args.error, args.delay).await?,
+            if args.dead {
+                queues.bury(number, token, &args.error).await?;
+            } else {
+                queues.nack(number, token, &args.error, args.delay).await?;
             }
         }
         QueueCommand::Extend(args) => {

@@ -34,9 +34,10 @@ pub(crate) async fn check(global: Global) -> Result<u8, Failure> {
     }
     let problems = split.into_iter().chain(servers.iter().filter_map(problem));
     let problems = Vec::from_iter(problems.chain(refusal_hint(&servers)));
-    match problems.is_empty() {
-        true => Ok(0),
-        false => Err(Failure::new(GENERAL, problems.join("; "))),
+    if problems.is_empty() {
+        Ok(0)
+    } else {
+        Err(Failure::new(GENERAL, problems.join("; ")))
     }
 }
 

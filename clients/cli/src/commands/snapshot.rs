@@ -253,9 +253,10 @@ async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
         .to_string(),
         Format::Table => format!("saved {} bytes to {name}", saved.bytes),
     } + "\n";
-    match is_stdout {
-        true => output::report_verbatim(&summary),
-        false => output::text(&summary)?,
+    if is_stdout {
+        output::report_verbatim(&summary);
+    } else {
+        output::text(&summary)?;
     }
     Ok(())
 }
@@ -269,9 +270,10 @@ async fn download(
     let client = connect(global)?;
     // A partitioned member would accept the call and then fail.
     client.find_leader().await;
-    let download = match args.allow_stale {
-        true => client.snapshot_allowing_stale().await,
-        false => client.snapshot().await,
+    let download = if args.allow_stale {
+        client.snapshot_allowing_stale().await
+    } else {
+        client.snapshot().await
     };
     let with_hint = |error| {
         let mut failure = Failure::from(error);
@@ -552,9 +554,10 @@ fn about<E: Error>(name: &str) -> impl Fn(E) -> Failure {
 
 /// Names a file, or the standard stream that `-` stands for.
 fn named_or(path: &Path, stream: &str) -> String {
-    match path == "-" {
-        true => stream.to_owned(),
-        false => named(path),
+    if path == "-" {
+        stream.to_owned()
+    } else {
+        named(path)
     }
 }
 

@@ -212,9 +212,10 @@ fn disk_note(status: &StatusResponse) -> Option<String> {
     );
     // Servers before 0.1.6 send no notices.
     if disk.is_short && status.space_notices.is_empty() {
-        note += match disk.is_full {
-            true => "; all queues are full, since the disk of some member nearly is",
-            false => "; the largest queues are full",
+        note += if disk.is_full {
+            "; all queues are full, since the disk of some member nearly is"
+        } else {
+            "; the largest queues are full"
         };
     }
     if disk.missing_bodies > 0 {
@@ -357,9 +358,10 @@ fn server_row(server: &ServerStatus, probe: &Readiness, all: &[&StatusResponse])
         Err(error) => {
             let role = match error {
                 Error::Unreachable { .. } | Error::OutcomeUnknown { .. } => {
-                    match readiness::has_responded(probe) {
-                        true => "unavailable",
-                        false => "unreachable",
+                    if readiness::has_responded(probe) {
+                        "unavailable"
+                    } else {
+                        "unreachable"
                     }
                 }
                 _ => "refuses",

@@ -137,9 +137,10 @@ async fn accept_clock(client: &Client, format: Format) -> Result<(), Failure> {
 }
 
 async fn raise(client: &Client, above: u64, force: bool, format: Format) -> Result<(), Failure> {
-    match force {
-        true => client.force_raise_timestamps(above).await?,
-        false => client.raise_timestamps(above).await?,
+    if force {
+        client.force_raise_timestamps(above).await?;
+    } else {
+        client.raise_timestamps(above).await?;
     }
     let value = json!({ "above": above.to_string() });
     let text = format!("timestamps are above {above} ({})", timestamp::date(above));

@@ -310,9 +310,10 @@ async fn enable_with_root(users: &Users, password: &str) -> Result<(), Failure> 
             // Only root may list the users.
             return users.list().await.map(drop);
         }
-        match users.list().await?.iter().any(|name| name == ROOT) {
-            true => users.change_password(ROOT, password).await?,
-            false => users.add(ROOT, Some(password)).await?,
+        if users.list().await?.iter().any(|name| name == ROOT) {
+            users.change_password(ROOT, password).await?;
+        } else {
+            users.add(ROOT, Some(password)).await?;
         }
         users.grant(ROOT, ROOT).await?;
         users.enable().await

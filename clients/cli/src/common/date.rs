@@ -146,13 +146,14 @@ fn abbreviated(date: DateTime, zone: &TimeZone, name: &str) -> Option<Timestamp>
 
 fn unambiguous(date: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
     let candidates = zone.to_ambiguous_timestamp(date);
-    match candidates.is_ambiguous() {
-        true => Err(
+    if candidates.is_ambiguous() {
+        Err(
             "this time is ambiguous or does not exist because of a clock change; add an offset \
              such as +01:00"
                 .to_owned(),
-        ),
-        false => candidates.unambiguous().map_err(|error| error.to_string()),
+        )
+    } else {
+        candidates.unambiguous().map_err(|error| error.to_string())
     }
 }
 

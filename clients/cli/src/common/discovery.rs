@@ -74,12 +74,13 @@ impl SrvArgs {
         }
         targets.sort_unstable();
         targets.dedup_by(|a, b| a.address == b.address);
-        match targets.is_empty() {
-            true => Err(failed(format!(
+        if targets.is_empty() {
+            Err(failed(format!(
                 "no SRV records found for {} or {}",
                 names[0].1, names[1].1
-            ))),
-            false => Ok(targets),
+            )))
+        } else {
+            Ok(targets)
         }
     }
 

@@ -13,9 +13,10 @@ static NAMESPACE: OnceLock<Option<String>> = OnceLock::new();
 
 /// Parses a namespace. Stray whitespace, as from a CRLF file, would silently select other keys.
 pub(crate) fn parse(text: &str) -> Result<String, &'static str> {
-    match text.trim() == text && !text.contains(char::is_control) {
-        true => Ok(text.to_owned()),
-        false => Err("it has surrounding spaces or a control character, such as a carriage return"),
+    if text.trim() == text && !text.contains(char::is_control) {
+        Ok(text.to_owned())
+    } else {
+        Err("it has surrounding spaces or a control character, such as a carriage return")
     }
 }
 

@@ -46,9 +46,10 @@ pub(crate) fn bytes(bytes: &[u8]) -> io::Result<()> {
 pub(crate) async fn unread() {
     let at_once = Timespec::default();
     // macOS ignores a descriptor without requested events, and reports a closed pipe as a hangup.
-    let (requested, closed) = match cfg!(target_os = "macos") {
-        true => (PollFlags::OUT, PollFlags::HUP),
-        false => (PollFlags::empty(), PollFlags::ERR),
+    let (requested, closed) = if cfg!(target_os = "macos") {
+        (PollFlags::OUT, PollFlags::HUP)
+    } else {
+        (PollFlags::empty(), PollFlags::ERR)
     };
     loop {
         let stdout = io::stdout();

@@ -10,16 +10,15 @@ use std::io::{self, IsTerminal as _};
 /// Reads a password from the terminal without echo, or else from the first line of stdin.
 pub(crate) fn password(prompt: &str) -> Result<String, Failure> {
     let stdin = io::stdin();
-    let shown = match stdin.is_terminal() {
-        true => {
-            output::report_verbatim(prompt);
-            let shown = tcgetattr(&stdin).map_err(io::Error::from)?;
-            let mut hidden = shown.clone();
-            hidden.local_modes.remove(LocalModes::ECHO);
-            tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(io::Error::from)?;
-            Some(shown)
-        }
-        false => None,
+    let shown = if stdin.is_terminal() {
+        output::report_verbatim(prompt);
+        let shown = tcgetattr(&stdin).map_err(io::Error::from)?;
+        let mut hidden = shown.clone();
+        hidden.local_modes.remove(LocalModes::ECHO);
+        tcsetattr(&stdin, OptionalActions::Flush, &hidden).map_err(io::Error::from)?;
+        Some(shown)
+    } else {
+        None
     };
     let mut line = String::new();
     let read = stdin.read_line(&mut line);

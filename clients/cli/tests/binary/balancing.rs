@@ -228,9 +228,10 @@ async fn no_instance_is_dropped_when_the_cluster_comes_back_restored_or_empty() 
         let is_restore = marker == "example/restored";
         let servers = &[&first, &second, &third][usize::from(is_restore)..];
         servers.iter().for_each(|it| it.signal(Signal::STOP));
-        match is_restore {
-            true => restore(&mut cluster).await,
-            false => recreate(&mut cluster).await,
+        if is_restore {
+            restore(&mut cluster).await;
+        } else {
+            recreate(&mut cluster).await;
         }
         keep_three(cluster.client(), marker).await;
         servers.iter().for_each(|it| it.signal(Signal::CONT));

@@ -59,10 +59,7 @@ fn start_with(
     let caps = (0..size).map(|node| Cap::new(&format!("{name}-{node}"), limit));
     let caps: Vec<_> = caps.collect::<Option<_>>().unwrap_or_default();
     let is_capped = !caps.is_empty();
-    let program = match is_capped {
-        true => Cap::program(),
-        false => server(),
-    };
+    let program = if is_capped { Cap::program() } else { server() };
     let environment = move |node: usize, command: &mut Command| {
         command.args(&flags).envs(variables.iter().copied());
         caps.get(node).inspect(|cap| cap.apply(command, &server()));

@@ -123,9 +123,10 @@ async fn a_stop_at_any_point_costs_no_job_its_last_attempt() {
         // The worker polls its stop whenever it wakes.
         let countdown = future::poll_fn(move |_| {
             polls_left -= 1;
-            match polls_left < 0 {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if polls_left < 0 {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         });
         let stop = async move {

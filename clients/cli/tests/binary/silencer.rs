@@ -99,9 +99,10 @@ impl Body for Gated {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        match self.is_silent.load(Ordering::Relaxed) {
-            true => Poll::Pending,
-            false => Pin::new(&mut self.body).poll_frame(context),
+        if self.is_silent.load(Ordering::Relaxed) {
+            Poll::Pending
+        } else {
+            Pin::new(&mut self.body).poll_frame(context)
         }
     }
 

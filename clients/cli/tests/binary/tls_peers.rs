@@ -39,9 +39,10 @@ impl BehindNat {
         let environment = move |_, command: &mut Command| {
             let mut is_peer_url = false;
             *command = with_arguments(command, |arg| {
-                match std::mem::replace(&mut is_peer_url, arg == "--listen-peer-urls") {
-                    true => arg.replace("http://127.0.0.1", "https://127.0.0.3"),
-                    false => arg.to_owned(),
+                if std::mem::replace(&mut is_peer_url, arg == "--listen-peer-urls") {
+                    arg.replace("http://127.0.0.1", "https://127.0.0.3")
+                } else {
+                    arg.to_owned()
                 }
             });
             command

@@ -157,9 +157,10 @@ pub fn generate(directory: &Path, name: &str, shape: &str) -> String {
     let certificates: Vec<_> = shape.split(" > ").collect();
     let (mut chain, mut trusted, mut issuer) = (String::new(), String::new(), None);
     for (depth, words) in certificates.iter().enumerate() {
-        let (file, subject) = match depth + 1 == certificates.len() {
-            true => (name.to_owned(), "root".to_owned()),
-            false => (format!("{name}-{depth}"), format!("ca-{name}-{depth}")),
+        let (file, subject) = if depth + 1 == certificates.len() {
+            (name.to_owned(), "root".to_owned())
+        } else {
+            (format!("{name}-{depth}"), format!("ca-{name}-{depth}"))
         };
         issue(
             directory,

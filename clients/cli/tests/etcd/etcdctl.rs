@@ -360,9 +360,12 @@ impl Shell {
         let urls: Vec<_> = self
             .endpoints
             .iter()
-            .map(|it| match it.contains("://") {
-                true => it.clone(),
-                false => format!("http://{it}"),
+            .map(|it| {
+                if it.contains("://") {
+                    it.clone()
+                } else {
+                    format!("http://{it}")
+                }
             })
             .collect();
         let mut line = line.replace("$urls", &urls.join(","));

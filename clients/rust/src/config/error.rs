@@ -95,9 +95,10 @@ pub(super) fn text(key: &[u8]) -> String {
     let mut text = String::new();
     for chunk in key.utf8_chunks() {
         for c in chunk.valid().chars() {
-            match c.is_control() {
-                true => text.extend(c.escape_default()),
-                false => text.push(c),
+            if c.is_control() {
+                text.extend(c.escape_default());
+            } else {
+                text.push(c);
             }
         }
         text.extend(chunk.invalid().escape_ascii().map(char::from));

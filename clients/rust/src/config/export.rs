@@ -38,9 +38,12 @@ impl Kv {
     ) -> Result<Export, ConfigError> {
         let prefix = prefix.into();
         let (mut entries, mut leased) = (Entries::new(), 0);
-        let add = |kv: KeyValue| match is_transient(&kv) {
-            false => drop(entries.insert(kv.key.slice(prefix.len()..), kv.value)),
-            true => leased += 1,
+        let add = |kv: KeyValue| {
+            if is_transient(&kv) {
+                leased += 1;
+            } else {
+                entries.insert(kv.key.slice(prefix.len()..), kv.value);
+            }
         };
         let revision = scan(self, &KeyRange::prefix(prefix.clone()), revision, add).await?;
         Ok(Export {

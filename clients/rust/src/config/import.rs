@@ -100,9 +100,10 @@ impl Kv {
             others,
             were_leased: BTreeSet::new(),
             is_in_steps: import.is_in_steps,
-            leased: match import.keeps_leases {
-                true => Leased::Write,
-                false => Leased::Fail,
+            leased: if import.keeps_leases {
+                Leased::Write
+            } else {
+                Leased::Fail
             },
         };
         target.plan(self).await

@@ -226,12 +226,13 @@ impl Target {
             Some(conditions) => (Txn::when(conditions), None),
             None => (self.unwritten_since(base_revision), Some(count)),
         };
-        let txn = match ops.len() < LIST_MAX {
-            true => txn.then(ops),
-            false => txn.then(
+        let txn = if ops.len() < LIST_MAX {
+            txn.then(ops)
+        } else {
+            txn.then(
                 ops.chunks(LIST_MAX)
                     .map(|ops| Txn::default().then(ops.to_vec())),
-            ),
+            )
         };
         let steps = vec![(txn, changes.len())];
         Plan::new(kv, changes, steps, count)

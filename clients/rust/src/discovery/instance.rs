@@ -144,15 +144,16 @@ fn check_address(address: &str) -> Result<(), &'static str> {
     if address.starts_with("unix:/") {
         return Ok(());
     }
-    let authority: Authority = match is_url(address) {
-        true => address
+    let authority: Authority = if is_url(address) {
+        address
             .parse::<Uri>()
             .ok()
-            .and_then(|it| it.into_parts().authority),
-        false => address
+            .and_then(|it| it.into_parts().authority)
+    } else {
+        address
             .parse()
             .ok()
-            .filter(|it: &Authority| it.port().is_some()),
+            .filter(|it: &Authority| it.port().is_some())
     }
     .ok_or(FORM)?;
     let host = authority.host().trim_matches(['[', ']']);
@@ -160,9 +161,10 @@ fn check_address(address: &str) -> Result<(), &'static str> {
         return Err(FORM);
     }
     let is_unspecified = host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
-    match is_unspecified || matches!(host, "*" | "0") {
-        true => Err("must be one that clients can reach, not a wildcard"),
-        false => Ok(()),
+    if is_unspecified || matches!(host, "*" | "0") {
+        Err("must be one that clients can reach, not a wildcard")
+    } else {
+        Ok(())
     }
 }
 

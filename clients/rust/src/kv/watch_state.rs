@@ -145,9 +145,10 @@ impl WatchState {
         if response.created {
             // A watch with a given start revision keeps it: past events follow.
             let next = *self.next.get_or_insert(revision + 1);
-            self.stage = match next <= revision {
-                true => Stage::Begun,
-                false => Stage::Ahead,
+            self.stage = if next <= revision {
+                Stage::Begun
+            } else {
+                Stage::Ahead
             };
             return Step::Live;
         }
@@ -180,9 +181,10 @@ impl WatchState {
             .filter(|event| revision_of(event) >= next)
             .map(Event::from)
             .collect();
-        match news.is_empty() {
-            true => Step::Nothing,
-            false => Step::Events(news),
+        if news.is_empty() {
+            Step::Nothing
+        } else {
+            Step::Events(news)
         }
     }
 }

@@ -211,9 +211,10 @@ impl Pending {
         is_candidate: bool,
         request: u64,
     ) -> Pending {
-        let claim = match is_candidate {
-            true => Claim::Lead(CampaignOptions::default()),
-            false => Claim::Lock(LockOptions::default()),
+        let claim = if is_candidate {
+            Claim::Lead(CampaignOptions::default())
+        } else {
+            Claim::Lock(LockOptions::default())
         };
         Pending::new(core, contended, claim, request)
     }
@@ -576,11 +577,12 @@ struct Release {
 
 impl Release {
     async fn run(&self, core: &Core) -> Result<(), Error> {
-        match retry_until_response(core, self.request, || self.attempt(core)).await? {
-            false => Ok(()),
-            true => Err(Error::NotHolder {
+        if retry_until_response(core, self.request, || self.attempt(core)).await? {
+            Err(Error::NotHolder {
                 message: "one of the locks was lost; the others are now released".to_owned(),
-            }),
+            })
+        } else {
+            Ok(())
         }
     }
 

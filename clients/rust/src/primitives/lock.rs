@@ -235,9 +235,10 @@ impl LockRequest {
             party,
         };
         // Older servers know only the single exclusive lock.
-        let claim = match has_mode || !others.is_empty() {
-            true => Claim::Set(std::iter::once(lock).chain(others).collect(), terms),
-            false => Claim::Lock(terms),
+        let claim = if has_mode || !others.is_empty() {
+            Claim::Set(std::iter::once(lock).chain(others).collect(), terms)
+        } else {
+            Claim::Lock(terms)
         };
         let wait = effective_wait(&claim, terms.at_least_ms, wait)?;
         let held = contend(session, contended, claim, wait).await?;

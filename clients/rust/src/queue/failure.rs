@@ -18,9 +18,10 @@ pub(crate) fn describe(error: &(impl Display + 'static)) -> String {
     }
     // `anyhow` and `eyre` print their causes in the alternate form.
     let (plain, whole) = (error.to_string(), format!("{error:#}"));
-    match whole != plain && whole.starts_with(&plain) {
-        true => shortened(whole, ERROR_BYTES_MAX),
-        false => plain,
+    if whole != plain && whole.starts_with(&plain) {
+        shortened(whole, ERROR_BYTES_MAX)
+    } else {
+        plain
     }
 }
 

@@ -375,9 +375,10 @@ impl Claim {
             are_results_optional: !self.keeps_result(),
             ..Finish::default()
         };
-        match result.is_empty() {
-            true => finish.acks.push(self.job.claim()),
-            false => finish.results.push(job_result(self.job.claim(), result)),
+        if result.is_empty() {
+            finish.acks.push(self.job.claim());
+        } else {
+            finish.results.push(job_result(self.job.claim(), result));
         }
         finish
     }
@@ -408,9 +409,10 @@ impl Drop for Hold {
         if *self.is_over.get_mut() || self.queue.session.core().lost_now().is_some() {
             return;
         }
-        let error = match thread::panicking() {
-            true => "the worker panicked",
-            false => "the worker dropped the claim",
+        let error = if thread::panicking() {
+            "the worker panicked"
+        } else {
+            "the worker dropped the claim"
         };
         let finish = Finish::from(nack(self.claim, error.to_owned()));
         drop(finish.send(&self.queue.session));
@@ -443,11 +445,12 @@ pub(crate) fn shortened(mut error: String) -> String {
 
 /// Fails if any claim was stale.
 pub(crate) fn lost(finished: &v1::FinishJobsResponse) -> Result<(), Error> {
-    match finished.stale.is_empty() {
-        true => Ok(()),
-        false => Err(Error::ClaimLost {
+    if finished.stale.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::ClaimLost {
             jobs: finished.stale.iter().map(|claim| claim.number).collect(),
-        }),
+        })
     }
 }
 

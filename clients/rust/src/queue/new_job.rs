@@ -176,9 +176,10 @@ pub(crate) fn has_options(job: &v1::NewJob) -> bool {
 pub(crate) fn version_of(jobs: &[v1::NewJob]) -> Option<u32> {
     let of_one = |job: &v1::NewJob| {
         let is_staged = !job.batch.is_empty() || !job.after.is_empty();
-        match job.even_if_failed {
-            true => Some(7),
-            false => (is_staged || job.replace || job.attempts_max != 0).then_some(6),
+        if job.even_if_failed {
+            Some(7)
+        } else {
+            (is_staged || job.replace || job.attempts_max != 0).then_some(6)
         }
     };
     jobs.iter().filter_map(of_one).max()

@@ -259,9 +259,10 @@ fn adopt_grants(
             owner: grant.owner,
         };
         let pending = Pending::resumed(session.core(), contended, grant.candidate, request);
-        match grant.candidate {
-            true => resumed.campaigns.push(Candidacy { session, pending }),
-            false => resumed.waiting.push(Waiting { session, pending }),
+        if grant.candidate {
+            resumed.campaigns.push(Candidacy { session, pending })
+        } else {
+            resumed.waiting.push(Waiting { session, pending })
         }
     }
     for decided in wanted {

@@ -390,9 +390,10 @@ mod tests {
             };
             now = at;
             gap = gap.max(now - state.confirmed());
-            match is_renewed {
-                true => state.renewed(now, attempt),
-                false => state.renewal_failed(now, attempt),
+            if is_renewed {
+                state.renewed(now, attempt);
+            } else {
+                state.renewal_failed(now, attempt);
             }
         }
         gap

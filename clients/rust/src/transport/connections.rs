@@ -147,9 +147,10 @@ impl Connections {
     }
 
     pub(crate) fn calls<C: Call>(&self) -> Arc<Calls> {
-        Arc::clone(match C::IS_LONG {
-            true => &self.long_calls,
-            false => &self.calls,
+        Arc::clone(if C::IS_LONG {
+            &self.long_calls
+        } else {
+            &self.calls
         })
     }
 }

@@ -127,15 +127,17 @@ pub(super) fn run_delete(
         let there = overlay.range(&range);
         there.filter(is_of_clients).cloned().collect()
     };
-    let deleted = match planted!(DeleteRangeMissesLast) && deleted.len() > 1 {
-        true => deleted[..deleted.len() - 1].to_vec(),
-        false => deleted,
+    let deleted = if planted!(DeleteRangeMissesLast) && deleted.len() > 1 {
+        deleted[..deleted.len() - 1].to_vec()
+    } else {
+        deleted
     };
     let reply = OperationReply::DeleteRange {
         deleted: deleted.len() as u64,
-        previous: match delete.previous && needs_results {
-            true => deleted.clone(),
-            false => Vec::new(),
+        previous: if delete.previous && needs_results {
+            deleted.clone()
+        } else {
+            Vec::new()
         },
     };
     let (DeleteRange { key, end, .. }, count) = (delete, deleted.len());

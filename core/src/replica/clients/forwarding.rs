@@ -161,9 +161,10 @@ impl Clients {
         let mut next = reply.first;
         for (number, count) in counts {
             let to = ReplyTo::Here(number);
-            match reply.is_overloaded {
-                true => to.shed_timestamps(base),
-                false => to.reply_timestamps(base, (reply.first != 0).then_some(next)),
+            if reply.is_overloaded {
+                to.shed_timestamps(base);
+            } else {
+                to.reply_timestamps(base, (reply.first != 0).then_some(next));
             }
             next += count;
         }

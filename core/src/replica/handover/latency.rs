@@ -42,9 +42,10 @@ pub(super) struct Latencies {
 
 /// The part of a sync's time that writing this many bytes cannot explain.
 pub(super) fn unexplained_us(took_us: u64, bytes: u64) -> u64 {
-    match bytes <= PROOF_BYTES_MAX {
-        true => took_us.saturating_sub(bytes / BYTES_PER_US_MIN),
-        false => 0,
+    if bytes <= PROOF_BYTES_MAX {
+        took_us.saturating_sub(bytes / BYTES_PER_US_MIN)
+    } else {
+        0
     }
 }
 
@@ -63,9 +64,12 @@ impl Latencies {
     /// Finds the latency of the fastest majority. One slow disk must not enlarge the window, since
     /// that would lengthen the queues on the others' links. A silent member counts as 0.
     pub(super) fn update(&mut self, roster: &Roster, own: NodeId) {
-        let latency_us = |id| match id == own {
-            true => self.own_us,
-            false => self.others.get(&id).copied().unwrap_or(0),
+        let latency_us = |id| {
+            if id == own {
+                self.own_us
+            } else {
+                self.others.get(&id).copied().unwrap_or(0)
+            }
         };
         let mut all = Vec::from_iter(roster.voters().map(latency_us));
         all.sort_unstable();

@@ -279,9 +279,12 @@ impl Priorities {
             return;
         };
         let before = self.last_leader.replace(leader);
-        let priority_of = |member| match member == base.config.node {
-            true => self.own,
-            false => self.preferred.get(&member).map_or(0, |it| it.priority),
+        let priority_of = |member| {
+            if member == base.config.node {
+                self.own
+            } else {
+                self.preferred.get(&member).map_or(0, |it| it.priority)
+            }
         };
         if let Some(before) = before.filter(|it| *it != leader)
             && priority_of(leader) <= priority_of(before)

@@ -50,9 +50,10 @@ impl Batching {
 
     /// When to propose them if no others arrive, by CLOCK_BOOTTIME.
     pub(super) fn due_us(&self, committed: Index) -> Option<u64> {
-        match self.is_urgent && !self.has_many_ahead(committed) {
-            true => Some(0),
-            false => self.due_us,
+        if self.is_urgent && !self.has_many_ahead(committed) {
+            Some(0)
+        } else {
+            self.due_us
         }
     }
 
@@ -99,9 +100,10 @@ impl<M: Machine> Leader<'_, M> {
             .due_us(self.base.consensus.committed())
             .is_some_and(|due_us| due_us <= now_us);
         let is_full = batching.commands.len() >= limits::BATCHED_MAX;
-        match is_due || is_full {
-            true => batching.take(),
-            false => Vec::new(),
+        if is_due || is_full {
+            batching.take()
+        } else {
+            Vec::new()
         }
     }
 

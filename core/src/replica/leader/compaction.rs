@@ -90,10 +90,12 @@ impl Compactor {
         now: LogTime,
         excess: u64,
     ) -> Option<Revision> {
-        let choices = match retention.yields_to_space() {
-            false if excess == 0 => [None, None],
-            false => [self.newest_unretained(retention, keyspace, now), None],
-            true => [keyspace.middle_of_history(), Some(keyspace.revision())],
+        let choices = if retention.yields_to_space() {
+            [keyspace.middle_of_history(), Some(keyspace.revision())]
+        } else if excess == 0 {
+            [None, None]
+        } else {
+            [self.newest_unretained(retention, keyspace, now), None]
         };
         let mut choices = choices.into_iter().flatten();
         choices.find(|at| *at > keyspace.compacted() && keyspace.history_bytes_until(*at) >= excess)
@@ -179,9 +181,10 @@ impl<M: Machine> Leader<'_, M> {
         if at_us >= self.own.compactor.next_warning_us {
             self.own.compactor.next_warning_us = at_us + WARN_EVERY_US;
             let names = Vec::from_iter(members.iter().map(|it| self.base.name_of(*it)));
-            let cause = match names.is_empty() {
-                true => "the quota is nearly used up",
-                false => "the disks of most members are nearly full",
+            let cause = if names.is_empty() {
+                "the quota is nearly used up"
+            } else {
+                "the disks of most members are nearly full"
             };
             let members = Some(names.join(",")).filter(|it| !it.is_empty());
             tracing::warn!(

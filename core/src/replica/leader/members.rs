@@ -74,10 +74,11 @@ impl<M: Machine> Leader<'_, M> {
             }
             Err(rejection) => {
                 asked.decision = Some(Decision::Refused(rejection.into()));
-                match self.base.apply_version() >= MEMBERSHIP_CHANGES_SINCE {
-                    true => drop(self.propose(vec![command])),
+                if self.base.apply_version() >= MEMBERSHIP_CHANGES_SINCE {
+                    self.propose(vec![command]);
+                } else {
                     // The outdated member, which remains, would stop at this entry.
-                    false => self.reject(vec![command]),
+                    self.reject(vec![command]);
                 }
             }
         }
@@ -109,9 +110,10 @@ impl<M: Machine> Leader<'_, M> {
         let moves = matches!(change, Change::UpdatePeerUrl(_))
             && next.seats != base.roster().seats
             && next.voters().count() > 1;
-        match next.has_majority(|it| self.own.is_alive(base, it) && !(moves && it == node)) {
-            true => Ok(next),
-            false => Err(Refusal::NoMajority),
+        if next.has_majority(|it| self.own.is_alive(base, it) && !(moves && it == node)) {
+            Ok(next)
+        } else {
+            Err(Refusal::NoMajority)
         }
     }
 

@@ -116,9 +116,10 @@ impl<M: Machine> Leader<'_, M> {
     pub(super) fn reject(&mut self, commands: Vec<Command>) {
         let consensus = &self.base.consensus;
         let is_over = consensus.role() != Role::Leader || consensus.is_handing_over();
-        let failure = match is_over || !self.may_propose() {
-            true => Failure::NotLeader { leader: None },
-            false => Failure::Overloaded,
+        let failure = if is_over || !self.may_propose() {
+            Failure::NotLeader { leader: None }
+        } else {
+            Failure::Overloaded
         };
         self.clients.reject(self.base, commands, failure);
     }

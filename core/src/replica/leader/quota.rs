@@ -14,9 +14,10 @@ impl<M: Machine> Leader<'_, M> {
     pub(super) fn guard_quota(&mut self) {
         let is_raised = self.base.state.system().is_out_of_space();
         // Commands keep arriving while the compaction commits.
-        let tolerated = match self.compact_for_space() {
-            true => self.base.consensus.allowance().uncommitted_bytes(),
-            false => 0,
+        let tolerated = if self.compact_for_space() {
+            self.base.consensus.allowance().uncommitted_bytes()
+        } else {
+            0
         };
         let (bytes, quota) = (self.base.state.bytes(), self.base.config.quota_bytes);
         if is_raised || bytes.saturating_sub(tolerated) <= quota {

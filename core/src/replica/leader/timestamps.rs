@@ -81,9 +81,10 @@ impl<M: Machine> Leader<'_, M> {
     pub(super) fn confirm_timestamps(&mut self, demands: Vec<TimestampDemand>) {
         self.own.timestamps.arriving = demands.iter().map(|it| it.count).sum();
         for demand in demands {
-            match planted!(GiveTimestampsUnconfirmed) {
-                true => self.queue_timestamps(demand),
-                false => self.reads.add(self.base, Unconfirmed::Timestamps(demand)),
+            if planted!(GiveTimestampsUnconfirmed) {
+                self.queue_timestamps(demand);
+            } else {
+                self.reads.add(self.base, Unconfirmed::Timestamps(demand));
             }
         }
     }

@@ -115,9 +115,12 @@ impl Payloads {
         member: NodeId,
         removed: NodeId,
     ) -> bool {
-        let missing = |id| match id == base.config.node {
-            true => self.reports.own.map(|it| it.missing),
-            false => self.reports.others.get(&id).map(|(it, _)| it.missing),
+        let missing = |id| {
+            if id == base.config.node {
+                self.reports.own.map(|it| it.missing)
+            } else {
+                self.reports.others.get(&id).map(|(it, _)| it.missing)
+            }
         };
         let has_as_many = |theirs| match theirs {
             UNKNOWN => missing(member) == Some(0),
@@ -159,13 +162,14 @@ impl Payloads {
                 ..DiskReport::default()
             }
         };
-        let mut report = match is_behind {
+        let mut report = if is_behind {
             // Its files are incomplete, and rejecting writes would not make the backlog fit there.
-            true => DiskReport {
+            DiskReport {
                 capacity_bytes: UNKNOWN,
                 ..DiskReport::default()
-            },
-            false => *self.reports.room.get_or_insert_with(measured_room),
+            }
+        } else {
+            *self.reports.room.get_or_insert_with(measured_room)
         };
         report.lags = self.lags();
         report.refuses_writes = self.reports.refuses_writes;

@@ -50,11 +50,14 @@ impl Payloads {
         let capacity = reports().map(|it| it.capacity_bytes).min();
         // A limit of 0 would keep new jobs in memory.
         let capacity = capacity.unwrap_or(u64::MAX).max(1);
-        let bound = match capacity < setting.limit_bytes {
-            _ if setting.limit_bytes == 0 => Bound::Setting,
-            _ if reports().any(|it| it.is_full) => Bound::Full,
-            true => Bound::FreeSpace,
-            false => Bound::Setting,
+        let bound = if setting.limit_bytes == 0 {
+            Bound::Setting
+        } else if reports().any(|it| it.is_full) {
+            Bound::Full
+        } else if capacity < setting.limit_bytes {
+            Bound::FreeSpace
+        } else {
+            Bound::Setting
         };
         Some(QueueDisk {
             limit_bytes: setting.limit_bytes.min(capacity),

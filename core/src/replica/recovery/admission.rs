@@ -86,12 +86,13 @@ impl Recovery {
         };
         let (node, membership) = (base.config.node, base.roster());
         let is_own = |member: &Seat| member.incarnation == base.incarnation;
-        let (is_admitted, peers): (_, Vec<_>) = match admission.is_founder {
-            true => (admission.is_complete(), admission.unconfirmed().collect()),
-            false => (
+        let (is_admitted, peers): (_, Vec<_>) = if admission.is_founder {
+            (admission.is_complete(), admission.unconfirmed().collect())
+        } else {
+            (
                 membership.seats.get(&node).is_some_and(is_own),
                 membership.others(node).collect(),
-            ),
+            )
         };
         if is_admitted {
             self.admission = None;

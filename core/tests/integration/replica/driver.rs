@@ -56,9 +56,10 @@ impl Member {
             send: Box::new(move |messages| {
                 let mut unsent = Vec::new();
                 for message in messages {
-                    match cut.load(Ordering::Relaxed) {
-                        true => unsent.push(message),
-                        false => drop(send.send(message)),
+                    if cut.load(Ordering::Relaxed) {
+                        unsent.push(message);
+                    } else {
+                        drop(send.send(message));
                     }
                 }
                 unsent

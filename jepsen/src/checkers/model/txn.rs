@@ -105,19 +105,21 @@ impl Model {
     }
 
     fn chosen<'a>(&self, txn: &'a Txn) -> (bool, &'a [Operation]) {
-        match self.compare(&txn.compares, self.revision) {
-            true => (true, &txn.success),
-            false => (false, &txn.failure),
+        if self.compare(&txn.compares, self.revision) {
+            (true, &txn.success)
+        } else {
+            (false, &txn.failure)
         }
     }
 
     fn holds(&self, compare: &Compare, at: Revision) -> bool {
         let found = self.range(&compare.key, &compare.end, at);
-        match found.is_empty() {
-            true => holds_for(None, compare),
-            false => found
+        if found.is_empty() {
+            holds_for(None, compare)
+        } else {
+            found
                 .into_iter()
-                .all(|record| holds_for(Some(record), compare)),
+                .all(|record| holds_for(Some(record), compare))
         }
     }
 }

@@ -116,9 +116,10 @@ impl SharedLocks {
     }
 
     pub(super) fn check_busy(&self, locks: &BTreeMap<usize, Mode>) -> Verdict {
-        match self.all_fit(u64::MAX, locks) {
-            true => broken(TOLD, format!("a try of {locks:?} failed, but fits")),
-            false => Ok(()),
+        if self.all_fit(u64::MAX, locks) {
+            broken(TOLD, format!("a try of {locks:?} failed, but fits"))
+        } else {
+            Ok(())
         }
     }
 }

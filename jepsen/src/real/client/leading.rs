@@ -61,9 +61,10 @@ impl Caller {
     async fn lead(&mut self, leadership: &Leadership, (called_us, since_us): (u64, u64)) {
         let (term, work) = (leadership.term(), self.millis(0, 600));
         let is_asked = timeout(work, leadership.stepping_down()).await.is_ok();
-        let overtime = match is_asked && self.rng.chance(300_000) {
-            true => Duration::from_micros(2 * WITHIN_US),
-            false => self.millis(0, 30),
+        let overtime = if is_asked && self.rng.chance(300_000) {
+            Duration::from_micros(2 * WITHIN_US)
+        } else {
+            self.millis(0, 30)
         };
         timeout(overtime, leadership.lost()).await.ok();
         let until_us = self.world.history.now_us();

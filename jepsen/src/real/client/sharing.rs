@@ -249,9 +249,10 @@ impl Caller {
         let value = format!("[\"{name}\" nil]");
         let call = self.call(BARRIER, &value);
         let time_limit = self.time_limit();
-        let result = match self.rng.chance(900_000) {
-            true => Some(barrier.wait_for(time_limit).await),
-            false => timeout(time_limit, barrier.wait()).await.ok(),
+        let result = if self.rng.chance(900_000) {
+            Some(barrier.wait_for(time_limit).await)
+        } else {
+            timeout(time_limit, barrier.wait()).await.ok()
         };
         let Some(Ok(opened)) = result else {
             let error = result.and_then(Result::err);

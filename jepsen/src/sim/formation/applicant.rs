@@ -83,9 +83,10 @@ impl Site {
         let address = machine.process().list[position];
         let assumes_own =
             address == machine.address && machine.own_name == OwnName::Loopback && !is_old;
-        let (presence, from) = match assumes_own {
-            true => (machine.process().candidate.presence(), Some(index)),
-            false => self.ask(index, address),
+        let (presence, from) = if assumes_own {
+            (machine.process().candidate.presence(), Some(index))
+        } else {
+            self.ask(index, address)
         };
         if from.is_none() {
             self.check_silence(index, address)?;

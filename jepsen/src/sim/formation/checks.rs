@@ -253,9 +253,10 @@ impl Site {
         self.record.is_misconfigured |= machines
             .iter()
             .any(|it| self.machines[*it].process().is_old);
-        match self.record.is_misconfigured {
-            true => Ok(()),
-            false => broken(checker, what),
+        if self.record.is_misconfigured {
+            Ok(())
+        } else {
+            broken(checker, what)
         }
     }
 
@@ -317,13 +318,14 @@ impl Site {
     /// A server writes no new data over data that it has not read.
     pub(super) fn check_overwriting(&mut self, index: usize) -> Verdict {
         let machine = &self.machines[index];
-        match machine.process().has_another_directory && machine.disk.data.is_some() {
-            true => self.blame(
+        if machine.process().has_another_directory && machine.disk.data.is_some() {
+            self.blame(
                 &[index],
                 KEEPS_DATA,
                 format!("{index} overwrites its volume"),
-            ),
-            false => Ok(()),
+            )
+        } else {
+            Ok(())
         }
     }
 
@@ -389,13 +391,14 @@ impl Site {
         } else {
             grantor
         };
-        match self.is_member(home, history) && self.machines[home].data().identity.node == node {
-            true => self.blame(
+        if self.is_member(home, history) && self.machines[home].data().identity.node == node {
+            self.blame(
                 &[excused, grantor],
                 KEEPS_DATA,
                 format!("{by} evicts the member on {home}"),
-            ),
-            false => Ok(()),
+            )
+        } else {
+            Ok(())
         }
     }
 
@@ -410,12 +413,13 @@ impl Site {
             self.machines[machine].disk.removed_learner,
             self.machines[grantor].data().history,
         );
-        match removed.is_some_and(|it| it.0 == history) && !is_learner {
-            true => broken(
+        if removed.is_some_and(|it| it.0 == history) && !is_learner {
+            broken(
                 KEEPS_LEARNERS,
                 format!("the learner on {machine} asks for a vote"),
-            ),
-            false => Ok(()),
+            )
+        } else {
+            Ok(())
         }
     }
 
@@ -440,9 +444,10 @@ impl Site {
             );
         }
         self.record.token = self.record.token.max(token);
-        match !process.is_old && self.machines[machine].data().identity.is_sole_voter() {
-            true => self.check_sole_voter(machine),
-            false => Ok(()),
+        if !process.is_old && self.machines[machine].data().identity.is_sole_voter() {
+            self.check_sole_voter(machine)
+        } else {
+            Ok(())
         }
     }
 

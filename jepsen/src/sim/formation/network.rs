@@ -17,9 +17,10 @@ pub(super) const LOCALHOST: &str = "localhost";
 impl Site {
     /// The machine that the DNS has for an address.
     pub(super) fn owner(&self, address: usize) -> usize {
-        match self.is_replaced && self.machines[TWIN].address == address {
-            true => TWIN,
-            false => address,
+        if self.is_replaced && self.machines[TWIN].address == address {
+            TWIN
+        } else {
+            address
         }
     }
 

@@ -402,12 +402,12 @@ impl Site {
 
     /// Alternates with the mount of one volume.
     fn unmount_all(&mut self, machine: usize) {
-        match self.machines.iter().any(|it| it.unmounted.is_some()) {
-            true => self.mount(machine),
-            false => self
-                .production()
+        if self.machines.iter().any(|it| it.unmounted.is_some()) {
+            self.mount(machine);
+        } else {
+            self.production()
                 .into_iter()
-                .for_each(|it| self.unmount(it)),
+                .for_each(|it| self.unmount(it));
         }
     }
 

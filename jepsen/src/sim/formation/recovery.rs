@@ -93,12 +93,13 @@ impl Site {
         };
         let voters = Vec::from_iter(machines.iter().copied().filter(votes));
         self.settle(&voters, 2)?;
-        match voters
+        if voters
             .iter()
             .all(|it| self.machines[*it].is_in(&Phase::Member) && self.has_leader(*it))
         {
-            true => Ok(()),
-            false => broken(LIVENESS, format!("the voters {voters:?} do not resume")),
+            Ok(())
+        } else {
+            broken(LIVENESS, format!("the voters {voters:?} do not resume"))
         }
     }
 

@@ -230,9 +230,10 @@ impl Node {
         let last = records.len().div_ceil(length) - 1;
         let takes_us_max =
             (context.settings.log_bytes_max * TAKES_US_PER_KEPT_BYTE).min(TAKES_US_MAX);
-        let whole_us = match context.rng.chance(LONG) {
-            true => takes_us_max,
-            false => context.rng.skewed(300_000).min(takes_us_max),
+        let whole_us = if context.rng.chance(LONG) {
+            takes_us_max
+        } else {
+            context.rng.skewed(300_000).min(takes_us_max)
         };
         let until_us = context.now_us + whole_us + KEEPS_LOG_US;
         running.sent.push((super::id(to), at, until_us));

@@ -105,9 +105,10 @@ impl Node {
             Err(error) => return context.checks.node_failed(self.index, &error),
             Ok(entries) => {
                 context.checks.read_back(self.index, read, &entries);
-                context.did(match read.member == id(self.index) {
-                    true => Operation::AppliedFromDisk,
-                    false => Operation::SentFromDisk,
+                context.did(if read.member == id(self.index) {
+                    Operation::AppliedFromDisk
+                } else {
+                    Operation::SentFromDisk
                 });
                 entries
             }

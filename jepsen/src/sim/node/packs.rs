@@ -114,9 +114,10 @@ fn crashes(chance: u64, context: &mut SimContext) -> bool {
 
 /// Sometimes lets the power fail within the next few operations of a disk.
 fn threaten(disk: &mut SimDisk, chance: u64, context: &mut SimContext) {
-    disk.cut_power_after(match crashes(chance, context) {
-        true => context.rng.below(7),
-        false => u64::MAX,
+    disk.cut_power_after(if crashes(chance, context) {
+        context.rng.below(7)
+    } else {
+        u64::MAX
     });
 }
 
@@ -142,10 +143,12 @@ impl Packs {
             context.did(Operation::PayloadRepaired);
         }
         let is_idle = !context.faults_active() || context.rng.chance(300_000);
-        let tolerance = match is_idle {
-            _ if is_tight => Tolerance::Low,
-            true => Tolerance::Normal,
-            false => Tolerance::High,
+        let tolerance = if is_tight {
+            Tolerance::Low
+        } else if is_idle {
+            Tolerance::Normal
+        } else {
+            Tolerance::High
         };
         threaten(disk, POWER_FAILS_IN_MERGE, context);
         while store.merge(tolerance)? {

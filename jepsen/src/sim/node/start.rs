@@ -41,9 +41,10 @@ const WALL_CLOCK_OFFSETS_MS: [i64; 4] = [0, 3_600_000, -3_600_000, 100_000_000_0
 fn wrong_ms(index: usize, context: &mut SimContext) -> i64 {
     let drawn = WALL_CLOCK_OFFSETS_MS[context.rng.index(WALL_CLOCK_OFFSETS_MS.len())];
     // With membership changes, any member may become the only one.
-    match index < (context.settings.nodes - 1) / 2 && !context.settings.members {
-        true => drawn,
-        false => 0,
+    if index < (context.settings.nodes - 1) / 2 && !context.settings.members {
+        drawn
+    } else {
+        0
     }
 }
 

@@ -80,9 +80,10 @@ impl Fleet {
         }
         self.adopt(&page, now_ms);
         let is_still = page.slots.iter().any(|it| it.stepping_down == 0);
-        match is_quiet && is_still && now_ms >= self.joined_ms + SLOT_JOINS_GATHERED_MS {
-            true => self.checker.at_rest(),
-            false => Ok(()),
+        if is_quiet && is_still && now_ms >= self.joined_ms + SLOT_JOINS_GATHERED_MS {
+            self.checker.at_rest()
+        } else {
+            Ok(())
         }
     }
 

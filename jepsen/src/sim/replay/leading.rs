@@ -112,10 +112,13 @@ impl Excerpt {
             (Contention::SlotsJoin(it), _) => {
                 self.at(at, it.name)?.joined = Some((it.session_id, it.count));
             }
-            (Contention::SlotsLeave(it), _) => match it.drain {
-                true => self.at(at, it.name)?.draining.push(it.session_id),
-                false => self.at(at, it.name)?.gone.push(it.session_id),
-            },
+            (Contention::SlotsLeave(it), _) => {
+                if it.drain {
+                    self.at(at, it.name)?.draining.push(it.session_id);
+                } else {
+                    self.at(at, it.name)?.gone.push(it.session_id);
+                }
+            }
             _ => {}
         }
         None

@@ -26,9 +26,10 @@ pub(super) fn check_keys(entry: &Entry, [before, after]: [u64; 2]) -> Verdict {
     };
     let bytes = put.value.len() as u64;
     let has_grown = bytes > ADDED_BYTES_MAX / 4 && after >= before + bytes;
-    match has_grown && mark_of(entry).is_some_and(|mark| after > mark + ADDED_BYTES_MAX) {
-        true => isolation::keys_beyond_their_mark(after),
-        false => Ok(()),
+    if has_grown && mark_of(entry).is_some_and(|mark| after > mark + ADDED_BYTES_MAX) {
+        isolation::keys_beyond_their_mark(after)
+    } else {
+        Ok(())
     }
 }
 

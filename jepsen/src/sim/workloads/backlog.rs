@@ -80,9 +80,10 @@ fn is_intact(taken: &Taken) -> Verdict {
             .is_ok_and(|n| job.body == it.value.repeat(n)),
         _ => false,
     };
-    match taken.job.as_ref().is_none_or(has_its_body) {
-        true => Ok(()),
-        false => broken(payloads::NAME, format!("a job has changed: {taken:?}")),
+    if taken.job.as_ref().is_none_or(has_its_body) {
+        Ok(())
+    } else {
+        broken(payloads::NAME, format!("a job has changed: {taken:?}"))
     }
 }
 

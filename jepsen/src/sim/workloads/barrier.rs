@@ -50,9 +50,10 @@ pub(crate) struct BarrierClient {
 fn draw_wait(session_id: i64, context: &mut SimContext) -> BarrierCommand {
     let rng = &mut context.rng;
     let usual = [2, 3, 3][rng.index(3)];
-    let parties = match rng.chance(100_000) {
-        true => rng.between(1, 4),
-        false => usual,
+    let parties = if rng.chance(100_000) {
+        rng.between(1, 4)
+    } else {
+        usual
     };
     let timed = Some(rng.between(1, 500));
     BarrierCommand {
@@ -120,12 +121,13 @@ impl Paced for BarrierClient {
         let (wait, number) = self.wait.get_or_insert_with(new).clone();
         let request = Some(internal(requests.number(number)));
         // The next retry shows whether the withdrawal or the last party came first.
-        let body = match is_retry && context.rng.chance(300_000) {
-            true => Body::WithdrawRequest(WithdrawRequest {
+        let body = if is_retry && context.rng.chance(300_000) {
+            Body::WithdrawRequest(WithdrawRequest {
                 session_id,
                 request,
-            }),
-            false => coordinator::command(BarrierCommand { request, ..wait }),
+            })
+        } else {
+            coordinator::command(BarrierCommand { request, ..wait })
         };
         if context.rng.chance(50_000) {
             let link = &mut self.pace.link;

@@ -322,9 +322,10 @@ impl LockClient {
         self.lose_session(context);
         self.link.gone(context);
         let until_us = context.now_us
-            + match comes_back {
-                true => context.rng.between(1_000, 600_000),
-                false => context.rng.between(100_000, 3_000_000),
+            + if comes_back {
+                context.rng.between(1_000, 600_000)
+            } else {
+                context.rng.between(100_000, 3_000_000)
             };
         let before = before.filter(|_| comes_back);
         self.step = Step::Gone { until_us, before };
@@ -422,9 +423,10 @@ impl LockClient {
 
     fn idle_briefly(&mut self, context: &mut SimContext) {
         // A long idle period lets late messages from earlier steps arrive.
-        let idle_us = match context.rng.chance(20_000) {
-            true => context.rng.between(100_000, 2_000_000),
-            false => context.rng.skewed(10_000),
+        let idle_us = if context.rng.chance(20_000) {
+            context.rng.between(100_000, 2_000_000)
+        } else {
+            context.rng.skewed(10_000)
         };
         self.step = Step::Idle {
             until_us: context.now_us + idle_us,

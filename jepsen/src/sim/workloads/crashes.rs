@@ -177,9 +177,10 @@ impl Paced for CrashingWorker {
 
     fn begin(&mut self, context: &mut SimContext) {
         self.pace.maybe_switch_server(context);
-        let next = match self.is_set_up {
-            true => self.choose(context),
-            false => Some((Call::SetUp, command(set_up()))),
+        let next = if self.is_set_up {
+            self.choose(context)
+        } else {
+            Some((Call::SetUp, command(set_up())))
         };
         match next {
             Some((call, body)) => self.pace.call(body, CallInfo::Other, call, context),

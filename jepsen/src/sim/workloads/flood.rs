@@ -226,12 +226,13 @@ impl Paced for SmallQueueClient {
     fn begin(&mut self, context: &mut SimContext) {
         self.pace.maybe_switch_server(context);
         self.puts = !self.puts;
-        let body = match self.puts {
-            true => saturation::put(SMALL_QUEUE, 3_000),
-            false => command(Command::Purge(QueuePurge {
+        let body = if self.puts {
+            saturation::put(SMALL_QUEUE, 3_000)
+        } else {
+            command(Command::Purge(QueuePurge {
                 queue: SMALL_QUEUE.to_owned(),
                 ..QueuePurge::default()
-            })),
+            }))
         };
         self.pace.call(body, CallInfo::Other, (), context);
     }

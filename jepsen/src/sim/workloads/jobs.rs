@@ -134,9 +134,10 @@ impl JobClient {
             queue: context.rng.index(QUEUES.len()),
             max: context.rng.between(1, 3) as u32,
             wait_ms: context.rng.between(0, 1_000),
-            timeout_ms: match context.rng.chance(300_000) {
-                true => context.rng.between(1, 2_000),
-                false => 0,
+            timeout_ms: if context.rng.chance(300_000) {
+                context.rng.between(1, 2_000)
+            } else {
+                0
             },
         }
     }
@@ -219,9 +220,10 @@ impl JobClient {
                 },
                 QueueReply::Taken(taken),
             ) => {
-                context.tally.operation(match taken.is_empty() {
-                    true => Operation::NoJob,
-                    false => Operation::JobTaken,
+                context.tally.operation(if taken.is_empty() {
+                    Operation::NoJob
+                } else {
+                    Operation::JobTaken
                 });
                 let taken = taken.iter().map(|taken| claimed(taken, queue, timeout_ms));
                 let taken: Vec<_> = taken.collect();
@@ -238,9 +240,10 @@ impl JobClient {
                     QueueReply::Finished(stale) if !stale.is_empty() => {
                         context.tally.operation(Operation::StaleClaim);
                         not_acked(jobs, claimed, end);
-                        match claimed.ends {
-                            true => Ok(()),
-                            false => Jobs::stale(claimed.claim),
+                        if claimed.ends {
+                            Ok(())
+                        } else {
+                            Jobs::stale(claimed.claim)
                         }
                     }
                     reply => {

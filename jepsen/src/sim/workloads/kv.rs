@@ -131,9 +131,10 @@ impl Paced for KvClient {
 }
 
 fn query_of(query: Query<Coordinator>, is_local: bool) -> CallBody {
-    match is_local {
-        true => CallBody::LocalRead(query),
-        false => CallBody::Read(query),
+    if is_local {
+        CallBody::LocalRead(query)
+    } else {
+        CallBody::Read(query)
     }
 }
 
@@ -151,15 +152,12 @@ fn judge(
         InFlight::Range(reading) => reading.is_local,
         InFlight::Compare { is_local, .. } => *is_local,
     };
-    let compacted = match is_local {
-        true => {
-            checker.exists(revision)?;
-            0
-        }
-        false => {
-            checker.in_real_time(pending.newest, revision)?;
-            pending.compacted
-        }
+    let compacted = if is_local {
+        checker.exists(revision)?;
+        0
+    } else {
+        checker.in_real_time(pending.newest, revision)?;
+        pending.compacted
     };
     match (in_flight, &response.body) {
         (InFlight::Range(reading), AnswerBody::Range(reported)) => {

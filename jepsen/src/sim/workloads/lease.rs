@@ -56,9 +56,10 @@ impl LeaseClient {
 
     fn grant(&mut self, context: &mut SimContext) {
         let chosen = context.rng.chance(600_000);
-        let session_id = match chosen {
-            true => context.rng.between(1, CHOSEN).cast_signed(),
-            false => 0,
+        let session_id = if chosen {
+            context.rng.between(1, CHOSEN).cast_signed()
+        } else {
+            0
         };
         let ttl_ms = context.rng.below(TTL_MS_MAX);
         let grant = command::Body::GrantLease(GrantLease { session_id, ttl_ms });
@@ -98,9 +99,10 @@ impl LeaseClient {
     /// A random key, which may be one that the key-value workload also writes.
     fn key(context: &mut SimContext) -> Bytes {
         let number = context.rng.below(12);
-        match context.rng.chance(500_000) {
-            true => format!("kv/{number:02}").into(),
-            false => format!("kv/bound/{number:02}").into(),
+        if context.rng.chance(500_000) {
+            format!("kv/{number:02}").into()
+        } else {
+            format!("kv/bound/{number:02}").into()
         }
     }
 
@@ -157,9 +159,10 @@ impl LeaseClient {
         match (in_flight, &response.body) {
             (InFlight::Grant { chosen }, AnswerBody::SessionOpened { session, .. }) => {
                 self.leases.push(session.0);
-                context.did(match chosen {
-                    true => Counted::LeaseChosen,
-                    false => Counted::LeaseMade,
+                context.did(if chosen {
+                    Counted::LeaseChosen
+                } else {
+                    Counted::LeaseMade
                 });
             }
             (InFlight::Grant { .. }, _) => context.did(Counted::LeaseExists),

@@ -230,9 +230,10 @@ impl OperationsClient {
     fn read(&mut self, result: coordinator::QueryResult, revision: u64, context: &mut SimContext) {
         match result {
             coordinator::QueryResult::Queue(QueryResult::Jobs { jobs, .. }) => {
-                context.checks.note(match self.is_stuck {
-                    true => check_stuck(&jobs),
-                    false => self.checker.check(&jobs, revision),
+                context.checks.note(if self.is_stuck {
+                    check_stuck(&jobs)
+                } else {
+                    self.checker.check(&jobs, revision)
                 });
                 self.jobs = Some(jobs);
             }
@@ -260,12 +261,13 @@ fn cancel(numbers: Vec<u64>) -> Command {
 /// Fails a job with a body, and completes any other.
 fn report(taken: &Taken) -> Command {
     let mut finish = QueueFinish::default();
-    match taken.job.as_ref().is_some_and(|job| job.body.is_empty()) {
-        true => finish.acks.push(claim_of(taken)),
-        false => finish.nacks.push(JobNack {
+    if taken.job.as_ref().is_some_and(|job| job.body.is_empty()) {
+        finish.acks.push(claim_of(taken));
+    } else {
+        finish.nacks.push(JobNack {
             claim: Some(claim_of(taken)),
             ..JobNack::default()
-        }),
+        });
     }
     Command::Finish(finish)
 }

@@ -34,10 +34,11 @@ impl Operator {
     pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
         context.operator = actor;
         let settings = &context.settings;
-        let until_us = match settings.has_small_quota() {
+        let until_us = if settings.has_small_quota() {
             // Clients cannot finish without space, so the operator runs longer.
-            true => settings.end_us.saturating_sub(2_000_000),
-            false => settings.drain_us,
+            settings.end_us.saturating_sub(2_000_000)
+        } else {
+            settings.drain_us
         };
         Self {
             pace: Pace::within(actor, 1_000_000, until_us, context),
@@ -83,12 +84,13 @@ impl Paced for Operator {
             // First compact to make room, then clear the alarm.
             let revision = self.revision;
             self.made_room = !self.made_room;
-            CallBody::Command(match self.made_room {
-                true => command::Body::Compact(Compact { revision }),
-                false => command::Body::NoSpace(NoSpace {
+            CallBody::Command(if self.made_room {
+                command::Body::Compact(Compact { revision })
+            } else {
+                command::Body::NoSpace(NoSpace {
                     raised: false,
                     member: 0,
-                }),
+                })
             })
         } else if context.rng.chance(200_000) {
             // Sometimes this revision is already compacted, and the server rejects the request.
@@ -171,9 +173,10 @@ impl Paced for Operator {
             (_, hint) => self.pace.not_served(hint, context),
         }
         self.pace.link.served(context);
-        let idle_us = match context.settings.has_small_quota() || self.is_adding_users(context) {
-            true => context.rng.between(50_000, 500_000),
-            false => context.rng.between(200_000, 1_500_000),
+        let idle_us = if context.settings.has_small_quota() || self.is_adding_users(context) {
+            context.rng.between(50_000, 500_000)
+        } else {
+            context.rng.between(200_000, 1_500_000)
         };
         self.pace.idle(idle_us, context);
     }

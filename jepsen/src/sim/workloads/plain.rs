@@ -139,9 +139,10 @@ impl PlainClient {
         };
         let body = CallBody::CommandOf(SessionId(lease.id), plain.acquire());
         // An impatient call ends while it waits in line, so that its retry races with its withdrawal.
-        let timeout_us = match context.rng.chance(250_000) {
-            true => context.rng.between(5_000, 50_000),
-            false => context.rng.between(20_000, 1_500_000),
+        let timeout_us = if context.rng.chance(250_000) {
+            context.rng.between(5_000, 50_000)
+        } else {
+            context.rng.between(20_000, 1_500_000)
         };
         let (about, in_flight) = (CallInfo::PlainLock(plain), InFlight::Lock(lock));
         self.pace
@@ -237,9 +238,10 @@ impl PlainClient {
             InFlight::Open => {}
             InFlight::Lock(_) => {
                 // The server eventually notices that the client is gone, even without a disconnect.
-                let at_us = match context.rng.chance(500_000) {
-                    true => context.now_us,
-                    false => context.now_us + context.rng.below(NOTICED_US),
+                let at_us = if context.rng.chance(500_000) {
+                    context.now_us
+                } else {
+                    context.now_us + context.rng.below(NOTICED_US)
                 };
                 let (node, actor, id) = (pending.node, self.pace.link.actor, pending.id);
                 context.schedule(at_us, Event::Abandoned { node, actor, id });
@@ -318,9 +320,10 @@ impl Paced for PlainClient {
         }
         // A lock that a retry acquired is held until the earlier call's withdrawal may arrive.
         let holder = self.lease.as_mut().filter(|lease| lease.holds.is_some());
-        let idle_us = match holder.is_some_and(|lease| mem::take(&mut lease.has_retried)) {
-            true => context.rng.below(NOTICED_US),
-            false => context.rng.skewed(10_000),
+        let idle_us = if holder.is_some_and(|lease| mem::take(&mut lease.has_retried)) {
+            context.rng.below(NOTICED_US)
+        } else {
+            context.rng.skewed(10_000)
         };
         self.pace.idle(idle_us, context);
     }

@@ -236,9 +236,10 @@ fn put_of(key: u64, value: u64) -> Put {
 /// Deletes a key, either directly or as a single-key range.
 fn delete(key: u64, alone: bool) -> CallBody {
     let key = register_key(key);
-    let end = match alone {
-        true => Bytes::new(),
-        false => [&key[..], &[0]].concat().into(),
+    let end = if alone {
+        Bytes::new()
+    } else {
+        [&key[..], &[0]].concat().into()
     };
     let previous = false;
     CallBody::Command(command::Body::DeleteRange(DeleteRange {

@@ -184,12 +184,13 @@ impl Paced for SafePointClient {
             }
         }
         self.pace.link.served(context);
-        let idle_us = match context.now_us < context.settings.heal_us && context.rng.chance(5_000) {
-            true => context
+        let idle_us = if context.now_us < context.settings.heal_us && context.rng.chance(5_000) {
+            context
                 .rng
                 .below(2_000 * TTL_MS)
-                .min(context.settings.heal_us - context.now_us),
-            false => context.rng.skewed(60_000),
+                .min(context.settings.heal_us - context.now_us)
+        } else {
+            context.rng.skewed(60_000)
         };
         self.pace.idle(idle_us, context);
     }

@@ -160,9 +160,10 @@ impl SetClient {
             }
             Step::Hold(grant) => {
                 let lock = self.any_lock(context).clone();
-                match !self.is_plain && !lock.shared && context.rng.chance(400_000) {
-                    true => self.enter(Step::Downgrade(grant, lock.name)),
-                    false => self.enter(Step::Release(grant)),
+                if !self.is_plain && !lock.shared && context.rng.chance(400_000) {
+                    self.enter(Step::Downgrade(grant, lock.name));
+                } else {
+                    self.enter(Step::Release(grant));
                 }
             }
             _ => {}
@@ -170,9 +171,10 @@ impl SetClient {
     }
 
     fn give_up(&mut self) {
-        self.step = match self.is_plain {
-            true => Step::Close,
-            false => Step::Cancel,
+        self.step = if self.is_plain {
+            Step::Close
+        } else {
+            Step::Cancel
         };
     }
 

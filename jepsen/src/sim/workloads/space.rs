@@ -64,9 +64,10 @@ impl Filler {
     pub(crate) fn new(actor: usize, style: Style, context: &mut SimContext) -> Self {
         let is_active = style == Style::Cycle || context.settings.is_crowded();
         Self {
-            pace: match is_active {
-                true => Pace::new(actor, context),
-                false => Pace::within(actor, 0, 0, context),
+            pace: if is_active {
+                Pace::new(actor, context)
+            } else {
+                Pace::within(actor, 0, 0, context)
             },
             style,
             is_active,

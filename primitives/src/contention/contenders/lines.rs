@@ -236,9 +236,10 @@ mod tests {
                 let removed = lines.remove(&ticket);
                 assert_eq!(removed, model.remove(&ticket));
                 if removed.is_none() {
-                    let kind = match is_lock_key {
-                        true => ContenderKind::OfSession(token),
-                        false => ContenderKind::Other,
+                    let kind = if is_lock_key {
+                        ContenderKind::OfSession(token)
+                    } else {
+                        ContenderKind::Other
                     };
                     lines.insert(ticket.clone(), kind);
                     model.insert(ticket, kind);

@@ -51,9 +51,10 @@ impl Tails {
 
     /// Adds a ticket that is not present.
     pub(super) fn insert(&mut self, (ticket, kind): (Ticket, ContenderKind)) {
-        match kind.is_lock_key() {
-            true => drop(self.lock_keys.insert(ticket, kind)),
-            false => self.ordinary.insert(ticket),
+        if kind.is_lock_key() {
+            self.lock_keys.insert(ticket, kind);
+        } else {
+            self.ordinary.insert(ticket);
         }
     }
 
@@ -94,9 +95,10 @@ impl FromIterator<(Ticket, ContenderKind)> for Tails {
     fn from_iter<I: IntoIterator<Item = (Ticket, ContenderKind)>>(tickets: I) -> Self {
         let (mut lock_keys, mut ordinary) = (Vec::new(), Ordinary::default());
         for (ticket, kind) in tickets {
-            match kind.is_lock_key() {
-                true => lock_keys.push((ticket, kind)),
-                false => ordinary.insert(ticket),
+            if kind.is_lock_key() {
+                lock_keys.push((ticket, kind));
+            } else {
+                ordinary.insert(ticket);
             }
         }
         Self {

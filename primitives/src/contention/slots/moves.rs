@@ -99,9 +99,12 @@ pub(crate) fn drain(
         return Err(Obstacle::NoOtherMember.into());
     }
     let done = drain_event(name, &value, resume);
-    instances::amend(context, (name, id), |it| match resume {
-        true => *it = Instance::default(),
-        false => it.drained = value,
+    instances::amend(context, (name, id), |it| {
+        if resume {
+            *it = Instance::default();
+        } else {
+            it.drained = value;
+        }
     });
     if !context.records.changes().is_empty() {
         context.record(Category::Administration, done);

@@ -94,9 +94,10 @@ impl Pool {
         if let Some(index) = self.free.first() {
             return Some((first_gathered, Step::Grant(*index)));
         }
-        let giver = match self.shares_by_instance() {
-            true => Distribution::of(self, known).giver(),
-            false => v8::giver(self, known),
+        let giver = if self.shares_by_instance() {
+            Distribution::of(self, known).giver()
+        } else {
+            v8::giver(self, known)
         };
         Some((last_gathered, Step::StepDown(giver?.clone())))
     }

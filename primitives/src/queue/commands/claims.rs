@@ -170,9 +170,10 @@ impl Commands<'_, '_> {
             ready.into_iter()
         };
         // Leaves time for the other commands of this entry.
-        let max = match self.context.is_busy() {
-            true => 1,
-            false => (taker.max.max(1) as usize).min(limits::JOBS_TAKEN_MAX),
+        let max = if self.context.is_busy() {
+            1
+        } else {
+            (taker.max.max(1) as usize).min(limits::JOBS_TAKEN_MAX)
         };
         let (policy, view) = (index.policy(), self.context.view());
         let bucket = Bucket::of(policy);

@@ -39,9 +39,12 @@ impl Commands<'_, '_> {
             dead_only,
         } = reschedule;
         let dead_only = dead_only && self.has_version(ORDERED_DELETES_SINCE);
-        let is_meant = |status: Status| match dead_only {
-            true => status.is_dead(),
-            false => claimed || !status.is_claimed(),
+        let is_meant = |status: Status| {
+            if dead_only {
+                status.is_dead()
+            } else {
+                claimed || !status.is_claimed()
+            }
         };
         let mut rescheduled = distinct(numbers);
         let mut growth = Growth::default();
@@ -194,13 +197,17 @@ impl Commands<'_, '_> {
                 up_to,
             });
         }
-        let has_blockers = |index: &QueueIndex| match self.has_version(ORDERED_DELETES_SINCE) {
-            true => index.has_groups() && !planted!(DeleteTheBlockerFirst),
-            false => index.has_halted_groups(),
+        let has_blockers = |index: &QueueIndex| {
+            if self.has_version(ORDERED_DELETES_SINCE) {
+                index.has_groups() && !planted!(DeleteTheBlockerFirst)
+            } else {
+                index.has_halted_groups()
+            }
         };
-        let order = match self.index.queue(&purge.queue).is_some_and(has_blockers) {
-            true => Order::NewestFirst,
-            false => Order::OldestFirst,
+        let order = if self.index.queue(&purge.queue).is_some_and(has_blockers) {
+            Order::NewestFirst
+        } else {
+            Order::OldestFirst
         };
         let reply = self.step(&purge.queue, (after, up_to, purge.dead_only), order, cancel)?;
         if let Reply::Stepped { after, up_to, .. } = reply
@@ -244,9 +251,10 @@ impl Commands<'_, '_> {
 
     /// How many jobs one step changes. Leaves time for the other commands of this entry.
     fn step_max(&self) -> usize {
-        match self.context.is_busy() {
-            true => 1,
-            false => limits::JOBS_PURGED_MAX,
+        if self.context.is_busy() {
+            1
+        } else {
+            limits::JOBS_PURGED_MAX
         }
     }
 

@@ -63,12 +63,12 @@ impl Commands<'_, '_> {
             self.put_all(jobs, &mut growth)?;
             return Ok(Reply::Finished(stale));
         }
-        let reply = match jobs.is_empty() {
-            true => Reply::Finished(stale),
-            false if stale.is_empty() => {
-                Reply::Numbers(self.put_after(&followed, jobs, &mut growth)?)
-            }
-            false => return Err(Rejection::StaleClaims(stale).into()),
+        let reply = if jobs.is_empty() {
+            Reply::Finished(stale)
+        } else if stale.is_empty() {
+            Reply::Numbers(self.put_after(&followed, jobs, &mut growth)?)
+        } else {
+            return Err(Rejection::StaleClaims(stale).into());
         };
         if growth.adds_nothing() {
             self.context.gives_back();
@@ -94,21 +94,20 @@ impl Commands<'_, '_> {
         // Most jobs leave nothing behind, and need not be decoded again.
         let policy = self.index.policy(&entry.queue);
         let may_be_retained = entry.has_key_or_result || policy.result_kept_ms() != 0;
-        match may_be_retained && self.retain(number, state, ack) {
-            true => {
-                self.leave_group(entry);
-                let payload = -i64::from(entry.payload_bytes);
-                if payload != 0 {
-                    growth.add(
-                        &entry.queue,
-                        Gain {
-                            payload,
-                            ..Gain::default()
-                        },
-                    );
-                }
+        if may_be_retained && self.retain(number, state, ack) {
+            self.leave_group(entry);
+            let payload = -i64::from(entry.payload_bytes);
+            if payload != 0 {
+                growth.add(
+                    &entry.queue,
+                    Gain {
+                        payload,
+                        ..Gain::default()
+                    },
+                );
             }
-            false => self.delete_one(number, growth),
+        } else {
+            self.delete_one(number, growth);
         }
         Ok(())
     }
@@ -151,9 +150,10 @@ impl Commands<'_, '_> {
     fn nack(&mut self, nack: &JobNack, growth: &mut Growth) -> Reported {
         let (number, state, _) = self.claimed(nack.claim)?;
         let error = self.fitting_error(number, (&state.error, &nack.error), growth);
-        let state = match nack.dead {
-            true => self.retries(number).failed_permanently(state, &error),
-            false => self.retries(number).failed(state, &error, nack.delay_ms),
+        let state = if nack.dead {
+            self.retries(number).failed_permanently(state, &error)
+        } else {
+            self.retries(number).failed(state, &error, nack.delay_ms)
         };
         self.write(number, &state, None);
         Ok(())

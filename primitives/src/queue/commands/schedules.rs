@@ -134,19 +134,22 @@ impl Commands<'_, '_> {
         }
         // A timer cannot be rolled back, so this must fail before it writes. Enqueuing a single job
         // does, except when `forbids_growth` holds.
-        let run = match job.is_empty() {
-            true => Run::Missed,
-            false if self.forbids_growth() => Run::Overflow,
-            false => match self.put_all(job, &mut Growth::scheduled(name, run_ms)) {
+        let run = if job.is_empty() {
+            Run::Missed
+        } else if self.forbids_growth() {
+            Run::Overflow
+        } else {
+            match self.put_all(job, &mut Growth::scheduled(name, run_ms)) {
                 Ok(numbers) => Run::Put(numbers),
                 Err(_) => Run::Overflow,
-            },
+            }
         };
         schedule.overflows += u64::from(matches!(run, Run::Overflow));
         schedule.reached_ms = run_ms;
-        schedule.run_from_ms = match is_missed {
-            true => 0,
-            false => or(schedule.run_from_ms, run_ms),
+        schedule.run_from_ms = if is_missed {
+            0
+        } else {
+            or(schedule.run_from_ms, run_ms)
         };
         if !is_had {
             self.record_run(name, &schedule, &run);

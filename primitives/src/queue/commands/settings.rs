@@ -35,9 +35,10 @@ const BACKOFF_MS_MAX: u64 = 60 * 60 * 1_000;
 /// The effective settings, with defaults for unset ones.
 pub(in crate::queue) fn effective_settings(settings: Queue, apply_version: u32) -> Queue {
     let backoff_ms = or(settings.backoff_ms(), BACKOFF_MS);
-    let longest_ms = match apply_version >= QUEUE_POLICIES_SINCE {
-        true => backoff_ms.max(BACKOFF_MS_MAX),
-        false => BACKOFF_MS_MAX,
+    let longest_ms = if apply_version >= QUEUE_POLICIES_SINCE {
+        backoff_ms.max(BACKOFF_MS_MAX)
+    } else {
+        BACKOFF_MS_MAX
     };
     let policy = settings.policy.unwrap_or_default();
     let bucket = Bucket::of(policy);

@@ -75,9 +75,10 @@ impl<'a> Commands<'a, '_> {
                 group_turn: group.turn(),
                 ..self.state(carrier)
             };
-            match Status::of(&state).is_claimed() {
-                true => self.rewrite_claimed(carrier, &state),
-                false => self.rewrite_unclaimed(carrier, state),
+            if Status::of(&state).is_claimed() {
+                self.rewrite_claimed(carrier, &state);
+            } else {
+                self.rewrite_unclaimed(carrier, state);
             }
         }
     }

@@ -199,9 +199,10 @@ impl Entry {
             }
             (extras.failures, extras.deaths) = (state.failures, state.deaths);
             extras.suspect_limit = suspects::limit(state);
-            extras.suspect_until = match self.status.is_claimed() {
-                true => suspects::counts_until(state),
-                false => state.suspect_until_ms,
+            extras.suspect_until = if self.status.is_claimed() {
+                suspects::counts_until(state)
+            } else {
+                state.suspect_until_ms
             };
             extras.released = state.released;
             extras.requeued_at = state.turn.map(Box::new);

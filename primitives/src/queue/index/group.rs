@@ -70,9 +70,10 @@ impl Started {
     /// Adds the job that [`Group::startable`] has returned.
     pub(in crate::queue) fn and(mut self, number: JobNumber, entry: &Entry) -> Self {
         self.jobs += 1;
-        match entry.is_unordered() {
-            true => self.last_unordered = Some(entry.rank(number)),
-            false => self.last_ordered = number,
+        if entry.is_unordered() {
+            self.last_unordered = Some(entry.rank(number));
+        } else {
+            self.last_ordered = number;
         }
         self
     }

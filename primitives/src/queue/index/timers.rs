@@ -155,8 +155,9 @@ fn time_of<T: Ord>(timers: &BTreeSet<(u64, T)>) -> Option<u64> {
 }
 
 fn set<T: Ord>(timers: &mut BTreeSet<T>, timer: T, is_set: bool) {
-    match is_set {
-        true => timers.insert(timer),
-        false => timers.remove(&timer),
+    if is_set {
+        timers.insert(timer);
+    } else {
+        timers.remove(&timer);
     };
 }

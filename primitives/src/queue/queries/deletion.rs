@@ -35,12 +35,17 @@ impl JobInfo {
     pub fn deletion_rank(&self) -> u64 {
         let number = self.number.min(SPAN - 1);
         let obstacles = self.job.obstacles.as_ref();
-        match obstacles.is_some_and(|it| !it.held_for.is_empty()) {
-            _ if planted!(DeleteTheBlockerFirst) => number,
-            true if self.job.joined_late => SPAN + number,
-            true => SPAN - number,
-            false if self.status.is_claimed() => 4 * SPAN - number,
-            false => 3 * SPAN - number,
+        let is_held = obstacles.is_some_and(|it| !it.held_for.is_empty());
+        if planted!(DeleteTheBlockerFirst) {
+            number
+        } else if is_held && self.job.joined_late {
+            SPAN + number
+        } else if is_held {
+            SPAN - number
+        } else if self.status.is_claimed() {
+            4 * SPAN - number
+        } else {
+            3 * SPAN - number
         }
     }
 }

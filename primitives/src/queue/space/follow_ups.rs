@@ -79,9 +79,10 @@ impl Commands<'_, '_> {
     pub(super) fn rooms(&self, shares: Shares<'_>) -> Rooms {
         Resource::ALL.map(|resource| {
             let room = resource.room(shares);
-            let shortage = match room.is_only_for_small() {
-                true => Shortage::FreeSpace,
-                false => self.shortage_of(resource, shares),
+            let shortage = if room.is_only_for_small() {
+                Shortage::FreeSpace
+            } else {
+                self.shortage_of(resource, shares)
             };
             (resource, room, shortage)
         })

@@ -13,9 +13,10 @@ pub(super) fn admit(
     growth: &mut Growth,
 ) -> Result<(), Error> {
     let gained = growth.add_to(queue, index, gain);
-    match !growth.is_unlimited && exceeds_limits(index, gained) {
-        true => Err(Rejection::Full(queue.to_owned()).into()),
-        false => Ok(()),
+    if !growth.is_unlimited && exceeds_limits(index, gained) {
+        Err(Rejection::Full(queue.to_owned()).into())
+    } else {
+        Ok(())
     }
 }
 

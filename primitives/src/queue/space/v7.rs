@@ -85,9 +85,12 @@ impl Commands<'_, '_> {
         let total = growth.sum(|_| true, on_disk);
         let is_admitted = room.admits(payload_bytes(index), gain, total.max(0).cast_unsigned())
             || total <= 0 && growth.sum(is_large, on_disk) <= 0;
-        (!is_admitted).then(|| match room.is_bound_by_free_space() {
-            true => Shortage::FreeSpace,
-            false => Shortage::DiskLimit,
+        (!is_admitted).then(|| {
+            if room.is_bound_by_free_space() {
+                Shortage::FreeSpace
+            } else {
+                Shortage::DiskLimit
+            }
         })
     }
 
@@ -120,11 +123,10 @@ impl Commands<'_, '_> {
             _ => share,
         });
         // Otherwise results would fit one by one, but not when a client merges their reports.
-        let needed = match self.has_version(EVICTIONS_BY_SIZE_SINCE) {
-            true => {
-                (self.result_changes.added_bytes + bytes).div_ceil(limits::RECORD_OVERHEAD_BYTES)
-            }
-            false => 0,
+        let needed = if self.has_version(EVICTIONS_BY_SIZE_SINCE) {
+            (self.result_changes.added_bytes + bytes).div_ceil(limits::RECORD_OVERHEAD_BYTES)
+        } else {
+            0
         };
         let evicted_max = limits::RESULTS_EVICTED_MAX + needed as usize;
         let result_changes = &mut self.result_changes;

@@ -160,9 +160,10 @@ impl Script {
             Status::Dead(until) => format!("dead until {until}"),
             Status::Done(until) => format!("done, its key is kept until {until}"),
         };
-        let error = match error.is_empty() {
-            true => String::new(),
-            false => format!(", {error}"),
+        let error = if error.is_empty() {
+            String::new()
+        } else {
+            format!(", {error}")
         };
         format!(
             "{number} in {}, {:?}: {status}, attempts {attempts}{error}\n",

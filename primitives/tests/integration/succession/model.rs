@@ -170,14 +170,15 @@ impl Model {
     fn etcd_campaign(&mut self, is_service: bool) -> Applied<Coordinator> {
         let session = self.driver.session();
         let value = session.0.to_string();
-        let step = match is_service {
-            true => self.driver.contend(Command::ElectCampaign(ElectCampaign {
+        let step = if is_service {
+            self.driver.contend(Command::ElectCampaign(ElectCampaign {
                 request: None,
                 tag: u64::MAX,
                 plain: true,
                 ..campaign(session, &value, 0)
-            })),
-            false => self.driver.put_candidate(session, &value),
+            }))
+        } else {
+            self.driver.put_candidate(session, &value)
         };
         let record = self.driver.state.keyspace().get(&key(session));
         self.waiters.push(Candidate {

@@ -106,9 +106,10 @@ pub(crate) async fn create_root(etcd: &Etcd, password: &str) -> Result<(), Error
         name: ROOT.to_owned(),
         password_hash: hashed(etcd, password.to_owned(), "").await?,
     };
-    match auth.users().contains_key(ROOT) {
-        true => change(etcd, Change::ChangePassword(root)).await?,
-        false => change(etcd, Change::AddUser(root)).await?,
+    if auth.users().contains_key(ROOT) {
+        change(etcd, Change::ChangePassword(root)).await?;
+    } else {
+        change(etcd, Change::AddUser(root)).await?;
     };
     let (user, role) = (ROOT.to_owned(), ROOT.to_owned());
     change(etcd, Change::GrantRole(UserRole { user, role })).await?;
@@ -170,9 +171,10 @@ fn failed(user: &str, why: &str) -> Error {
 
 async fn user_add(etcd: &Etcd, request: AuthUserAddRequest) -> Result<AuthUserAddResponse, Error> {
     let has_password = !request.options.is_some_and(|options| options.no_password);
-    let password_hash = match has_password {
-        true => hashed(etcd, request.password, &request.hashed_password).await?,
-        false => String::new(),
+    let password_hash = if has_password {
+        hashed(etcd, request.password, &request.hashed_password).await?
+    } else {
+        String::new()
     };
     let user = AddUser {
         name: request.name,
@@ -261,16 +263,17 @@ async fn role_get(etcd: &Etcd, request: AuthRoleGetRequest) -> Result<AuthRoleGe
     let role = auth.roles().get(&request.role);
     let role = role.ok_or(Unchanged::RoleNotFound)?;
     let permissions = role.permissions.iter();
-    let perm = match request.role == ROOT {
+    let perm = if request.role == ROOT {
         // The root role needs no permissions; etcd reports this one.
-        true => vec![granted(
+        vec![granted(
             Kind::ReadWrite,
             Bytes::new(),
             Bytes::from_static(b"\0"),
-        )],
-        false => permissions
+        )]
+    } else {
+        permissions
             .map(|((key, end), kind)| granted(*kind, key.clone(), end.clone()))
-            .collect(),
+            .collect()
     };
     Ok(AuthRoleGetResponse { header, perm })
 }

@@ -176,9 +176,10 @@ pub(super) async fn if_created_at(
         body: Body::Txn(txn),
         renews: (lease != 0).then_some(SessionId(lease)),
     };
-    let response = match releases {
-        true => etcd.priority_command(command).await?,
-        false => etcd.command(command).await?,
+    let response = if releases {
+        etcd.priority_command(command).await?
+    } else {
+        etcd.command(command).await?
     };
     let AnswerBody::Txn(ran) = response.body else {
         return Err(UNEXPECTED_RESPONSE);

@@ -86,9 +86,10 @@ impl Lease for LeaseService {
         let etcd = &self.0;
         let work = async |request: LeaseTimeToLiveRequest| {
             let read = || time_to_live(etcd, request);
-            match request.keys {
-                true => list(etcd, Method::LeaseTimeToLive, read).await,
-                false => Ok(Outgoing::from(read().await?)),
+            if request.keys {
+                list(etcd, Method::LeaseTimeToLive, read).await
+            } else {
+                Ok(Outgoing::from(read().await?))
             }
         };
         etcd.serve(Method::LeaseTimeToLive, request, work).await

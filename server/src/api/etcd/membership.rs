@@ -44,9 +44,10 @@ async fn grant(etcd: &Etcd, request: SeatRequest, is_certified: bool) -> Result<
     if !etcd.handle.knows_users() {
         return Err(explain(ApiError::CatchingUp.into()));
     }
-    let identity = match is_certified {
-        true => Caller::Member.into(),
-        false => log_in(etcd, &request).await.map_err(explain)?,
+    let identity = if is_certified {
+        Caller::Member.into()
+    } else {
+        log_in(etcd, &request).await.map_err(explain)?
     };
     let method = match request.vacates {
         0 => Method::MemberAdd,

@@ -135,9 +135,10 @@ fn without_port(host: &str) -> String {
 /// Normalizes an origin as browsers do: lowercase, no trailing slash, no default port.
 fn canonical(origin: &str) -> String {
     let origin = origin.trim_end_matches('/').to_ascii_lowercase();
-    let port = match origin.starts_with("https:") {
-        true => ":443",
-        false => ":80",
+    let port = if origin.starts_with("https:") {
+        ":443"
+    } else {
+        ":80"
     };
     origin.strip_suffix(port).unwrap_or(&origin).to_owned()
 }

@@ -37,9 +37,10 @@ pub(super) async fn queues(context: &ServiceContext) -> (Vec<QueueInfo>, Trouble
     let progress = || progress.lock().unwrap_or_else(PoisonError::into_inner);
     let observe = |it: &QueueInfo| progress().observe(&it.name, it.counts, it.totals, now_s);
     let largest = queue::largest(context, observe).await;
-    let queues = match shows_queue_names(context) {
-        true => largest.named(),
-        false => largest.unnamed(),
+    let queues = if shows_queue_names(context) {
+        largest.named()
+    } else {
+        largest.unnamed()
     };
     let trouble = progress().conclude(queues.iter().map(|it| &*it.name), now_s);
     (queues, trouble)

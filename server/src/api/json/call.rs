@@ -60,9 +60,10 @@ impl<S: Services> Call<S> {
             self.grpc_head(&head),
             Reader::new(tonic::body::Body::new(body)),
         );
-        let response = match streams_out {
-            true => Box::pin(self.stream(head, reader)).await,
-            false => self.unary(head, reader, len).await,
+        let response = if streams_out {
+            Box::pin(self.stream(head, reader)).await
+        } else {
+            self.unary(head, reader, len).await
         };
         response.unwrap_or_else(|status| dialect.error_response(&status, streams_out))
     }
@@ -84,9 +85,10 @@ impl<S: Services> Call<S> {
             drop(json);
             self.send(head, message.into()).await
         };
-        let mut responses = match is_large {
-            true => Box::pin(caller::on_worker(sent)).await?,
-            false => sent.await?,
+        let mut responses = if is_large {
+            Box::pin(caller::on_worker(sent)).await?
+        } else {
+            sent.await?
         };
         drop(reservation);
         let len = responses.wait().await?;
@@ -97,9 +99,10 @@ impl<S: Services> Call<S> {
         }
         let held = responses.held;
         let rest = stream::try_unfold(Box::new(responses), async |mut responses| {
-            Ok::<_, Status>(match responses.is_within_message() {
-                true => Some((responses.resume(Vec::new()).await?, responses)),
-                false => None,
+            Ok::<_, Status>(if responses.is_within_message() {
+                Some((responses.resume(Vec::new()).await?, responses))
+            } else {
+                None
             })
         });
         let pieces = stream::iter([Ok(first)]).chain(rest);

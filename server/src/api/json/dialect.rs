@@ -28,9 +28,10 @@ pub(crate) enum Dialect {
 impl Dialect {
     /// The dialect of errors at this path.
     pub(crate) fn of(path: &str) -> Self {
-        match path.starts_with(native::PREFIX) {
-            true => Self::Native,
-            false => Self::Etcd,
+        if path.starts_with(native::PREFIX) {
+            Self::Native
+        } else {
+            Self::Etcd
         }
     }
 

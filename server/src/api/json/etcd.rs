@@ -78,9 +78,9 @@ pub(super) const PATHS: [(&str, &str); 51] = [
 pub(super) fn error(status: &Status, is_stream: bool) -> (StatusCode, Value) {
     let (code, message) = (i32::from(status.code()), status.message());
     let http = http_code(status.code());
-    let body = match is_stream {
+    let body = if is_stream {
         // With the field names of both grpc-gateway versions.
-        true => json!({
+        json!({
             "error": {
                 "code": code,
                 "message": message,
@@ -88,9 +88,10 @@ pub(super) fn error(status: &Status, is_stream: bool) -> (StatusCode, Value) {
                 "http_code": http.as_u16(),
                 "http_status": http.canonical_reason(),
             }
-        }),
+        })
+    } else {
         // `error` is the old name of `message` in grpc-gateway. Clients still read it.
-        false => json!({ "error": message, "code": code, "message": message }),
+        json!({ "error": message, "code": code, "message": message })
     };
     (http, body)
 }

@@ -67,9 +67,10 @@ pub(super) fn error(status: &Status) -> (StatusCode, Value) {
         MAY_HAVE_APPLIED: may_have_applied,
         "metadata": metadata,
     });
-    match may_have_applied && REPEATED.contains(&http) {
-        true => (StatusCode::INTERNAL_SERVER_ERROR, body),
-        false => (http, body),
+    if may_have_applied && REPEATED.contains(&http) {
+        (StatusCode::INTERNAL_SERVER_ERROR, body)
+    } else {
+        (http, body)
     }
 }
 

@@ -51,19 +51,21 @@ pub(super) fn document(methods: &[(String, MethodDescriptor)]) -> Value {
 fn operation(method: &MethodDescriptor, schemas: &mut Schemas) -> Value {
     let content = |schema| json!({ JSON: { "schema": schema } });
     let (input, output) = (schemas.of(&method.input()), schemas.of(&method.output()));
-    let request = match method.is_client_streaming() {
-        true => "A sequence of these objects.",
-        false => "The request.",
+    let request = if method.is_client_streaming() {
+        "A sequence of these objects."
+    } else {
+        "The request."
     };
-    let (response, output) = match method.is_server_streaming() {
-        true => (
+    let (response, output) = if method.is_server_streaming() {
+        (
             "One object per line. After a failure, the last one has `error`.",
             json!({ JSON_LINES: { "schema": {
                 "type": "object",
                 "properties": { "result": output, "error": reference(ERROR) },
             } } }),
-        ),
-        false => ("The response.", content(output)),
+        )
+    } else {
+        ("The response.", content(output))
     };
     let service = method.parent_service();
     json!({
@@ -103,9 +105,10 @@ impl Schemas {
                 "properties": fields.collect::<Map<_, _>>(),
             });
             // A request may omit any field. A response may gain fields in a later release.
-            match self.requested.contains(name) {
-                true => schema["additionalProperties"] = false.into(),
-                false => schema["required"] = always_present(message).into(),
+            if self.requested.contains(name) {
+                schema["additionalProperties"] = false.into();
+            } else {
+                schema["required"] = always_present(message).into();
             }
             self.named.insert(name.to_owned(), schema);
         }

@@ -229,9 +229,10 @@ mod tests {
                 Kind::Enum(_) => Value::EnumNumber(1),
                 kind => kind.default_value(),
             };
-            let value = match field.is_list() {
-                true => Value::List(vec![value(), value()]),
-                false => value(),
+            let value = if field.is_list() {
+                Value::List(vec![value(), value()])
+            } else {
+                value()
             };
             message.set_field(&field, value);
         }

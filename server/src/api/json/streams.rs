@@ -137,9 +137,10 @@ pub(super) fn lines(
                 let state = piece.is_ok().then_some(state);
                 return Some((piece, state));
             }
-            let next = match is_padded {
-                true => timeout(SILENCE_MAX, wait(responses, malformed)).await,
-                false => Ok(wait(responses, malformed).await),
+            let next = if is_padded {
+                timeout(SILENCE_MAX, wait(responses, malformed)).await
+            } else {
+                Ok(wait(responses, malformed).await)
             };
             let Ok(next) = next else {
                 return Some((Ok(Bytes::from_static(PADDING)), Some(state)));

@@ -172,9 +172,10 @@ pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
 
 fn describe(context: &ServiceContext, member: &Member, status: &NodeStatus) -> v1::Member {
     let apply_version_max = context.handle.apply_version_of(member.id).unwrap_or(0);
-    let version = match member.id == context.settings.topology.own().id {
-        true => Some(env!("CARGO_PKG_VERSION").to_owned()),
-        false => context.peers.version_of(member.id, apply_version_max),
+    let version = if member.id == context.settings.topology.own().id {
+        Some(env!("CARGO_PKG_VERSION").to_owned())
+    } else {
+        context.peers.version_of(member.id, apply_version_max)
     };
     let published = status.members.iter().find(|(id, _, _)| *id == member.id);
     v1::Member {

@@ -94,9 +94,10 @@ async fn search(
     let restores = events.restores();
     let found = newest_matches(&events, &filter, visible).await;
     let (page, next) = page(found, filter.limit, &restores);
-    let dropped_ms = match copied.is_recording {
-        true => filter.complete_since_ms(&events),
-        false => now_ms(),
+    let dropped_ms = if copied.is_recording {
+        filter.complete_since_ms(&events)
+    } else {
+        now_ms()
     };
     let gaps = gaps::all(dropped_ms, &restores);
     let current = held.into_iter().map(|it| public(it, &restores));

@@ -131,9 +131,10 @@ fn lacks_request_id(number: Option<&v1::RequestNumber>) -> bool {
 }
 
 fn check_size(context: &ServiceContext, request: &impl Message) -> Result<(), ApiError> {
-    match request.encoded_len() > context.settings.max_request_bytes {
-        true => Err(ApiError::Wrong("the request is too large".to_owned())),
-        false => Ok(()),
+    if request.encoded_len() > context.settings.max_request_bytes {
+        Err(ApiError::Wrong("the request is too large".to_owned()))
+    } else {
+        Ok(())
     }
 }
 

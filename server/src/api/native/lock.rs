@@ -66,10 +66,11 @@ pub(crate) async fn acquire(
             plain: false,
             at_least_ms: request.at_least_ms,
         };
-        match party.is_empty() || command.at_least_ms != 0 {
-            true => Command::LockAcquire(command),
+        if party.is_empty() || command.at_least_ms != 0 {
+            Command::LockAcquire(command)
+        } else {
             // Only a set has a record in which to store a party.
-            false => Command::LockAcquireSet(set_of_one(command, party)),
+            Command::LockAcquireSet(set_of_one(command, party))
         }
     };
     let outcome = acquirer.run(context, command).await;

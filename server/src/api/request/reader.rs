@@ -73,9 +73,10 @@ impl Reader {
         if bytes <= SMALL_BYTES {
             return Ok(());
         }
-        let reservation = match method.is_some_and(Method::releases) {
-            true => Some(budget.force(Kind::Request, bytes)),
-            false => budget.try_reserve(Kind::Request, bytes),
+        let reservation = if method.is_some_and(Method::releases) {
+            Some(budget.force(Kind::Request, bytes))
+        } else {
+            budget.try_reserve(Kind::Request, bytes)
         };
         self.upload = Some(Box::new(Upload {
             budget: Arc::clone(budget),

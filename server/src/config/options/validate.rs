@@ -184,9 +184,10 @@ impl Options {
         }
         let with_tls = listen.iter().filter(|url| url.is_tls()).count();
         if with_tls > 0 {
-            return Ok(match with_tls == listen.len() {
-                true => PeerTls::Only,
-                false => PeerTls::Both,
+            return Ok(if with_tls == listen.len() {
+                PeerTls::Only
+            } else {
+                PeerTls::Both
             });
         }
         let others = self
@@ -195,9 +196,10 @@ impl Options {
             .filter_map(|it| it.split_once('='));
         let urls = others.map(|(_, url)| url);
         let mut urls = urls.chain(self.initial_advertise_peer_urls.iter().map(String::as_str));
-        match urls.any(|url| url.to_ascii_lowercase().starts_with("https:")) {
-            true => Err(OptionsError::PlainPeers),
-            false => Ok(PeerTls::Off),
+        if urls.any(|url| url.to_ascii_lowercase().starts_with("https:")) {
+            Err(OptionsError::PlainPeers)
+        } else {
+            Ok(PeerTls::Off)
         }
     }
 

@@ -155,9 +155,10 @@ impl Fields {
         if self.is_kept {
             self.authorities = self.authorities << 1 | u128::from(is_authority);
         }
-        At::Length(match is_authority {
-            true => Text::Authority,
-            false => Text::Value,
+        At::Length(if is_authority {
+            Text::Authority
+        } else {
+            Text::Value
         })
     }
 

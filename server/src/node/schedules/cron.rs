@@ -31,9 +31,10 @@ impl CronLine {
     pub(super) fn new(line: &str, zone: &str) -> Result<Self, String> {
         // As in Vixie cron, a time of day without `*` fires once on days with a DST change.
         let mut time_of_day = line.split_whitespace().take(3 - first_field(line));
-        let rule = match line.starts_with('@') || time_of_day.any(|it| it.starts_with('*')) {
-            true => FixedTimeRule::SingleValue,
-            false => FixedTimeRule::All,
+        let rule = if line.starts_with('@') || time_of_day.any(|it| it.starts_with('*')) {
+            FixedTimeRule::SingleValue
+        } else {
+            FixedTimeRule::All
         };
         let cron = CronParser::builder()
             .fixed_time_rule(rule)

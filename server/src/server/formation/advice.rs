@@ -97,9 +97,10 @@ fn no_cluster(silent: &[usize], local: &LocalState, round: &Round) -> String {
 
 fn rival(local: &LocalState, round: &Round, position: usize, cluster: u64) -> String {
     let own = &local.settings.topology;
-    let other = match cluster == own.cluster {
-        true => "another cluster with the same ID".to_owned(),
-        false => format!("cluster {cluster:x}"),
+    let other = if cluster == own.cluster {
+        "another cluster with the same ID".to_owned()
+    } else {
+        format!("cluster {cluster:x}")
     };
     let theirs = match &round.found[position] {
         Presence::Member(view) => voters_in(&view.roster),

@@ -51,10 +51,13 @@ impl DataDirectory {
             Ok(created_at) => created_at < self.opened_at,
             Err(_) => it.dev() != self.device,
         };
-        match Contents::of(path).map_err(failed(path))?.is_empty() {
-            true if has_run || !self.contents.is_empty() => Err(replaced),
-            false if !fs::metadata(path).is_ok_and(is_whole) => Err(changed(path)),
-            _ => Ok(true),
+        let is_empty = Contents::of(path).map_err(failed(path))?.is_empty();
+        if is_empty && (has_run || !self.contents.is_empty()) {
+            Err(replaced)
+        } else if !is_empty && !fs::metadata(path).is_ok_and(is_whole) {
+            Err(changed(path))
+        } else {
+            Ok(true)
         }
     }
 
@@ -68,9 +71,10 @@ impl DataDirectory {
     /// The path, unless the directory was replaced or its contents have changed.
     pub(super) fn check(&self) -> Result<&Path, StorageError> {
         let path = self.unreplaced()?;
-        match Contents::of(path).map_err(failed(path))? == self.contents {
-            true => Ok(path),
-            false => Err(changed(path)),
+        if Contents::of(path).map_err(failed(path))? == self.contents {
+            Ok(path)
+        } else {
+            Err(changed(path))
         }
     }
 }

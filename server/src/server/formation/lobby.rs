@@ -143,9 +143,10 @@ impl Lobby {
     }
 
     fn presence(&self) -> Presence {
-        match self.data.as_ref().is_none_or(|it| it.check().is_ok()) {
-            true => self.candidate().presence(),
-            false => Presence::Silent,
+        if self.data.as_ref().is_none_or(|it| it.check().is_ok()) {
+            self.candidate().presence()
+        } else {
+            Presence::Silent
         }
     }
 
@@ -211,12 +212,13 @@ fn accept(listeners: Vec<Listener>) -> ConnectionReceiver {
 async fn probe(State(lobby): State<Arc<Lobby>>, uri: Uri) -> (StatusCode, String) {
     let status = lobby.status();
     let is_live = status.is_busy || status.live_until.is_none_or(|it| Instant::now() < it);
-    match uri.path().starts_with("/livez") && is_live {
-        true => (StatusCode::OK, "ok\n".to_owned()),
-        false => (
+    if uri.path().starts_with("/livez") && is_live {
+        (StatusCode::OK, "ok\n".to_owned())
+    } else {
+        (
             StatusCode::SERVICE_UNAVAILABLE,
             format!("{}\n", status.text),
-        ),
+        )
     }
 }
 

@@ -243,9 +243,10 @@ impl Buckets {
             self.add(schema::SUMMARY, schema::LOST.into(), Value::LostCount);
         }
         let seal = Seal {
-            format: match payloads.is_empty() {
-                true => schema::FORMAT,
-                false => schema::FORMAT_WITH_PAYLOADS,
+            format: if payloads.is_empty() {
+                schema::FORMAT
+            } else {
+                schema::FORMAT_WITH_PAYLOADS
             },
             revision,
             ..self.seal

@@ -57,8 +57,9 @@ impl Header {
 /// The newest revision. It is not part of [`Header`], since a file of version 0.1.0 must be read in
 /// full for it.
 pub(super) fn revision(file: &dyn Medium) -> io::Result<Revision> {
-    match first_format::is_one(file) {
-        true => first_format::read(file, &mut |_| Ok(())),
-        false => import::revision(&Reader::open(file)?),
+    if first_format::is_one(file) {
+        first_format::read(file, &mut |_| Ok(()))
+    } else {
+        import::revision(&Reader::open(file)?)
     }
 }

@@ -60,30 +60,33 @@ pub(super) fn if_permitted<T>(step: &str, result: io::Result<T>) -> io::Result<O
 
 fn find(store: &Store, path: &Path) -> io::Result<()> {
     let is_it = |name: &str| path.file_name().is_some_and(|it| it == name);
-    match store.list(&path.with_file_name(""), &is_it)?.is_empty() {
-        true => Err(io::Error::other(
+    if store.list(&path.with_file_name(""), &is_it)?.is_empty() {
+        Err(io::Error::other(
             "the storage does not list it; turn off any cache in front of the storage",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
 fn read(store: &Store, path: &Path, hash: &str) -> io::Result<Snapshot> {
     let snapshot = read_intact(store, path)?;
-    match snapshot.hash == hash {
-        true => Ok(snapshot),
-        false => Err(io::Error::other(
+    if snapshot.hash == hash {
+        Ok(snapshot)
+    } else {
+        Err(io::Error::other(
             "another snapshot comes back; a second save has replaced it, or a proxy caches the old one",
-        )),
+        ))
     }
 }
 
 pub(super) fn read_intact(store: &Store, path: &Path) -> io::Result<Snapshot> {
     let snapshot = store.snapshot(path, Arc::default())?;
-    match snapshot.is_verified() {
-        true => Ok(snapshot),
-        false => Err(io::Error::other(
+    if snapshot.is_verified() {
+        Ok(snapshot)
+    } else {
+        Err(io::Error::other(
             "it comes back corrupt; check the storage, and any proxy in front of it",
-        )),
+        ))
     }
 }

@@ -149,10 +149,12 @@ pub(super) fn user_of(stored: authpb::User, auth_revision: u64) -> io::Result<Ch
     let has_password = stored.options.is_none_or(|options| !options.no_password);
     Ok(CheckpointUser {
         name: text(stored.name)?,
-        password_hash: match has_password {
-            true if stored.password.is_empty() => crate::etcd_format::LOCKED.to_owned(),
-            true => text(stored.password)?,
-            false => String::new(),
+        password_hash: if !has_password {
+            String::new()
+        } else if stored.password.is_empty() {
+            crate::etcd_format::LOCKED.to_owned()
+        } else {
+            text(stored.password)?
         },
         roles: stored.roles,
         password_revision: auth_revision,

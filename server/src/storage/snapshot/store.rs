@@ -29,9 +29,10 @@ impl Store {
 
     /// The store that has this path. Checks a URL and its settings, but makes no request.
     pub fn of(path: &Path) -> io::Result<Self> {
-        match Self::is_url(path) {
-            true => Bucket::of(&url(path)?).map(Self::Bucket),
-            false => Ok(Self::Disk),
+        if Self::is_url(path) {
+            Bucket::of(&url(path)?).map(Self::Bucket)
+        } else {
+            Ok(Self::Disk)
         }
     }
 

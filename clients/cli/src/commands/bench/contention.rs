@@ -129,14 +129,16 @@ async fn measure(
     let tally = Rc::new(OnceCell::new());
     let hot = Rc::new(Observed::new());
     // Hold the common lock until all clients are waiting for it. Readers never wait.
-    let gate = match load.hot && load.kind != Kind::Shared {
-        true => Some(sessions[0].lock(run.clone()).owner("gate").await?),
-        false => None,
+    let gate = if load.hot && load.kind != Kind::Shared {
+        Some(sessions[0].lock(run.clone()).owner("gate").await?)
+    } else {
+        None
     };
     let start = |number: usize| {
-        let (name, observed) = match load.hot {
-            true => (run.clone(), Rc::clone(&hot)),
-            false => (format!("{run}/{number}"), Rc::new(Observed::new())),
+        let (name, observed) = if load.hot {
+            (run.clone(), Rc::clone(&hot))
+        } else {
+            (format!("{run}/{number}"), Rc::new(Observed::new()))
         };
         let owner = match owners {
             1 => String::new(),
@@ -210,9 +212,10 @@ async fn hold(
             spawn_local(async move {
                 let mut guards = Vec::new();
                 for lock in locks {
-                    let request = match are_readers {
-                        true => session.lock(&run).shared().owner(lock.to_string()),
-                        false => session.lock(format!("{run}-held/{lock}")),
+                    let request = if are_readers {
+                        session.lock(&run).shared().owner(lock.to_string())
+                    } else {
+                        session.lock(format!("{run}-held/{lock}"))
                     };
                     guards.push(request.await?);
                 }

@@ -41,22 +41,22 @@ struct RenewalStats {
 pub(super) async fn run(load: BenchSessions, global: Global) -> Result<u8, Failure> {
     // Distinguishes these sessions from others.
     let name = format!("bench {}", std::process::id());
-    let kept = match load.vanish {
-        false => {
-            LocalSet::new()
-                .run_until(async {
-                    let clients = clients(&global, load.connections).await?;
-                    let (sessions, kept) = keep(&clients, &load, &name).await?;
-                    close(sessions).await?;
-                    Ok::<_, Failure>(kept)
-                })
-                .await?
-        }
-        true => vanish(&load, &global, &name).await?,
+    let kept = if load.vanish {
+        vanish(&load, &global, &name).await?
+    } else {
+        LocalSet::new()
+            .run_until(async {
+                let clients = clients(&global, load.connections).await?;
+                let (sessions, kept) = keep(&clients, &load, &name).await?;
+                close(sessions).await?;
+                Ok::<_, Failure>(kept)
+            })
+            .await?
     };
-    let expired_in = match load.vanish {
-        true => expired(&global, &name, kept.left_at, &load).await?,
-        false => None,
+    let expired_in = if load.vanish {
+        expired(&global, &name, kept.left_at, &load).await?
+    } else {
+        None
     };
     report(&load, &kept, expired_in, global.output)
 }

@@ -212,9 +212,10 @@ async fn send(_: Job) -> Result<Next, Infallible> {
 
 async fn resize(job: Job) -> Result<(), &'static str> {
     pause(800).await;
-    match job.body().ends_with(b".heic") {
-        true => Err("unsupported image format: HEIC"),
-        false => Ok(()),
+    if job.body().ends_with(b".heic") {
+        Err("unsupported image format: HEIC")
+    } else {
+        Ok(())
     }
 }
 

@@ -29,9 +29,10 @@ pub(super) fn events(history: &History, is_grants: bool, format: Format) -> io::
         let subject = format!("{} {}", subject(event), shown(event.name.as_bytes()));
         // What happened comes last, since an error can be long.
         let rest = [
-            match is_grants && is_end_unknown(event) {
-                true => "?".to_owned(),
-                false => time(event.time_ms, "now"),
+            if is_grants && is_end_unknown(event) {
+                "?".to_owned()
+            } else {
+                time(event.time_ms, "now")
             },
             subject,
             caller(event),
@@ -39,9 +40,10 @@ pub(super) fn events(history: &History, is_grants: bool, format: Format) -> io::
         ];
         Vec::from_iter(from.into_iter().chain(rest))
     };
-    let header: &[&str] = match is_grants {
-        true => &["FROM", "UNTIL", "SUBJECT", "ENDED BY", "WHAT"],
-        false => &["TIME", "SUBJECT", "BY", "WHAT"],
+    let header: &[&str] = if is_grants {
+        &["FROM", "UNTIL", "SUBJECT", "ENDED BY", "WHAT"]
+    } else {
+        &["TIME", "SUBJECT", "BY", "WHAT"]
     };
     output::table(header, &Vec::from_iter(events.map(row)))
 }

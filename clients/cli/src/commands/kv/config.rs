@@ -55,13 +55,15 @@ pub(super) async fn rollback(
     format: Format,
 ) -> Result<u8, Failure> {
     let kv = guarded(client.kv(), args.write.guard)?;
-    let key = match args.prefix {
-        true => prefix(args.key)?,
-        false => args.key.into_vec(),
+    let key = if args.prefix {
+        prefix(args.key)?
+    } else {
+        args.key.into_vec()
     };
-    let mut rollback = match args.prefix {
-        true => Rollback::prefix(key.clone(), args.rev),
-        false => Rollback::key(key.clone(), args.rev),
+    let mut rollback = if args.prefix {
+        Rollback::prefix(key.clone(), args.rev)
+    } else {
+        Rollback::key(key.clone(), args.rev)
     };
     if args.prune {
         rollback = rollback.prune();
@@ -73,12 +75,12 @@ pub(super) async fn rollback(
         rollback = rollback.in_steps();
     }
     let plan = kv.plan_rollback(&rollback).await.map_err(failure)?;
-    match args.write.dry_run {
-        true => report::plan(&plan, format)?,
-        false if args.write.in_steps && args.prefix => {
-            report::changes(&apply_in_steps(plan, &key).await?, false, format)?;
-        }
-        false => report::changes(&plan.apply().await.map_err(failure)?, false, format)?,
+    if args.write.dry_run {
+        report::plan(&plan, format)?;
+    } else if args.write.in_steps && args.prefix {
+        report::changes(&apply_in_steps(plan, &key).await?, false, format)?;
+    } else {
+        report::changes(&plan.apply().await.map_err(failure)?, false, format)?;
     }
     Ok(0)
 }
@@ -136,13 +138,13 @@ pub(super) async fn import(
     if args.write.in_steps {
         import = import.in_steps();
     }
-    match args.write.dry_run {
-        true => report::plan(&kv.plan_import(&import).await.map_err(failure)?, format)?,
-        false if args.write.in_steps => {
-            let plan = kv.plan_import(&import).await.map_err(failure)?;
-            report::changes(&apply_in_steps(plan, &prefix).await?, false, format)?;
-        }
-        false => report::changes(&kv.import(&import).await.map_err(failure)?, false, format)?,
+    if args.write.dry_run {
+        report::plan(&kv.plan_import(&import).await.map_err(failure)?, format)?;
+    } else if args.write.in_steps {
+        let plan = kv.plan_import(&import).await.map_err(failure)?;
+        report::changes(&apply_in_steps(plan, &prefix).await?, false, format)?;
+    } else {
+        report::changes(&kv.import(&import).await.map_err(failure)?, false, format)?;
     }
     Ok(0)
 }
@@ -175,9 +177,10 @@ fn undo_command(prefix: &[u8], revision: i64) -> String {
 /// Rejects a prefix without a separator: `app` would create `appcolor` and prune `apple/`.
 fn prefix(prefix: OsString) -> Result<Vec<u8>, Failure> {
     let prefix = prefix.into_vec();
-    let (what, last) = match prefix.is_empty() {
-        true => ("namespace", namespace::get().as_bytes()),
-        false => ("prefix", &prefix[..]),
+    let (what, last) = if prefix.is_empty() {
+        ("namespace", namespace::get().as_bytes())
+    } else {
+        ("prefix", &prefix[..])
     };
     if !String::from_utf8_lossy(last).ends_with(char::is_alphanumeric) {
         return Ok(prefix);

@@ -78,9 +78,10 @@ pub(super) async fn run(
 ) -> Result<u8, Failure> {
     let queue = &args.queue.queue;
     let search = search(queues, &args, format)?;
-    let tally = match args.changes() {
-        true => change(search, &args, format).await?,
-        false => list(search, &args, format).await?,
+    let tally = if args.changes() {
+        change(search, &args, format).await?
+    } else {
+        list(search, &args, format).await?
     };
     if tally.total == 0 && queues.queue(queue).await?.is_none() {
         output::report_line(&unknown(queue));
@@ -92,9 +93,10 @@ pub(super) async fn run(
     }
     if args.changes() && tally.changed < tally.matched {
         let (how, left) = (args.how(), render::count(tally.matched - tally.changed));
-        let why = match args.redrive {
-            true => "changed meanwhile, or another job has the same key",
-            false => "finished, cancelled or redriven meanwhile",
+        let why = if args.redrive {
+            "changed meanwhile, or another job has the same key"
+        } else {
+            "finished, cancelled or redriven meanwhile"
         };
         return Err(Failure::new(GENERAL, format!("not {how}: {left}: {why}")));
     }
@@ -107,9 +109,10 @@ impl FindArgs {
     }
 
     fn how(&self) -> &'static str {
-        match self.redrive {
-            true => "redriven",
-            false => "cancelled",
+        if self.redrive {
+            "redriven"
+        } else {
+            "cancelled"
         }
     }
 }
@@ -196,9 +199,10 @@ async fn change(search: JobSearch, args: &FindArgs, format: Format) -> Result<Ta
         };
         publish(tally);
     };
-    let done = match args.redrive {
-        true => search.redrive_with(limit, note).await,
-        false => search.cancel_with(limit, note).await,
+    let done = if args.redrive {
+        search.redrive_with(limit, note).await
+    } else {
+        search.cancel_with(limit, note).await
     };
     drop(shown);
     if done.is_err() && tally.changed > 0 {

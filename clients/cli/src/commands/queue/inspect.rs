@@ -43,9 +43,10 @@ pub(super) async fn peek(
 ) -> Result<(), Failure> {
     let queue = &args.queue.queue;
     let short = queues.clone().with_short_bodies(render::BODY_BYTES);
-    let jobs = match args.all {
-        true => all(&short, queue, false, args.number as usize).await?,
-        false => short.peek(queue, args.number).await?,
+    let jobs = if args.all {
+        all(&short, queue, false, args.number as usize).await?
+    } else {
+        short.peek(queue, args.number).await?
     };
     show_jobs(queues, queue, jobs, format).await
 }

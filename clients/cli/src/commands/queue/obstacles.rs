@@ -175,9 +175,10 @@ fn unhold(batch: &str, stuck: Option<&Stuck>) -> String {
 /// Quotes a name if necessary, so that a suggested command is safe to paste.
 fn shell_word(name: &str) -> String {
     let is_safe = |c: char| c.is_alphanumeric() || "-_./:".contains(c);
-    match name.chars().all(is_safe) {
-        true => name.to_owned(),
-        false => format!("'{}'", name.replace('\'', r"'\''")),
+    if name.chars().all(is_safe) {
+        name.to_owned()
+    } else {
+        format!("'{}'", name.replace('\'', r"'\''"))
     }
 }
 

@@ -64,9 +64,10 @@ async fn purge(queues: &QueueAdmin, args: PurgeArgs, format: Format) -> Result<(
     let before = surprises::before(queues, queue).await;
     let deleted = queues.purge(queue, args.dead, |done| progress.report(done));
     counted(queues, queue, deleted.await?, "deleted", format).await?;
-    match args.dead {
-        true => surprises::lifted_halts(before.halted_groups),
-        false => surprises::spared_by_purge(&before),
+    if args.dead {
+        surprises::lifted_halts(before.halted_groups);
+    } else {
+        surprises::spared_by_purge(&before);
     }
     Ok(())
 }

@@ -40,12 +40,13 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
     let guard = args.guard.grant()?;
     let queue = args.queue.queue.clone();
     prepare(&mut args, global).await?;
-    let mut bodies = match args.lines {
-        true => Bodies::Lines {
+    let mut bodies = if args.lines {
+        Bodies::Lines {
             input: Lines::new(stdin()),
             next: None,
-        },
-        false => Bodies::One(Some(body(args.body.take(), args.file.as_deref())?)),
+        }
+    } else {
+        Bodies::One(Some(body(args.body.take(), args.file.as_deref())?))
     };
     let mut signals = Signals::new()?;
     let purpose = format!("queue {queue}");

@@ -452,9 +452,10 @@ pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
         return output::json(&value);
     }
     let headers = listed(&job.headers);
-    let headers = match headers.is_empty() {
-        true => String::new(),
-        false => format!("headers  {}\n", output::plain(&headers)),
+    let headers = if headers.is_empty() {
+        String::new()
+    } else {
+        format!("headers  {}\n", output::plain(&headers))
     };
     output::text(&format!(
         "job      {}\ntoken    {}\nattempt  {}\n{headers}body     {}\n",

@@ -83,9 +83,10 @@ async fn outcome(
     // The timeout may have been too short for even one request.
     let is_finished =
         |job: JobInfo| job.cancelled || matches!(job.status(), JobStatus::Done | JobStatus::Dead);
-    match queues.job(number).await?.is_none_or(is_finished) {
-        true => queues.wait(number).await.map(Some),
-        false => Ok(None),
+    if queues.job(number).await?.is_none_or(is_finished) {
+        queues.wait(number).await.map(Some)
+    } else {
+        Ok(None)
     }
 }
 

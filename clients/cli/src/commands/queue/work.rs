@@ -64,12 +64,13 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
     };
     allow_descriptors(u64::from(args.jobs) * DESCRIPTORS_PER_JOB);
     loop {
-        let session = match args.rejoin {
-            true => tokio::select! {
+        let session = if args.rejoin {
+            tokio::select! {
                 opened = open_when_available(&client, options.clone()) => opened?,
                 _ = signals.end() => return Ok(0),
-            },
-            false => open(&client, options.clone()).await?,
+            }
+        } else {
+            open(&client, options.clone()).await?
         };
         let worker = serve(&args, client.queues(), session, &mut signals).await;
         let rejoins = args.rejoin && !worker.is_signalled;
@@ -274,9 +275,10 @@ async fn drained(queues: &QueueAdmin, queue: &str, failures: u64) -> Result<(), 
     let queue = output::plain(queue);
     if left > 0 {
         let left = render::count(left);
-        let problems = match problems.is_empty() {
-            true => "not yet ready".to_owned(),
-            false => problems.join(", "),
+        let problems = if problems.is_empty() {
+            "not yet ready".to_owned()
+        } else {
+            problems.join(", ")
         };
         output::report_line(&format!("`{queue}` still has {left}: {problems}"));
     }

@@ -129,9 +129,12 @@ fn converted(serve: &Command, name: &str, typed: &Value, text: &str) -> Option<S
         return switch.filter(|_| EtcdFlag::find(name).is_some_and(|flag| flag.is_switch));
     };
     // Templates write large integers as `8.589934592e+09`.
-    let number = typed.as_number().and_then(|number| match number.is_f64() {
-        true => number.as_f64().map(|number| number.to_string()),
-        false => Some(number.to_string()),
+    let number = typed.as_number().and_then(|number| {
+        if number.is_f64() {
+            number.as_f64().map(|number| number.to_string())
+        } else {
+            Some(number.to_string())
+        }
     });
     match own.get_value_parser().type_id() {
         kind if kind == TypeId::of::<bool>() => switch,
@@ -158,11 +161,12 @@ fn check_data_dir(typed: &Value, spelled: &Value) -> Result<(), String> {
         return Ok(());
     };
     let (old, new) = (format!("{}{suffix}", typed[key]), format!("{text}{suffix}"));
-    match !storage::is_new(Path::new(&old)) && storage::is_new(Path::new(&new)) {
-        true => Err(format!(
+    if !storage::is_new(Path::new(&old)) && storage::is_new(Path::new(&new)) {
+        Err(format!(
             "the data for `{key}: {text}` is in {old}; rename that to {new}"
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -98,9 +98,10 @@ pub(super) async fn run(args: RegisterArgs, global: Global) -> Result<u8, Failur
         instance: instance.metadata(args.metadata),
         check: args.check,
         // The command owns stdout.
-        format: match args.command.is_empty() {
-            true => global.output,
-            false => Format::Table,
+        format: if args.command.is_empty() {
+            global.output
+        } else {
+            Format::Table
         },
         state: State::default(),
     };

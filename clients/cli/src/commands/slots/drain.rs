@@ -54,9 +54,10 @@ async fn report_progress(slots: &Slots, value: &str) -> Infallible {
 }
 
 fn show(name: &str, value: &str, is_drained: bool, format: Format) -> Result<u8, Failure> {
-    let line = match is_drained {
-        true => format!("drained `{value}`: it gets no slots of `{name}` until --resume"),
-        false => format!("resumed `{value}`: it can get slots of `{name}` again"),
+    let line = if is_drained {
+        format!("drained `{value}`: it gets no slots of `{name}` until --resume")
+    } else {
+        format!("resumed `{value}`: it can get slots of `{name}` again")
     };
     match format {
         Format::Json => {

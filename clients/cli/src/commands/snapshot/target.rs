@@ -62,10 +62,11 @@ impl Target {
                         .write_all(piece.as_ref())
                         .map(|()| Self::File(draft))
                 };
-                match is_remote {
+                if is_remote {
                     // This thread must keep answering the member's pings.
-                    true => off_thread(write).await,
-                    false => write(),
+                    off_thread(write).await
+                } else {
+                    write()
                 }
             }
             Self::Stream(mut piped) => {

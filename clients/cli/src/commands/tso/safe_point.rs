@@ -83,9 +83,10 @@ pub(super) async fn run(
         )
     } else if let Some(id) = &args.release {
         let released = client.release_safe_point(name, id).await?;
-        let text = match released {
-            true => format!("released `{id}`"),
-            false => format!("`{name}` has no hold `{id}`; it may have expired"),
+        let text = if released {
+            format!("released `{id}`")
+        } else {
+            format!("`{name}` has no hold `{id}`; it may have expired")
         };
         (
             json!({ "name": name, "id": id, "released": released }),
@@ -112,9 +113,10 @@ fn list(all: &[SafePointInfo], format: Format) -> io::Result<()> {
             timestamp::date(it.safe_point),
             it.pins.to_string(),
             it.holds.to_string(),
-            match is_blocked(it) {
-                true => duration::show(it.blocked_ms),
-                false => "-".to_owned(),
+            if is_blocked(it) {
+                duration::show(it.blocked_ms)
+            } else {
+                "-".to_owned()
             },
         ]
     };

@@ -61,9 +61,10 @@ pub(super) fn read(path: &Path, prune: bool) -> Result<Accounts, String> {
 }
 
 fn parse(path: &Path) -> Result<Document, String> {
-    let text = match path == Path::new("-") {
-        true => io::read_to_string(io::stdin()),
-        false => fs::read_to_string(path),
+    let text = if path == Path::new("-") {
+        io::read_to_string(io::stdin())
+    } else {
+        fs::read_to_string(path)
     };
     let text = text.map_err(|error| error.to_string())?;
     let document: Option<Document> =
@@ -144,8 +145,9 @@ fn read_password(file: &Path) -> Result<String, String> {
     let line = text
         .trim_start_matches(BYTE_ORDER_MARK)
         .trim_end_matches(['\n', '\r']);
-    match line.contains('\n') {
-        true => Err(format!("{} has several lines", file.display())),
-        false => Ok(line.to_owned()),
+    if line.contains('\n') {
+        Err(format!("{} has several lines", file.display()))
+    } else {
+        Ok(line.to_owned())
     }
 }

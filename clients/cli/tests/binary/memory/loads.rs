@@ -126,9 +126,10 @@ impl Loads {
     ) {
         self.tasks.spawn(async move {
             loop {
-                match call().await {
-                    true => drop(successes.fetch_add(1, Ordering::Relaxed)),
-                    false => sleep(Duration::from_secs(3)).await,
+                if call().await {
+                    successes.fetch_add(1, Ordering::Relaxed);
+                } else {
+                    sleep(Duration::from_secs(3)).await;
                 }
             }
         });

@@ -91,9 +91,10 @@ impl Request {
     }
 
     pub(super) fn deny_if(self, is_denied: fn(&Self) -> bool) -> io::Result<()> {
-        match is_denied(&self) {
-            true => self.answer(403, "<Error><Code>AccessDenied</Code></Error>"),
-            false => self.pass(),
+        if is_denied(&self) {
+            self.answer(403, "<Error><Code>AccessDenied</Code></Error>")
+        } else {
+            self.pass()
         }
     }
 }

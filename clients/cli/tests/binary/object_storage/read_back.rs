@@ -59,30 +59,34 @@ fn ignore_ranges(request: Request) -> io::Result<()> {
 }
 
 fn garble_the_end(request: Request) -> io::Result<()> {
-    match request.is_read() {
-        true => request.alter(|_, body| *body.last_mut().unwrap() ^= 1),
-        false => request.pass(),
+    if request.is_read() {
+        request.alter(|_, body| *body.last_mut().unwrap() ^= 1)
+    } else {
+        request.pass()
     }
 }
 
 fn list_nothing(request: Request) -> io::Result<()> {
-    match request.is_listing() {
-        true => request.answer(200, "<ListBucketResult/>"),
-        false => request.pass(),
+    if request.is_listing() {
+        request.answer(200, "<ListBucketResult/>")
+    } else {
+        request.pass()
     }
 }
 
 fn lose_the_upload(request: Request) -> io::Result<()> {
-    match request.completes_upload() {
-        true => request.answer(200, "<Result><ETag>a</ETag></Result>"),
-        false => request.pass(),
+    if request.completes_upload() {
+        request.answer(200, "<Result><ETag>a</ETag></Result>")
+    } else {
+        request.pass()
     }
 }
 
 fn fail_to_list(request: Request) -> io::Result<()> {
-    match request.is_listing() {
-        true => request.answer(400, "broken"),
-        false => request.pass(),
+    if request.is_listing() {
+        request.answer(400, "broken")
+    } else {
+        request.pass()
     }
 }
 

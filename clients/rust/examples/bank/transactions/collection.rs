@@ -61,9 +61,10 @@ impl Store {
             };
             // A read at the safe point needs the newest version below it, unless that is a deletion.
             if let Some(needed) = kv.get(newest(key, safe_point)).await?.kvs.first() {
-                let older = match parsed(needed).is_null() {
-                    true => KeyRange::between(version(key, 0), version(key, safe_point)),
-                    false => KeyRange::between(version(key, 0), needed.key.clone()),
+                let older = if parsed(needed).is_null() {
+                    KeyRange::between(version(key, 0), version(key, safe_point))
+                } else {
+                    KeyRange::between(version(key, 0), needed.key.clone())
                 };
                 self.delete(cluster, older, fence).await?;
             }

@@ -32,9 +32,10 @@ fn utf16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, FormatError> {
             Err(_) => return Err(invalid(text.as_bytes(), "UTF-16")),
         }
     }
-    match odd.is_empty() {
-        true => Ok(text),
-        false => Err(invalid(text.as_bytes(), "UTF-16")),
+    if odd.is_empty() {
+        Ok(text)
+    } else {
+        Err(invalid(text.as_bytes(), "UTF-16"))
     }
 }
 

@@ -136,9 +136,10 @@ fn unescape(inside: &str) -> Result<String, &'static str> {
         inside.as_bytes(),
         [drive, b':', b'\\', b'n' | b'r' | b't', ..] if drive.is_ascii_alphabetic()
     );
-    match has_drive || (has_known && has_unknown) {
-        true => Err("ambiguous backslashes; use single quotes, or write `\\\\`"),
-        false => Ok(value),
+    if has_drive || (has_known && has_unknown) {
+        Err("ambiguous backslashes; use single quotes, or write `\\\\`")
+    } else {
+        Ok(value)
     }
 }
 

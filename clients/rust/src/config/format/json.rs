@@ -22,9 +22,10 @@ pub(super) fn parse(text: &str) -> Result<Entries, FormatError> {
     };
     let root = parser.value(0)?;
     parser.skip_blanks()?;
-    match parser.rest.is_empty() {
-        true => parser.tree.flatten(root),
-        false => Err(parser.expected("the end of the file")),
+    if parser.rest.is_empty() {
+        parser.tree.flatten(root)
+    } else {
+        Err(parser.expected("the end of the file"))
     }
 }
 
@@ -170,9 +171,10 @@ impl<'a> Parser<'a> {
         let digits = word.trim_start_matches('-');
         let is_number =
             digits.starts_with(|c: char| c.is_ascii_digit()) && word.parse::<f64>().is_ok();
-        match is_number || matches!(word, "true" | "false" | "null") {
-            true => Ok(word.to_owned().into()),
-            false => Err(self.expected("a value; text needs double quotes")),
+        if is_number || matches!(word, "true" | "false" | "null") {
+            Ok(word.to_owned().into())
+        } else {
+            Err(self.expected("a value; text needs double quotes"))
         }
     }
 
@@ -207,9 +209,10 @@ impl<'a> Parser<'a> {
     }
 
     fn expected(&self, what: &str) -> FormatError {
-        match self.rest.is_empty() {
-            true => FormatError::at(self.line, "unexpected end of the file"),
-            false => FormatError::at(self.line, format!("expected {what}")),
+        if self.rest.is_empty() {
+            FormatError::at(self.line, "unexpected end of the file")
+        } else {
+            FormatError::at(self.line, format!("expected {what}"))
         }
     }
 }

@@ -143,9 +143,10 @@ impl<'a> Walk<'a> {
 }
 
 pub(super) fn check_depth(depth: usize, line: usize) -> Result<(), FormatError> {
-    match depth > DEPTH_MAX {
-        true => Err(FormatError::at(line, "nested more than 64 levels deep")),
-        false => Ok(()),
+    if depth > DEPTH_MAX {
+        Err(FormatError::at(line, "nested more than 64 levels deep"))
+    } else {
+        Ok(())
     }
 }
 

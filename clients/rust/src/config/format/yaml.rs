@@ -57,9 +57,10 @@ pub(super) fn write(entries: &Entries) -> String {
     }
     let line = |(key, value): (&Bytes, &Bytes)| {
         let key = plain_key(key).map_or_else(|| scalar(key), str::to_owned);
-        match key.len() > IMPLICIT_KEY_BYTES_MAX {
-            true => format!("? {key}\n: {}\n", scalar(value)),
-            false => format!("{key}: {}\n", scalar(value)),
+        if key.len() > IMPLICIT_KEY_BYTES_MAX {
+            format!("? {key}\n: {}\n", scalar(value))
+        } else {
+            format!("{key}: {}\n", scalar(value))
         }
     };
     entries.iter().map(line).collect()

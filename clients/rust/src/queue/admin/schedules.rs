@@ -118,9 +118,10 @@ impl QueueAdmin {
         let call = |line| {
             let request = request.clone();
             async move {
-                match request.job.as_ref().is_some_and(has_options) {
-                    true => QueueClient::new(line).declare(request).await,
-                    false => QueueClient::new(line).schedule(request).await,
+                if request.job.as_ref().is_some_and(has_options) {
+                    QueueClient::new(line).declare(request).await
+                } else {
+                    QueueClient::new(line).schedule(request).await
                 }
             }
         };

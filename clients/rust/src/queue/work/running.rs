@@ -39,9 +39,10 @@ impl Running {
 
     /// How many jobs to claim. None while more acks are under way than there are slots.
     pub(super) fn free(&self) -> usize {
-        match self.acks.len() > self.slots {
-            true => 0,
-            false => self.slots - self.jobs.len(),
+        if self.acks.len() > self.slots {
+            0
+        } else {
+            self.slots - self.jobs.len()
         }
     }
 

@@ -88,9 +88,10 @@ pub(super) fn late_own_record(site: &mut Site) -> Effect {
     let old = site.replace_machine(node);
     let (is_stale, listens_at_name) = (site.flip_coin(), site.rng.chance(750_000));
     let new = &mut site.servers[node];
-    match is_stale {
-        true => new.machine.hosts.set(&old.name, old.machine.address),
-        false => new.machine.hosts.remove(&old.name),
+    if is_stale {
+        new.machine.hosts.set(&old.name, old.machine.address);
+    } else {
+        new.machine.hosts.remove(&old.name);
     }
     let settings = new.settings.clone();
     // At a loopback address, it would listen where no peer can reach it.

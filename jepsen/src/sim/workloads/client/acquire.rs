@@ -59,17 +59,19 @@ impl LockClient {
             _ => None,
         };
         let uses_delay = context.rng.chance(200_000);
-        let withdraw_us = match context.rng.chance(80_000) {
-            true => context.now_us + context.rng.between(1_000, 300_000),
-            false => u64::MAX,
+        let withdraw_us = if context.rng.chance(80_000) {
+            context.now_us + context.rng.between(1_000, 300_000)
+        } else {
+            u64::MAX
         };
         let lock = match &holding {
             Some(holding) => holding.lock,
             None => context.rng.index(context.settings.locks),
         };
-        let delay_ms = match uses_delay && !is_election(lock) {
-            true => context.rng.between(50, 1_000),
-            false => 0,
+        let delay_ms = if uses_delay && !is_election(lock) {
+            context.rng.between(50, 1_000)
+        } else {
+            0
         };
         self.step = Step::Acquire(Acquiring {
             lock,

@@ -65,9 +65,10 @@ pub(super) enum ExtraCall {
 impl LockClient {
     /// Holds a lock for a while.
     pub(super) fn hold(&mut self, mut holding: Holding, context: &mut SimContext) {
-        let hold_us = match context.rng.chance(50_000) {
-            true => context.rng.between(50_000, 600_000),
-            false => context.rng.skewed(6_000),
+        let hold_us = if context.rng.chance(50_000) {
+            context.rng.between(50_000, 600_000)
+        } else {
+            context.rng.skewed(6_000)
         };
         holding.until_us = context.now_us + hold_us;
         self.retry_us = context.now_us;
@@ -240,12 +241,11 @@ impl LockClient {
         }
         // Release a specific acquire by its ID, or the newest.
         let place = context.rng.index(holding.entries.len());
-        let entry = match context.rng.chance(500_000) {
-            true => holding.entries.remove(place),
-            false => {
-                holding.undone = holding.entries.pop();
-                0
-            }
+        let entry = if context.rng.chance(500_000) {
+            holding.entries.remove(place)
+        } else {
+            holding.undone = holding.entries.pop();
+            0
         };
         if entry != 0 {
             holding.undone = Some(entry);

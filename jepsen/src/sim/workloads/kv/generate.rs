@@ -116,9 +116,10 @@ impl Draw<'_> {
     }
 
     fn unused_key(&mut self) -> Bytes {
-        match self.unused.is_empty() {
-            true => self.key(),
-            false => key(self.unused.swap_remove(self.rng.index(self.unused.len()))),
+        if self.unused.is_empty() {
+            self.key()
+        } else {
+            key(self.unused.swap_remove(self.rng.index(self.unused.len())))
         }
     }
 
@@ -147,9 +148,10 @@ impl Draw<'_> {
     fn range(&mut self, at: Option<Revision>, is_local: bool) -> Drawn {
         let (start, end) = self.span();
         let in_pieces = !is_local && self.rng.chance(250_000);
-        let limit = match in_pieces || self.rng.chance(200_000) {
-            true => self.rng.between(1, 4) as usize,
-            false => usize::MAX,
+        let limit = if in_pieces || self.rng.chance(200_000) {
+            self.rng.between(1, 4) as usize
+        } else {
+            usize::MAX
         };
         let range = RangeRead {
             start,
@@ -168,9 +170,10 @@ impl Draw<'_> {
         let ignore_value = self.rng.chance(50_000);
         Put {
             key: self.unused_key(),
-            value: match ignore_value {
-                true => Bytes::new(),
-                false => self.value.to_string().into(),
+            value: if ignore_value {
+                Bytes::new()
+            } else {
+                self.value.to_string().into()
             },
             ignore_value,
             ignore_lease: self.rng.chance(30_000),
@@ -204,9 +207,10 @@ impl Draw<'_> {
         Range {
             key,
             end,
-            revision: match is_past {
-                true => self.past().cast_signed(),
-                false => 0,
+            revision: if is_past {
+                self.past().cast_signed()
+            } else {
+                0
             },
             limit: self.rng.below(4).cast_signed(),
             order: order.into(),
@@ -224,9 +228,10 @@ impl Draw<'_> {
     }
 
     fn compare(&mut self) -> Compare {
-        let (key, end) = match self.rng.chance(800_000) {
-            true => (self.key(), Bytes::new()),
-            false => self.span(),
+        let (key, end) = if self.rng.chance(800_000) {
+            (self.key(), Bytes::new())
+        } else {
+            self.span()
         };
         let revision = self.newest.saturating_sub(self.rng.below(30)).cast_signed();
         let target = match self.rng.below(5) {
@@ -261,24 +266,26 @@ impl Draw<'_> {
         let is_new = self.rng.chance(500_000);
         let compare = Compare {
             key: key.clone(),
-            result: match is_new {
-                true => Relation::Equal,
-                false => Relation::Greater,
+            result: if is_new {
+                Relation::Equal
+            } else {
+                Relation::Greater
             }
             .into(),
             target: Some(Target::CreateRevision(0)),
             ..Compare::default()
         };
-        let write = match is_new || self.rng.chance(700_000) {
-            true => Kind::Put(Put {
+        let write = if is_new || self.rng.chance(700_000) {
+            Kind::Put(Put {
                 key: key.clone(),
                 value: self.value.to_string().into(),
                 ..Put::default()
-            }),
-            false => Kind::DeleteRange(DeleteRange {
+            })
+        } else {
+            Kind::DeleteRange(DeleteRange {
                 key: key.clone(),
                 ..DeleteRange::default()
-            }),
+            })
         };
         let range = Range {
             key,
@@ -293,17 +300,17 @@ impl Draw<'_> {
     }
 
     fn txn(&mut self, depth: u32) -> Txn {
-        let compares = match self.rng.chance(600_000) {
-            true => self.compares(2),
-            false => Vec::new(),
+        let compares = if self.rng.chance(600_000) {
+            self.compares(2)
+        } else {
+            Vec::new()
         };
-        let mut branch = || match depth == 0 && self.rng.chance(100_000) {
-            // A range delete is alone in its branch, since it could overlap puts in that branch.
-            true => {
+        let mut branch = || {
+            if depth == 0 && self.rng.chance(100_000) {
+                // A range delete is alone in its branch, since it could overlap puts in that branch.
                 let delete = self.delete_range();
                 vec![operation(Kind::DeleteRange(delete))]
-            }
-            false => {
+            } else {
                 let length = self.rng.between(1, 3);
                 (0..length).map(|_| self.operation()).collect()
             }
@@ -333,9 +340,10 @@ impl Draw<'_> {
                 let innermost = self.txn(2);
                 inner.success.push(operation(Kind::Txn(innermost)));
             }
-            let branch = match self.rng.chance(500_000) {
-                true => &mut txn.success,
-                false => &mut txn.failure,
+            let branch = if self.rng.chance(500_000) {
+                &mut txn.success
+            } else {
+                &mut txn.failure
             };
             branch.push(operation(Kind::Txn(inner)));
         }

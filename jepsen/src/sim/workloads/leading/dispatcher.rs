@@ -75,9 +75,10 @@ impl Paced for Dispatcher {
     }
 
     fn begin(&mut self, context: &mut SimContext) {
-        let command = match self.of_slots {
-            true => of_slots(context),
-            false => of_election(context),
+        let command = if self.of_slots {
+            of_slots(context)
+        } else {
+            of_election(context)
         };
         let Some(command) = command else {
             return self.pace.idle(400_000, context);

@@ -147,12 +147,13 @@ impl Instance {
             self.process.session,
             format!("host-{}", self.pace.link.actor).into(),
         );
-        let (election, slots, count) = match self.is_of_fleet() {
-            true => (FLEET_ELECTION, FLEET_SLOTS, FLEET_COUNT),
-            false => (ELECTION, SLOTS, COUNT),
+        let (election, slots, count) = if self.is_of_fleet() {
+            (FLEET_ELECTION, FLEET_SLOTS, FLEET_COUNT)
+        } else {
+            (ELECTION, SLOTS, COUNT)
         };
-        match self.is_candidate() {
-            true => Contention::ElectCampaign(ElectCampaign {
+        if self.is_candidate() {
+            Contention::ElectCampaign(ElectCampaign {
                 name: election.to_owned(),
                 session_id,
                 request,
@@ -160,15 +161,16 @@ impl Instance {
                 priority: (self.role != Role::Backup).into(),
                 preempt_after_ms: Some(200),
                 ..ElectCampaign::default()
-            }),
-            false => Contention::SlotsJoin(SlotsJoin {
+            })
+        } else {
+            Contention::SlotsJoin(SlotsJoin {
                 name: slots.to_owned(),
                 session_id,
                 request,
                 value,
                 count,
                 ..SlotsJoin::default()
-            }),
+            })
         }
     }
 

@@ -30,9 +30,10 @@ impl Mover {
 }
 
 fn draw(context: &mut SimContext) -> Contention {
-    let name = match context.rng.chance(500_000) {
-        true => ELECTION.to_owned(),
-        false => format!("{SLOTS}/{}", context.rng.below(COUNT.into())),
+    let name = if context.rng.chance(500_000) {
+        ELECTION.to_owned()
+    } else {
+        format!("{SLOTS}/{}", context.rng.below(COUNT.into()))
     };
     if context.faults_active() && context.rng.chance(500_000) {
         return force_release(name, 0, context);

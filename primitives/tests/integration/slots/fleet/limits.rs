@@ -13,12 +13,13 @@ impl Fleet {
     pub(super) fn check_instances(&self) {
         let (page, mut instances) = (self.page(), BTreeMap::<_, Vec<usize>>::new());
         for it in &page.members {
-            match it.is_draining || it.is_drained {
-                true => assert!(it.slots.is_empty()),
-                false => instances
+            if it.is_draining || it.is_drained {
+                assert!(it.slots.is_empty());
+            } else {
+                instances
                     .entry((it.bench.left_ms != 0, &it.value))
                     .or_default()
-                    .push(it.slots.len()),
+                    .push(it.slots.len());
             }
         }
         let limit = 2 * (self.count as usize).div_ceil(instances.len().max(1));

@@ -65,9 +65,10 @@ async fn measure_one(etcd: &Etcd, range: &internal::Range) -> Result<Size, Error
     let mut chunks = ChunkReader::new(range, Consistency::Local);
     let (mut all, mut largest) = (Size::default(), 0);
     // In key order, the first keys are the ones that it returns.
-    let enough = match chunks::is_sorted(range) {
-        true => usize::MAX,
-        false => chunks::limit(range),
+    let enough = if chunks::is_sorted(range) {
+        usize::MAX
+    } else {
+        chunks::limit(range)
     };
     while all.keys < enough
         && let Some(piece) = chunks.next(etcd, filter, usize::MAX).await?
@@ -124,9 +125,10 @@ impl WritePermit {
         context: &Arc<ServiceContext>,
         delete: &internal::DeleteRange,
     ) -> Result<Self, ApiError> {
-        match delete.previous {
-            true => Self::of(context, Vec::from_iter(returned_by(delete))).await,
-            false => Ok(Self(None)),
+        if delete.previous {
+            Self::of(context, Vec::from_iter(returned_by(delete))).await
+        } else {
+            Ok(Self(None))
         }
     }
 

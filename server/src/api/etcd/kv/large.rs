@@ -67,9 +67,10 @@ impl<'a> LargeRead<'a> {
 
     pub(super) async fn read(&mut self, range: &internal::Range) -> Result<Selected, Error> {
         let selection = Selection::new(range).ok_or(TxnError::UnknownOrder)?;
-        match is_sorted(range) {
-            true => self.read_sorted(range, selection).await,
-            false => self.read_in_order(range, selection.filter()).await,
+        if is_sorted(range) {
+            self.read_sorted(range, selection).await
+        } else {
+            self.read_in_order(range, selection.filter()).await
         }
     }
 
@@ -142,9 +143,10 @@ impl<'a> LargeRead<'a> {
             self.free_bytes = free_bytes;
             return kvs;
         }
-        match self.reservation.try_grow(kvs.memory_bytes()) {
-            true => kvs,
-            false => kvs.deferred(move || segment.load().boxed()),
+        if self.reservation.try_grow(kvs.memory_bytes()) {
+            kvs
+        } else {
+            kvs.deferred(move || segment.load().boxed())
         }
     }
 }

@@ -56,9 +56,10 @@ pub(super) async fn range(
 
 /// The client did not ask for the compacted revision, so it finally gets an error that it retries.
 fn next_attempt(attempt: usize) -> Result<usize, Error> {
-    match attempt < ATTEMPTS_MAX {
-        true => Ok(attempt + 1),
-        false => Err(Error::ReadOutdated),
+    if attempt < ATTEMPTS_MAX {
+        Ok(attempt + 1)
+    } else {
+        Err(Error::ReadOutdated)
     }
 }
 
@@ -237,9 +238,10 @@ async fn compare<'a>(
         succeeded: succeeded?,
         responses: Vec::new(),
     };
-    let branch = match response.succeeded {
-        true => &txn.success,
-        false => &txn.failure,
+    let branch = if response.succeeded {
+        &txn.success
+    } else {
+        &txn.failure
     };
     Ok((response, compared.revision, branch))
 }

@@ -62,9 +62,10 @@ fn as_recorded(event: &Event) -> String {
         }
         _ => event.action.clone(),
     };
-    match event.detail.is_empty() {
-        true => what,
-        false => format!("{what}: {}", event.detail),
+    if event.detail.is_empty() {
+        what
+    } else {
+        format!("{what}: {}", event.detail)
     }
 }
 
@@ -107,9 +108,10 @@ fn run(event: &Event) -> String {
         ("enqueued", false) => format!("enqueued {}", jobs(event)),
         (_, false) => format!("skipped for {}", jobs(event)),
     };
-    match event.since_ms != 0 && event.time_ms >= event.since_ms + LATE_MS {
-        true => format!("{what}, {} after it was due", age(event)),
-        false => what,
+    if event.since_ms != 0 && event.time_ms >= event.since_ms + LATE_MS {
+        format!("{what}, {} after it was due", age(event))
+    } else {
+        what
     }
 }
 
@@ -170,9 +172,10 @@ fn describe(holder: &Holder) -> String {
     let mut parts = vec![format!("session {:x}", holder.session_id)];
     parts.extend((!holder.user.is_empty()).then(|| format!("user {}", holder.user)));
     parts.extend((!holder.address.is_empty()).then(|| holder.address.clone()));
-    match holder.name.is_empty() {
-        true => parts.join(", "),
-        false => format!("{} ({})", holder.name, parts.join(", ")),
+    if holder.name.is_empty() {
+        parts.join(", ")
+    } else {
+        format!("{} ({})", holder.name, parts.join(", "))
     }
 }
 

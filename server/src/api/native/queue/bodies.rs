@@ -164,16 +164,17 @@ fn give_back(
 ) {
     let mut finish = QueueFinish::default();
     for claim in claims {
-        match unreadable.contains(&claim.number) {
-            true => finish.snoozes.push(JobSnooze {
+        if unreadable.contains(&claim.number) {
+            finish.snoozes.push(JobSnooze {
                 claim: Some(claim),
                 delay_ms: SNOOZE_MS,
-            }),
-            false => finish.nacks.push(JobNack {
+            });
+        } else {
+            finish.nacks.push(JobNack {
                 claim: Some(claim),
                 error: LOST.to_owned(),
                 ..JobNack::default()
-            }),
+            });
         }
     }
     if finish != QueueFinish::default() {

@@ -208,15 +208,17 @@ pub(crate) async fn list(
         queue,
         with_idle,
     } = request;
-    match queue.is_empty() {
-        true => drop(validate::listed(String::new(), &after)?),
-        false => validate::lock_name(&queue)?,
+    if queue.is_empty() {
+        drop(validate::listed(String::new(), &after)?);
+    } else {
+        validate::lock_name(&queue)?;
     }
     let limit = limit as usize;
     let read = async |after| {
-        let query = match queue.is_empty() {
-            true => Query::Queues { after, limit },
-            false => Query::Queue(queue.clone()),
+        let query = if queue.is_empty() {
+            Query::Queues { after, limit }
+        } else {
+            Query::Queue(queue.clone())
         };
         match ask(context, query).await? {
             (header, QueryResult::Queues { queues, next, .. }) => {

@@ -310,9 +310,10 @@ fn elements(page: &[u8]) -> io::Result<Vec<(&[u8], Content<'_>)>> {
         .skip(end)
         .take(ELEMENT_BYTES)
         .all(|byte| *byte == 0);
-    match is_complete && (count > 0 || kind == LEAF) {
-        true => Ok(elements),
-        false => Err(corrupt()),
+    if is_complete && (count > 0 || kind == LEAF) {
+        Ok(elements)
+    } else {
+        Err(corrupt())
     }
 }
 

@@ -43,17 +43,16 @@ pub(super) fn read(
     given: Option<FileFormat>,
     document: Option<u32>,
 ) -> Result<Entries, Failure> {
-    let (name, file) = match is_stdio(path) {
-        true => {
-            if io::stdin().is_terminal() {
-                output::report_line("reading from stdin; end with Ctrl-D");
-            }
-            ("stdin".to_owned(), bounded(io::stdin()))
+    let (name, file) = if is_stdio(path) {
+        if io::stdin().is_terminal() {
+            output::report_line("reading from stdin; end with Ctrl-D");
         }
-        false => (
+        ("stdin".to_owned(), bounded(io::stdin()))
+    } else {
+        (
             path.display().to_string(),
             File::open(path).and_then(bounded),
-        ),
+        )
     };
     let file = file.map_err(|error| Failure::new(USAGE, format!("cannot read {name}: {error}")))?;
     let format = format_of(path, given);

@@ -36,9 +36,10 @@ pub(super) fn history(history: &History, format: Format) -> io::Result<()> {
         }));
     }
     let rows = Vec::from_iter(history.events.iter().map(row));
-    match rows.is_empty() {
-        true => Ok(()),
-        false => output::table(&["REVISION", "EVENT", "VERSION", "LEASE", "VALUE"], &rows),
+    if rows.is_empty() {
+        Ok(())
+    } else {
+        output::table(&["REVISION", "EVENT", "VERSION", "LEASE", "VALUE"], &rows)
     }
 }
 

@@ -347,8 +347,9 @@ fn why(code: u8, errors: &[u8]) -> String {
     let errors = errors.trim();
     let start = errors.char_indices().rev().nth(ERROR_CHARS_MAX);
     let end = &errors[start.map_or(0, |(start, _)| start)..];
-    match end.is_empty() {
-        true => format!("exit code {code}"),
-        false => format!("exit code {code}: {end}"),
+    if end.is_empty() {
+        format!("exit code {code}")
+    } else {
+        format!("exit code {code}: {end}")
     }
 }

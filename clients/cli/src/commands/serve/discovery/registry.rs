@@ -180,9 +180,10 @@ impl<'a> Registry<'a> {
     pub(super) fn step(&self, own: &Applicant) -> Result<Step, String> {
         if let Some(sealed) = &self.sealed {
             let entries = sealed_entries(sealed)?;
-            return match entries.contains(&own.entry) {
-                true => Ok(Step::Start(texts(&entries))),
-                false => Err(full(&entries, own)),
+            return if entries.contains(&own.entry) {
+                Ok(Step::Start(texts(&entries)))
+            } else {
+                Err(full(&entries, own))
             };
         }
         let size = self.size()?;

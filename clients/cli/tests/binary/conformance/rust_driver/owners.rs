@@ -118,11 +118,12 @@ impl Driver {
 }
 
 fn fail_if(fails: bool) -> Result<(), Error> {
-    match fails {
-        true => Err(Error::Server {
+    if fails {
+        Err(Error::Server {
             reason: "FAILED".to_owned(),
             message: "the function failed".to_owned(),
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
