@@ -86,7 +86,8 @@ impl Allowance {
 
     /// The messages from peers that wait for the node: the most that can be sent to a leader.
     pub(crate) fn peer_inbox_bytes(self) -> usize {
-        (self.uncommitted_bytes()).min(limits::QUEUED_PEER_BYTES_MAX as u64) as usize
+        self.uncommitted_bytes()
+            .min(limits::QUEUED_PEER_BYTES_MAX as u64) as usize
     }
 
     /// The appends in flight to a follower that lacks more than [`limits::BACKLOG_BYTES_MAX`].

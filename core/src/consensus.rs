@@ -189,7 +189,11 @@ impl Consensus {
         log.conf_state = members::conf_state(&config.membership);
         log.offer = config.applied.unwrap_or_default();
         raft_config.applied = log.offer.0.max(log.first_resident() - 1);
-        log.hard_state.commit = (log.hard_state.commit.min(log.last())).max(raft_config.applied);
+        log.hard_state.commit = log
+            .hard_state
+            .commit
+            .min(log.last())
+            .max(raft_config.applied);
         if config.applied.is_none() {
             // Allows an infinite timeout; see `draw_election_timeout`.
             raft_config.max_election_tick = usize::MAX;

@@ -70,7 +70,8 @@ impl<T: Keyed> DenseMap<T> {
         let Some((_, chunk)) = self.chunks.range_mut(up_to(item.key())).next_back() else {
             // It is the lowest item, so the first chunk needs a lower key.
             let first = self.chunks.pop_first().map(|(_, chunk)| chunk);
-            (self.chunks).insert(item.key().clone(), first.unwrap_or_default());
+            self.chunks
+                .insert(item.key().clone(), first.unwrap_or_default());
             return self.insert(item);
         };
         let at = match search(chunk, item.key()) {

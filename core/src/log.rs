@@ -416,7 +416,8 @@ impl<D: Disk> Log<D> {
 
     /// Reserves the space for the current segment and the next one, as far as the disk has it.
     pub(crate) fn reserve(&mut self) {
-        (self.disk).reserve(&self.tail.name, self.layout.reserved_bytes());
+        self.disk
+            .reserve(&self.tail.name, self.layout.reserved_bytes());
     }
 
     /// Begins a new segment with the next record, so that all entries so far can be compacted. Not
@@ -502,7 +503,8 @@ impl<D: Disk> Log<D> {
             previous: self.tail.previous,
             attested: self.synced,
         };
-        (self.disk).reserve(&segment_name(link.at.segment), self.layout.reserved_bytes());
+        self.disk
+            .reserve(&segment_name(link.at.segment), self.layout.reserved_bytes());
         let tail = Tail::begin(&mut self.disk, self.layout, &link, &self.state, padding)?;
         let closing = Link {
             at: self.tail.end,

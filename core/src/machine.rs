@@ -521,7 +521,10 @@ impl<'a> Context<'a> {
     pub(crate) fn new(state: View<'a>, footprint: Footprint, empty: Changes) -> Self {
         let overlay = state.keyspace.overlay().reusing(empty.keys);
         Self {
-            records: (state.records.overlay(overlay.revision())).reusing(empty.records),
+            records: state
+                .records
+                .overlay(overlay.revision())
+                .reusing(empty.records),
             overlay,
             state,
             footprint,

@@ -404,7 +404,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             took_us,
         } = saved;
         if outcome.map_err(storage)? {
-            (self.replica).save_took(took_us, log.written_bytes() - self.written_bytes);
+            self.replica
+                .save_took(took_us, log.written_bytes() - self.written_bytes);
             self.last_append_us = now().boot_us;
         }
         self.written_bytes = log.written_bytes();
@@ -433,7 +434,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let has_responses = !responses.is_empty();
         for (number, response) in responses {
             if matches!(response, Err(Failure::OutcomeUnknown)) {
-                (self.window).timed_out(number, self.replica.request_deadline_us());
+                self.window
+                    .timed_out(number, self.replica.request_deadline_us());
             }
             self.responders.respond(number, response, applied);
         }
@@ -563,9 +565,11 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     fn start(&mut self, queued: Queued<M>) -> Input<M> {
         self.last_number += 1;
         if queued.flow.is_some() {
-            (self.window).start(self.last_number, queued.bytes as u64, self.iteration_us);
+            self.window
+                .start(self.last_number, queued.bytes as u64, self.iteration_us);
         }
-        (self.responders).start(self.last_number, queued.respond, self.iteration_us);
+        self.responders
+            .start(self.last_number, queued.respond, self.iteration_us);
         if let Some(address) = queued.address {
             self.replica.attribute(self.last_number, address);
         }
@@ -610,16 +614,28 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     fn publish_status(&self) {
         let (shared, replica) = (&self.shared, &self.replica);
-        (shared.log_cache_bytes).store(replica.log_cache_bytes(), Ordering::Relaxed);
-        (shared.is_disk_slow).store(replica.is_disk_slow(), Ordering::Relaxed);
-        (shared.is_stalled).store(replica.is_stalled(), Ordering::Relaxed);
+        shared
+            .log_cache_bytes
+            .store(replica.log_cache_bytes(), Ordering::Relaxed);
+        shared
+            .is_disk_slow
+            .store(replica.is_disk_slow(), Ordering::Relaxed);
+        shared
+            .is_stalled
+            .store(replica.is_stalled(), Ordering::Relaxed);
         let timestamps_end = replica.state().system().timestamps_end();
-        (shared.timestamps_end).store(timestamps_end, Ordering::Relaxed);
-        (shared.sync_latency_us).store(replica.sync_latency_us(), Ordering::Relaxed);
+        shared
+            .timestamps_end
+            .store(timestamps_end, Ordering::Relaxed);
+        shared
+            .sync_latency_us
+            .store(replica.sync_latency_us(), Ordering::Relaxed);
         let postpones =
             self.attempts.has_failed() || self.packer.as_ref().is_some_and(Packer::lacks_space);
         shared.postpones_writes.store(postpones, Ordering::Relaxed);
-        (shared.holds_back_jobs).store(replica.holds_back_jobs(), Ordering::Relaxed);
+        shared
+            .holds_back_jobs
+            .store(replica.holds_back_jobs(), Ordering::Relaxed);
         let space = replica.space();
         *unpoisoned(shared.space.lock()) = (space, replica.space_effects(&space));
         *unpoisoned(shared.watch_buffer.lock()) = replica.watch_buffer();

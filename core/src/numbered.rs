@@ -205,7 +205,9 @@ impl<T> Block<T> {
             // It may stay alone.
             0 => self.items.reserve_exact(1),
             len if len < self.items.capacity() => {}
-            len => (self.items).reserve_exact(len.max(3).min(BLOCK as usize - len)),
+            len => self
+                .items
+                .reserve_exact(len.max(3).min(BLOCK as usize - len)),
         }
         if at == self.items.len() {
             self.items.push_back(item);

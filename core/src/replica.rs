@@ -265,7 +265,8 @@ impl<M: Machine> Replica<M> {
             next_us: now_us + base.tick_us(),
             has_ticked: true,
         };
-        (self.gossip).follow_membership(base, &self.recovery, &mut self.saving);
+        self.gossip
+            .follow_membership(base, &self.recovery, &mut self.saving);
         if !self.recovery.is_admitted() {
             return self.recovery.seek_admission(base, &mut self.saving);
         }
@@ -278,7 +279,8 @@ impl<M: Machine> Replica<M> {
         }
         self.payloads.review_reports(base);
         let is_behind = self.recovery.is_behind(base);
-        (self.handover).tick(base, leadership, &self.payloads, is_behind);
+        self.handover
+            .tick(base, leadership, &self.payloads, is_behind);
         if let Some(leadership) = leadership {
             self.recovery.yield_while_replaying(base, leadership);
         }
@@ -292,13 +294,16 @@ impl<M: Machine> Replica<M> {
             Some(mut leader) if !is_restoring => return leader.lead(arrived),
             // Forwarded commands get no rejection, since this leader could still accept a duplicate.
             Some(mut leader) => leader.finish_restore(),
-            None => {
-                (self.leading).reject_forwarded(&mut self.base, mem::take(&mut arrived.forwarded))
-            }
+            None => self
+                .leading
+                .reject_forwarded(&mut self.base, mem::take(&mut arrived.forwarded)),
         }
         // A member that is stalled or behind would miss the outcome. A renewal needs no applying here.
         if self.is_stalled() {
-            (arrived.commands.drain(..)).for_each(|(number, _)| self.base.redirect(number));
+            arrived
+                .commands
+                .drain(..)
+                .for_each(|(number, _)| self.base.redirect(number));
         }
         let is_usable = |leader: &_| *leader != self.base.config.node && !self.is_behind();
         let leader = self.base.consensus.leader().filter(is_usable);
@@ -336,7 +341,10 @@ impl<M: Machine> Replica<M> {
             base.consensus.next_due_us(),
             self.saving.commit_due_us(base),
         ];
-        (due_us.into_iter().flatten()).fold(self.ticks.next_us, u64::min)
+        due_us
+            .into_iter()
+            .flatten()
+            .fold(self.ticks.next_us, u64::min)
     }
 
     fn is_behind(&self) -> bool {
@@ -344,7 +352,8 @@ impl<M: Machine> Replica<M> {
     }
 
     fn follow_role(&mut self) {
-        (self.leading).follow_role(&mut self.base, &mut self.clients, &mut self.reads);
+        self.leading
+            .follow_role(&mut self.base, &mut self.clients, &mut self.reads);
     }
 
     fn leader(&mut self) -> Option<Leader<'_, M>> {

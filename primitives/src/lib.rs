@@ -80,7 +80,8 @@ pub fn are_keys_consistent(keyspace: &Keyspace) -> bool {
     let candidate = |it: &Record| Some((it.create_revision, name::candidate_of(&it.key)?));
     let candidates = Vec::from_iter(keyspace.range(&all, None).filter_map(candidate));
     let tokens = BTreeSet::from_iter(candidates.iter().map(|(token, _)| *token));
-    let contenders = (keyspace.range(&all, None))
+    let contenders = keyspace
+        .range(&all, None)
         .filter(|it| tokens.contains(&it.create_revision) && name::lock_of(&it.key).is_some())
         .map(|it| (it.create_revision, it.key.clone()));
     tokens.len() == candidates.len() && contenders.eq(candidates)

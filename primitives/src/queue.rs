@@ -462,8 +462,9 @@ impl Primitive for Queues {
         mut recorder: Option<&mut Recorder<'_>>,
     ) -> Settled<Reply, Error, Notice> {
         let mut settled = Settled::default();
-        let announces =
-            (recorder.as_ref()).is_some_and(|it| it.apply_version() >= CLAIM_EVENTS_SINCE);
+        let announces = recorder
+            .as_ref()
+            .is_some_and(|it| it.apply_version() >= CLAIM_EVENTS_SINCE);
         let sender = recorder.as_ref().and_then(|it| it.sender());
         for change in &changes.records {
             if let (true, Cause::Machine(note)) = (announces, &cause)

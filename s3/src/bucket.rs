@@ -51,7 +51,8 @@ impl Bucket {
 
     fn below(&self, url: &Url) -> io::Result<ListResult> {
         let key = url.key.clone();
-        (self.0).call(|store| async move { store.list_with_delimiter(Some(&key)).await })
+        self.0
+            .call(|store| async move { store.list_with_delimiter(Some(&key)).await })
     }
 
     /// False if an S3 server says that the object is missing, or beyond the keys' permissions.

@@ -52,7 +52,7 @@ impl Upload {
         self.send_part()?;
         self.flush()?;
         let (key, id, parts) = (self.key.clone(), self.id.clone(), mem::take(&mut self.sent));
-        (self.client)
+        self.client
             .call(|store| async move { store.complete_multipart(&key, &id, parts).await })?;
         self.is_finished = true;
         Ok(())
@@ -68,7 +68,8 @@ impl Upload {
         self.flush()?;
         let (key, id, index) = (self.key.clone(), self.id.clone(), self.sent.len());
         let data = mem::take(&mut self.buffer).into();
-        let sending = (self.client)
+        let sending = self
+            .client
             .start(|store| async move { store.put_part(&key, &id, index, data).await });
         self.sending = Some(sending);
         Ok(())
@@ -104,8 +105,9 @@ impl Drop for Upload {
             pending.recv_timeout(ABORT_TIMEOUT).ok();
         }
         let (key, id) = (self.key.clone(), self.id.clone());
-        let aborting =
-            (self.client).start(|store| async move { store.abort_multipart(&key, &id).await });
+        let aborting = self
+            .client
+            .start(|store| async move { store.abort_multipart(&key, &id).await });
         aborting.recv_timeout(ABORT_TIMEOUT).ok();
     }
 }

@@ -188,7 +188,9 @@ impl Budget {
         let ledger = self.ledger();
         ledger.waiting.iter().any(|queue| !queue.is_empty())
             || self.common_used(ledger.used) > self.common
-            || (ledger.rejected_at).is_some_and(|at| at.elapsed() < CONTENDED_FOR)
+            || ledger
+                .rejected_at
+                .is_some_and(|at| at.elapsed() < CONTENDED_FOR)
     }
 
     /// Forgets cancelled waiters, which may hold up smaller ones.

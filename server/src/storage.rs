@@ -99,7 +99,9 @@ impl Storage {
         };
         // Reading the log may have taken long enough for a volume to be mounted.
         let checked = storage.directory.checked_path();
-        (checked.and_then(|it| members::write(it, &settings.topology))).map_err(failed(path))?;
+        checked
+            .and_then(|it| members::write(it, &settings.topology))
+            .map_err(failed(path))?;
         Ok(storage)
     }
 

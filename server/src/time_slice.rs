@@ -126,9 +126,14 @@ impl RunQueue {
         if self.is_empty() || self.spent >= slice {
             return false;
         }
-        let count = (BATCH.saturating_sub(self.deferred.len())).min(self.tasks.len());
+        let count = BATCH
+            .saturating_sub(self.deferred.len())
+            .min(self.tasks.len());
         self.resumed += count as u64;
-        (self.deferred.drain(..).chain(self.tasks.drain(..count))).for_each(Waker::wake);
+        self.deferred
+            .drain(..)
+            .chain(self.tasks.drain(..count))
+            .for_each(Waker::wake);
         true
     }
 }
@@ -136,7 +141,9 @@ impl RunQueue {
 impl Scheduler {
     fn admit(&mut self, priority: Priority, position: &mut Option<u64>, waker: &Waker) -> bool {
         let queue = &mut self.run_queues[priority as usize];
-        let may_run = (self.slice).is_none_or(|slice| queue.admit(slice, position, waker));
+        let may_run = self
+            .slice
+            .is_none_or(|slice| queue.admit(slice, position, waker));
         self.running = priority;
         if !may_run {
             self.wake();
@@ -177,17 +184,22 @@ impl Scheduler {
     }
 
     fn begin_slice(&mut self) {
-        (self.run_queues.iter_mut()).for_each(|queue| queue.spent = Duration::ZERO);
-        while (self.steps.pop_front()).is_some_and(|step| step.send(()).is_err()) {}
+        self.run_queues
+            .iter_mut()
+            .for_each(|queue| queue.spent = Duration::ZERO);
+        while self
+            .steps
+            .pop_front()
+            .is_some_and(|step| step.send(()).is_err())
+        {}
     }
 
     /// Returns whether any task was resumed.
     fn resume_batches(&mut self, slice: Duration) -> bool {
-        (self
-            .run_queues
+        self.run_queues
             .each_mut()
-            .map(|queue| queue.resume_batch(slice)))
-        .contains(&true)
+            .map(|queue| queue.resume_batch(slice))
+            .contains(&true)
     }
 }
 

@@ -53,7 +53,10 @@ impl MemoryLog {
         mut evicted: Evicted,
         entries: Vec<LogEntry>,
     ) -> Self {
-        let first = (evicted.indexes().next()).or_else(|| entries.first().map(|it| it.index));
+        let first = evicted
+            .indexes()
+            .next()
+            .or_else(|| entries.first().map(|it| it.index));
         let mut log = Self {
             hard_state: RaftHardState {
                 term: hard_state.term,
@@ -219,7 +222,9 @@ impl Storage for MemoryLog {
             return Ok(self.last_included.1);
         }
         let term = match self.position(index) {
-            Some(position) => (self.resident.get(position))
+            Some(position) => self
+                .resident
+                .get(position)
                 .map(|it| it.entry.term)
                 .ok_or(StorageError::Unavailable),
             None => self.evicted.term(index).ok_or(StorageError::Compacted),

@@ -31,8 +31,11 @@ impl Volume {
     pub fn of(directory: &Path) -> io::Result<Self> {
         let stats = rustix::fs::statvfs(directory)?;
         let for_root = stats.f_bfree.saturating_sub(stats.f_bavail);
-        let bytes =
-            |blocks: u64| (blocks.saturating_mul(stats.f_frsize)).min(Self::AMPLE.total_bytes);
+        let bytes = |blocks: u64| {
+            blocks
+                .saturating_mul(stats.f_frsize)
+                .min(Self::AMPLE.total_bytes)
+        };
         Ok(match stats.f_blocks {
             0 => Self::AMPLE,
             blocks => Self {

@@ -52,7 +52,8 @@ impl<T> FairQueue<T> {
         self.bytes += bytes;
         self.arrivals += 1;
         let turn = planted!(TakeNoTurns, 0, backlog.last_turn);
-        (self.waiting).insert((turn, self.arrivals), (flow, bytes, command));
+        self.waiting
+            .insert((turn, self.arrivals), (flow, bytes, command));
     }
 
     /// The command whose turn it is, with its flow and size.

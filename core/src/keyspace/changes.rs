@@ -140,7 +140,8 @@ impl Changes {
 
     pub(super) fn push(&mut self, entry: Entry) {
         let nth = self.entries.last().map_or(0, |last| {
-            (last.nth).wrapping_add(u32::from(last.revision < entry.revision))
+            last.nth
+                .wrapping_add(u32::from(last.revision < entry.revision))
         });
         self.entries.push(Entry { nth, ..entry });
     }
@@ -226,7 +227,7 @@ mod tests {
     fn revisions_are_counted_across_the_end_of_their_numbers() {
         let mut changes = Changes::default();
         let nth = u32::MAX - 1;
-        (changes.entries).push(Entry {
+        changes.entries.push(Entry {
             nth,
             ..Entry::new(2, Kind::Put, "a".into())
         });

@@ -210,7 +210,9 @@ impl Block {
     }
 
     fn position(&self, offset: u32) -> Option<usize> {
-        let found = (self.slots).binary_search_by_key(&offset, |slot| slot.offset.into());
+        let found = self
+            .slots
+            .binary_search_by_key(&offset, |slot| slot.offset.into());
         found.ok().filter(|at| !self.slots[*at].is_removed)
     }
 

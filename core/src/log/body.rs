@@ -74,7 +74,9 @@ impl LogState {
         batch.entries.is_empty()
             && batch.membership.is_none()
             && batch.last_included.is_none()
-            && (batch.hard_state).is_none_or(|it| vote(it) == vote(self.hard_state))
+            && batch
+                .hard_state
+                .is_none_or(|it| vote(it) == vote(self.hard_state))
     }
 
     /// Applies a checked batch.

@@ -122,7 +122,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let Some(at) = attempts.writing.take() else {
             self.received = Some(None);
             // If the log supplies the entries after all, only a checkpoint of its own ends the failure.
-            (self.shared.wanted).fetch_max(self.replica.state().applied() + 1, Ordering::Relaxed);
+            self.shared
+                .wanted
+                .fetch_max(self.replica.state().applied() + 1, Ordering::Relaxed);
             return;
         };
         self.schedule.abandon();
@@ -180,7 +182,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let is_overdue = !self.replica.status().is_behind
             && self.schedule.is_overdue(self.written_bytes, state_bytes);
         let shared = &self.shared;
-        let was_overdue = (shared.is_checkpoint_overdue).swap(is_overdue, Ordering::Relaxed);
+        let was_overdue = shared
+            .is_checkpoint_overdue
+            .swap(is_overdue, Ordering::Relaxed);
         if is_overdue && !was_overdue {
             tracing::warn!(
                 log_bytes = shared.log_bytes.load(Ordering::Relaxed),
@@ -202,7 +206,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         match relief {
             _ if keeps_log_anyway => {}
             Relief::Checkpoint => {
-                (self.shared.wanted).fetch_max(self.replica.state().applied(), Ordering::Relaxed);
+                self.shared
+                    .wanted
+                    .fetch_max(self.replica.state().applied(), Ordering::Relaxed);
             }
             Relief::DropFallback => {
                 if let Some(kept) = self.schedule.drop_fallback() {
@@ -246,10 +252,14 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         };
         let held = self.replica.min_matched();
         let sent = unpoisoned(self.shared.sent.lock());
-        let needed = (sent.iter()).filter_map(|(to, at)| self.replica.log_needed_after(*to, *at));
+        let needed = sent
+            .iter()
+            .filter_map(|(to, at)| self.replica.log_needed_after(*to, *at));
         let state_bytes = self.replica.state().bytes();
         let retained = self.replica.log_retained_after();
-        let upto = (self.schedule).compact_log(retained, needed, log.bytes(), state_bytes);
+        let upto = self
+            .schedule
+            .compact_log(retained, needed, log.bytes(), state_bytes);
         drop(sent);
         if upto > held && !self.is_warned {
             let reason = "the log is too large to retain for a lagging member";

@@ -150,7 +150,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             return;
         };
         if lacks_inodes {
-            (self.shared.wanted).fetch_max(self.schedule.newest() + 1, Ordering::Relaxed);
+            self.shared
+                .wanted
+                .fetch_max(self.schedule.newest() + 1, Ordering::Relaxed);
         }
         let free = measurement.volumes.map(|it| it.free_bytes);
         let least = free.data.min(free.of_packs());

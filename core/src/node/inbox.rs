@@ -269,7 +269,9 @@ impl<M: Machine> Shared<M> {
             return Err(Failure::ShuttingDown);
         }
         let was_empty = inbox.is_empty();
-        (inbox.inspections).put(inspector, 0, (), limits::QUEUED_INSPECTIONS_MAX)?;
+        inbox
+            .inspections
+            .put(inspector, 0, (), limits::QUEUED_INSPECTIONS_MAX)?;
         drop(inbox);
         self.wake_if(was_empty);
         Ok(())

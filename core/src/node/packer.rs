@@ -278,7 +278,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             space,
             thread: Some(thread.spawn(run)?),
         });
-        (self.replica).keep_payloads(store, limit_bytes, limits::INLINE_BYTES_MAX);
+        self.replica
+            .keep_payloads(store, limit_bytes, limits::INLINE_BYTES_MAX);
         Ok(())
     }
 
@@ -293,7 +294,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
         let is_tight = self.replica.disk_tightness().of_packs() > Tightness::Ample;
         packer.space.is_tight.store(is_tight, Ordering::Relaxed);
-        (packer.failure.try_recv()).map_or(Ok(()), |why| Err(Fatal::Storage(why)))
+        packer
+            .failure
+            .try_recv()
+            .map_or(Ok(()), |why| Err(Fatal::Storage(why)))
     }
 }
 

@@ -117,7 +117,11 @@ impl Store {
             directory.newest = number;
         }
         // Only the newest may be unfinished.
-        for number in (directory.unusable.iter()).filter(|it| **it != directory.newest) {
+        for number in directory
+            .unusable
+            .iter()
+            .filter(|it| **it != directory.newest)
+        {
             let file = pack::name(*number);
             tracing::warn!(file, "a file with job bodies has no intact index");
         }
@@ -236,14 +240,19 @@ impl Store {
     pub fn has_condemned(&self, packs: RangeInclusive<u64>) -> bool {
         let catalog = self.catalog();
         let corrupt = catalog.corrupt_packs();
-        (catalog.packs.range(packs))
+        catalog
+            .packs
+            .range(packs)
             .any(|(number, it)| it.is_condemned && !corrupt.contains(*number))
     }
 
     fn to_merge(&self, catalog: &Catalog, tolerance: Tolerance) -> Vec<PackNumber> {
         let corrupt = catalog.corrupt_packs();
         // A pack with a corrupt payload would stay, and be chosen again.
-        let packs = (catalog.packs.iter()).filter(|(number, _)| !corrupt.contains(**number));
+        let packs = catalog
+            .packs
+            .iter()
+            .filter(|(number, _)| !corrupt.contains(**number));
         let eighths_live = if tolerance == Tolerance::Low { 7 } else { 4 };
         let is_sparse = |pack: &Pack| 8 * pack.live_bytes < eighths_live * pack.bytes;
         let is_small = |pack: &Pack| pack.bytes < self.pack_bytes / SMALL_PACK_DIVISOR;
@@ -371,7 +380,8 @@ impl Importer {
     pub fn flush(&mut self) -> io::Result<()> {
         self.bytes = 0;
         let mut directory = locked(&self.store.directory);
-        (self.store).write_new(&mut directory, mem::take(&mut self.payloads))?;
+        self.store
+            .write_new(&mut directory, mem::take(&mut self.payloads))?;
         self.store.delete_empty(&mut directory)
     }
 }

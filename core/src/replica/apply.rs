@@ -24,7 +24,9 @@ impl<M: Machine> Replica<M> {
         while work < limits::CHANGES_PER_TURN_MAX
             && bytes < limits::APPLIED_BYTES_PER_TURN_MAX
             && let Some(entry) = self.next_to_apply()
-            && !(self.leader()).is_some_and(|mut it| it.delays_slow_entry(entry.index))
+            && !self
+                .leader()
+                .is_some_and(|mut it| it.delays_slow_entry(entry.index))
             && !delays_change_of_users(&self.base, &mut self.saving, &entry)
         {
             work += self.apply(&entry)?;
@@ -37,7 +39,9 @@ impl<M: Machine> Replica<M> {
         if self.saving.awaits_commit() || self.payloads.awaits_packs() {
             return None;
         }
-        (self.base.consensus).entry_to_apply(self.base.state.applied() + 1)
+        self.base
+            .consensus
+            .entry_to_apply(self.base.state.applied() + 1)
     }
 
     /// Applies an entry. Returns its cost; see [`Applied::work`].
@@ -54,7 +58,9 @@ impl<M: Machine> Replica<M> {
             events,
             lives,
             work,
-        } = (base.state).apply(entry.index, entry.term, &entry.data, is_own)?;
+        } = base
+            .state
+            .apply(entry.index, entry.term, &entry.data, is_own)?;
         self.payloads.take_new(base)?;
         for event in base.state.take_audited() {
             let leading = self.leading.current().map(|it| it.term());
@@ -70,7 +76,10 @@ impl<M: Machine> Replica<M> {
         let (base, leads) = (&mut self.base, self.leading.current().is_some());
         log_switch(base, version, self.recovery.is_replaying());
         self.recovery.check_replay(base);
-        if (self.clients).settle(base, entry.term, outcomes, resolved, leads) {
+        if self
+            .clients
+            .settle(base, entry.term, outcomes, resolved, leads)
+        {
             base.consensus.send_commit_to_all(entry.index);
         }
         base.recent_events.note(&events, base.now);
@@ -108,13 +117,17 @@ impl<M: Machine> Replica<M> {
     /// Call this between iterations, while no batch is unsaved.
     pub fn discard_state(&mut self, manifest: &CheckpointManifest) -> Option<State<M>> {
         let (base, at) = (&mut self.base, (manifest.applied, manifest.term));
-        if !(self.recovery).needs(base, &self.saving, manifest.cluster_id, at) {
+        if !self
+            .recovery
+            .needs(base, &self.saving, manifest.cluster_id, at)
+        {
             return None;
         }
         // If loading fails, another checkpoint is needed, whatever the log receives.
         self.recovery.want_checkpoint(base, manifest.applied);
         base.consensus.restart(None);
-        (self.leading).follow_role(base, &mut self.clients, &mut self.reads);
+        self.leading
+            .follow_role(base, &mut self.clients, &mut self.reads);
         self.clients.set_waiters_aside(base);
         base.is_loading = true;
         let placeholder = base.state.placeholder();
@@ -124,7 +137,7 @@ impl<M: Machine> Replica<M> {
     /// Continues from the state of a fetched checkpoint, if that is still needed.
     pub(super) fn install(&mut self, state: State<M>) {
         let (base, at) = (&mut self.base, (state.applied(), state.term()));
-        if !(self.recovery).needs(base, &self.saving, state.cluster(), at) {
+        if !self.recovery.needs(base, &self.saving, state.cluster(), at) {
             return;
         }
         let holds = base.consensus.holds(at);
@@ -144,10 +157,12 @@ impl<M: Machine> Replica<M> {
         let notices = &mut base.output.notices;
         self.watchers.enforce(base.state.system().auth(), notices);
         self.hash_requests.restart();
-        (self.payloads).cut(base, self.recovery.is_behind(base), SealPolicy::All);
+        self.payloads
+            .cut(base, self.recovery.is_behind(base), SealPolicy::All);
         base.clock.follow(base.state.system().log_time());
         // The checkpoint may be old.
-        (base.wall_clock).resume(base.state.system().date_ms(), base.now);
+        base.wall_clock
+            .resume(base.state.system().date_ms(), base.now);
         self.clients.resume(base);
         base.output.installed = Some(at.0);
     }

@@ -162,7 +162,9 @@ impl Arrivals {
             return reject_unknown(base, number);
         }
         let from = ReplyTo::Here(number);
-        (self.arrived.timestamps).push(TimestampDemand { from, count });
+        self.arrived
+            .timestamps
+            .push(TimestampDemand { from, count });
     }
 
     pub(super) fn forwarded_commands(&mut self, node: NodeId, forward: Forward) {
@@ -195,7 +197,9 @@ impl Arrivals {
             return;
         }
         let from = ReplyTo::There { node, boot, number };
-        (self.arrived.timestamps).push(TimestampDemand { from, count });
+        self.arrived
+            .timestamps
+            .push(TimestampDemand { from, count });
     }
 }
 

@@ -211,7 +211,11 @@ impl<M: Machine> Replica<M> {
         } else if receiver == NodeId::UNKNOWN {
             return Some(at);
         }
-        let (_, stored) = (self.base.consensus.stored()).find(|(id, _)| *id == receiver)?;
+        let (_, stored) = self
+            .base
+            .consensus
+            .stored()
+            .find(|(id, _)| *id == receiver)?;
         Some(stored.max(at))
     }
 
@@ -219,7 +223,9 @@ impl<M: Machine> Replica<M> {
     /// since a follower that still needs them gets that checkpoint instead.
     pub fn compact_log(&mut self, upto: Index) {
         let applied = self.has_state().then(|| self.base.state.applied());
-        (self.base.consensus).compact_log(upto.min(applied.unwrap_or(upto)));
+        self.base
+            .consensus
+            .compact_log(upto.min(applied.unwrap_or(upto)));
     }
 
     /// The entry before the first one that can still be sent to followers.
@@ -250,7 +256,8 @@ impl<M: Machine> Replica<M> {
     #[doc(hidden)]
     pub fn disk_measured(&mut self, measurement: Measurement) -> Option<Relief> {
         let is_behind = self.is_behind();
-        (self.payloads).disk_measured(&mut self.base, is_behind, measurement);
+        self.payloads
+            .disk_measured(&mut self.base, is_behind, measurement);
         measurement.relief(self.base.state.need())
     }
 
@@ -299,7 +306,9 @@ impl<M: Machine> Replica<M> {
     /// Reports how long the driver took to write and sync some batches, and their size.
     #[doc(hidden)]
     pub fn save_took(&mut self, took_us: u64, bytes: u64) {
-        (self.handover.sync_times).record(took_us, bytes, self.base.now.boot_us);
+        self.handover
+            .sync_times
+            .record(took_us, bytes, self.base.now.boot_us);
     }
 
     /// How long a majority takes to sync even a small write.

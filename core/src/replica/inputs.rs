@@ -26,7 +26,8 @@ impl<M: Machine> Replica<M> {
             Input::PeerLost { peer } => self.lose_peer(peer),
             Input::PeerDied { peer } => {
                 let election_us = base.election_us();
-                (base.consensus).peer_died(peer, base.now.boot_us, election_us);
+                base.consensus
+                    .peer_died(peer, base.now.boot_us, election_us);
             }
             Input::Fetched(state) => {
                 self.recovery.fetch_ended(base);
@@ -195,7 +196,8 @@ impl<M: Machine> Replica<M> {
         self.base.consensus.unreachable(peer);
         self.handover.priorities.lost(peer);
         self.if_leading(|leader| leader.lost(peer));
-        (self.clients).fail_forwarded(&mut self.base, |under| under.0 == peer);
+        self.clients
+            .fail_forwarded(&mut self.base, |under| under.0 == peer);
     }
 
     /// Passes on the requests that are confirmed, and whose index is applied.
@@ -205,7 +207,8 @@ impl<M: Machine> Replica<M> {
             match ready.body {
                 Unconfirmed::Read(read) => self.queries.enqueue(base, read),
                 Unconfirmed::Command(command) => {
-                    (self.arrivals).reconsider(base, &self.recovery, &mut self.reads, command);
+                    self.arrivals
+                        .reconsider(base, &self.recovery, &mut self.reads, command);
                 }
                 Unconfirmed::CatchUp => self.recovery.end_catch_up(),
                 Unconfirmed::Renewal(renewal) => match self.leader() {

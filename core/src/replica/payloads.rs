@@ -142,7 +142,11 @@ impl Payloads {
 
     /// Sends all payloads to disk, so that a fetch need not include them. Returns whether that is done.
     pub(super) fn pack_for_fetch<M: Machine>(&mut self, base: &Base<M>) -> bool {
-        if (self.local.as_ref()).is_some_and(|it| it.intake.has_unsealed()) {
+        if self
+            .local
+            .as_ref()
+            .is_some_and(|it| it.intake.has_unsealed())
+        {
             // A member that needs a checkpoint is behind.
             self.cut(base, true, SealPolicy::All);
         }
@@ -157,7 +161,9 @@ impl Payloads {
 
     /// Whether the payloads in memory leave no room for another entry.
     pub(super) fn awaits_packs(&self) -> bool {
-        (self.local.as_ref()).is_some_and(|it| it.intake.is_overfull())
+        self.local
+            .as_ref()
+            .is_some_and(|it| it.intake.is_overfull())
     }
 }
 

@@ -19,7 +19,7 @@ const COMPACTION_SHOWN_US: u64 = 3_600_000_000;
 fn settings<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Settings {
     Settings {
         quota: base.config.quota_bytes,
-        counts_history: !(base.config.retention).is_some_and(|it| it.yields_to_space()),
+        counts_history: !base.config.retention.is_some_and(|it| it.yields_to_space()),
         payloads: payloads.setting(),
     }
 }

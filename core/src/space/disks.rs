@@ -188,7 +188,9 @@ impl Disks {
         };
         let for_log = |it: &Member| signed(it.volumes.data.slack_bytes);
         let for_packs = self.of_tightest(|it| signed(it.volumes.of_packs().slack_bytes));
-        let tightest = (self.of_tightest(for_log)).min(self.free_of_older.map_or(i64::MAX, signed));
+        let tightest = self
+            .of_tightest(for_log)
+            .min(self.free_of_older.map_or(i64::MAX, signed));
         let majority = self.of_majority(for_log);
         Rates {
             jobs: rate(tightest, tightest.min(for_packs)),

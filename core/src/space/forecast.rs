@@ -28,7 +28,9 @@ impl Forecast {
     pub(crate) fn of(limits: &Limits<'_>) -> Option<Self> {
         limits.is_free_space_short().then(|| {
             let limit = limits.disk_room();
-            let payloads = (limit.is_bound_by_free_space()).then(|| Room::of_payloads(limit));
+            let payloads = limit
+                .is_bound_by_free_space()
+                .then(|| Room::of_payloads(limit));
             Self {
                 rejects_all: false,
                 limit,

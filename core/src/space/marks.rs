@@ -111,7 +111,9 @@ impl<'a> Limits<'a> {
 
     /// Whether the operator's limit for payloads stops the largest queues, or is about to.
     pub(super) fn is_setting_short(&self) -> bool {
-        (self.settings.payloads).is_some_and(|it| self.are_payloads_near(it.limit_bytes))
+        self.settings
+            .payloads
+            .is_some_and(|it| self.are_payloads_near(it.limit_bytes))
     }
 
     fn are_payloads_near(&self, limit: u64) -> bool {

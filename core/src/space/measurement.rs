@@ -149,7 +149,10 @@ impl Measurement {
             Some(lacking) => lacking.clamp(self.segment_bytes / 16, self.segment_bytes / 2),
             // The checkpoint must free as much as it writes or double the slack, and in either case
             // free at least half a segment.
-            None => (need.encoded.min(data.slack_bytes)).max(self.segment_bytes / 2),
+            None => need
+                .encoded
+                .min(data.slack_bytes)
+                .max(self.segment_bytes / 2),
         };
         let is_needed = Tightness::of(data) > Tightness::Ample
             && self.old_log_bytes + outdated >= worth

@@ -91,7 +91,10 @@ impl<'a> Shares<'a> {
     /// minority of the disks.
     pub fn payloads_of_majority(self) -> Room {
         let room = self.payloads();
-        let ceiling = (self.marks.of_majority).map_or(room.ceiling, |it| it.payloads_bytes);
+        let ceiling = self
+            .marks
+            .of_majority
+            .map_or(room.ceiling, |it| it.payloads_bytes);
         Room { ceiling, ..room }
     }
 

@@ -109,7 +109,9 @@ mod tests {
         };
         let before = [opened(1), opened(2), opened(3), closed];
         checker.entry(&before, &listing(&[])).unwrap();
-        (checker.entry(facts, &listing(stages))).map_err(|it| it.checker)
+        checker
+            .entry(facts, &listing(stages))
+            .map_err(|it| it.checker)
     }
 
     fn opened(wait: u64) -> Fact {

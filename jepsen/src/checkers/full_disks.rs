@@ -51,7 +51,9 @@ impl FullDisks {
 
     /// A leader compacts the history early, for a state that needs at most this much disk space.
     pub(crate) fn compacts(&self, needed: u64, voters: usize, now_us: u64) -> Verdict {
-        let tight = (self.measured.iter())
+        let tight = self
+            .measured
+            .iter()
             .filter(|(_, at_us, spare)| now_us <= at_us + REPORT_LASTS_US && *spare < needed);
         let tight = BTreeSet::from_iter(tight.map(|(node, ..)| node)).len();
         if tight > voters / 2 {

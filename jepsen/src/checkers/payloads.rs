@@ -29,7 +29,8 @@ impl Payloads {
     pub(crate) fn created(&mut self, payloads: Vec<Payload>) {
         let bytes = |it: &Payload| u64::from(it.reference().bytes) + OVERHEAD_BYTES;
         self.entry_bytes_max = self.entry_bytes_max.max(payloads.iter().map(bytes).sum());
-        (self.created).extend(payloads.into_iter().map(|it| (it.reference().id, it)));
+        self.created
+            .extend(payloads.into_iter().map(|it| (it.reference().id, it)));
     }
 
     /// Excuses the loss of any payload so far, on the nodes that may have lost some.

@@ -153,7 +153,9 @@ mod tests {
         let jobs = listing(&[Stage::Done, Stage::Ready]);
         checker.entry(0, &first, &jobs).unwrap();
         checker.advance(now_ms);
-        (checker.entry(now_ms, facts, &listing(stages))).map_err(|it| it.checker)
+        checker
+            .entry(now_ms, facts, &listing(stages))
+            .map_err(|it| it.checker)
     }
 
     #[test]

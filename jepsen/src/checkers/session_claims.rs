@@ -30,7 +30,10 @@ impl SessionClaims {
     pub(crate) fn entry(&mut self, mut facts: ClaimFacts, are_in_force: bool) -> Verdict {
         self.live.extend(facts.begun);
         let has_ended = |claim: &Claim, _: &mut _| {
-            (facts.changed.get(&claim.number)).is_some_and(|token| *token != claim.token)
+            facts
+                .changed
+                .get(&claim.number)
+                .is_some_and(|token| *token != claim.token)
         };
         for (claim, session) in self.live.extract_if(.., has_ended) {
             let is_known = facts.announced.remove(&(claim, session))

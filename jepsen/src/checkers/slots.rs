@@ -66,7 +66,10 @@ impl Slots {
 
     /// Returns whether it may have made another step necessary.
     fn change(&mut self, now_ms: u64, change: &Change) -> Result<bool, super::Violation> {
-        (change.forced.iter()).for_each(|token| self.holders.forced(*token));
+        change
+            .forced
+            .iter()
+            .for_each(|token| self.holders.forced(*token));
         let mut is_disturbed = false;
         if let Some((session, count)) = change.joined {
             self.members.entry(session).or_default();
@@ -87,7 +90,10 @@ impl Slots {
             }
             is_disturbed |= key.is_none();
         }
-        (change.asked.iter()).try_for_each(|token| self.asked(*token))?;
+        change
+            .asked
+            .iter()
+            .try_for_each(|token| self.asked(*token))?;
         let mut owners = self.owners.values();
         if let Some(owner) = owners.find(|it| change.frees(it.session, it.token)) {
             broken(OWNER, format!("{owner:?} let go, but keeps its slot"))?;
@@ -178,7 +184,9 @@ impl Slots {
 
     fn kept(&self, session: i64) -> usize {
         let owners = self.owners.values();
-        (owners.filter(|it| it.session == session && !it.is_asked)).count()
+        owners
+            .filter(|it| it.session == session && !it.is_asked)
+            .count()
     }
 }
 

@@ -163,7 +163,10 @@ impl Succession {
     }
 
     fn change(&mut self, now_ms: u64, change: &Change) -> Verdict {
-        (change.forced.iter()).for_each(|token| self.leaders.forced(*token));
+        change
+            .forced
+            .iter()
+            .for_each(|token| self.leaders.forced(*token));
         let first = self.queue.first().map(|it| it.token);
         for (&(_, session), key) in &change.keys {
             self.written(now_ms, session, *key, change)?;
@@ -178,7 +181,10 @@ impl Succession {
         for (successor, within_ms) in &change.transfers {
             self.transfer(*successor, now_ms + within_ms);
         }
-        (change.asked.iter()).try_for_each(|token| self.asked(now_ms, *token))
+        change
+            .asked
+            .iter()
+            .try_for_each(|token| self.asked(now_ms, *token))
     }
 
     fn written(&mut self, now_ms: u64, session: i64, key: Option<Key>, change: &Change) -> Verdict {
@@ -295,7 +301,9 @@ impl Succession {
         match leader {
             Some(leader) if !leader.is_pinned() && (preempts || leader.deadline_ms.is_some()) => {
                 self.coverage.preemptions += u64::from(preempts);
-                (leader.deadline_ms).get_or_insert(now_ms + TRANSFER_WITHIN_MS_DEFAULT);
+                leader
+                    .deadline_ms
+                    .get_or_insert(now_ms + TRANSFER_WITHIN_MS_DEFAULT);
                 leader.is_asked = true;
                 Ok(())
             }
@@ -312,14 +320,16 @@ impl Succession {
             return None;
         };
         let yields = !leader.is_pinned() && !leader.is_chosen && leader.deadline_ms.is_none();
-        (next.after(|it| it.preempt_after_ms))
+        next.after(|it| it.preempt_after_ms)
             .filter(|_| yields && leader.priority() < next.priority())
     }
 
     /// A chosen waiter is next, and those behind the last pinned one are in order.
     fn check_order(&self) -> Verdict {
-        let has_priorities =
-            (self.queue.iter()).any(|it| it.priority() != 0 && it.delay_until_ms.is_none());
+        let has_priorities = self
+            .queue
+            .iter()
+            .any(|it| it.priority() != 0 && it.delay_until_ms.is_none());
         let backwards = Vec::from_iter(self.waiters().rev().take_while(|it| !it.is_pinned()));
         let is_sorted = backwards.is_sorted_by(|later, earlier| {
             if has_priorities {

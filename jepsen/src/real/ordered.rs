@@ -76,7 +76,9 @@ impl Caller {
             ..QueuePolicy::default()
         };
         let queues = self.client.queues();
-        (queues.set_ordering(&self.name, ordering, policy, settings)).await
+        queues
+            .set_ordering(&self.name, ordering, policy, settings)
+            .await
     }
 
     async fn use_one_session(&mut self) {

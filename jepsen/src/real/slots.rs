@@ -46,7 +46,10 @@ async fn take_part(world: Arc<World>, member: usize, mut rng: Rng) {
         ..SessionOptions::default()
     };
     // The grace lets the work see why it lost a slot.
-    let slots = (client.slots(NAME, COUNT).session_options(options)).grace(TTL);
+    let slots = client
+        .slots(NAME, COUNT)
+        .session_options(options)
+        .grace(TTL);
     while !world.is_stopping() {
         let end = Instant::now() + Duration::from_millis(rng.between(3_000, 20_000));
         let stop = async {

@@ -168,7 +168,11 @@ impl Mix {
 
 impl FromIterator<Workload> for Mix {
     fn from_iter<T: IntoIterator<Item = Workload>>(workloads: T) -> Self {
-        Self((workloads.into_iter()).fold(0, |bits, it| bits | 1 << it as u32))
+        Self(
+            workloads
+                .into_iter()
+                .fold(0, |bits, it| bits | 1 << it as u32),
+        )
     }
 }
 

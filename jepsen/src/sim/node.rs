@@ -179,7 +179,8 @@ impl Node {
 
     pub(crate) fn set_health(&mut self, health: Health) {
         self.health = health;
-        (self.pack_disk).fail_reads(health.is_unreadable(Files::Packs));
+        self.pack_disk
+            .fail_reads(health.is_unreadable(Files::Packs));
     }
 
     pub(crate) fn is_leader(&self) -> bool {

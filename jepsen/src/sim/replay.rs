@@ -276,7 +276,10 @@ impl Replay {
             histories.keys.model.is_out_of_space = !self.alarms.is_empty();
         }
         let is_raised = self.state.system().is_out_of_space();
-        if (self.justified).applied(entry.term, self.state.bytes(), is_raised) {
+        if self
+            .justified
+            .applied(entry.term, self.state.bytes(), is_raised)
+        {
             self.last_shortage = entry.index;
         }
         let newest = self.state.keyspace().revision();

@@ -279,7 +279,9 @@ impl Settings {
             slow_leader: rng.chance(300_000),
             // From a stream of its own, so that the seeds without them still find their planted bugs.
             priorities: Rng::new(rng.clone().next()).chance(200_000),
-            payload_memory: (mix.has(Workload::Backlog)).then(|| *pick(rng, &[8 << 10, 64 << 10])),
+            payload_memory: mix
+                .has(Workload::Backlog)
+                .then(|| *pick(rng, &[8 << 10, 64 << 10])),
             sick_disks: mix.has(Workload::Backlog) && rng.chance(300_000),
             all_uneven: false,
             space: None,

@@ -26,7 +26,9 @@ impl Uplink {
     /// The next frame, its size and its receiver.
     fn take_frame(&mut self) -> Option<(Vec<PeerMessage>, u64, usize)> {
         let peers = self.by_peer.iter().filter(|(_, lanes)| !lanes.is_empty());
-        let to = (peers.map(|(to, _)| *to)).min_by_key(|to| (*to <= self.last_peer, *to))?;
+        let to = peers
+            .map(|(to, _)| *to)
+            .min_by_key(|to| (*to <= self.last_peer, *to))?;
         self.last_peer = to;
         let (frame, bytes) = self.by_peer.get_mut(&to)?.take_frame();
         Some((frame, bytes, to))

@@ -91,7 +91,9 @@ impl Read<Detailed> for Contenders {
         let mut campaign_of = |name: &str, key: &Bytes, token| {
             let ticket = Ticket::new(key.clone(), &key.slice(..name.len()), token);
             let campaign = self.candidates.get(&ticket).copied().unwrap_or_default();
-            (details.step_downs).extend(StepDown::of(&ticket, &campaign, view.now));
+            details
+                .step_downs
+                .extend(StepDown::of(&ticket, &campaign, view.now));
             campaign
         };
         match &details.result {

@@ -245,7 +245,10 @@ pub(crate) fn resign(
                 .overlay
                 .get(&key)
                 .filter(|it| it.create_revision == token);
-            if !(record.cloned()).is_some_and(|it| remove_if_forced_out(contenders, context, &it)) {
+            if !record
+                .cloned()
+                .is_some_and(|it| remove_if_forced_out(contenders, context, &it))
+            {
                 return Err(rejection);
             }
         }

@@ -182,9 +182,11 @@ impl Contenders {
         match scope {
             GrantScope::Lock(name) => Box::new(of_lock(name.clone())),
             GrantScope::Session(id) => Box::new(view.keyspace.keys_of(*id).map(of_key)),
-            GrantScope::All => {
-                Box::new((self.firsts_after(Bytes::new()).map(Ticket::lock)).flat_map(of_lock))
-            }
+            GrantScope::All => Box::new(
+                self.firsts_after(Bytes::new())
+                    .map(Ticket::lock)
+                    .flat_map(of_lock),
+            ),
         }
     }
 
@@ -226,7 +228,9 @@ pub(super) fn record_cleared(
 ) {
     let sessions = context.view().sessions;
     let cleared = Event {
-        holder: (removed.session).map(|id| contender(sessions, id, &removed.key)),
+        holder: removed
+            .session
+            .map(|id| contender(sessions, id, &removed.key)),
         token: removed.token,
         detail: reason.to_owned(),
         ..event(Subject::Lock, lock, "cleared")

@@ -108,7 +108,9 @@ pub(crate) fn acquire(
     let value = value::new(context.now(), acquire_id, wait_ms, delay_ms, reentrant);
     if at_least_ms != 0 && wait_ms == Some(0) {
         let delay = value::minimum_hold(context.now(), at_least_ms);
-        (context.overlay).put_message(&[&lock, AT_LEAST].concat(), &delay, None);
+        context
+            .overlay
+            .put_message(&[&lock, AT_LEAST].concat(), &delay, None);
     }
     context.overlay.put_message(&key, &value, Some(id));
     Ok(waiting_on(live(context.overlay.get(&key))))

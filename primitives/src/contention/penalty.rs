@@ -205,7 +205,9 @@ pub(super) fn before_end(
     let view = context.view();
     let may_have_priority = contenders.candidates.has_ranked();
     let keys = may_have_priority.then(|| view.keyspace.keys_of(session));
-    let candidates = (keys.into_iter().flatten())
+    let candidates = keys
+        .into_iter()
+        .flatten()
         .filter_map(|key| candidates::of_companion(live(view.keyspace.get(key))))
         .map(|(ticket, campaign)| (ticket.lock(), campaign.instance));
     // A session can contend several times with one value, but expires only once.

@@ -520,7 +520,9 @@ pub(crate) fn leave(
 }
 
 pub(crate) fn rewrite(context: &mut Context<'_>, record: &Record, value: &LockContender) {
-    (context.overlay).put_message(&record.key, value, record.lease);
+    context
+        .overlay
+        .put_message(&record.key, value, record.lease);
 }
 
 /// Removes a leased contender that was restored from a snapshot, so that its next request queues

@@ -304,7 +304,9 @@ fn grant(context: &mut Context<'_>, (name, index): (&[u8], u32), id: &[u8], chos
         chosen,
         ..Campaign::default()
     };
-    (context.overlay).put_slices(&key, &member(record).value, record.lease);
+    context
+        .overlay
+        .put_slices(&key, &member(record).value, record.lease);
     put_companion(context, campaign_key(&key), &campaign, record.lease);
 }
 

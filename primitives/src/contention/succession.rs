@@ -180,7 +180,9 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, step: &St
 fn move_back(contenders: &Contenders, context: &mut Context<'_>, waiter: &Ticket) {
     let record = live(context.view().keyspace.get(&waiter.waiter.key));
     remove_key(contenders, context, &record.key);
-    (context.overlay).put_slices(&record.key, &record.value, record.lease);
+    context
+        .overlay
+        .put_slices(&record.key, &record.value, record.lease);
     amend(contenders, context, waiter, |campaign| {
         campaign.original_revision = wait_of(waiter.clone(), campaign).revision;
     });

@@ -154,7 +154,9 @@ fn choose_candidate(
         None => contenders.queue(&name).nth(1).ok_or(Obstacle::NoWaiter)?,
     };
     if successor != leader {
-        (contenders.movable(leader)).ok_or(Obstacle::LeaderCannotStepDown)?;
+        contenders
+            .movable(leader)
+            .ok_or(Obstacle::LeaderCannotStepDown)?;
         choose(contenders, context, &name, successor)?;
     }
     Ok(successor.waiter.key.clone())

@@ -140,7 +140,9 @@ impl<'a, 'b> Commands<'a, 'b> {
         }
         self.check_whole_put(growth)?;
         if newest > before {
-            (self.context.records).put_message(stored::NEWEST, &Newest { newest }, None);
+            self.context
+                .records
+                .put_message(stored::NEWEST, &Newest { newest }, None);
         }
         Ok(numbers)
     }
@@ -166,7 +168,9 @@ impl<'a, 'b> Commands<'a, 'b> {
                 };
                 growth.add(&job.queue[..].into(), gain);
             }
-            (self.context.records).put_joined(&stored::job_key(number), value, None);
+            self.context
+                .records
+                .put_joined(&stored::job_key(number), value, None);
             if let Some(payload) = payload {
                 self.context.keep_payload(payload);
             }
@@ -372,7 +376,9 @@ impl<'a, 'b> Commands<'a, 'b> {
         state: &JobState,
         session: Option<SessionId>,
     ) {
-        (self.context.records).put_message(&stored::state_key(number), state, session);
+        self.context
+            .records
+            .put_message(&stored::state_key(number), state, session);
     }
 }
 

@@ -67,7 +67,8 @@ impl Commands<'_, '_> {
         let view = self.context.view();
         if let Some((_, job)) = self.effective_job(number) {
             let done = attempt(view.sessions, (number, &job), state, session);
-            (self.context).record(category_of(view.records, &job), ended(done, &job, "done"));
+            self.context
+                .record(category_of(view.records, &job), ended(done, &job, "done"));
         }
     }
 
@@ -78,7 +79,8 @@ impl Commands<'_, '_> {
             ..event(Subject::Queue, &job.queue, "")
         };
         let category = category_of(self.context.view().records, job);
-        (self.context).record(category, ended(cancelled, job, "cancelled"));
+        self.context
+            .record(category, ended(cancelled, job, "cancelled"));
     }
 
     /// Records a call on single jobs, once for each of their queues. The index still has the jobs as
@@ -139,7 +141,9 @@ impl Commands<'_, '_> {
         let index = self.index.queue(queue);
         let index = index.filter(|_| self.has_version(HISTORY_GAPS_SINCE));
         let stage = dead_only.then_some(Stage::Dead);
-        let mut jobs = (index.into_iter()).flat_map(|it| it.jobs_between(0, JobNumber::MAX, stage));
+        let mut jobs = index
+            .into_iter()
+            .flat_map(|it| it.jobs_between(0, JobNumber::MAX, stage));
         let first_job = jobs.next().unwrap_or(0);
         Event {
             first_job,
@@ -191,7 +195,8 @@ impl Commands<'_, '_> {
             Run::Overflow => skipped(name, "the queue or the cluster was full"),
         };
         let since_ms = schedule.reached_ms;
-        (self.context).record(runs_of(schedule), Event { since_ms, ..run });
+        self.context
+            .record(runs_of(schedule), Event { since_ms, ..run });
     }
 
     /// Records the runs that were skipped before their times had been computed.
@@ -209,7 +214,8 @@ impl Commands<'_, '_> {
         schedule: &JobSchedule,
         numbers: &Numbers,
     ) {
-        (self.context).record(Category::JobOperations, put(name, schedule, numbers));
+        self.context
+            .record(Category::JobOperations, put(name, schedule, numbers));
     }
 
     fn record_call(&mut self, event: Event) {

@@ -183,7 +183,8 @@ impl Index {
             });
         } else if key.starts_with(RESULTS) {
             let finished = stored::finished(record);
-            (self.timers).set_result(stored::number(key), finished.until_ms, true);
+            self.timers
+                .set_result(stored::number(key), finished.until_ms, true);
             self.results.insert(QueueHash::of(&finished.queue), record);
         } else if let Some(name) = stored::name_after(BATCHES, key) {
             self.batches
@@ -224,7 +225,8 @@ impl Index {
             return self.remove_job(record);
         } else if key.starts_with(RESULTS) {
             let finished = stored::finished(record);
-            (self.timers).set_result(stored::number(key), finished.until_ms, false);
+            self.timers
+                .set_result(stored::number(key), finished.until_ms, false);
             self.results.remove(QueueHash::of(&finished.queue), record);
         } else if let Some(name) = stored::name_after(BATCHES, key) {
             self.batches.set_since(name, None);

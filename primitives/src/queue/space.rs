@@ -72,8 +72,10 @@ impl Commands<'_, '_> {
         }
         if !job.group.is_empty() && index.is_none_or(|it| it.group(&job.group).is_none()) {
             bytes += cost::GROUP_BYTES;
-            if let Some(finished) =
-                (growth.finished.as_mut()).filter(|it| it.groups.contains(&job.group))
+            if let Some(finished) = growth
+                .finished
+                .as_mut()
+                .filter(|it| it.groups.contains(&job.group))
             {
                 finished.replacement_index_bytes += cost::GROUP_BYTES;
             }

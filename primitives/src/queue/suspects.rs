@@ -204,7 +204,8 @@ impl SuspectsBySession {
         if let Some(session) = record.lease.filter(|_| !self.claims.is_empty())
             && record.key.starts_with(stored::STATES)
             && let Entry::Occupied(mut claims) = self.claims.entry(session)
-            && (claims.get_mut())
+            && claims
+                .get_mut()
                 .remove(&(limit(&stored::state(record)), stored::number(&record.key)))
         {
             if claims.get().is_empty() {

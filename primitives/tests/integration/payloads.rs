@@ -95,7 +95,9 @@ fn a_rejected_put_leaves_no_payload_and_a_queues_own_limit_counts_payloads() {
         ..Queue::default()
     });
     let queue = "q".to_owned();
-    (driver.try_queue(Command::Configure(QueueConfigure { queue, settings }))).unwrap();
+    driver
+        .try_queue(Command::Configure(QueueConfigure { queue, settings }))
+        .unwrap();
     let jobs = vec![job("q", 1_000); 2];
     let rejected = driver.try_queue(Command::Put(QueuePut { jobs }));
     assert_eq!(

@@ -110,7 +110,11 @@ fn assert_shown(driver: &Driver, name: &str, model: &Model) {
     let coordinator::QueryResult::SafePoint(found) = found else {
         panic!("{found:?}");
     };
-    let readers = (found.pins.iter().map(|it| it.at)).chain(found.holds.iter().map(|it| it.at));
+    let readers = found
+        .pins
+        .iter()
+        .map(|it| it.at)
+        .chain(found.holds.iter().map(|it| it.at));
     assert_eq!(Vec::from_iter(readers), model.readers());
     assert_eq!(found.safe_points[0].safe_point, model.safe_point);
 }

@@ -340,7 +340,8 @@ impl Script {
             }
             "version" => {
                 let version = first.parse().unwrap();
-                (self.driver).run(Body::RaiseApplyVersion(RaiseApplyVersion { version }));
+                self.driver
+                    .run(Body::RaiseApplyVersion(RaiseApplyVersion { version }));
                 String::new()
             }
             "expire" => {

@@ -103,7 +103,13 @@ impl Model {
 
     /// Runs the timers that are due by then, so that none comes before the next command.
     fn pass(&mut self, mut ms: u64) {
-        while ms > 0 || (self.driver.state.next_due()).is_some_and(|due| due <= self.driver.now) {
+        while ms > 0
+            || self
+                .driver
+                .state
+                .next_due()
+                .is_some_and(|due| due <= self.driver.now)
+        {
             let applied = self.driver.pass(std::mem::take(&mut ms));
             self.take(&applied);
         }
@@ -171,7 +177,10 @@ impl Model {
     }
 
     fn share(&self, session: SessionId) -> usize {
-        (self.owners.values().filter(|it| it.session == session)).count()
+        self.owners
+            .values()
+            .filter(|it| it.session == session)
+            .count()
     }
 
     fn check_listing(&self) {
@@ -203,7 +212,12 @@ impl Model {
             let owner = owner.map(|it| (it.token, Bytes::from(it.session.to_string())));
             assert_eq!(leader.map(|it| (it.term, it.value)), owner);
         }
-        assert!((state.records().range(&KeyRange::prefix(b""))).all(is_well_formed));
+        assert!(
+            state
+                .records()
+                .range(&KeyRange::prefix(b""))
+                .all(is_well_formed)
+        );
     }
 
     fn act(&mut self, (kind, at): (u8, usize)) {

@@ -93,14 +93,14 @@ impl Driver {
         let candidates = elections.iter().flat_map(|it| &it.candidates);
         let values = candidates.map(|it| match it.delay_left_ms {
             Some(_) => "-".to_owned(),
-            None => (self
+            None => self
                 .state
                 .keyspace()
                 .get(&it.key)
                 .unwrap()
                 .value
-                .escape_ascii())
-            .to_string(),
+                .escape_ascii()
+                .to_string(),
         });
         values.collect()
     }

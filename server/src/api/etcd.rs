@@ -211,7 +211,8 @@ impl Etcd {
                 let work = pin!(self.measure((method, &target), work));
                 if method.may_wait() {
                     // Dropping the call withdraws it, so it has no effect.
-                    (caller::while_logged_in(self, work).await)
+                    caller::while_logged_in(self, work)
+                        .await
                         .unwrap_or(Err(Error::Api(ApiError::Denied(Denied::LoginOver))))
                 } else {
                     work.await

@@ -141,7 +141,9 @@ pub(crate) fn is_stream(path: &str) -> bool {
 /// Each path with the schema of its requests.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn requests() -> impl Iterator<Item = (&'static str, MessageDescriptor)> {
-    (METHODS.iter()).map(|(path, method)| (path.as_str(), method.input.clone()))
+    METHODS
+        .iter()
+        .map(|(path, method)| (path.as_str(), method.input.clone()))
 }
 
 /// Finds a method by its full name, such as `etcdserverpb.KV/Range`.

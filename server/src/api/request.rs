@@ -82,7 +82,7 @@ impl GrpcHandler {
         let _reservation = reader.end_upload();
         // tonic would wait for the end of the body, and a client could keep the reservation that way.
         let body = Body::new(axum::body::Body::from(reader.into_buffered()));
-        let response = (self.services).handle(Request::from_parts(head, body));
+        let response = self.services.handle(Request::from_parts(head, body));
         if bytes > INLINE_BYTES_MAX {
             caller::on_worker(response).await
         } else {

@@ -137,7 +137,9 @@ where
     let budget = Arc::clone(budget);
     let body: MakeBody = Box::new(|gzip| Body::new(MessageBody::new(messages, budget, gzip)));
     let mut response = Response::new(());
-    (response.extensions_mut()).insert(Detached(Arc::new(Mutex::new(Some(body)))));
+    response
+        .extensions_mut()
+        .insert(Detached(Arc::new(Mutex::new(Some(body)))));
     response.extensions_mut().insert(held);
     response
 }

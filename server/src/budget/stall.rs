@@ -43,7 +43,9 @@ impl Lag {
     pub(crate) fn note(&mut self, waited: Duration, bytes: usize) {
         let earned = Duration::from_secs(bytes as u64) / self.bytes_per_second;
         // Capped, so that a client can make up for a long pause that harmed nobody.
-        self.behind = ((self.behind + waited).saturating_sub(earned)).min(2 * LAG_MAX);
+        self.behind = (self.behind + waited)
+            .saturating_sub(earned)
+            .min(2 * LAG_MAX);
     }
 
     /// Whether the client is too far behind, given the current wait.
@@ -114,7 +116,8 @@ impl Readers {
             }
             true
         });
-        (self.evictions).fetch_add(evicted.len() as u64, Ordering::Relaxed);
+        self.evictions
+            .fetch_add(evicted.len() as u64, Ordering::Relaxed);
         evicted.len()
     }
 

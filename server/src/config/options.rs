@@ -280,7 +280,7 @@ impl Settings {
 
     /// The most that the bodies of all jobs may take on disk.
     pub(crate) fn queue_disk_bytes(&self) -> u64 {
-        let default = (self.quota_bytes).saturating_mul(limits::QUEUE_DISK_QUOTAS);
+        let default = self.quota_bytes.saturating_mul(limits::QUEUE_DISK_QUOTAS);
         self.extra.queue_disk_bytes.unwrap_or(default)
     }
 

@@ -74,7 +74,9 @@ impl Bodies {
         }
         // As a task, since a stream with a slow reader is not polled, and would keep a permit.
         let read = tokio::spawn(Arc::clone(self).read_anywhere(wanted.into()));
-        (AbortOnDropHandle::new(read).await).unwrap_or_else(|_| unreadable(wanted))
+        AbortOnDropHandle::new(read)
+            .await
+            .unwrap_or_else(|_| unreadable(wanted))
     }
 
     /// The number of reads of this member's packs that have taken several seconds.

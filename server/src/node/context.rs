@@ -295,7 +295,8 @@ impl ServiceContext {
         let mailbox = Arc::clone(&self.mailbox);
         let respond = Box::new(move |outcome, timing| mailbox.put(sender, (outcome, timing)));
         let address = needs_address(&request).then(caller::address);
-        (self.handle).ask_in_flow((caller::current(), address), (request, flow), respond)?;
+        self.handle
+            .ask_in_flow((caller::current(), address), (request, flow), respond)?;
         let lost = |_| (Err(Failure::OutcomeUnknown), Timing::default());
         let (outcome, timing) = receiver.await.unwrap_or_else(lost);
         latency::add(timing);
@@ -443,7 +444,8 @@ impl ServiceContext {
     ) -> impl Future<Output = F::Output> {
         let began = Instant::now();
         self.count_caller(method, began);
-        (self.slow_log).measure(&self.metrics, (method, target, began), work)
+        self.slow_log
+            .measure(&self.metrics, (method, target, began), work)
     }
 
     pub(crate) fn count_caller(&self, method: Method, now: Instant) {

@@ -79,7 +79,11 @@ fn first_job(mut numbers: impl Iterator<Item = u64>) -> Target {
 /// A transaction's first compare, or else its first operation.
 fn of_txn(txn: &etcd::TxnRequest) -> Target {
     use request_op::Request;
-    let first = (txn.success.iter().chain(&txn.failure)).find_map(|it| it.request.as_ref());
+    let first = txn
+        .success
+        .iter()
+        .chain(&txn.failure)
+        .find_map(|it| it.request.as_ref());
     match (txn.compare.first(), first) {
         (Some(compare), _) => text(Kind::Key, &compare.key),
         (None, Some(Request::RequestRange(range))) => range.target(),
@@ -92,7 +96,10 @@ fn of_txn(txn: &etcd::TxnRequest) -> Target {
 
 /// A report names its jobs by number, not by queue.
 fn of_report(report: &v1::FinishJobsRequest) -> Target {
-    let claims = (report.acks.iter().chain(&report.releases))
+    let claims = report
+        .acks
+        .iter()
+        .chain(&report.releases)
         .chain(report.results.iter().flat_map(|it| &it.claim))
         .chain(report.nacks.iter().flat_map(|it| &it.claim))
         .chain(report.extensions.iter().flat_map(|it| &it.claim))

@@ -105,7 +105,8 @@ impl Peer for PeerService {
         request: Request<PayloadRequest>,
     ) -> Result<Response<payloads::Chunks>, Status> {
         let request = request.into_inner();
-        (self.check(request.greeting)).map_err(Status::failed_precondition)?;
+        self.check(request.greeting)
+            .map_err(Status::failed_precondition)?;
         Ok(Response::new(self.peers.payloads.send(request).await?))
     }
 }
@@ -151,7 +152,7 @@ impl PeerService {
         };
         if first.asks_for_roster {
             let status = self.handle.status();
-            (self.peers)
+            self.peers
                 .serve_candidate(wire, origin, &status, &self.applications)
                 .await;
             return;

@@ -43,7 +43,10 @@ impl Founders {
     /// Asks all once, and returns whether none is known to be in another cluster. Silence changes
     /// nothing: founders start in any order, and a member of another cluster may just be restarting.
     async fn agree(&mut self) -> bool {
-        let asked = (self.others.iter()).map(|url| request_membership(&self.dialler, url));
+        let asked = self
+            .others
+            .iter()
+            .map(|url| request_membership(&self.dialler, url));
         for (position, response) in join_all(asked).await.into_iter().enumerate() {
             if let Ok((cluster, _)) = response {
                 self.foreign.insert(position, cluster);

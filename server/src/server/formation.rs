@@ -71,7 +71,9 @@ pub struct Plan {
 
 impl fmt::Debug for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        (f.debug_struct("Plan").field("members", &self.members)).finish_non_exhaustive()
+        f.debug_struct("Plan")
+            .field("members", &self.members)
+            .finish_non_exhaustive()
     }
 }
 

@@ -79,7 +79,7 @@ pub(crate) fn open_node(
         settings.data_dir.join(PAYLOADS),
     );
     let checkpoints = settings.data_dir.join(CHECKPOINTS);
-    (node.keep_payloads(store, directory, checkpoints, settings.queue_disk_bytes()))
+    node.keep_payloads(store, directory, checkpoints, settings.queue_disk_bytes())
         .map_err(ServerError::Thread)?;
     let context = ServiceContext::new(Parts {
         payloads: storage.payloads,

@@ -211,7 +211,9 @@ pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore
     };
     // Without this, every checkpoint would seem corrupt.
     let no_scratch = |error| io::Error::other(format!("cannot use TMPDIR for a copy: {error}"));
-    (scratch().map_err(no_scratch)).map_err(storage::failed(data_dir))?;
+    scratch()
+        .map_err(no_scratch)
+        .map_err(storage::failed(data_dir))?;
     let list = storage::open_checkpoints(data_dir)?.list();
     let list = list.map_err(storage::failed(data_dir))?.into_iter().rev();
     let chosen = checkpoint::choose(&mut list.map(|at| (at, verify(&directory, at))), &log);

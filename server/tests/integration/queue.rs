@@ -637,13 +637,13 @@ async fn one_call_waits_for_any_of_several_claims_to_end() {
     let cancel = async {
         sleep(Duration::from_millis(200)).await;
         let numbers = vec![numbers[1]];
-        (worker
+        worker
             .queues
             .cancel(v1::DeleteJobsRequest {
                 numbers,
                 dead_only: false,
             })
-            .await)
+            .await
             .unwrap();
     };
     let (ended, ()) = tokio::join!(wait(&claims, 60_000), cancel);

@@ -17,10 +17,16 @@ fn list(command: &Command, path: &str, facts: &mut BTreeSet<String>) {
         describe(arg, &format!("{path}: argument {}", at + 1), facts);
     }
     for arg in command.get_arguments() {
-        let long = (arg.get_long().into_iter()).chain(arg.get_all_aliases().unwrap_or_default());
+        let long = arg
+            .get_long()
+            .into_iter()
+            .chain(arg.get_all_aliases().unwrap_or_default());
         let short = arg.get_short().into_iter();
         let short = short.chain(arg.get_all_short_aliases().unwrap_or_default());
-        for name in (long.map(|it| format!("--{it}"))).chain(short.map(|it| format!("-{it}"))) {
+        for name in long
+            .map(|it| format!("--{it}"))
+            .chain(short.map(|it| format!("-{it}")))
+        {
             describe(arg, &format!("{path}: {name}"), facts);
         }
     }
@@ -39,9 +45,16 @@ fn describe(arg: &Arg, name: &str, facts: &mut BTreeSet<String>) {
         format!("{name} is a switch")
     });
     for value in arg.get_possible_values().iter().filter(|_| takes_values) {
-        facts.extend((value.get_name_and_aliases()).map(|it| format!("{name} accepts {it}")));
+        facts.extend(
+            value
+                .get_name_and_aliases()
+                .map(|it| format!("{name} accepts {it}")),
+        );
     }
-    facts.extend((arg.get_env()).map(|it| format!("{name} is read from {}", it.display())));
+    facts.extend(
+        arg.get_env()
+            .map(|it| format!("{name} is read from {}", it.display())),
+    );
     facts.extend(arg.is_global_set().then(|| format!("{name} is global")));
     facts.extend(arg.is_required_set().then(|| format!("{name}{REQUIRED}")));
 }

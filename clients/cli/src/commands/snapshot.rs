@@ -401,7 +401,9 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
             restore::from_file_while_hashing(file, read_bytes, &options, numbering)?;
         Ok(snapshot)
     })?;
-    let version = (snapshot.apply_version()).map_err(about(&args.source.name()))?;
+    let version = snapshot
+        .apply_version()
+        .map_err(about(&args.source.name()))?;
     let restore = || restore::from_snapshot_numbered(&snapshot, &options, numbering);
     let (topology, contents) = restored.unwrap_or_else(restore).map_err(failed)?;
     drop(progress);

@@ -193,7 +193,9 @@ fn no_status(servers: &[ServerStatus], probes: &[Readiness]) -> Failure {
 
 /// Describes a member's job bodies on disk, if it has any or rejects them.
 fn disk_note(status: &StatusResponse) -> Option<String> {
-    let disk = (status.queue_disk).filter(|it| it.used_bytes > 0 || it.is_short)?;
+    let disk = status
+        .queue_disk
+        .filter(|it| it.used_bytes > 0 || it.is_short)?;
     let size = |bytes: u64| match bytes as f64 / f64::from(1 << 20) {
         mib @ ..1_024.0 => format!("{mib:.1} MiB"),
         mib => format!("{:.1} GiB", mib / 1_024.0),
@@ -227,7 +229,8 @@ fn disk_note(status: &StatusResponse) -> Option<String> {
 /// What a lack of space rejects. Each cause comes once, although most members report it.
 fn space_notes(all: &[&StatusResponse]) -> impl Iterator<Item = String> {
     let mut seen = BTreeSet::new();
-    (all.iter().flat_map(|it| &it.space_notices))
+    all.iter()
+        .flat_map(|it| &it.space_notices)
         .filter(move |it| seen.insert((&it.kind, &it.limit)))
         .map(space::describe)
 }

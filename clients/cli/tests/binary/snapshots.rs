@@ -330,7 +330,10 @@ async fn the_manual_rehearses_a_restore_beside_the_running_cluster() {
     let manual = include_str!("../../../../docs/operating/backup.md");
     let (_, section) = manual.split_once("## Rehearse a restore").unwrap();
     let ports = conclave_testkit::free_ports(2);
-    let script = (section.split("```").nth(1).unwrap())
+    let script = section
+        .split("```")
+        .nth(1)
+        .unwrap()
         .replacen("sh\n", "trap 'kill $! || true' EXIT\n", 1)
         .replace("backup.db", "saved")
         .replace("12379", &ports[0].to_string())

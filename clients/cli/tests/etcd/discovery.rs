@@ -102,7 +102,10 @@ impl Token {
             let client = client.connect().unwrap();
             let mut members = eventually("the members to publish their names", || async {
                 let members = client.members().list().await.unwrap();
-                (members.iter().all(|it| !it.name.is_empty())).then_some(members)
+                members
+                    .iter()
+                    .all(|it| !it.name.is_empty())
+                    .then_some(members)
             })
             .await;
             members.sort_by(|a, b| a.name.cmp(&b.name));

@@ -142,7 +142,9 @@ impl Timestamps {
     fn start(self: &Arc<Self>, state: &mut State, transport: &Arc<Transport>) {
         state.in_flight += 1;
         let (timestamps, shared, waiters) = (Arc::clone(self), Arc::clone(transport), state.next());
-        (transport.runtime()).spawn(async move { timestamps.serve(&shared, waiters).await });
+        transport
+            .runtime()
+            .spawn(async move { timestamps.serve(&shared, waiters).await });
     }
 
     /// Sends further batches for tasks that have waited too long. Never returns.

@@ -256,7 +256,11 @@ impl Calls {
         let ended = |_| Err(Status::unavailable("the call stream ended"));
         let mut outcome = receiver.await.unwrap_or_else(ended);
         if let Err(status) = &mut outcome
-            && (self.link.current().channel).note_rejection(&caller.line.token, status)
+            && self
+                .link
+                .current()
+                .channel
+                .note_rejection(&caller.line.token, status)
         {
             caller.line.state().end();
         }

@@ -66,7 +66,8 @@ impl Clients {
         }
         if !renewals.is_empty() {
             let boot = base.config.boot;
-            (base.outbox).send(leader, Message::Renewals(Renewals { boot, renewals }));
+            base.outbox
+                .send(leader, Message::Renewals(Renewals { boot, renewals }));
         }
     }
 
@@ -91,7 +92,8 @@ impl Clients {
             number,
             count: counts.iter().map(|(_, count)| count).sum(),
         };
-        (self.timestamps).insert(number, (Pending::new(base, leader), counts));
+        self.timestamps
+            .insert(number, (Pending::new(base, leader), counts));
         base.outbox.send(leader, Message::TimestampRequest(request));
     }
 

@@ -109,7 +109,9 @@ impl Priorities {
     }
 
     fn is_on_probation(&self, member: NodeId) -> bool {
-        (self.preferred.get(&member)).is_some_and(Preferred::is_on_probation)
+        self.preferred
+            .get(&member)
+            .is_some_and(Preferred::is_on_probation)
     }
 
     /// Whether a member has been fit for as long as its record demands.
@@ -238,7 +240,9 @@ impl Priorities {
         successor: NodeId,
     ) -> bool {
         let is_served = |member: &u64| leadership.is_alive(base, NodeId(*member));
-        (self.preferred.get(&successor)).is_some_and(|it| it.unreached.iter().any(is_served))
+        self.preferred
+            .get(&successor)
+            .is_some_and(|it| it.unreached.iter().any(is_served))
     }
 
     fn is_fit_to_lead<M: Machine>(&self, base: &Base<M>) -> bool {

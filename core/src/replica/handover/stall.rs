@@ -85,7 +85,9 @@ impl Stalls {
     ) -> Option<NodeId> {
         let (applied, patience_us) = (base.state.applied(), ELECTIONS_STALLED * base.election_us());
         let is_due = base.consensus.has_state() && applied < base.consensus.committed();
-        let waited_us = (self.applying).tick(is_due.then_some(applied), base.tick_us());
+        let waited_us = self
+            .applying
+            .tick(is_due.then_some(applied), base.tick_us());
         self.is_stalled = waited_us >= patience_us;
         // New jobs wait for the leader's packs, so lagging packs may never get to stop applying.
         let packing_us = self.packing.tick(payloads.lagging_from(), base.tick_us());

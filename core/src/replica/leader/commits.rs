@@ -33,7 +33,8 @@ pub(super) struct Commits {
 impl Commits {
     /// Notes that these members await the commit of a new entry.
     pub(super) fn note_awaited(&mut self, entry: Index, members: BTreeSet<NodeId>) {
-        (self.awaited).extend(members.into_iter().map(|member| (entry, member)));
+        self.awaited
+            .extend(members.into_iter().map(|member| (entry, member)));
     }
 
     pub(super) fn due_us(&self) -> impl Iterator<Item = u64> {
@@ -67,7 +68,10 @@ impl<M: Machine> Leader<'_, M> {
     /// Notes that the newest entry will block every member for a while when it is applied.
     pub(super) fn mark_slow_entry(&mut self) {
         if self.base.roster().voters().count() > 1 {
-            (self.own.commits.slow).push_back(self.base.consensus.last_index());
+            self.own
+                .commits
+                .slow
+                .push_back(self.base.consensus.last_index());
         }
     }
 

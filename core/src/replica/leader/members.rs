@@ -49,7 +49,10 @@ impl Leadership {
 
 impl<M: Machine> Leader<'_, M> {
     pub(crate) fn heard_from(&mut self, member: NodeId) {
-        (self.own.followers.heard_us).insert(member, self.base.now.boot_us);
+        self.own
+            .followers
+            .heard_us
+            .insert(member, self.base.now.boot_us);
     }
 
     pub(crate) fn lost(&mut self, member: NodeId) {

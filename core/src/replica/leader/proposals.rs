@@ -79,7 +79,9 @@ impl<M: Machine> Leader<'_, M> {
             return false;
         }
         let (index, committed) = (consensus.last_index(), consensus.committed());
-        (self.own.batching).proposed(index, entry.commands.len(), committed);
+        self.own
+            .batching
+            .proposed(index, entry.commands.len(), committed);
         let origins = entry.commands.into_iter().filter_map(|it| it.origin);
         let mut askers: BTreeSet<_> = origins.map(|origin| NodeId(origin.node)).collect();
         askers.remove(&self.base.config.node);

@@ -29,7 +29,9 @@ impl Leadership {
         base.wall_clock.is_resumed()
             && base.apply_version() >= WALL_CLOCK_SINCE
             && base.now.boot_us < self.since_us + base.election_us()
-            && !(base.wall_clock).has_majority(base.now, base.roster().voters().count())
+            && !base
+                .wall_clock
+                .has_majority(base.now, base.roster().voters().count())
     }
 
     /// Periodically polls the other members' clocks.

@@ -72,11 +72,15 @@ impl DiskReports {
 
 impl Payloads {
     pub(crate) fn receive_report(&mut self, from: NodeId, report: DiskReport, now_us: u64) {
-        (self.reports.others).insert(from, (report, now_us + REPORT_LASTS_US));
+        self.reports
+            .others
+            .insert(from, (report, now_us + REPORT_LASTS_US));
     }
 
     pub(crate) fn review_reports<M: Machine>(&mut self, base: &Base<M>) {
-        (self.reports.others).retain(|_, (_, until_us)| base.now.boot_us < *until_us);
+        self.reports
+            .others
+            .retain(|_, (_, until_us)| base.now.boot_us < *until_us);
         self.reports.summarize(base);
     }
 
@@ -200,6 +204,9 @@ impl Payloads {
 
     /// Whether another member has reported that its packs have fallen behind.
     pub(crate) fn lags_at(&self, member: NodeId) -> bool {
-        (self.reports.others.get(&member)).is_some_and(|(report, _)| report.lags)
+        self.reports
+            .others
+            .get(&member)
+            .is_some_and(|(report, _)| report.lags)
     }
 }

@@ -34,7 +34,10 @@ pub(super) fn room<M: Machine>(
 
 /// About the free space that a member's report implies, beyond half of its reserve.
 pub(super) fn free_bytes<M: Machine>(base: &Base<M>, report: &DiskReport) -> u64 {
-    let room = (report.capacity_bytes.saturating_sub(live_bytes(base))).saturating_mul(COPIES);
+    let room = report
+        .capacity_bytes
+        .saturating_sub(live_bytes(base))
+        .saturating_mul(COPIES);
     // The reserve is not reported, so assume that of a small disk.
     if report.is_full {
         0

@@ -154,7 +154,10 @@ pub(crate) fn receive_hello<M: Machine>(
     }
     let known = saving.membership().incarnations.get(&from).copied();
     if known.is_none() {
-        (saving.edit_membership().incarnations).insert(from, incarnation);
+        saving
+            .edit_membership()
+            .incarnations
+            .insert(from, incarnation);
     }
     let known = known.unwrap_or(incarnation);
     saving.send_when_durable(from, Message::HelloReply(HelloReply { incarnation, known }));

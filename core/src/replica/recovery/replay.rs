@@ -138,7 +138,10 @@ impl Recovery {
             // Its own first entry alone is no reason.
             && base.state.applied() + 1 < committed
             && base.now.boot_us >= leadership.since_us() + patience_us;
-        let Some(catch_up) = (self.catch_up.as_mut()).filter(|it| is_stuck && !it.has_yielded)
+        let Some(catch_up) = self
+            .catch_up
+            .as_mut()
+            .filter(|it| is_stuck && !it.has_yielded)
         else {
             return;
         };

@@ -264,7 +264,10 @@ fn a_restarted_leader_that_loses_its_majority_waits_for_the_next_one() {
     cluster.delay_us = 20_000;
     let is_elected = (0..1_000).any(|_| {
         cluster.run_ms(10);
-        (cluster.nodes.values()).any(|it| it.replica.status().role == Role::Leader)
+        cluster
+            .nodes
+            .values()
+            .any(|it| it.replica.status().role == Role::Leader)
     });
     assert!(is_elected);
     let leader = cluster.leader();

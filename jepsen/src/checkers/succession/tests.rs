@@ -44,7 +44,11 @@ fn asks() -> Change {
 
 fn forces_out() -> Change {
     let mut change = writes(1, 1);
-    (change.keys.values_mut().flatten()).for_each(|key| key.is_delay = true);
+    change
+        .keys
+        .values_mut()
+        .flatten()
+        .for_each(|key| key.is_delay = true);
     change
 }
 

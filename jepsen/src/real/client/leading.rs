@@ -32,7 +32,9 @@ impl Caller {
             return false;
         };
         let priority = self.rng.below(4) as u32;
-        let mut campaign = (session.campaign(ELECTION).priority(priority))
+        let mut campaign = session
+            .campaign(ELECTION)
+            .priority(priority)
             .value(value_of(priority, session.id()))
             .wait(self.millis(500, 3_000));
         if self.rng.chance(300_000) {
@@ -74,7 +76,9 @@ impl Caller {
             Ok(false) if !leadership.session().remaining().is_zero() => {
                 let now_us = self.world.history.now_us();
                 self.world.completed("forced-out", "ok", Completion::Ok);
-                let verdict = (self.world).transfers(|it| it.forced_out(term, called_us, now_us));
+                let verdict = self
+                    .world
+                    .transfers(|it| it.forced_out(term, called_us, now_us));
                 self.world.note(verdict);
             }
             _ => {}

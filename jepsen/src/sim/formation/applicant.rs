@@ -186,7 +186,9 @@ impl Site {
         // A stale view may show a seat as vacant that a lost directory has taken. The cluster
         // rejects the new one, which then counts as removed.
         let incarnation = self.rng.next();
-        let is_taken = (self.histories[history].roster).is_taken_from(node, incarnation);
+        let is_taken = self.histories[history]
+            .roster
+            .is_taken_from(node, incarnation);
         let identity = Identity {
             cluster: view.cluster,
             node: if is_taken { NodeId(0) } else { node },

@@ -115,7 +115,9 @@ impl Site {
         ) else {
             return Ok(false);
         };
-        let is_known = (self.histories[theirs.history].incarnations).contains(&own.incarnation);
+        let is_known = self.histories[theirs.history]
+            .incarnations
+            .contains(&own.incarnation);
         let version = theirs.identity.roster.version;
         let is_outdated = is_known && own.identity.is_outdated_by(version);
         if is_known {
@@ -186,7 +188,9 @@ impl Site {
             return false;
         };
         let data = self.machines[leader].data_mut();
-        (next.seats.entry(data.identity.node)).and_modify(|it| it.incarnation = data.incarnation);
+        next.seats
+            .entry(data.identity.node)
+            .and_modify(|it| it.incarnation = data.incarnation);
         data.identity.roster.clone_from(&next);
         if self.rng.chance(20_000) {
             data.lagging = Some(last.clone());
@@ -194,7 +198,9 @@ impl Site {
         }
         self.trace(from, format_args!("history {index} has {next:?}"));
         let history = &mut self.histories[index];
-        (history.incarnations).extend(next.seats.values().map(|it| it.incarnation));
+        history
+            .incarnations
+            .extend(next.seats.values().map(|it| it.incarnation));
         history.voters_max = history.voters_max.map(|it| it.max(next.voters().count()));
         history.roster = next;
         true

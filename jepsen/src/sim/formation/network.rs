@@ -125,7 +125,9 @@ impl Site {
                 (false, _) => Leader::Absent,
             },
             roster,
-            voters_needed: (data.voters_needed).max(usize::from(process.phase == Phase::Starting)),
+            voters_needed: data
+                .voters_needed
+                .max(usize::from(process.phase == Phase::Starting)),
         }
     }
 }

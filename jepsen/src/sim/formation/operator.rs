@@ -300,7 +300,9 @@ impl Site {
         let members = Vec::from_iter(self.list.iter().map(|it| (*it, node(*it))));
         for (address, node) in &members {
             let entry = self.entry(*address);
-            (roster.seats.entry(*node))
+            roster
+                .seats
+                .entry(*node)
                 .and_modify(|it| (it.name, it.peer_url) = (entry.name, entry.peer_url));
         }
         let cluster = self.backup ^ self.list.len() as u64;

@@ -88,10 +88,14 @@ impl Node {
         running
             .sent
             .retain(|(.., until_us)| *until_us > context.now_us);
-        let receivers = (running.sent.iter())
+        let receivers = running
+            .sent
+            .iter()
             .filter_map(|(to, at, _)| running.replica.log_needed_after(*to, *at));
         let (log_bytes, state_bytes) = (running.log.bytes(), running.replica.state().bytes());
-        let upto = (running.schedule).compact_log(held, receivers, log_bytes, state_bytes);
+        let upto = running
+            .schedule
+            .compact_log(held, receivers, log_bytes, state_bytes);
         running.replica.compact_log(upto);
         if let Err(error) = running.log.compact(upto.max(running.log.last_included())) {
             self.disk_failed(&error, context);

@@ -56,7 +56,10 @@ impl Running {
             .disk_counts()
             .then_some((disk.free_bytes + own) as i64 - reserve as i64);
         let spare_bytes = disk.free_bytes.saturating_sub(reserve);
-        (context.checks.full_disks).measured(node, context.now_us, spare_bytes);
+        context
+            .checks
+            .full_disks
+            .measured(node, context.now_us, spare_bytes);
     }
 
     /// A high estimate: three checkpoints, the bodies, and as much again as the history takes.
@@ -77,7 +80,9 @@ impl Running {
         let (state, status) = (self.replica.state(), self.replica.status());
         let footprint = state.machine().footprint();
         let live = footprint.payload_bytes + footprint.uncounted_bytes + state.bytes() / 3;
-        (self.disk_facts.capacity_bytes).is_some_and(|it| it < live as i64)
+        self.disk_facts
+            .capacity_bytes
+            .is_some_and(|it| it < live as i64)
             && self.disk_counts()
             && status.apply_version >= MARKS_SINCE
     }
@@ -109,7 +114,9 @@ impl Running {
             return;
         }
         context.did(Operation::PutWithoutRoom);
-        (self.disk_facts.without_room).insert((bulk.call.actor, bulk.call.id));
+        self.disk_facts
+            .without_room
+            .insert((bulk.call.actor, bulk.call.id));
         let is_excused = self.disk_facts.last_blocked_us >= bulk.arrived_us;
         context.checks.note(put_without_room(End::Proposed {
             waited_us: if is_excused {

@@ -284,7 +284,9 @@ impl Node {
         }
         let bytes = chunk.records.iter().map(|it| it.len() as u64).sum();
         if !has_payloads || self.share_disk() < bytes {
-            (self.checkpoints.remove(Slot::Incoming)).expect("it is in memory");
+            self.checkpoints
+                .remove(Slot::Incoming)
+                .expect("it is in memory");
             return self.fetch_broken(chunk.fetch, context);
         }
         self.checkpoints

@@ -150,7 +150,9 @@ impl Node {
         }
         running.sync = None;
         running.replica.saved(running.handed);
-        (running.replica).save_took(context.now_us - sync.since_us, running.sync_bytes);
+        running
+            .replica
+            .save_took(context.now_us - sync.since_us, running.sync_bytes);
         if sync.blocks {
             self.finish(context);
         } else {
@@ -320,7 +322,8 @@ impl Running {
             self.check_result(node, number, &caller, &result, context);
             let failure = result.as_ref().err().copied();
             if failure == Some(Failure::OutcomeUnknown) {
-                (self.window).timed_out(number, self.replica.request_deadline_us());
+                self.window
+                    .timed_out(number, self.replica.request_deadline_us());
             }
             self.withdraw(node, caller.about, failure, context);
             let reply = match result {

@@ -179,8 +179,9 @@ impl Node {
     ) -> Option<Packs> {
         let (disk, memory) = (self.pack_disk.clone(), context.settings.payload_memory?);
         let opened = Store::open(disk.clone(), disk.shared_reader(), memory);
-        let store =
-            (opened.map_err(|error| context.checks.node_failed(self.index, &error))).ok()?;
+        let store = opened
+            .map_err(|error| context.checks.node_failed(self.index, &error))
+            .ok()?;
         let inline_bytes_max = self.finite.map_or(0, |_| limits::INLINE_BYTES_MAX);
         replica.keep_payloads(Arc::clone(&store), u64::MAX, inline_bytes_max);
         self.complete_from = self.complete_from.max(saved_commit);
@@ -219,7 +220,11 @@ impl Node {
         else {
             return;
         };
-        let verdict = (context.checks.replay.payloads).within_memory(self.index, &packs.store);
+        let verdict = context
+            .checks
+            .replay
+            .payloads
+            .within_memory(self.index, &packs.store);
         context.checks.note(verdict);
         let is_complete = replica.state().applied() >= self.complete_from;
         let must_check = is_complete && !mem::replace(&mut packs.is_checked, true);

@@ -178,7 +178,9 @@ impl Node {
     fn maybe_reboot(&mut self, context: &mut SimContext) {
         if self.boot > 0 && context.rng.chance(300_000) {
             context.tally.fault(Fault::Reboot);
-            self.clock = (self.clock).restarted(context.now_us, context.rng.below(10_000_000));
+            self.clock = self
+                .clock
+                .restarted(context.now_us, context.rng.below(10_000_000));
         }
     }
 
@@ -188,7 +190,9 @@ impl Node {
             return Ok(None);
         };
         context.checks.starts(self.index, &whole.recovered.entries);
-        (context.checks).finds_commit(self.index, whole.recovered.hard_state.commit);
+        context
+            .checks
+            .finds_commit(self.index, whole.recovered.hard_state.commit);
         if context.settings.log_cache_bytes < u64::MAX {
             return Log::open_lazily(self.disk.clone(), context.settings.layout());
         }

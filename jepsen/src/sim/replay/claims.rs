@@ -43,9 +43,11 @@ impl Claims {
                 let failed = finish.nacks.iter().flat_map(|it| &it.claim);
                 let kept = finish.results.iter().flat_map(|it| &it.claim);
                 let snoozed = finish.snoozes.iter().flat_map(|it| &it.claim);
-                let all = (finish.acks.iter().chain(&finish.releases)).chain(failed);
+                let all = finish.acks.iter().chain(&finish.releases).chain(failed);
                 let all = all.chain(kept).chain(snoozed);
-                (self.facts.reported).extend(all.map(|it| (claim(it), session)));
+                self.facts
+                    .reported
+                    .extend(all.map(|it| (claim(it), session)));
             }
             (_, Outcome::Done(response)) => {
                 if let AnswerBody::Machine(Ok(coordinator::Reply::Queue(Reply::Taken(taken)))) =
@@ -77,9 +79,10 @@ impl Claims {
                 SessionEventBody::Machine(Event::ClaimEnded(ended, _)) => {
                     facts.announced.insert((claim(ended), event.session.0))
                 }
-                SessionEventBody::Machine(Event::Queue(job)) => {
-                    (facts.changed.insert(job.number, token(state, job.number))).is_none()
-                }
+                SessionEventBody::Machine(Event::Queue(job)) => facts
+                    .changed
+                    .insert(job.number, token(state, job.number))
+                    .is_none(),
                 _ => false,
             };
         }
@@ -98,7 +101,7 @@ impl Claims {
     fn took(&mut self, taken: &[Taken], session: i64) {
         for it in taken {
             let (number, token) = (it.number, it.token);
-            let begun = (it.job.as_ref()).map(|_| (Claim { number, token }, session));
+            let begun = it.job.as_ref().map(|_| (Claim { number, token }, session));
             self.facts.begun.extend(begun);
         }
     }

@@ -82,7 +82,9 @@ impl Crashes {
         self.facts
             .extend(ends.map(|it| (it.revision, Fact::SessionEnded(it.session.0))));
         self.facts.sort_by_key(|(revision, _)| *revision);
-        (self.facts.drain(..)).try_for_each(|(_, fact)| self.checker.fact(fact))?;
+        self.facts
+            .drain(..)
+            .try_for_each(|(_, fact)| self.checker.fact(fact))?;
         let numbers = |which| Vec::from_iter(jobs(state, QUEUE, which).iter().map(|it| it.number));
         let waiting = self.waits.values().copied().collect();
         self.checker

@@ -137,7 +137,8 @@ impl Queues {
         let now_ms = state.system().log_time();
         self.retention.advance(now_ms);
         if !retained.is_empty() {
-            (self.retention).entry(now_ms, &retained, &listing(state, QUEUES[1]))?;
+            self.retention
+                .entry(now_ms, &retained, &listing(state, QUEUES[1]))?;
         }
         if dispatched.is_empty() {
             return Ok(());
@@ -145,7 +146,8 @@ impl Queues {
         let after = listing(state, QUEUES[0]);
         let is_alive = |id| id == 0 || state.sessions().get(SessionId(id)).is_some();
         self.assignment.entry(&dispatched, &after)?;
-        (self.claim_timeouts).entry(now_ms, &dispatched, &after, is_alive)?;
+        self.claim_timeouts
+            .entry(now_ms, &dispatched, &after, is_alive)?;
         self.fairness.entry(&dispatched, after)
     }
 

@@ -69,7 +69,7 @@ impl DiskProbe {
                 ..OpenSession::default()
             });
             let first_sent = context.moment();
-            (self.link).send(
+            self.link.send(
                 CallBody::Command(open),
                 CallInfo::Open { first_sent },
                 context,
@@ -79,7 +79,7 @@ impl DiskProbe {
         let verdict = sick_disks::not_renewed_for(context.now_us - renewed_us);
         context.checks.note(verdict);
         let about = CallInfo::Renew { session: session.0 };
-        (self.link).send(
+        self.link.send(
             CallBody::Renew(Attachment::present(session)),
             about,
             context,
@@ -99,7 +99,9 @@ impl DiskProbe {
         }
         self.link.node = context.leader.node;
         while self.writes.len() < WRITERS {
-            let id = (self.link).send(put("bulk", WRITE_BYTES), CallInfo::Other, context);
+            let id = self
+                .link
+                .send(put("bulk", WRITE_BYTES), CallInfo::Other, context);
             self.writes.insert(id, context.now_us);
         }
     }

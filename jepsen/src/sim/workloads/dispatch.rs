@@ -133,7 +133,8 @@ impl DispatchClient {
             context.rng.between(50_000, 600_000),
             RequestKind::Take(call),
         );
-        (self.pace).call_for(timeout_us, body, CallInfo::Other, kind, context);
+        self.pace
+            .call_for(timeout_us, body, CallInfo::Other, kind, context);
     }
 
     fn took(&mut self, call: QueuePark, reply: &Reply) {

@@ -79,7 +79,8 @@ impl Paced for GuardedClient {
         self.pace.maybe_switch_server(context);
         self.maybe_change_guard(context);
         let body = [put, add][context.rng.index(2)](Some(self.guard.clone()));
-        (self.pace).call(CallBody::Command(body), CallInfo::Guarded, (), context);
+        self.pace
+            .call(CallBody::Command(body), CallInfo::Guarded, (), context);
     }
 
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {

@@ -166,7 +166,9 @@ impl Paced for SafePointClient {
         if let CallBody::CommandOf(_, body) = &body
             && context.rng.chance(100_000)
         {
-            (self.pace.link).send_copy(body.clone(), CallInfo::Other, context);
+            self.pace
+                .link
+                .send_copy(body.clone(), CallInfo::Other, context);
         }
         self.pace.call(body, CallInfo::Other, call, context);
     }

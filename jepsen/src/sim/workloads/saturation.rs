@@ -89,7 +89,9 @@ impl Saturation {
                 .note(isolation::failed(&format!("{reply:?}")));
         }
         if let Some((call, sent_us)) = self.probes.remove(&id) {
-            return (context.checks).note(isolation::took(call, context.now_us - sent_us));
+            return context
+                .checks
+                .note(isolation::took(call, context.now_us - sent_us));
         }
         match &mut self.phase {
             Phase::Fast {
@@ -109,12 +111,15 @@ impl Saturation {
     }
 
     fn produce(&mut self, context: &mut SimContext) {
-        (self.link).send(put("bulk", JOB_BYTES), CallInfo::Other, context);
+        self.link
+            .send(put("bulk", JOB_BYTES), CallInfo::Other, context);
     }
 
     fn probe(&mut self, slow_for_us: u64, context: &mut SimContext) {
         if let Some((call, sent_us)) = self.probes.values().next() {
-            (context.checks).note(isolation::took(call, context.now_us - sent_us));
+            context
+                .checks
+                .note(isolation::took(call, context.now_us - sent_us));
         }
         let mut calls = vec![("a read", CallBody::Read(Query::Barrier))];
         if slow_for_us >= ADAPTS_WITHIN_US {

@@ -83,7 +83,9 @@ impl Candidates {
         id: InstanceId,
     ) -> impl Iterator<Item = SessionId> {
         let all = (id, Ticket::new(name.clone(), name, 0))..(id, Ticket::behind(name));
-        (self.of_instances.range(all)).filter_map(|(_, it)| name::session_of(&it.waiter.key))
+        self.of_instances
+            .range(all)
+            .filter_map(|(_, it)| name::session_of(&it.waiter.key))
     }
 
     /// Whether any election has a priority or a transfer.

@@ -67,7 +67,10 @@ impl Tails {
     pub(super) fn take_next(&mut self, head: &Ticket) -> Option<(Ticket, ContenderKind)> {
         let ordinary = self.ordinary.first_after(head);
         let until_ordinary = (Excluded(head), ordinary.map_or(Unbounded, Excluded));
-        let lock_key = (self.lock_keys.extract_if(until_ordinary, |_, _| true)).next();
+        let lock_key = self
+            .lock_keys
+            .extract_if(until_ordinary, |_, _| true)
+            .next();
         if lock_key.is_some() {
             return lock_key;
         }

@@ -20,7 +20,9 @@ fn other_sessions<'a>(
     session: SessionId,
 ) -> impl Iterator<Item = SessionId> {
     let candidates = contenders.candidates.sessions_of(name, id);
-    (candidates.chain(contenders.slots.sessions_of(name, id))).filter(move |it| *it != session)
+    candidates
+        .chain(contenders.slots.sessions_of(name, id))
+        .filter(move |it| *it != session)
 }
 
 /// Notes that an instance joins or campaigns. Later versions ignore that.
@@ -63,8 +65,9 @@ pub(super) fn stop(
 /// An outage expires healthy instances too, so the first expiry after a long run does not count.
 pub(super) fn expire(context: &mut Context<'_>, instance: Named<'_>, session: SessionId) {
     let now = context.now();
-    let is_young =
-        (context.session(session)).is_ok_and(|it| now < it.opened_at + limits::BENCH_MS_MAX);
+    let is_young = context
+        .session(session)
+        .is_ok_and(|it| now < it.opened_at + limits::BENCH_MS_MAX);
     amend(context, instance, |it| {
         if is_young || it.forget_ms != 0 {
             it.has_expired = true;

@@ -23,7 +23,8 @@ fn sharing<'a>(
         )
     };
     let least = pool.staying(known).map(|(_, it)| doubt(it)).min();
-    (pool.staying(known)).filter(move |(_, it)| Some(doubt(it)) == least)
+    pool.staying(known)
+        .filter(move |(_, it)| Some(doubt(it)) == least)
 }
 
 pub(super) fn receiver<'a, T: Ord>(

@@ -182,7 +182,9 @@ impl Commands<'_, '_> {
             }),
         };
         let key = stored::batch_end_key(self.context.records.revision(), name);
-        (self.context.records).put(key, end.encode_to_vec().into(), None);
+        self.context
+            .records
+            .put(key, end.encode_to_vec().into(), None);
     }
 
     pub(in crate::queue) fn is_unfinished(&self, name: &str) -> bool {

@@ -86,6 +86,8 @@ fn change(context: &mut Context<'_>, place: &WaiterId, change: impl FnOnce(&mut 
     if value != record.value {
         // Allowed above the quota, like the take itself.
         context.gives_back();
-        (context.records).put(place.key.clone(), value.into(), session);
+        context
+            .records
+            .put(place.key.clone(), value.into(), session);
     }
 }

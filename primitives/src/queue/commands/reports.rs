@@ -142,7 +142,9 @@ impl Commands<'_, '_> {
             payload: None,
             ..job
         };
-        (self.context.records).put_message(&stored::job_key(number), &rest, None);
+        self.context
+            .records
+            .put_message(&stored::job_key(number), &rest, None);
         self.write(number, &state, None);
         true
     }

@@ -44,7 +44,10 @@ struct UsageOverlay {
 
 impl UsageOverlay {
     fn of(&self, queue: QueueHash, index: &Results) -> QueueUsage {
-        (self.by_queue.get(&queue).copied()).unwrap_or_else(|| index.of(queue))
+        self.by_queue
+            .get(&queue)
+            .copied()
+            .unwrap_or_else(|| index.of(queue))
     }
 
     fn set(&mut self, usage: QueueUsage) {
@@ -136,7 +139,10 @@ impl Commands<'_, '_> {
         while !fits((room, share), index.bytes(), added, freed) {
             let largest = usages.largest(index);
             let Some((usage, oldest)) = largest.and_then(|it| Some((it, it.oldest?))) else {
-                (evicted.into_iter().rev()).for_each(|(before, _)| usages.set(before));
+                evicted
+                    .into_iter()
+                    .rev()
+                    .for_each(|(before, _)| usages.set(before));
                 usages.set(own);
                 return false;
             };

@@ -132,20 +132,30 @@ impl Timers {
         now: LogTime,
         wall_ms: u64,
     ) -> impl Iterator<Item = Timer> {
-        let all = (self.by_log_time(now, ROUND_ROBIN_MAX))
+        let all = self
+            .by_log_time(now, ROUND_ROBIN_MAX)
             .chain(self.by_wall_clock(wall_ms, ROUND_ROBIN_MAX));
         all.map(|(_, timer)| timer)
     }
 
     fn by_log_time(&self, now: LogTime, queues: usize) -> impl Iterator<Item = (u64, Timer)> {
-        let result = (self.results.first()).map(|(due, number)| (*due, Timer::Result(*number)));
-        let all = (self.jobs_by_log_time.first(queues)).chain(self.of_workers.first().cloned());
+        let result = self
+            .results
+            .first()
+            .map(|(due, number)| (*due, Timer::Result(*number)));
+        let all = self
+            .jobs_by_log_time
+            .first(queues)
+            .chain(self.of_workers.first().cloned());
         all.chain(result).filter(move |(due, _)| *due <= now)
     }
 
     fn by_wall_clock(&self, wall_ms: u64, queues: usize) -> impl Iterator<Item = (u64, Timer)> {
         let run = |(due, name): &(u64, String)| (*due, Timer::Schedule(name[..].into()));
-        let all = (self.jobs_by_wall_clock.first(queues)).chain(self.schedules.first().map(run));
+        let all = self
+            .jobs_by_wall_clock
+            .first(queues)
+            .chain(self.schedules.first().map(run));
         all.filter(move |(due, _)| *due <= wall_ms)
     }
 }

@@ -227,7 +227,11 @@ impl SpaceCheck<'_> {
 
     /// What the finished jobs of some queues have freed.
     fn freed(&self, is_selected: impl Fn(&str) -> bool) -> i64 {
-        let selected = (self.finished.by_queue.iter()).filter(|(queue, _)| is_selected(queue));
+        let selected = self
+            .finished
+            .by_queue
+            .iter()
+            .filter(|(queue, _)| is_selected(queue));
         selected.map(|(_, it)| -self.resource.of_gain(it)).sum()
     }
 

@@ -43,7 +43,8 @@ impl Commands<'_, '_> {
             _ if exceeds_limits(index, gained) => Some(Shortage::OwnLimit),
             // Follow-up jobs are checked together.
             Some(_) => None,
-            None => (Resource::ALL.into_iter())
+            None => Resource::ALL
+                .into_iter()
                 .find(|it| !admits(*it, room_for(*it, shares, growth), index, gained, growth))
                 .map(|it| self.shortage_of(it, shares)),
         };

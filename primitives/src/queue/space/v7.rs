@@ -43,7 +43,8 @@ impl Commands<'_, '_> {
         growth: &mut Growth,
     ) -> Result<(), Error> {
         let gained = growth.add_to(queue, index, gain);
-        let shortage = (exceeds_limits(index, gained).then_some(Shortage::OwnLimit))
+        let shortage = exceeds_limits(index, gained)
+            .then_some(Shortage::OwnLimit)
             .or_else(|| self.disk_shortage(index, gain, gained, growth))
             .or_else(|| {
                 (!has_space(space, index, gained, growth)).then_some(Shortage::SharedSpace)

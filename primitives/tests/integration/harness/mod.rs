@@ -236,11 +236,15 @@ impl Driver {
                 _ => 0,
             },
             ceiling_bytes: match self.state.system().apply_version() {
-                7.. => (self.ceiling_bytes).unwrap_or_else(|| Space::ceiling(self.quota_bytes, 0)),
+                7.. => self
+                    .ceiling_bytes
+                    .unwrap_or_else(|| Space::ceiling(self.quota_bytes, 0)),
                 _ => 0,
             },
             queue_disk: self.queue_disk,
-            marks: (self.marks).filter(|_| self.state.system().apply_version() >= 8),
+            marks: self
+                .marks
+                .filter(|_| self.state.system().apply_version() >= 8),
             ..Stamp::default()
         };
         let entry = Entry {

@@ -62,10 +62,10 @@ impl Fleet {
 
     fn pass(&mut self, ms: u64) {
         let notices = notices(&self.driver.pass(ms));
-        self.grants += (notices
+        self.grants += notices
             .iter()
-            .filter(|it| matches!(it.1, Notice::SlotGranted(_))))
-        .count();
+            .filter(|it| matches!(it.1, Notice::SlotGranted(_)))
+            .count();
     }
 
     fn page(&self) -> slots::Page {
@@ -73,7 +73,12 @@ impl Fleet {
             name: Some(NAME.to_owned()),
             ..slots::Query::default()
         });
-        match (self.driver.state.machine()).query(self.driver.state.view(), query) {
+        match self
+            .driver
+            .state
+            .machine()
+            .query(self.driver.state.view(), query)
+        {
             coordinator::QueryResult::Slots(page) => page,
             other => panic!("no slots: {other:?}"),
         }
@@ -210,7 +215,13 @@ impl Fleet {
             assert!(most - least <= 1, "{page:?}");
             assert_eq!(page.slots[0].owned + page.blocked.len() as u32, self.count);
         }
-        assert!((self.driver.state.records().range(&KeyRange::prefix(b""))).all(is_well_formed));
+        assert!(
+            self.driver
+                .state
+                .records()
+                .range(&KeyRange::prefix(b""))
+                .all(is_well_formed)
+        );
     }
 }
 

@@ -375,7 +375,8 @@ impl Model {
         let next = self.waiters.iter().find(|it| it.value() == first)?;
         let yields = term.leader.is_native && !term.leader.is_chosen;
         let is_steady = term.deadline.is_none() && term.delayed_until.is_none();
-        (next.preempts_at).filter(|_| yields && is_steady && next.priority > term.leader.priority)
+        next.preempts_at
+            .filter(|_| yields && is_steady && next.priority > term.leader.priority)
     }
 
     fn check_nothing_is_overdue(&self) {

@@ -125,7 +125,9 @@ impl<S: Services> Call<S> {
                 _ => too_many,
             },
         };
-        (reader.begin_or_skip(&self.budget, self.method.rpc, bytes)).await?;
+        reader
+            .begin_or_skip(&self.budget, self.method.rpc, bytes)
+            .await?;
         let json = reader.take(bytes).await?;
         if json.len() >= too_many {
             drop((json, reader.end_upload()));
@@ -179,7 +181,9 @@ impl<S: Services> Call<S> {
         let unavailable = |error: StdError| Status::unavailable(error.to_string());
         let ready = poll_fn(|context| self.services.poll_ready(context).map_err(Into::into));
         ready.await.map_err(unavailable)?;
-        let response = (self.services).call(head.map(|()| tonic::body::Body::new(body)));
+        let response = self
+            .services
+            .call(head.map(|()| tonic::body::Body::new(body)));
         let response = response.await.map_err(|error| unavailable(error.into()))?;
         Responses::new(self.method, response.map(tonic::body::Body::new))
     }

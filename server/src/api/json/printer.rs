@@ -86,7 +86,7 @@ impl Printer {
         object.begin_value(&field, self.dialect, json)?;
         match field.kind() {
             Kind::Message(of) if len <= WHOLE_BYTES_MAX => {
-                (self.dialect).print(&of, exactly(reader, len).await?, json)?;
+                self.dialect.print(&of, exactly(reader, len).await?, json)?;
             }
             Kind::Message(of) => self.open.push(Object::begin(of, len, json)),
             _ => {
@@ -289,7 +289,11 @@ mod tests {
                 let within = message.fields().filter(|it| span.contains(&it.number()));
                 assert_eq!(within.count(), numbers().count(), "{}", oneof.full_name());
             }
-            messages.extend((message.fields()).filter_map(|it| it.kind().as_message().cloned()));
+            messages.extend(
+                message
+                    .fields()
+                    .filter_map(|it| it.kind().as_message().cloned()),
+            );
             checked.push(message);
         }
     }

@@ -64,7 +64,8 @@ impl Messages {
             if self.splitter.len() > SMALL_BYTES && !self.reader.is_uploading() {
                 // Its size is not known in advance.
                 let bytes = self.splitter.bytes_max();
-                (self.reader).begin_upload(&self.budget, self.method.rpc, bytes)?;
+                self.reader
+                    .begin_upload(&self.budget, self.method.rpc, bytes)?;
             }
             let chunk = self.reader.take_some().await?;
             if chunk.is_empty() {

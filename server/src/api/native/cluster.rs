@@ -117,7 +117,10 @@ async fn accept_clocks(context: &ServiceContext) -> Result<v1::AcceptClocksRespo
 pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
     let settings = &context.settings;
     let (status, now_ms) = (context.handle.status(), wall_clock::now_ms());
-    let founded_ms = (context.metrics.founded_beside_backups_ms).load(Ordering::Relaxed);
+    let founded_ms = context
+        .metrics
+        .founded_beside_backups_ms
+        .load(Ordering::Relaxed);
     v1::StatusResponse {
         header: context.header(status.revision, status.term),
         version: env!("CARGO_PKG_VERSION").to_owned(),

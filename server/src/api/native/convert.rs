@@ -228,7 +228,9 @@ pub(crate) fn elections(
     let elections = elections.into_iter().map(|election| {
         let candidates = election.candidates.into_iter().zip(&mut candidacies);
         v1::ElectionInfo {
-            step_down: (step_downs.next_if(|it| it.name == election.name)).map(step_down),
+            step_down: step_downs
+                .next_if(|it| it.name == election.name)
+                .map(step_down),
             name: election.name,
             leader: election.leader.map(leader),
             candidates: candidates.map(candidate).collect(),

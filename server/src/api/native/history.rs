@@ -75,7 +75,9 @@ fn copy(machine: &Coordinator, view: View<'_>, filter: &Filter, caller: &Caller)
         is_recording: view.system.apply_version() >= HISTORY_SINCE,
         held,
         has_more_grants,
-        queue: (machine.queue_of(filter.job)).map(|it| Bytes::copy_from_slice(it.as_bytes())),
+        queue: machine
+            .queue_of(filter.job)
+            .map(|it| Bytes::copy_from_slice(it.as_bytes())),
     }
 }
 

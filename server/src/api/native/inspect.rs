@@ -66,7 +66,9 @@ async fn member(
         .map(|link| v1::PeerStatus {
             member_id: link.id.0,
             reachable: link.is_reachable(),
-            stored_index: (status.stored.iter())
+            stored_index: status
+                .stored
+                .iter()
                 .find_map(|(id, index)| (*id == link.id).then_some(*index)),
         });
     let user = caller.user().filter(|_| status.auth.is_enabled());

@@ -221,7 +221,11 @@ async fn take_for(
         return Err(REQUEST_ID_REUSED.into());
     };
     let taken = with_records(context, taken).await?;
-    if (taken.iter().flat_map(|it| &it.job)).any(|job| job.queue != request.queue) {
+    if taken
+        .iter()
+        .flat_map(|it| &it.job)
+        .any(|job| job.queue != request.queue)
+    {
         return Err(REQUEST_ID_REUSED.into());
     }
     // Boxed, so that it takes no memory while the call waits.

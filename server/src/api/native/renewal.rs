@@ -35,7 +35,10 @@ tokio::task_local! {
 /// Whether the client has asked for `attached`. Older clients would ignore it, so their renewals
 /// must not depend on the read that it needs.
 pub(super) fn wants_events<T>(request: &Request<T>) -> bool {
-    (request.metadata().get(RENEWAL_EVENTS_HEADER)).is_some_and(|it| it == "1")
+    request
+        .metadata()
+        .get(RENEWAL_EVENTS_HEADER)
+        .is_some_and(|it| it == "1")
 }
 
 /// Serves a unary call. Its response never waits for the budget, even if it lists many grants.

@@ -111,7 +111,9 @@ pub(crate) fn trailers(status: Status) -> Result<Frame<Bytes>, Status> {
 fn append(message: &impl Message, compresses: bool, batch: &mut Vec<u8>) {
     if compresses {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        (encoder.write_all(&message.encode_to_vec())).expect(IN_MEMORY);
+        encoder
+            .write_all(&message.encode_to_vec())
+            .expect(IN_MEMORY);
         let compressed = encoder.finish().expect(IN_MEMORY);
         batch.extend(prefix(true, compressed.len()));
         batch.extend(compressed);
@@ -132,7 +134,10 @@ fn pieces(large: Large, budget: Arc<Budget>, compresses: bool) -> Pieces {
             return Err(Status::resource_exhausted(text));
         }
         // The length comes first, so all of the output is in memory. gRPC lets each message choose.
-        let fits = (large.reservation.as_ref()).is_some_and(|it| len <= it.bytes());
+        let fits = large
+            .reservation
+            .as_ref()
+            .is_some_and(|it| len <= it.bytes());
         let compresses = compresses && fits;
         if compresses {
             large.encoding = compress(large.encoding).await?;

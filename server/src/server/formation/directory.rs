@@ -97,7 +97,10 @@ impl Contents {
     fn of(data_dir: &Path) -> io::Result<Self> {
         let members = data_dir.join(members::FILE);
         Ok(Self {
-            members: (members.try_exists()?.then(|| fs::read(members))).transpose()?,
+            members: members
+                .try_exists()?
+                .then(|| fs::read(members))
+                .transpose()?,
             has_log: data_dir.join(LOG).try_exists()?,
             has_checkpoints: data_dir.join(CHECKPOINTS).try_exists()?,
         })

@@ -158,7 +158,9 @@ pub(super) fn run(
     };
     tracing::warn!(member = %node, "the cluster knows this member with another data directory");
     let checked = context.peers.directory.checked_path();
-    (checked.and_then(|it| storage::mark_replaced(it, node))).map_err(failed(&data_dir))?;
+    checked
+        .and_then(|it| storage::mark_replaced(it, node))
+        .map_err(failed(&data_dir))?;
     Ok(End::Rejected)
 }
 
@@ -167,7 +169,10 @@ fn report_founding(context: &ServiceContext, plan: &Plan, founded: Option<Staged
     let settings = &context.settings;
     let beside_backups_ms =
         founding::beside_backups_ms(&settings.data_dir, settings.topology.cluster);
-    (context.metrics.founded_beside_backups_ms).store(beside_backups_ms, Ordering::Relaxed);
+    context
+        .metrics
+        .founded_beside_backups_ms
+        .store(beside_backups_ms, Ordering::Relaxed);
     match founded {
         Some(Staged::Restored(name, saved_at)) => report_restore(context, &name, saved_at),
         Some(Staged::Empty(others)) if !others.is_empty() => tracing::error!(

@@ -50,7 +50,10 @@ pub(super) fn events(history: &History, is_grants: bool, format: Format) -> io::
 
 /// Whether only a restore ended the grant.
 fn is_end_unknown(event: &HistoryEvent) -> bool {
-    (event.unknown.as_ref()).is_some_and(|gap| gap.until_ms == event.time_ms)
+    event
+        .unknown
+        .as_ref()
+        .is_some_and(|gap| gap.until_ms == event.time_ms)
 }
 
 fn time(ms: u64, none: &str) -> String {

@@ -244,7 +244,8 @@ impl Settings {
     fn warn_of_unknown(&mut self) {
         if !self.unknown.is_empty() {
             let unknown = self.unknown.join(", ");
-            (self.warnings).push(format!("ignoring unknown settings: {unknown}"));
+            self.warnings
+                .push(format!("ignoring unknown settings: {unknown}"));
         }
     }
 

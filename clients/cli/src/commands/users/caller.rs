@@ -20,7 +20,10 @@ pub(super) async fn protect(
     if let Some(caller) = user_with_password(access) {
         return refuse(changes.iter().find(|it| it.may_lock_out(caller)));
     }
-    let mut admins = (current.users.iter()).filter(|(_, user)| user.roles.contains(ROOT));
+    let mut admins = current
+        .users
+        .iter()
+        .filter(|(_, user)| user.roles.contains(ROOT));
     if !admins.any(|(name, _)| changes.iter().any(|it| it.may_lock_out(name))) {
         return Ok(());
     }
@@ -41,8 +44,14 @@ pub(super) async fn protect(
 
 /// A token takes precedence over `--user`.
 fn user_with_password(access: &Access) -> Option<&str> {
-    let has_token = (access.auth_jwt_token.as_ref()).is_some_and(|it| !it.trim().is_empty())
-        || (access.auth_jwt_token_file.as_ref()).is_some_and(|it| !it.is_empty());
+    let has_token = access
+        .auth_jwt_token
+        .as_ref()
+        .is_some_and(|it| !it.trim().is_empty())
+        || access
+            .auth_jwt_token_file
+            .as_ref()
+            .is_some_and(|it| !it.is_empty());
     Some(connect::login(access).filter(|_| !has_token)?.0)
 }
 

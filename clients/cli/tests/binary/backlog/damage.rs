@@ -199,8 +199,12 @@ async fn snapshots_that_lack_a_body_say_so_and_do_not_replace_the_last_whole_one
     for file in [&older, &whole] {
         fs::copy(directory.path().join("saved"), directory.path().join(file)).unwrap();
     }
-    let saved = (directory.run(&format!("snapshot save {lacking} --endpoints {endpoint}"))).await;
-    let status = (directory.run(&format!("snapshot status {lacking} -o json"))).await;
+    let saved = directory
+        .run(&format!("snapshot save {lacking} --endpoints {endpoint}"))
+        .await;
+    let status = directory
+        .run(&format!("snapshot status {lacking} -o json"))
+        .await;
     assert_eq!(status.json()["lost_bodies"], 1);
     for ended in [saved, status] {
         assert_eq!(ended.code, 0, "{ended:?}");

@@ -35,7 +35,10 @@ impl Store {
                 .kv()
                 .get(Get::new(KeyRange::prefix("bank/lock/")))
                 .await?;
-            let locks = (all.kvs.iter()).filter_map(|kv| Some((key_of(kv), Lock::parse(kv)?)));
+            let locks = all
+                .kvs
+                .iter()
+                .filter_map(|kv| Some((key_of(kv), Lock::parse(kv)?)));
             let older = Vec::from_iter(locks.filter(|(_, lock)| lock.start < safe_point));
             if older.is_empty() {
                 return Ok(());

@@ -219,7 +219,9 @@ impl Paced for Member {
         };
         let body = coordinator::command(command);
         if context.faults_active() && context.rng.chance(50_000) {
-            (self.pace.link).send_copy(body.clone(), CallInfo::Other, context);
+            self.pace
+                .link
+                .send_copy(body.clone(), CallInfo::Other, context);
         }
         let body = CallBody::CommandOf(session, body);
         call(&mut self.pace, body, CallInfo::Other, context);

@@ -60,7 +60,9 @@ impl Style {
         }
         for job in claimed.iter().filter_map(|it| it.job.as_ref()) {
             if let (Self::Pipeline, stage @ 0) | (Self::Cycle, stage @ 0..2) = (self, job.body[0]) {
-                (finish.jobs).push(self.job_of_stage(stage + 1, job.body.len() + 1));
+                finish
+                    .jobs
+                    .push(self.job_of_stage(stage + 1, job.body.len() + 1));
             }
         }
         finish

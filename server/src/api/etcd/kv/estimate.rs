@@ -31,7 +31,10 @@ const NUMBERS_BYTES: usize = 48;
 
 /// The memory to scan a range: enough for a chunk's records, and for the largest value.
 pub(super) fn window(context: &ServiceContext) -> usize {
-    (context.settings.max_request_bytes).max(limits::COMMAND_BYTES_MAX)
+    context
+        .settings
+        .max_request_bytes
+        .max(limits::COMMAND_BYTES_MAX)
 }
 
 pub(super) async fn reserve_window(context: &ServiceContext) -> Result<Reservation, ApiError> {

@@ -105,7 +105,8 @@ impl Batches {
     /// Reads keys up to the size of a request.
     async fn read(&mut self, mut last: RangeResponse) -> Result<RangeResponse, Error> {
         let (etcd, mut kvs, mut bytes) = (&self.etcd, Vec::new(), 0);
-        while let Some(piece) = (self.chunks)
+        while let Some(piece) = self
+            .chunks
             .next(
                 etcd,
                 Filter::default(),

@@ -21,7 +21,8 @@ pub(super) fn response(mut response: WatchResponse) -> Encoding {
     let events = take(&mut response.events);
     let is_large = |event: &Event| event.encoded_len() > PIECE_BYTES;
     let events = if events.iter().any(is_large) {
-        (events.chunk_by(|one, next| !is_large(one) && !is_large(next)))
+        events
+            .chunk_by(|one, next| !is_large(one) && !is_large(next))
             .map(|run| match run {
                 [large] if is_large(large) => event(large.clone()).nested(EVENTS),
                 small => Encoding::repeated(EVENTS, small.to_vec()),

@@ -80,7 +80,9 @@ impl Filter {
             return;
         }
         let needle = varint(self.job);
-        let all = (self.categories()).flat_map(|it| events.newest_first(it, u64::MAX, &needle));
+        let all = self
+            .categories()
+            .flat_map(|it| events.newest_first(it, u64::MAX, &needle));
         let own = all.filter(|it| it.subject() == Subject::Queue && it.jobs.contains(&self.job));
         let last = own.max_by_key(|event| event.number);
         // A purge also cancels the runs of schedules, but without a count.

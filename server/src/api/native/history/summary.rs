@@ -165,7 +165,10 @@ fn counted(count: u64, noun: &str) -> String {
 }
 
 fn holder(event: &Event) -> String {
-    (event.holder.as_ref()).map_or_else(|| "an unknown session".to_owned(), describe)
+    event
+        .holder
+        .as_ref()
+        .map_or_else(|| "an unknown session".to_owned(), describe)
 }
 
 fn describe(holder: &Holder) -> String {

@@ -158,7 +158,8 @@ impl Change {
         let Some(mut info) = info.filter(|_| self.progress.changed > 0) else {
             return status;
         };
-        (info.metadata).insert("may_have_applied".to_owned(), true.to_string());
+        info.metadata
+            .insert("may_have_applied".to_owned(), true.to_string());
         let details = ErrorDetails::with_error_info(info.reason, info.domain, info.metadata);
         Status::with_error_details(status.code(), status.message(), details)
     }
@@ -209,7 +210,11 @@ impl Change {
             return;
         }
         self.progress.matched += 1;
-        let halts = (job.job.obstacles.as_ref()).is_some_and(|it| it.halted_by == job.number);
+        let halts = job
+            .job
+            .obstacles
+            .as_ref()
+            .is_some_and(|it| it.halted_by == job.number);
         let (rank, lifts_halt) = match self.action {
             Action::Cancel => (job.deletion_rank(), halts),
             Action::Redrive => (job.number, false),

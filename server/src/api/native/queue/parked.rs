@@ -56,6 +56,6 @@ impl Drop for OpenCall<'_> {
         let context = Arc::clone(self.context);
         // If this fails, the wait stays as it is.
         let park = async move { clean_up(&context, body).await };
-        (self.context.pending_cleanup).spawn(caller::as_member(park));
+        self.context.pending_cleanup.spawn(caller::as_member(park));
     }
 }

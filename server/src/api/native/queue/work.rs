@@ -216,7 +216,8 @@ impl Worker {
     /// Drops the suspects that have ended or no longer count, which may make room for others.
     fn forget_suspects(&mut self, now: Instant) {
         let before = self.suspects.len();
-        (self.suspects).retain(|claim, (_, until)| *until > now && self.claims.contains_key(claim));
+        self.suspects
+            .retain(|claim, (_, until)| *until > now && self.claims.contains_key(claim));
         if self.suspects.len() < before {
             std::mem::take(&mut self.suspect_ended).cancel();
         }
