@@ -299,7 +299,7 @@ impl Hub {
                     Some(start) if planted!(ResumeOneTooLate) => start + 1,
                     _ => next,
                 };
-                self.create(stream, watcher, (of, caller), next, out);
+                self.create(stream, watcher, of, caller, next, out);
                 if self.stage_of(watcher) == Some(Stage::Behind) && self.at_once_left > 0 {
                     // Most new watchers have little to catch up on, so they go live immediately.
                     let max = limits::WATCH_CHANGES_AT_ONCE;
@@ -414,7 +414,8 @@ impl Hub {
         &mut self,
         stream: StreamId,
         id: WatcherId,
-        (of, caller): (Interest, Caller),
+        of: Interest,
+        caller: Caller,
         next: Revision,
         out: &mut Notices,
     ) {

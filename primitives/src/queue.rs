@@ -440,7 +440,7 @@ impl Primitive for Queues {
             _ => Note::Asked,
         };
         let outcome = Commands::run(&self.0, context, |commands| {
-            dispatch(commands, (session, request), command.command)
+            dispatch(commands, session, request, command.command)
         })?;
         Ok(Executed { outcome, note })
     }
@@ -688,7 +688,8 @@ fn records_of(job: &NewJob) -> usize {
 
 fn dispatch(
     commands: &mut Commands<'_, '_>,
-    (session, request): (SessionId, u64),
+    session: SessionId,
+    request: u64,
     command: Option<Command>,
 ) -> Result<Outcome<Reply>, Error> {
     let changed = |all| {

@@ -88,7 +88,8 @@ impl Limit {
     /// - `growth` is the size of this command if the window was full, and otherwise 0.
     pub(super) fn ended(
         &mut self,
-        (started_us, now_us): (u64, u64),
+        started_us: u64,
+        now_us: u64,
         sync_us: u64,
         pending: u64,
         growth: u64,
@@ -136,7 +137,7 @@ mod tests {
     fn only_a_lasting_or_long_delay_shrinks_the_window() {
         let mut limit = Limit::new(u64::MAX);
         let mut after = |started_ms: u64, now_ms: u64, growth| {
-            limit.ended((started_ms * 1_000, now_ms * 1_000), 0, u64::MAX, growth);
+            limit.ended(started_ms * 1_000, now_ms * 1_000, 0, u64::MAX, growth);
             limit.bytes() >> 10
         };
         assert_eq!(after(0, 10, 3_840 << 10), 1_024);
@@ -151,9 +152,9 @@ mod tests {
         let is_tolerated = |sync_ms: u64, delay_ms: u64| {
             let (mut limit, mut now_us) = (Limit::new(u64::MAX), 0);
             for took_ms in [10, 10 + delay_ms, 10 + delay_ms] {
-                let span_us = (now_us, now_us + took_ms * 1_000);
-                limit.ended(span_us, sync_ms * 1_000, u64::MAX, 0);
-                now_us = span_us.1;
+                let ended_us = now_us + took_ms * 1_000;
+                limit.ended(now_us, ended_us, sync_ms * 1_000, u64::MAX, 0);
+                now_us = ended_us;
             }
             limit.bytes() == BYTES_INITIAL
         };

@@ -191,9 +191,13 @@ impl<T> Window<T> {
             && !counts(&ended)
         {
             let growth = if was_full { ended.bytes } else { 0 };
-            let span_us = (ended.started_us, now_us);
-            self.limit
-                .ended(span_us, self.sync_us, self.pending_bytes, growth);
+            self.limit.ended(
+                ended.started_us,
+                now_us,
+                self.sync_us,
+                self.pending_bytes,
+                growth,
+            );
             self.pending.pop_front();
             self.pending_bytes -= ended.bytes;
         }

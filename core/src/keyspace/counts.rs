@@ -268,7 +268,8 @@ mod tests {
 
     /// Reads all chunks as a server does. Returns the first records, the count and the steps.
     fn page(
-        (counts, keyspace): (&mut Counts, &Keyspace),
+        counts: &mut Counts,
+        keyspace: &Keyspace,
         mut range: KeyRange,
         at: Revision,
         limit: usize,
@@ -304,7 +305,7 @@ mod tests {
             };
             let range = KeyRange::new(numbered(from), "k0".into());
             let expected = keyspace.range(&range, Some(at)).count() as u64;
-            let (_, count, visited) = page((&mut counts, &keyspace), range, at, 50, 512);
+            let (_, count, visited) = page(&mut counts, &keyspace, range, at, 50, 512);
             assert_eq!(count, expected);
             steps += visited;
             let created = [&numbered(keys - from - 1)[..], b"+"].concat();
@@ -333,7 +334,7 @@ mod tests {
             );
             let at = keyspace.revision();
             assert_eq!(
-                page((&mut counts, &keyspace), all.clone(), at, 0, 64).1,
+                page(&mut counts, &keyspace, all.clone(), at, 0, 64).1,
                 expected
             );
         }
@@ -345,7 +346,7 @@ mod tests {
         let long = |number| [&numbered(number)[..], &[0; 50_000]].concat().into();
         write(&mut keyspace, (0..100).map(|it| (long(it), true)));
         let (all, at) = (KeyRange::new("k/".into(), "k0".into()), keyspace.revision());
-        assert_eq!(page((&mut counts, &keyspace), all, at, 0, 2).1, 100);
+        assert_eq!(page(&mut counts, &keyspace, all, at, 0, 2).1, 100);
         assert!(counts.bytes() <= BYTES_MAX);
     }
 
@@ -397,7 +398,7 @@ mod tests {
                     Step::Read(range, age, limit, steps) => {
                         let at = before(age);
                         let all = Vec::from_iter(keyspace.range(&range, Some(at)).cloned());
-                        let (records, count, _) = page((&mut counts, &keyspace), range, at, limit, steps);
+                        let (records, count, _) = page(&mut counts, &keyspace, range, at, limit, steps);
                         assert_eq!(count, all.len() as u64);
                         assert_eq!(records, all[..limit.min(all.len())]);
                     }

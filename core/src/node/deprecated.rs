@@ -28,7 +28,7 @@ impl<M: Machine> Handle<M> {
         respond: Responder<M>,
     ) -> Result<(), Failure> {
         self.shared
-            .request((request, None), (caller, None), Respond::Plain(respond))
+            .request(request, None, caller, None, Respond::Plain(respond))
     }
 
     /// Like [`Handle::ask_as`], and reports where the request spent its time. A command takes the

@@ -55,7 +55,10 @@ impl<M: Machine> Handle<M> {
         request: (Request<M>, Option<Flow>),
         respond: TimedResponder<M>,
     ) -> Result<(), Failure> {
-        self.shared.request(request, from, Respond::Timed(respond))
+        let (caller, address) = from;
+        let (request, flow) = request;
+        self.shared
+            .request(request, flow, caller, address, Respond::Timed(respond))
     }
 
     /// Runs a function on this member's applied state, between event loop iterations. It must check

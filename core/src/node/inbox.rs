@@ -225,8 +225,10 @@ impl<T, R> Queue<T, R> {
 impl<M: Machine> Shared<M> {
     pub(super) fn request(
         &self,
-        (request, flow): (Request<M>, Option<Flow>),
-        (caller, address): (Caller, Option<Arc<str>>),
+        request: Request<M>,
+        flow: Option<Flow>,
+        caller: Caller,
+        address: Option<Arc<str>>,
         respond: Respond<M>,
     ) -> Result<(), Failure> {
         let is_command = matches!(request, Request::Command(_) | Request::PriorityCommand(_));

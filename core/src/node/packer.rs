@@ -322,7 +322,7 @@ mod tests {
         let mut pass = Pass::default();
         let mut dead_bytes_after = |dead, is_current, now_us| {
             live.ids.remove(dead);
-            intake.cut((1, live.clone()), is_current, SealPolicy::All);
+            intake.cut(1, live.clone(), is_current, SealPolicy::All);
             store.settle(&intake.take_cut(|_| true).unwrap()).unwrap();
             while pass.step(&store, now_us).is_some() {}
             while store.merge(Tolerance::Normal).unwrap() {}

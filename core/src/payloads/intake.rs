@@ -117,7 +117,7 @@ impl Intake {
     }
 
     /// Frees the dead payloads of the state after entry `at`, and prepares a cut.
-    pub(crate) fn cut(&mut self, (at, live): (Index, Live), is_current: bool, policy: SealPolicy) {
+    pub(crate) fn cut(&mut self, at: Index, live: Live, is_current: bool, policy: SealPolicy) {
         self.unsealed_bytes = self.store.sweep(self.sealed, &live);
         if policy == SealPolicy::All || self.unsealed_bytes >= self.store.pack_bytes / 2 {
             self.sealed = self.sealed.max(live.newest);

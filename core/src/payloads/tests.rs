@@ -66,7 +66,7 @@ impl Member {
     }
 
     fn settle(&mut self, policy: SealPolicy) -> std::io::Result<bool> {
-        self.intake.cut((1, self.live.clone()), true, policy);
+        self.intake.cut(1, self.live.clone(), true, policy);
         self.store.settle(&self.intake.take_cut(|_| true).unwrap())
     }
 
@@ -138,7 +138,7 @@ fn a_cut_waits_for_its_entry_and_a_later_one_cannot_keep_it_waiting() {
         member.put(1);
         member
             .intake
-            .cut((at, member.live.clone()), true, SealPolicy::All);
+            .cut(at, member.live.clone(), true, SealPolicy::All);
     }
     assert!(member.intake.take_cut(|_| false).is_none());
     assert_eq!(member.intake.take_cut(|at| at < 5).unwrap().sealed, 1);

@@ -115,8 +115,12 @@ impl Payloads {
     pub(super) fn cut<M: Machine>(&mut self, base: &Base<M>, is_behind: bool, policy: SealPolicy) {
         if let Some(local) = self.local.as_mut().filter(|_| base.consensus.has_state()) {
             local.seen = local.see(base, is_behind);
-            let state = (base.state.applied(), base.state.payloads());
-            local.intake.cut(state, !is_behind, policy);
+            local.intake.cut(
+                base.state.applied(),
+                base.state.payloads(),
+                !is_behind,
+                policy,
+            );
             local.next_cut_us = base.now.boot_us + CUT_EVERY_US;
         }
     }

@@ -190,7 +190,7 @@ impl Contenders {
             };
             let front = changed_locks.note(&lock, self);
             if let Some(candidate) = candidate {
-                self.update_companion(change, (&candidate, &lock), front, &mut shift);
+                self.update_companion(change, &candidate, &lock, front, &mut shift);
                 if change.after.is_none() {
                     shift.campaigns_over.insert(candidate);
                 }
@@ -367,7 +367,8 @@ impl Contenders {
     fn update_companion(
         &mut self,
         change: &Change,
-        (key, lock): (&Bytes, &Bytes),
+        key: &Bytes,
+        lock: &Bytes,
         front: Option<&Ticket>,
         shift: &mut QueueChanges,
     ) {
@@ -378,19 +379,20 @@ impl Contenders {
         {
             replaced = Some(campaign);
             let is_gone = change.after.is_none();
-            self.remove_campaign((ticket(before), campaign), is_gone, front, shift);
+            self.remove_campaign(ticket(before), campaign, is_gone, front, shift);
         }
         if let Some(after) = &change.after
             && let Some(campaign) = value::campaign(after)
         {
-            self.insert_campaign((ticket(after), campaign), replaced, after.lease, shift);
+            self.insert_campaign(ticket(after), campaign, replaced, after.lease, shift);
         }
     }
 
     /// Removes a campaign from the index. Unless it `is_gone`, a new version of it follows.
     fn remove_campaign(
         &mut self,
-        (ticket, campaign): (Ticket, Campaign),
+        ticket: Ticket,
+        campaign: Campaign,
         is_gone: bool,
         front: Option<&Ticket>,
         shift: &mut QueueChanges,
@@ -415,7 +417,8 @@ impl Contenders {
     /// Adds a campaign to the index, and tells its session if it is a new slot or is asked to step down.
     fn insert_campaign(
         &mut self,
-        (ticket, campaign): (Ticket, Campaign),
+        ticket: Ticket,
+        campaign: Campaign,
         replaced: Option<Campaign>,
         session: Option<SessionId>,
         shift: &mut QueueChanges,

@@ -103,7 +103,8 @@ pub(super) fn is_drained(known: &Known, id: InstanceId) -> bool {
 /// Changes an instance's record. It exists only while it differs from the default.
 pub(super) fn amend(
     context: &mut Context<'_>,
-    (name, id): (&[u8], InstanceId),
+    name: &[u8],
+    id: InstanceId,
     change: impl FnOnce(&mut Instance),
 ) {
     let key = record_key(name, id);

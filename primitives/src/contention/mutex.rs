@@ -93,11 +93,18 @@ pub(crate) fn acquire(
     let lock = key.slice(..name.len());
     remove_if_restored(contenders, context, &key);
     if plain {
-        return acquire_plain(contenders, context, &lock, key, (id, acquire_id));
+        return acquire_plain(contenders, context, &lock, key, id, acquire_id);
     }
     if let Some(record) = context.overlay.get(&key).cloned() {
-        let wanted = (Mode::Exclusive, reentrant);
-        return join(contenders, context, &lock, &record, acquire_id, wanted);
+        return join(
+            contenders,
+            context,
+            &lock,
+            &record,
+            acquire_id,
+            Mode::Exclusive,
+            reentrant,
+        );
     }
     if wait_ms == Some(0) && has_others(contenders, &lock, &key) {
         return Err(Rejection::Held);
@@ -124,7 +131,8 @@ fn acquire_plain(
     context: &mut Context<'_>,
     lock: &Bytes,
     key: Bytes,
-    (session, request): (SessionId, u64),
+    session: SessionId,
+    request: u64,
 ) -> Result<Executed, Rejection> {
     let before = context.overlay.get(&key).cloned();
     if let Some(record) = &before
@@ -177,7 +185,8 @@ pub(super) fn join(
     lock: &Bytes,
     record: &Record,
     acquire_id: u64,
-    (mode, reentrant): (Mode, bool),
+    mode: Mode,
+    reentrant: bool,
 ) -> Result<Executed, Rejection> {
     let token = record.create_revision;
     let key = record.key.clone();

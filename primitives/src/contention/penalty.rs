@@ -235,7 +235,7 @@ pub(super) fn fire(
     context: &mut Context<'_>,
     (name, id): &(Bytes, InstanceId),
 ) {
-    instances::amend(context, (name, *id), |it| {
+    instances::amend(context, name, *id, |it| {
         match (it.bench_until_ms, it.forget_ms) {
             (0, 0) if contenders.slots.sessions_of(name, *id).next().is_some() => {
                 it.drained_until_ms = 0
@@ -268,7 +268,7 @@ fn forgive(it: &mut Instance) {
 
 fn amend(context: &mut Context<'_>, (name, id): Named<'_>, change: impl FnOnce(&mut Instance)) {
     if id != 0 && is_in_force(context) {
-        instances::amend(context, (name, id), change);
+        instances::amend(context, name, id, change);
     }
 }
 

@@ -67,12 +67,7 @@ pub(crate) fn acquire(
         remove_if_restored(contenders, context, key);
         if let Some(record) = context.overlay.get(key).cloned() {
             return join(
-                contenders,
-                context,
-                &lock,
-                &record,
-                acquire_id,
-                (mode, reentrant),
+                contenders, context, &lock, &record, acquire_id, mode, reentrant,
             );
         }
     }

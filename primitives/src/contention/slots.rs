@@ -273,7 +273,8 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &By
             moves::end_promise(contenders, context, name, *index);
             grant(
                 context,
-                (name, *index),
+                name,
+                *index,
                 id.expect("a member stays"),
                 promised.is_some(),
             );
@@ -295,7 +296,7 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &By
     }
 }
 
-fn grant(context: &mut Context<'_>, (name, index): (&[u8], u32), id: &[u8], chosen: bool) {
+fn grant(context: &mut Context<'_>, name: &[u8], index: u32, id: &[u8], chosen: bool) {
     let record = live(context.view().records.get(&record_key(name, id)));
     let key = slot_key(name, index, id);
     let campaign = Campaign {

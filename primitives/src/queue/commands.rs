@@ -159,7 +159,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         with_encoding(job, |value| {
             // This comes first, since a schedule's timer must fail before it writes.
             let added = i64::from(superseded.is_none());
-            self.make_room_for(job, (added, value.len()), growth)?;
+            self.make_room_for(job, added, value.len(), growth)?;
             if let Some(number) = superseded {
                 self.delete_one(number, growth);
                 let gain = Gain {

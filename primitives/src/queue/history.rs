@@ -45,7 +45,7 @@ pub(super) fn record_failure(recorder: &mut Recorder<'_>, number: JobNumber, cha
     let session = change.before.as_ref().and_then(|it| it.lease);
     let failed = Event {
         detail: after.error,
-        ..attempt(recorder.sessions, (number, &job), &before, session)
+        ..attempt(recorder.sessions, number, &job, &before, session)
     };
     if has_died {
         recorder.record(
@@ -66,7 +66,7 @@ impl Commands<'_, '_> {
     ) {
         let view = self.context.view();
         if let Some((_, job)) = self.effective_job(number) {
-            let done = attempt(view.sessions, (number, &job), state, session);
+            let done = attempt(view.sessions, number, &job, state, session);
             self.context
                 .record(category_of(view.records, &job), ended(done, &job, "done"));
         }
@@ -226,7 +226,8 @@ impl Commands<'_, '_> {
 /// A failure of the attempt that `state` describes.
 fn attempt(
     sessions: &Sessions,
-    (number, job): (JobNumber, &Job),
+    number: JobNumber,
+    job: &Job,
     state: &JobState,
     session: Option<SessionId>,
 ) -> Event {

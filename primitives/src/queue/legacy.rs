@@ -63,7 +63,7 @@ pub(super) fn is_suspect_v7(job: &Job, state: &JobState) -> bool {
 
 /// A job that has lost its worker is a suspect if its next attempt is at least its third, or its last.
 /// Returns when that mark lapses, which is ten minutes after the job is due; 0 for no mark.
-pub(super) fn suspect_until_v8((attempts, attempts_max): (u32, u32), due: LogTime) -> LogTime {
+pub(super) fn suspect_until_v8(attempts: u32, attempts_max: u32, due: LogTime) -> LogTime {
     if attempts.saturating_add(1) >= attempts_max.min(3) {
         due.saturating_add(10 * 60_000)
     } else {

@@ -220,7 +220,7 @@ pub(super) fn run(index: &Index, view: View<'_>, query: Query) -> QueryResult {
             which,
             limit,
             body_bytes_max,
-        } => jobs(index, view, &queue, which, (limit, body_bytes_max)),
+        } => jobs(index, view, &queue, which, limit, body_bytes_max),
         Query::ClaimedBy { session, limit } => claimed_by(index, view, session, limit),
         Query::Schedules { after, limit } => {
             let limit = at_most(limit, limits::LIST_QUEUES_MAX);
@@ -271,12 +271,13 @@ fn jobs(
     view: View<'_>,
     queue: &str,
     which: Which,
-    (limit, body_bytes_max): (usize, usize),
+    limit: usize,
+    body_bytes_max: usize,
 ) -> QueryResult {
     let limit = at_most(limit, limits::JOBS_TAKEN_MAX);
     let (mut jobs, mut more) = (Vec::new(), false);
     let newest = stored::newest(view.records.get(stored::NEWEST));
-    let next = |queue| picks(index, queue, (newest, Revision::MAX), None).map(|it| it.number);
+    let next = |queue| picks(index, queue, newest, Revision::MAX, None).map(|it| it.number);
     let numbers: Box<dyn Iterator<Item = JobNumber>> = match (index.queue(queue), which) {
         (None, _) => Box::new(std::iter::empty()),
         (Some(queue), Which::Next) => Box::new(next(queue)),

@@ -38,7 +38,8 @@ impl Commands<'_, '_> {
     pub(super) fn make_room_for(
         &self,
         job: &Job,
-        (jobs, bytes): (i64, usize),
+        jobs: i64,
+        bytes: usize,
         growth: &mut Growth,
     ) -> Result<(), Error> {
         let index = self.index.queue(&job.queue);
@@ -55,9 +56,9 @@ impl Commands<'_, '_> {
             overhead: overhead.cast_signed(),
         };
         match self.context.rules() {
-            Rules::Current(shares) => self.admit_job(shares, (job, index), gain, growth),
-            Rules::V7(space) => self.admit_job_v7(space, (&job.queue, index), gain, growth),
-            Rules::V6 => v6::admit((&job.queue, index), gain, growth),
+            Rules::Current(shares) => self.admit_job(shares, job, index, gain, growth),
+            Rules::V7(space) => self.admit_job_v7(space, &job.queue, index, gain, growth),
+            Rules::V6 => v6::admit(&job.queue, index, gain, growth),
         }
     }
 
@@ -93,9 +94,9 @@ impl Commands<'_, '_> {
         growth: &mut Growth,
     ) -> Result<(), Error> {
         match self.context.rules() {
-            Rules::Current(shares) => self.admit(shares, (queue, index), gain, growth),
-            Rules::V7(space) => self.admit_v7(space, (queue, index), gain, growth),
-            Rules::V6 => v6::admit((queue, index), gain, growth),
+            Rules::Current(shares) => self.admit(shares, queue, index, gain, growth),
+            Rules::V7(space) => self.admit_v7(space, queue, index, gain, growth),
+            Rules::V6 => v6::admit(queue, index, gain, growth),
         }
     }
 
@@ -146,7 +147,8 @@ impl Commands<'_, '_> {
     pub(super) fn fitting_error<'e>(
         &self,
         number: JobNumber,
-        (before, error): (&str, &'e str),
+        before: &str,
+        error: &'e str,
         growth: &mut Growth,
     ) -> Cow<'e, str> {
         let paid = before.len().max(cost::ERROR_BYTES);

@@ -208,7 +208,7 @@ impl Etcd {
             Ok(_) => {
                 let target = request.target();
                 let work = pin!(work(request));
-                let work = pin!(self.measure((method, &target), work));
+                let work = pin!(self.measure(method, &target, work));
                 if method.may_wait() {
                     // Dropping the call withdraws it, so it has no effect.
                     caller::while_logged_in(self, work)

@@ -439,7 +439,8 @@ impl ServiceContext {
     /// Counts a unary call for its caller, and measures it.
     pub(crate) fn measure<F: Future>(
         &self,
-        (method, target): (Method, &Target),
+        method: Method,
+        target: &Target,
         work: Pin<&mut F>,
     ) -> impl Future<Output = F::Output> {
         let began = Instant::now();
@@ -466,10 +467,10 @@ impl ServiceContext {
         let work = pin!(work);
         let outcome = match self.admit_caller(method).await {
             Ok(()) if method.may_wait() => {
-                let work = pin!(self.measure((method, &target), work));
+                let work = pin!(self.measure(method, &target, work));
                 caller::while_logged_in(self, work).await.flatten()
             }
-            Ok(()) => self.measure((method, &target), work).await,
+            Ok(()) => self.measure(method, &target, work).await,
             Err(error) => Err(error),
         };
         match outcome {

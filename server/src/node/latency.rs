@@ -87,13 +87,13 @@ impl SlowLog {
         if !timing.was_blocked && !method.waits_for_events() {
             let took = began.elapsed();
             metrics.observe(method, took);
-            self.log((method, target), took, Some(timing));
+            self.log(method, target, took, Some(timing));
         }
         output
     }
 
     /// `timing` is `None` if the client gave up.
-    fn log(&self, (method, target): (Method, &Target), took: Duration, timing: Option<Timing>) {
+    fn log(&self, method: Method, target: &Target, took: Duration, timing: Option<Timing>) {
         if took < self.threshold {
             return;
         }
@@ -139,7 +139,7 @@ impl Drop for Abandoned<'_> {
         if let Some((log, metrics, (method, target, began))) = self.0 {
             let took = began.elapsed();
             metrics.observe(method, took);
-            log.log((method, target), took, None);
+            log.log(method, target, took, None);
         }
     }
 }

@@ -87,7 +87,7 @@ pub(super) fn start(link: &Link, peers: &Peers, fetch: Fetch, sink: Sink) {
         );
         let received = runtime.block_on(async {
             let client = connect(member, dialler).await?;
-            receive(client, greeting, fetch, (&sink, &store)).await
+            receive(client, greeting, fetch, &sink, &store).await
         });
         match received {
             Ok((bytes, job_bytes)) => {
@@ -116,7 +116,8 @@ async fn receive(
     mut client: Client,
     greeting: PeerGreeting,
     fetch: Fetch,
-    (sink, store): (&Sink, &Arc<Store>),
+    sink: &Sink,
+    store: &Arc<Store>,
 ) -> Result<(usize, u64), FetchError> {
     let mut payload_bytes = 0;
     for _ in 0..PASSES_MAX {

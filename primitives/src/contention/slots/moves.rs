@@ -99,7 +99,7 @@ pub(crate) fn drain(
         return Err(Obstacle::NoOtherMember.into());
     }
     let done = drain_event(name, &value, resume);
-    instances::amend(context, (name, id), |it| {
+    instances::amend(context, name, id, |it| {
         if resume {
             *it = Instance::default();
         } else {
@@ -119,7 +119,7 @@ pub(crate) fn drain(
 pub(crate) fn limit_drain(context: &mut Context<'_>, name: &[u8], id: InstanceId) {
     if id != 0 && context.view().system.apply_version() >= DRAIN_EXPIRY_SINCE {
         let until_ms = context.now() + limits::DRAIN_KEPT_MS;
-        instances::amend(context, (name, id), |it| {
+        instances::amend(context, name, id, |it| {
             it.drained_until_ms = if it.drained.is_empty() { 0 } else { until_ms };
         });
     }

@@ -160,7 +160,7 @@ impl Commands<'_, '_> {
         let load = load
             .or_else(|| self.index.suspect_load(taker.session))
             .or(Some(SuspectLoad::NONE));
-        let ready = picks(self.index, index, (newest.unwrap_or(0), token), load);
+        let ready = picks(self.index, index, newest.unwrap_or(0), token, load);
         #[cfg(feature = "plants")]
         let ready = {
             let mut ready: Vec<_> = ready.collect();
@@ -197,7 +197,7 @@ impl Commands<'_, '_> {
                 break;
             }
             let mut job = with_defaults(job, policy);
-            let state = self.claim(&pick, (&job, before), taker);
+            let state = self.claim(&pick, &job, before, taker);
             let version = view.system.apply_version();
             describe_attempt(&mut job, &state, index.settings.as_ref(), version);
             job.awaited = state.awaited;
@@ -270,7 +270,7 @@ impl Commands<'_, '_> {
         limits::SESSION_JOBS_MAX.saturating_sub(has)
     }
 
-    fn claim(&mut self, pick: &Pick, (job, before): (&Job, JobState), taker: Taker) -> JobState {
+    fn claim(&mut self, pick: &Pick, job: &Job, before: JobState, taker: Taker) -> JobState {
         let mut state = JobState {
             attempts: before.attempts.saturating_add(1),
             state: Some(State::Claimed(Claimed {

@@ -51,7 +51,7 @@ impl Commands<'_, '_> {
         rescheduled.retain(|number| {
             let found = self.index.find(*number);
             let may = found.is_some_and(|(_, status)| is_meant(status));
-            may && self.requeue(*number, (delay_ms, due_ms), &mut growth)
+            may && self.requeue(*number, delay_ms, due_ms, &mut growth)
         });
         self.record_jobs("rescheduled", &rescheduled);
         rescheduled
@@ -61,7 +61,8 @@ impl Commands<'_, '_> {
     fn requeue(
         &mut self,
         number: JobNumber,
-        (delay_ms, due_ms): (u64, u64),
+        delay_ms: u64,
+        due_ms: u64,
         growth: &mut Growth,
     ) -> bool {
         let Some((queue, status)) = self.index.find(number) else {
@@ -114,10 +115,15 @@ impl Commands<'_, '_> {
             self.record_redrive(&redrive.queue);
         }
         let mut growth = Growth::default();
-        let which = (redrive.after, redrive.up_to, true);
-        self.step(&redrive.queue, which, Order::OldestFirst, |this, number| {
-            this.requeue(number, (0, 0), &mut growth)
-        })
+        let dead_only = true;
+        self.step(
+            &redrive.queue,
+            redrive.after,
+            redrive.up_to,
+            dead_only,
+            Order::OldestFirst,
+            |this, number| this.requeue(number, 0, 0, &mut growth),
+        )
     }
 
     /// Returns the deleted jobs.
@@ -188,7 +194,7 @@ impl Commands<'_, '_> {
         let up_to = planted!(PurgeNewerJobs, self.newest(), up_to);
         // Retaining so many jobs would evict the results of other queues.
         let cancel = |this: &mut Self, number| this.cancel(number, purge.with_settings, false);
-        let first = self.purged_first(purge, (after, up_to));
+        let first = self.purged_first(purge, after, up_to);
         let changed = first.iter().filter(|it| cancel(self, **it)).count();
         if changed > 0 {
             return Ok(Reply::Stepped {
@@ -209,7 +215,7 @@ impl Commands<'_, '_> {
         } else {
             Order::OldestFirst
         };
-        let reply = self.step(&purge.queue, (after, up_to, purge.dead_only), order, cancel)?;
+        let reply = self.step(&purge.queue, after, up_to, purge.dead_only, order, cancel)?;
         if let Reply::Stepped { after, up_to, .. } = reply
             && after == up_to
             && purge.with_settings
@@ -231,7 +237,8 @@ impl Commands<'_, '_> {
     fn purged_first(
         &self,
         purge: &QueuePurge,
-        (after, up_to): (JobNumber, JobNumber),
+        after: JobNumber,
+        up_to: JobNumber,
     ) -> Vec<JobNumber> {
         let Some(index) = self.index.queue(&purge.queue).filter(|_| !purge.dead_only) else {
             return Vec::new();
@@ -263,7 +270,9 @@ impl Commands<'_, '_> {
     fn step(
         &mut self,
         queue: &str,
-        (after, up_to, dead_only): (JobNumber, JobNumber, bool),
+        after: JobNumber,
+        up_to: JobNumber,
+        dead_only: bool,
         order: Order,
         mut change: impl FnMut(&mut Self, JobNumber) -> bool,
     ) -> Result<Reply, Error> {

@@ -151,7 +151,7 @@ impl Commands<'_, '_> {
 
     fn nack(&mut self, nack: &JobNack, growth: &mut Growth) -> Reported {
         let (number, state, _) = self.claimed(nack.claim)?;
-        let error = self.fitting_error(number, (&state.error, &nack.error), growth);
+        let error = self.fitting_error(number, &state.error, &nack.error, growth);
         let state = if nack.dead {
             self.retries(number).failed_permanently(state, &error)
         } else {

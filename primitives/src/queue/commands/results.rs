@@ -136,7 +136,7 @@ impl Commands<'_, '_> {
         );
         let usages = self.result_changes.usages.get_or_insert_default();
         let (own, mut evicted) = (usages.add(queue, bytes, index), Vec::new());
-        while !fits((room, share), index.bytes(), added, freed) {
+        while !fits(room, share, index.bytes(), added, freed) {
             let largest = usages.largest(index);
             let Some((usage, oldest)) = largest.and_then(|it| Some((it, it.oldest?))) else {
                 evicted
@@ -165,7 +165,7 @@ impl Commands<'_, '_> {
 }
 
 /// Whether results of this total size may change so.
-fn fits((room, share): (Room, u64), size: u64, added: u64, freed: u64) -> bool {
+fn fits(room: Room, share: u64, size: u64, added: u64, freed: u64) -> bool {
     let (after, gain) = (size + added - freed, added as i64 - freed as i64);
     if after > share {
         // The quota was lowered. They shrink in steps, so that no command takes long.

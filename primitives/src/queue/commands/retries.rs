@@ -96,7 +96,7 @@ impl<'a> Retries<'a> {
         if let Some(State::WaitsUntilMs(due)) = state.state.filter(|_| !is_replaced) {
             if (SUSPECTS_SINCE..SUSPECT_LIMITS_SINCE).contains(&version) {
                 let due = due.max(self.system.log_time());
-                state.suspect_until_ms = legacy::suspect_until_v8((state.attempts, max), due);
+                state.suspect_until_ms = legacy::suspect_until_v8(state.attempts, max, due);
             } else if version >= SUSPECT_LIMITS_SINCE && limit != 0 {
                 state.losses.get_or_insert_default().suspect_limit = limit;
             }

@@ -23,7 +23,8 @@ pub(in crate::queue) struct Pick {
 pub(in crate::queue) fn picks<'a>(
     index: &'a Index,
     queue: &'a QueueIndex,
-    (newest, token): (JobNumber, u64),
+    newest: JobNumber,
+    token: u64,
     mut load: Option<SuspectLoad>,
 ) -> impl Iterator<Item = Pick> {
     let is_fair = queue.ordering().fair();

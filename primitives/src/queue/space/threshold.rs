@@ -15,7 +15,8 @@ impl Commands<'_, '_> {
     pub(super) fn admit_job(
         &self,
         shares: Shares<'_>,
-        (job, index): (&Job, Option<&QueueIndex>),
+        job: &Job,
+        index: Option<&QueueIndex>,
         mut gain: Gain,
         growth: &mut Growth,
     ) -> Result<(), Error> {
@@ -27,14 +28,15 @@ impl Commands<'_, '_> {
             growth.new_indexes += bytes;
             gain.overhead += bytes.cast_signed();
         }
-        self.admit(shares, (&job.queue, index), gain, growth)
+        self.admit(shares, &job.queue, index, gain, growth)
     }
 
     /// Counts a gain of a queue, and fails if there is no room for it.
     pub(super) fn admit(
         &self,
         shares: Shares<'_>,
-        (queue, index): (&str, Option<&QueueIndex>),
+        queue: &str,
+        index: Option<&QueueIndex>,
         gain: Gain,
         growth: &mut Growth,
     ) -> Result<(), Error> {

@@ -8,7 +8,8 @@ use super::{Gain, Growth, exceeds_limits};
 use crate::queue::{Error, Rejection, index::jobs_of_queue::QueueIndex};
 
 pub(super) fn admit(
-    (queue, index): (&str, Option<&QueueIndex>),
+    queue: &str,
+    index: Option<&QueueIndex>,
     gain: Gain,
     growth: &mut Growth,
 ) -> Result<(), Error> {

@@ -23,11 +23,12 @@ impl Commands<'_, '_> {
     pub(super) fn admit_job_v7(
         &self,
         space: Space,
-        (queue, index): (&str, Option<&QueueIndex>),
+        queue: &str,
+        index: Option<&QueueIndex>,
         gain: Gain,
         growth: &mut Growth,
     ) -> Result<(), Error> {
-        match self.admit_v7(space, (queue, index), gain, growth) {
+        match self.admit_v7(space, queue, index, gain, growth) {
             Err(Error::Full(Shortage::SharedSpace, _)) if self.only_moves(space, index, growth) => {
                 Ok(())
             }
@@ -38,7 +39,8 @@ impl Commands<'_, '_> {
     pub(super) fn admit_v7(
         &self,
         space: Space,
-        (queue, index): (&str, Option<&QueueIndex>),
+        queue: &str,
+        index: Option<&QueueIndex>,
         gain: Gain,
         growth: &mut Growth,
     ) -> Result<(), Error> {

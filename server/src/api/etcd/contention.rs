@@ -153,7 +153,8 @@ async fn grant(etcd: &Etcd) -> Result<Lease, Error> {
 /// the operation ran. Renews `lease` unless it is 0.
 pub(super) async fn if_created_at(
     etcd: &Etcd,
-    (key, revision): (Bytes, i64),
+    key: Bytes,
+    revision: i64,
     then: Kind,
     lease: i64,
 ) -> Result<(Option<ResponseHeader>, bool), Error> {

@@ -140,7 +140,7 @@ async fn proclaim(etcd: &Etcd, request: ProclaimRequest) -> Result<ProclaimRespo
         ignore_lease: lease == 0,
         ..Put::default()
     };
-    match if_created_at(etcd, (key, rev), Kind::Put(put), lease).await? {
+    match if_created_at(etcd, key, rev, Kind::Put(put), lease).await? {
         (header, true) => Ok(ProclaimResponse { header }),
         (_, false) => Err(Error::NotElected),
     }
@@ -155,7 +155,7 @@ async fn resign(etcd: &Etcd, request: ResignRequest) -> Result<ResignResponse, E
         key: key.clone(),
         ..DeleteRange::default()
     };
-    let (header, _) = if_created_at(etcd, (key, rev), Kind::DeleteRange(delete), lease).await?;
+    let (header, _) = if_created_at(etcd, key, rev, Kind::DeleteRange(delete), lease).await?;
     Ok(ResignResponse { header })
 }
 

@@ -166,7 +166,7 @@ impl Runner {
     ) -> (Result<io::Result<(u8, Printed)>, ClaimEnd>, bool) {
         let pipes = Pipes::of(&mut child, self.args.then.is_none());
         let id = pid(&child).expect("the child has not been reaped yet");
-        let finished = self.finished(job, group, (id, child));
+        let finished = self.finished(job, group, id, child);
         let mut running = pin!(pipes.carry(job.body().clone(), finished));
         let end = tokio::select! {
             biased;
@@ -215,7 +215,8 @@ impl Runner {
         &self,
         job: &Job,
         group: Group,
-        (id, mut child): (Pid, Child),
+        id: Pid,
+        mut child: Child,
     ) -> impl Future<Output = io::Result<u8>> {
         self.orphans.started(id);
         let started = Stat::of(id).map_or(0, |stat| stat.started);
