@@ -144,7 +144,8 @@ impl Candidate {
 
     /// This server's response to others.
     pub fn presence(&self) -> Presence {
-        let (process, list) = (self.process, self.list.clone());
+        let process = self.process;
+        let list = self.list.clone();
         match &self.directory {
             Directory::Member(own) => Presence::Member(View {
                 cluster: own.cluster,

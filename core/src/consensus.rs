@@ -450,7 +450,8 @@ impl Consensus {
     /// If a commit is late, makes all followers sync immediately, including lazy ones. Call this
     /// whenever an entry may have been proposed or committed.
     pub(crate) fn expedite_if_late(&mut self, now_us: u64) {
-        let (last, committed) = (self.last_index(), self.committed());
+        let last = self.last_index();
+        let committed = self.committed();
         self.deferral.follow_log(last, committed, now_us);
         if self.leads() && self.deferral.becomes_late(last, committed, now_us) {
             self.raw.raft.bcast_append();
@@ -575,7 +576,8 @@ impl Consensus {
 /// Splits messages into those to send immediately and those that must wait for a sync. raft-rs
 /// holds back all of a follower's messages, but a ReadIndex request promises nothing.
 fn split_by_durability(ready: &mut Ready) -> (Vec<Message>, Vec<Message>) {
-    let (mut messages, after_sync) = (ready.take_messages(), ready.take_persisted_messages());
+    let mut messages = ready.take_messages();
+    let after_sync = ready.take_persisted_messages();
     let asks = |message: &Message| message.msg_type == MessageType::MsgReadIndex;
     let (asking, after_sync): (Vec<_>, _) = after_sync.into_iter().partition(asks);
     messages.extend(asking);

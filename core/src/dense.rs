@@ -188,7 +188,8 @@ impl<T: Keyed> From<Vec<T>> for DenseMap<T> {
     fn from(mut items: Vec<T>) -> Self {
         items.sort_by(|a, b| a.key().cmp(b.key()));
         items.dedup_by(|a, b| a.key() == b.key());
-        let (len, mut items) = (items.len(), items.into_iter());
+        let len = items.len();
+        let mut items = items.into_iter();
         let chunks = iter::from_fn(|| {
             let chunk = Vec::from_iter(items.by_ref().take(CHUNK_MAX / 2));
             Some((chunk.first()?.key().clone(), chunk))

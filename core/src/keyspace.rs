@@ -509,7 +509,8 @@ impl Keyspace {
 
     /// Like [`Self::restore`], for a store without history or events.
     pub(crate) fn restore_newest(live: Live, digest: u64) -> Self {
-        let (mut revision, mut live_bytes) = (0, 0);
+        let mut revision = 0;
+        let mut live_bytes = 0;
         for record in live.scan(b"") {
             revision = revision.max(record.mod_revision);
             live_bytes += record.bytes();

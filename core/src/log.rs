@@ -295,7 +295,8 @@ impl<D: Disk> Log<D> {
             return Ok(None);
         };
         found.repair(&mut disk)?;
-        let (recovered, evicted) = (found.recovered(), mem::take(&mut found.evicted));
+        let recovered = found.recovered();
+        let evicted = mem::take(&mut found.evicted);
         let end = found.tail.at;
         let log = Self {
             disk,

@@ -613,7 +613,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 
     fn publish_status(&self) {
-        let (shared, replica) = (&self.shared, &self.replica);
+        let shared = &self.shared;
+        let replica = &self.replica;
         shared
             .log_cache_bytes
             .store(replica.log_cache_bytes(), Ordering::Relaxed);

@@ -257,7 +257,8 @@ impl<M: Machine> Replica<M> {
     /// Does the periodic work, at most once per iteration, so that a stalled node reads messages
     /// before campaigning.
     fn tick(&mut self) {
-        let (now_us, base) = (self.base.now.boot_us, &mut self.base);
+        let now_us = self.base.now.boot_us;
+        let base = &mut self.base;
         if now_us < self.ticks.next_us {
             return;
         }
@@ -272,7 +273,8 @@ impl<M: Machine> Replica<M> {
         }
         base.consensus.tick();
         self.if_leading(|leader| leader.promote_staging());
-        let (base, leadership) = (&mut self.base, self.leading.current());
+        let base = &mut self.base;
+        let leadership = self.leading.current();
         self.gossip.broadcast_min_matched(base);
         if let Some(leadership) = leadership {
             leadership.poll_clocks(base);
@@ -323,7 +325,8 @@ impl<M: Machine> Replica<M> {
 
     /// When the next iteration is due if nothing arrives, in CLOCK_BOOTTIME microseconds.
     pub fn next_turn_us(&self) -> u64 {
-        let (base, leadership) = (&self.base, self.leading.current());
+        let base = &self.base;
+        let leadership = self.leading.current();
         let is_delayed = leadership.is_some_and(Leadership::is_delaying_entry);
         let has_reads = self.watchers.has_work()
             || self.queries.has_readable()

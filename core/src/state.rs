@@ -164,7 +164,8 @@ impl<M: Machine> Default for Applied<M> {
 impl<M: Machine> State<M> {
     /// The state before the first entry.
     pub fn new(cluster: u64) -> Self {
-        let (keyspace, records) = (Keyspace::new(), Records::default());
+        let keyspace = Keyspace::new();
+        let records = Records::default();
         Self {
             cluster,
             applied: 0,
@@ -472,7 +473,8 @@ impl<M: Machine> State<M> {
 
     /// The first half of an entry's timers fire in the order of their times, and the rest by turns.
     fn fire_timers(&mut self, applied: &mut Applied<M>) {
-        let (now, wall_ms) = (self.system.log_time(), self.system.date_ms());
+        let now = self.system.log_time();
+        let wall_ms = self.system.date_ms();
         for fired in 0..limits::TIMERS_PER_ENTRY_MAX {
             let is_due = self.machine.next_due().is_some_and(|due| due <= now)
                 || self.machine.next_date().is_some_and(|due| due <= wall_ms);

@@ -311,11 +311,13 @@ impl Hub {
             Request::Progress { stream } => {
                 let all = self.streams.get(&stream);
                 if planted!(ProgressTooEarly) {
-                    let (watcher, revision) = (None, self.seen);
+                    let watcher = None;
+                    let revision = self.seen;
                     return out.push((stream, Notice::Progress { watcher, revision }));
                 }
                 if all.is_some_and(|all| all.unsynced == 0 && !all.watchers.is_empty()) {
-                    let (watcher, revision) = (None, self.seen);
+                    let watcher = None;
+                    let revision = self.seen;
                     out.push((stream, Notice::Progress { watcher, revision }));
                 }
             }
@@ -323,7 +325,8 @@ impl Hub {
                 if let Some(Watcher { stream, stage, .. }) = self.watchers.get(&watcher)
                     && *stage == Stage::Live
                 {
-                    let (watcher, revision) = (Some(watcher), self.seen);
+                    let watcher = Some(watcher);
+                    let revision = self.seen;
                     out.push((*stream, Notice::Progress { watcher, revision }));
                 }
             }

@@ -77,7 +77,8 @@ impl<'a> Holder<'a> {
         // The queue that filled the last put; empty if none did.
         let mut previous = String::new();
         loop {
-            let (began, skipped) = (Instant::now(), self.retries.borrow().queues());
+            let began = Instant::now();
+            let skipped = self.retries.borrow().queues();
             let queues = Queues::After {
                 previous: &previous,
                 skipped,
@@ -95,7 +96,8 @@ impl<'a> Holder<'a> {
     }
 
     async fn send_retries(&self, url: &UrlSource, poll: Duration) -> Result<Infallible, Error> {
-        let (mut second, mut connect_at) = (None, Instant::now());
+        let mut second = None;
+        let mut connect_at = Instant::now();
         loop {
             let Some((queues, rows_max)) = self.retries.borrow().next() else {
                 second.take_if(|_| self.retries.borrow().is_empty());
@@ -111,7 +113,8 @@ impl<'a> Holder<'a> {
                     }
                 }
             }
-            let (outbox, began) = (second.as_ref().unwrap_or(&self.outbox), Instant::now());
+            let outbox = second.as_ref().unwrap_or(&self.outbox);
+            let began = Instant::now();
             let batch = match outbox.read(Queues::Only(&queues), rows_max).await {
                 Ok(batch) => batch,
                 // If the cause concerns all queues, the shared reads fail too.

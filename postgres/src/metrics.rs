@@ -106,7 +106,8 @@ impl Metrics {
 
 impl Values {
     fn page(&self) -> String {
-        let (jobs, rejected_rows) = (self.jobs, self.rejected_rows);
+        let jobs = self.jobs;
+        let rejected_rows = self.rejected_rows;
         let [active, up] = [self.is_active, self.backlog.is_some()].map(u8::from);
         let ages = String::from_iter(self.backlog.iter().flatten().map(|(queue, seconds)| {
             let queue = queue

@@ -60,7 +60,8 @@ impl Relay {
     /// # Errors
     /// If a setting is wrong at the start. Outages, and all later failures, are logged and retried.
     pub async fn run(self, stop: impl Future) -> Result<(), Error> {
-        let (mut state, metrics) = (State::default(), Metrics::default());
+        let mut state = State::default();
+        let metrics = Metrics::default();
         let serve = async {
             let listener = self.metrics_listener.as_ref()?;
             Some(metrics.serve(listener, &self.url).await)

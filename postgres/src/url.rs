@@ -78,7 +78,8 @@ impl Url {
         let hosts = take_hosts(hosts, &mut parameters)?;
 
         let left = parameters.iter().map(|(name, it)| format!("{name}={it}&"));
-        let (login, left) = (login.replace('@', "%40"), String::from_iter(left));
+        let login = login.replace('@', "%40");
+        let left = String::from_iter(left);
         let mut configs = Vec::new();
         for host in hosts {
             let text = format!("postgres://{login}@/{database}?{host}{left}");

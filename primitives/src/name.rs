@@ -37,7 +37,8 @@ const PLAIN_WAITS: &[u8] = b"_conclave/lock/";
 const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 /// The value of each of those, and 16 for all other bytes.
 const HEX_VALUES: [u8; 256] = {
-    let (mut values, mut value) = ([16; 256], 0);
+    let mut values = [16; 256];
+    let mut value = 0;
     while value < 16 {
         values[HEX_DIGITS[value as usize] as usize] = value;
         value += 1;
@@ -262,7 +263,8 @@ pub fn session_of(key: &[u8]) -> Option<SessionId> {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
     };
-    let (mut id, mut places) = (0_u64, 0);
+    let mut id = 0_u64;
+    let mut places = 0;
     for digit in digits.iter().take(ID_DIGITS_MAX) {
         let value @ ..16 = HEX_VALUES[usize::from(*digit)] else {
             break;

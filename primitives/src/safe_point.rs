@@ -127,7 +127,8 @@ impl Primitive for SafePoints {
         context: &mut Context<'_>,
         command: SafePointCommand,
     ) -> Result<Executed<Reply, ()>, Rejection> {
-        let (name, session) = (&command.name, SessionId(command.session_id));
+        let name = &command.name;
+        let session = SessionId(command.session_id);
         validate_name(name).map_err(Rejection::Invalid)?;
         let is_pin = matches!(
             command.command,

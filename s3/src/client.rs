@@ -47,7 +47,8 @@ impl Client {
         let owned = runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let (runtime, (_alive, dropped)) = (owned.handle().clone(), oneshot::channel());
+        let runtime = owned.handle().clone();
+        let (_alive, dropped) = oneshot::channel();
         let thread = thread::Builder::new().name("conclave-s3".to_owned());
         thread.spawn(move || owned.block_on(dropped))?;
         Ok(Self {
@@ -65,7 +66,8 @@ impl Client {
     where
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let (request, (done, pending)) = (request(self.store.clone()), mpsc::channel());
+        let request = request(self.store.clone());
+        let (done, pending) = mpsc::channel();
         self.runtime
             .spawn(async move { done.send(request.await).ok() });
         pending

@@ -92,7 +92,8 @@ impl Object {
             self.cache.pop_back();
         }
         let start = at - at % bytes;
-        let (key, tag) = (self.meta.location.clone(), self.meta.e_tag.clone());
+        let key = self.meta.location.clone();
+        let tag = self.meta.e_tag.clone();
         let (meta, block) = fetch(&self.client, key, start..start + bytes, tag)?;
         // Not every server honors `If-Match`.
         if meta.e_tag == self.meta.e_tag && block.range.contains(&at) {
@@ -117,7 +118,8 @@ fn fetch(
     };
     client.call(|store| async move {
         let response = store.get_opts(&key, options).await?;
-        let (meta, data) = (response.meta.clone(), response.bytes().await?);
+        let meta = response.meta.clone();
+        let data = response.bytes().await?;
         let range = start..start + data.len() as u64;
         Ok((meta, Block { range, data }))
     })

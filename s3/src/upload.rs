@@ -51,7 +51,9 @@ impl Upload {
     pub fn finish(mut self) -> io::Result<()> {
         self.send_part()?;
         self.flush()?;
-        let (key, id, parts) = (self.key.clone(), self.id.clone(), mem::take(&mut self.sent));
+        let key = self.key.clone();
+        let id = self.id.clone();
+        let parts = mem::take(&mut self.sent);
         self.client
             .call(|store| async move { store.complete_multipart(&key, &id, parts).await })?;
         self.is_finished = true;
@@ -66,7 +68,9 @@ impl Upload {
 
     fn send_part(&mut self) -> io::Result<()> {
         self.flush()?;
-        let (key, id, index) = (self.key.clone(), self.id.clone(), self.sent.len());
+        let key = self.key.clone();
+        let id = self.id.clone();
+        let index = self.sent.len();
         let data = mem::take(&mut self.buffer).into();
         let sending = self
             .client
@@ -104,7 +108,8 @@ impl Drop for Upload {
         if let Some(pending) = &self.sending {
             pending.recv_timeout(ABORT_TIMEOUT).ok();
         }
-        let (key, id) = (self.key.clone(), self.id.clone());
+        let key = self.key.clone();
+        let id = self.id.clone();
         let aborting = self
             .client
             .start(|store| async move { store.abort_multipart(&key, &id).await });

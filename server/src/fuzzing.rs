@@ -79,7 +79,8 @@ impl PeerPort {
             data_dir: settings.data_dir.join(name),
             ..settings.clone()
         });
-        let (storage, metrics) = (Storage::open(&of_node)?, Arc::new(Metrics::new()));
+        let storage = Storage::open(&of_node)?;
+        let metrics = Arc::new(Metrics::new());
         let acceptor = Acceptor::for_peers(&settings, TlsMode::Plain, None, Arc::clone(&metrics));
         let logins = Logins::new(settings.bcrypt_cost, None);
         let watchdog = Watchdog::start()?;
@@ -109,7 +110,8 @@ impl PeerPort {
         }
         let dialler = Dialler::new(self.settings.peer_mode, None)?;
         let peers = Arc::new(Peers::new(&self.settings, &self.storage, 1, dialler));
-        let (handle, checkpoints) = (self.handle.clone(), self.storage.checkpoints.clone());
+        let handle = self.handle.clone();
+        let checkpoints = self.storage.checkpoints.clone();
         let sender = CheckpointSender::new(checkpoints, handle.clone(), 0);
         let (accepted, connections) = net::connections();
         accepted.try_send(Connection {

@@ -113,7 +113,8 @@ struct Link {
 impl Peers {
     /// Creates the links without starting them.
     pub(crate) fn new(settings: &Settings, storage: &Storage, boot: u64, dialler: Dialler) -> Self {
-        let (topology, log) = (&settings.topology, &storage.recovered);
+        let topology = &settings.topology;
+        let log = &storage.recovered;
         let greeting = PeerGreeting {
             cluster_id: topology.cluster,
             node: topology.own().id.0,

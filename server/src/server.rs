@@ -271,10 +271,8 @@ impl Server {
     /// ends in the background, and keeps the data directory locked for up to an election timeout.
     pub fn wait(self, shutdown: Shutdown) -> Result<(), ServerError> {
         let listening = self.control.block_on(async { shutdown.listen() });
-        let (handle, data_dir) = (
-            self.context.handle.clone(),
-            self.context.settings.data_dir.clone(),
-        );
+        let handle = self.context.handle.clone();
+        let data_dir = self.context.settings.data_dir.clone();
         let halt = halt::watch(Arc::clone(&self.context));
         if let Some(halt) = self.run(&mut listening.map_err(ServerError::Signals)?, halt)? {
             return Err(halt.into_error(&data_dir));
@@ -380,7 +378,8 @@ impl Server {
             let count = move || {
                 context.metrics.connections.fetch_add(1, Ordering::Relaxed);
             };
-            let (threads, places) = (self.client_threads.clone(), Arc::clone(&self.places));
+            let threads = self.client_threads.clone();
+            let places = Arc::clone(&self.places);
             let accept = net::accept(listener, acceptor, threads, Some(places), count);
             tokio::spawn(until(self.phase.subscribe(), Phase::Draining, accept));
         }
@@ -440,7 +439,8 @@ impl Server {
         self.threads.watchdog.shut_down();
         self.context.handle.abstain();
         self.context.hub.close();
-        let (clients, pending_cleanup) = (&self.clients_served, &self.context.pending_cleanup);
+        let clients = &self.clients_served;
+        let pending_cleanup = &self.context.pending_cleanup;
         clients.close();
         pending_cleanup.close();
         let left = async { tokio::join!(clients.wait(), pending_cleanup.wait()) };
@@ -544,7 +544,8 @@ async fn serve_connections(
     phases: watch::Receiver<Phase>,
 ) {
     let draining = until(phases.clone(), Phase::Draining, pending::<()>());
-    let (keepalive, streams) = (settings.keepalive, settings.max_concurrent_streams);
+    let keepalive = settings.keepalive;
+    let streams = settings.max_concurrent_streams;
     let served = connections::serve(routes, connections, keepalive, streams, draining);
     until(phases, Phase::Stopped, served).await;
 }

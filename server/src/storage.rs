@@ -228,7 +228,8 @@ pub(crate) fn read_log(
 
 /// Only a new cluster's founder or a newly added member may start without a log.
 fn check_may_begin(settings: &Settings) -> Result<(), StorageError> {
-    let (path, topology) = (settings.data_dir.clone(), &settings.topology);
+    let path = settings.data_dir.clone();
+    let topology = &settings.topology;
     match settings.cluster_state {
         _ if topology.own().to_seat().is_vacant() => Ok(()),
         _ if topology.version > 0 => Err(StorageError::LogGone { path }),

@@ -302,7 +302,8 @@ impl<F: Future> Future for Sliced<F> {
         }) {
             return Poll::Pending;
         }
-        let (began, polled) = (Instant::now(), this.task.poll(context));
+        let began = Instant::now();
+        let polled = this.task.poll(context);
         SCHEDULER.with_borrow_mut(|scheduler| scheduler.charge(this.priority, began));
         polled
     }

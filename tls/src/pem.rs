@@ -82,7 +82,8 @@ pub(crate) fn warn_of_expiry(path: &Path, certificate: &X509Certificate<'_>) {
     const SOON: i64 = 7 * 24 * 60 * 60;
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |now| now.as_secs().cast_signed());
-    let (cert, subject) = (path.display(), certificate.subject());
+    let cert = path.display();
+    let subject = certificate.subject();
     match certificate.validity().not_after.timestamp() - now {
         ..=0 => tracing::warn!(%cert, %subject, "the certificate has expired: renew it"),
         left @ 1..=SOON => {

@@ -34,10 +34,8 @@ pub(crate) fn check_certificate(
             "with SHA-256 (openssl -sha256)",
         ));
     }
-    let (message, signature) = (
-        certificate.tbs_certificate.as_ref(),
-        &certificate.signature_value,
-    );
+    let message = certificate.tbs_certificate.as_ref();
+    let signature = &certificate.signature_value;
     if signature.unused_bits == 0 && has_signed(issuer, &candidates, message, &signature.data) {
         return Ok(());
     }

@@ -207,7 +207,8 @@ impl ServerCertVerifier for Verifier {
         if !self.checks_host || names.covers(&host.to_str()) {
             return Ok(ServerCertVerified::assertion());
         }
-        let (expected, presented) = (host.to_owned(), names.hosts());
+        let expected = host.to_owned();
+        let presented = names.hosts();
         if presented.is_empty() {
             let fix = format!("with {} in subjectAltName", host.to_str());
             return Err(reissue(&parse(leaf)?, "names no host", &fix));

@@ -283,7 +283,8 @@ impl Take {
         core.namespace.allow_queues()?;
         let line = || format!("queue {}", self.queue.name);
         let request = |wait| self.request(wait);
-        let (started, mut left) = (Instant::now(), self.wait);
+        let started = Instant::now();
+        let mut left = self.wait;
         loop {
             match core.window.wait(line, left, request).await {
                 // A retried request also gets no jobs if its claims have ended in the meantime.

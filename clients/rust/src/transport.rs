@@ -370,7 +370,8 @@ impl Transport {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let link = Arc::clone(self.servers().connections[index].link(T::API));
-        let (connection, sent) = (link.current(), clock::now());
+        let connection = link.current();
+        let sent = clock::now();
         let line = Line::new(connection.channel.clone());
         let activity = line.activity();
         let result = activity.within(limit, call(line)).await;

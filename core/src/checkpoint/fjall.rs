@@ -88,7 +88,8 @@ impl FjallCheckpoints {
                 sync_directory(path.parent().unwrap_or_else(|| Path::new(".")))?;
             }
         }
-        let (root, read) = (Arc::new(OpenDirectory::new(path)?), Arc::default());
+        let root = Arc::new(OpenDirectory::new(path)?);
+        let read = Arc::default();
         Ok(Self { root, read })
     }
 

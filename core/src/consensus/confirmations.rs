@@ -25,7 +25,8 @@ impl Consensus {
 
     /// Whether this leader and that follower are a majority of the voters.
     pub(super) fn is_quorum_with(&self, follower: NodeId) -> bool {
-        let (members, both) = (self.membership(), [self.config.node, follower]);
+        let members = self.membership();
+        let both = [self.config.node, follower];
         let voters = both.iter().filter(|it| members.is_voter(**it)).count();
         2 * voters > members.voters().count()
     }

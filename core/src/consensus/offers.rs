@@ -46,7 +46,8 @@ impl Consensus {
         if planted!(OfferTheNewestCheckpointAgain) {
             return;
         }
-        let (cut, last) = (self.before_first(), self.last_index());
+        let cut = self.before_first();
+        let last = self.last_index();
         let raft = &mut self.raw.raft;
         let Some(progress) = raft.mut_prs().get_mut(follower.0) else {
             return;

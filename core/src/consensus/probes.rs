@@ -87,7 +87,8 @@ impl Consensus {
     /// nothing new, and raft-rs ignores such a response. But it shows where the follower's log
     /// ends, so this function resumes replication itself.
     pub(super) fn step_append_response(&mut self, response: Message) {
-        let (follower, index) = (response.from, response.index);
+        let follower = response.from;
+        let index = response.index;
         let is_accepted = self.leads() && response.term == self.term() && !response.reject;
         self.step_quietly(response);
         let raft = &mut self.raw.raft;

@@ -113,10 +113,8 @@ impl BlockFile {
         let Some(blocks) = self.unwritten.clone() else {
             return Ok(());
         };
-        let (bytes, at) = (
-            &self.part.bytes[blocks.clone()],
-            self.part.start + blocks.start as u64,
-        );
+        let bytes = &self.part.bytes[blocks.clone()];
+        let at = self.part.start + blocks.start as u64;
         self.file.write(at, bytes)?;
         if at + bytes.len() as u64 > self.length {
             self.file.set_len(self.length)?;

@@ -17,7 +17,8 @@ const BLOCK_BYTES: u64 = 512;
 
 /// See [`Disk::reserve`](super::Disk::reserve).
 pub(super) fn reserve(directory: &Path, name: &str, bytes: u64) -> io::Result<()> {
-    let (path, spare) = (directory.join(name), directory.join(SPARE));
+    let path = directory.join(name);
+    let spare = directory.join(SPARE);
     if !path.try_exists()? && spare.exists() {
         open_empty(&spare)?;
         fs::rename(&spare, &path)?;

@@ -123,7 +123,8 @@ impl Sources {
     /// the event counts as busy.
     pub(super) fn charge(&mut self, event: &Event, Share(cost_ms): Share) -> bool {
         self.0.resize(SLOTS, Bucket::default());
-        let (name, client) = (Source::name_of(event), Source::client_of(event).slots());
+        let name = Source::name_of(event);
+        let client = Source::client_of(event).slots();
         let now_ms = event.time_ms;
         let is_heavy = self.level_ms(client, now_ms) > FULL_MS / 2;
         let charged = if is_heavy && self.level_ms(name.slots(), now_ms) <= FULL_MS {

@@ -116,7 +116,8 @@ impl Changes {
         orders: &mut Vec<WriteOrder>,
     ) -> Option<Revision> {
         let mut entries = self.since(from).peekable();
-        let (mut looked_at, mut events) = (0, Vec::new());
+        let mut looked_at = 0;
+        let mut events = Vec::new();
         while let Some(revision) = entries.peek().map(|entry| entry.revision)
             && revision <= upto
         {

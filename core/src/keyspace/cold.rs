@@ -219,7 +219,8 @@ impl Block {
     /// The record shares the block's buffer.
     fn record(&self, position: usize) -> Record {
         let start = self.slots[..position].last().map_or(0, |it| it.end) as usize;
-        let (slot, middle) = (self.slots[position], start + self.key_bytes);
+        let slot = self.slots[position];
+        let middle = start + self.key_bytes;
         Record {
             key: self.bytes.slice(start..middle),
             value: self.bytes.slice(middle..slot.end as usize),

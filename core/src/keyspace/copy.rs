@@ -54,7 +54,8 @@ pub fn with_encoding<R>(message: &impl Message, then: impl FnOnce(&[u8]) -> R) -
 }
 
 fn in_array<const CAPACITY: usize>(first: &[u8], second: &[u8]) -> Bytes {
-    let (mut array, len) = ([0; CAPACITY], first.len() + second.len());
+    let mut array = [0; CAPACITY];
+    let len = first.len() + second.len();
     array[..first.len()].copy_from_slice(first);
     array[first.len()..len].copy_from_slice(second);
     let mut bytes = Bytes::from_owner(array);

@@ -85,7 +85,8 @@ impl Counts {
             }
             return piece;
         };
-        let (start, mut piece) = (range.start(), Piece::default());
+        let start = range.start();
+        let mut piece = Piece::default();
         match intervals.within(range, start).first() {
             Some(interval) if limit == 0 && interval.start == start => {
                 piece.next = Some(start.clone())

@@ -111,7 +111,8 @@ fn address_near(key: &[u8]) -> Address {
 
 /// The first bytes, followed by zeros if there are too few.
 fn padded<const LEN: usize>(bytes: &[u8]) -> [u8; LEN] {
-    let (mut padded, len) = ([0; LEN], bytes.len().min(LEN));
+    let mut padded = [0; LEN];
+    let len = bytes.len().min(LEN);
     padded[..len].copy_from_slice(&bytes[..len]);
     padded
 }

@@ -80,7 +80,8 @@ impl Live {
     ) -> impl Iterator<Item = &Record> {
         let cold =
             (self.cold.len() != 0).then(|| within(from, to, |it| self.cold.starting_near(it)));
-        let (hot, cold) = (self.hot.range(from, to), cold.into_iter().flatten());
+        let hot = self.hot.range(from, to);
+        let cold = cold.into_iter().flatten();
         merge_by(hot, cold, |record| &record.key, |record, _| record)
     }
 

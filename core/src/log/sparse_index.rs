@@ -66,13 +66,16 @@ impl SparseIndex {
     /// `indexes` must not exceed the end of the log.
     pub(super) fn locate(&self, indexes: Range<Index>, bytes_max: u64) -> Location {
         let after = self.0.partition_point(|span| span.first <= indexes.start);
-        let (mut spans, mut bytes, mut from) = (Vec::new(), 0, indexes.start);
+        let mut spans = Vec::new();
+        let mut bytes = 0;
+        let mut from = indexes.start;
         for position in after.checked_sub(1).unwrap_or(self.0.len())..self.0.len() {
             if from >= indexes.end || bytes >= bytes_max {
                 break;
             }
             let next = self.0.get(position + 1).map_or(Index::MAX, |it| it.first);
-            let (span, until) = (self.0[position].clone(), next.min(indexes.end));
+            let span = self.0[position].clone();
+            let until = next.min(indexes.end);
             bytes += span.bytes();
             spans.push((span, from..until));
             from = until;
@@ -106,7 +109,8 @@ impl Span {
         let file = segment_name(self.segment);
         let bytes = reader(&file, self.offsets.clone()).map_err(LogError::io("reading", &file))?;
         let bytes = Bytes::from(bytes);
-        let (segment, mut offset) = (self.segment, self.offsets.start);
+        let segment = self.segment;
+        let mut offset = self.offsets.start;
         let mut entries: Vec<LogEntry> = Vec::new();
         while offset < self.offsets.end {
             let record =

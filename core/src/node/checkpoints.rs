@@ -112,7 +112,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     /// The earlier checkpoints and the log still have everything, so the member goes on.
     fn postpone_checkpoint(&mut self, error: &WriteError) {
-        let (attempts, now_us) = (&mut self.attempts, self.iteration_us);
+        let attempts = &mut self.attempts;
+        let now_us = self.iteration_us;
         attempts.retry_us = Some(now_us + RETRY_AFTER_US);
         attempts.was_refused = matches!(error, WriteError::Full(_));
         if now_us >= attempts.next_warning_us {
@@ -225,7 +226,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             .want(self.shared.wanted.load(Ordering::Relaxed));
         let written_bytes = self.written_bytes;
         let state = self.replica.state();
-        let (applied, state_bytes) = (state.applied(), state.bytes());
+        let applied = state.applied();
+        let state_bytes = state.bytes();
         // A member that is behind may need the next attempt for a fetch.
         let yields = self.attempts.has_failed() && self.replica.status().is_behind;
         let may_begin = self.attempts.may_begin(self.iteration_us) && !yields;

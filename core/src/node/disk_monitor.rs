@@ -104,7 +104,8 @@ fn bytes_below(directory: &Path) -> u64 {
 impl DiskMonitor {
     /// Starts the thread. It calls `wake` after each reading.
     pub(super) fn start(sources: Sources, wake: Arc<dyn Fn() + Send + Sync>) -> io::Result<Self> {
-        let ((running, stopped), (sender, readings)) = (channel(), channel());
+        let (running, stopped) = channel();
+        let (sender, readings) = channel();
         let measure_all = move || {
             let mut largest = 0;
             loop {

@@ -251,7 +251,8 @@ impl<M: Machine> Handle<M> {
     /// Until the guard is dropped, retains the entries that a member needs after it has received
     /// the checkpoint at `at`.
     pub fn keep_log_for(&self, receiver: NodeId, at: Index) -> Sent {
-        let (all, transfer) = (Arc::clone(&self.shared.sent), (receiver, at));
+        let all = Arc::clone(&self.shared.sent);
+        let transfer = (receiver, at);
         unpoisoned(all.lock()).push(transfer);
         Sent { all, transfer }
     }

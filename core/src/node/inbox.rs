@@ -157,7 +157,8 @@ impl<M: Machine> Default for Inbox<M> {
 impl<M: Machine> Inbox<M> {
     /// Takes the client requests, highest priority first.
     pub(super) fn take_requests(&mut self) -> impl Iterator<Item = Queued<M>> {
-        let (renewals, commands) = (&mut self.renewals, &mut self.priority_commands);
+        let renewals = &mut self.renewals;
+        let commands = &mut self.priority_commands;
         let queues = [renewals, commands, &mut self.session_reads, &mut self.work].map(mem::take);
         let waiting = queues.into_iter().flat_map(|queue| queue.waiting);
         waiting.map(

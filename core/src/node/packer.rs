@@ -246,7 +246,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             old_log_bytes: Arc::clone(&self.shared.old_log_bytes),
         };
         self.disk_monitor = Some(DiskMonitor::start(sources, Arc::clone(&self.shared.wake))?);
-        let ((cuts, received), (failed, failure)) = (channel(), channel());
+        let (cuts, received) = channel();
+        let (failed, failure) = channel();
         let space = Arc::default();
         let mut worker = Worker {
             store: Arc::clone(&store),

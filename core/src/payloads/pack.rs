@@ -94,7 +94,8 @@ pub(super) fn write(
 
 fn write_frames(disk: &mut dyn Disk, file: &str, payloads: &[Payload]) -> io::Result<()> {
     let mut offset = frames_start(payloads.len()) as u64;
-    let (mut buffer, mut synced) = (Vec::new(), offset);
+    let mut buffer = Vec::new();
+    let mut synced = offset;
     for payload in payloads {
         if offset - synced >= SYNC_BYTES {
             disk.sync(file)?;
@@ -187,7 +188,8 @@ fn read_blocks(reader: &SharedReader, file: &str, length: usize) -> (Vec<u8>, Op
     if let Ok(bytes) = read(0..length) {
         return (bytes, None);
     }
-    let (mut bytes, mut failure) = (Vec::new(), None);
+    let mut bytes = Vec::new();
+    let mut failure = None;
     for start in (0..length).step_by(ALIGNMENT) {
         bytes.extend(read(start..start + ALIGNMENT).unwrap_or_else(|error| {
             failure = Some(error);

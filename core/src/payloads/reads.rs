@@ -98,7 +98,8 @@ impl Store {
     }
 
     fn find(&self, ids: impl Iterator<Item = PayloadId>) -> Found {
-        let (mut in_memory, mut others) = (Vec::new(), Vec::new());
+        let mut in_memory = Vec::new();
+        let mut others = Vec::new();
         let fresh = self.fresh();
         for id in ids {
             match fresh.get(id) {
@@ -117,7 +118,8 @@ impl Store {
         let mut found = Found::default();
         // A merge may move a payload during the read.
         while !ids.is_empty() {
-            let (catalog, mut locations) = (self.catalog(), Vec::new());
+            let catalog = self.catalog();
+            let mut locations = Vec::new();
             for id in ids.drain(..) {
                 match catalog.location(id) {
                     Some(location) => locations.push((id, location)),
@@ -144,7 +146,8 @@ impl Store {
     /// Reads neighboring frames. Returns the IDs that have moved.
     fn read_run(&self, run: &[(PayloadId, PayloadLocation)], found: &mut Found) -> Vec<PayloadId> {
         let (first, last) = (run[0].1, run[run.len() - 1].1);
-        let (file, start) = (pack::name(first.pack), first.range().start);
+        let file = pack::name(first.pack);
+        let start = first.range().start;
         let (bytes, error) = match (self.reader)(&file, start..last.range().end) {
             // No repair would help.
             Err(error) if is_transient(&error) => {
@@ -162,7 +165,8 @@ impl Store {
         let may_exist = error.as_ref().is_some_and(|it| !proves_loss(it));
         let may_exist = may_exist && !planted!(TakeAnErrorForALoss);
         let frames = decode_run(run, &bytes, start);
-        let (mut catalog, mut moved) = (self.catalog(), Vec::new());
+        let mut catalog = self.catalog();
+        let mut moved = Vec::new();
         let missing = catalog.missing_count();
         for ((id, location), payload) in run.iter().zip(frames) {
             let is_there = catalog.note_read(*id, *location, payload.is_some());

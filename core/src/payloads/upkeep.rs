@@ -328,7 +328,8 @@ impl Store {
         let _directory = locked(&self.directory);
         let catalog = self.catalog();
         let (&number, pack) = catalog.packs.range(after + 1..).next()?;
-        let (ids, bytes) = (catalog.ids_in(number), pack.live_bytes);
+        let ids = catalog.ids_in(number);
+        let bytes = pack.live_bytes;
         drop(catalog);
         let is_corrupt = match pack::read_index(&self.reader, number) {
             Err(error) if is_transient(&error) => false,

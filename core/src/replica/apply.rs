@@ -51,7 +51,8 @@ impl<M: Machine> Replica<M> {
         crate::plant::note_node_term(base.consensus.term());
         let (node, boot) = (base.config.node.0, base.config.boot);
         let is_own = |origin: &Origin| origin.node == node && origin.boot == boot;
-        let (wall_ms, version) = (base.state.system().date_ms(), base.apply_version());
+        let wall_ms = base.state.system().date_ms();
+        let version = base.apply_version();
         let Applied {
             outcomes,
             resolved,
@@ -73,7 +74,8 @@ impl<M: Machine> Replica<M> {
         self.watchers.enforce(base.state.system().auth(), notices);
         self.gossip.digests.note_own(base)?;
         self.follow_time(entry, wall_ms);
-        let (base, leads) = (&mut self.base, self.leading.current().is_some());
+        let base = &mut self.base;
+        let leads = self.leading.current().is_some();
         log_switch(base, version, self.recovery.is_replaying());
         self.recovery.check_replay(base);
         if self
@@ -116,7 +118,8 @@ impl<M: Machine> Replica<M> {
     ///
     /// Call this between iterations, while no batch is unsaved.
     pub fn discard_state(&mut self, manifest: &CheckpointManifest) -> Option<State<M>> {
-        let (base, at) = (&mut self.base, (manifest.applied, manifest.term));
+        let base = &mut self.base;
+        let at = (manifest.applied, manifest.term);
         if !self
             .recovery
             .needs(base, &self.saving, manifest.cluster_id, at)
@@ -136,7 +139,8 @@ impl<M: Machine> Replica<M> {
 
     /// Continues from the state of a fetched checkpoint, if that is still needed.
     pub(super) fn install(&mut self, state: State<M>) {
-        let (base, at) = (&mut self.base, (state.applied(), state.term()));
+        let base = &mut self.base;
+        let at = (state.applied(), state.term());
         if !self.recovery.needs(base, &self.saving, state.cluster(), at) {
             return;
         }

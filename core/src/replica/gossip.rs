@@ -35,7 +35,8 @@ impl Gossip {
         recovery: &Recovery,
         saving: &mut Saving,
     ) {
-        let (membership, now_us) = (Arc::clone(base.roster()), base.now.boot_us);
+        let membership = Arc::clone(base.roster());
+        let now_us = base.now.boot_us;
         if membership.removed.contains(&base.config.node) {
             let leaves_us = *self.leaves_us.get_or_insert(now_us + REMOVAL_GRACE_US);
             base.status.is_removed |= leaves_us <= now_us;

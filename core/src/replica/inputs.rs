@@ -19,8 +19,11 @@ use crate::{
 
 impl<M: Machine> Replica<M> {
     pub(super) fn take(&mut self, input: Input<M>) -> Result<(), Fatal> {
-        let (base, recovery, arrivals) = (&mut self.base, &self.recovery, &mut self.arrivals);
-        let (leadership, priorities) = (self.leading.current(), &mut self.handover.priorities);
+        let base = &mut self.base;
+        let recovery = &self.recovery;
+        let arrivals = &mut self.arrivals;
+        let leadership = self.leading.current();
+        let priorities = &mut self.handover.priorities;
         match input {
             Input::Peer { from, message } => return self.receive(from, message),
             Input::PeerLost { peer } => self.lose_peer(peer),
@@ -104,7 +107,8 @@ impl<M: Machine> Replica<M> {
 
     fn watch(&mut self, request: watch::Request) {
         let may_read = self.recovery.may_read_locally(&self.base);
-        let (state, notices) = (&self.base.state, &mut self.base.output.notices);
+        let state = &self.base.state;
+        let notices = &mut self.base.output.notices;
         match request {
             // This node's state may be older than what the client has seen on another node.
             watch::Request::Create {
@@ -130,8 +134,10 @@ impl<M: Machine> Replica<M> {
         let Some(message) = message.message else {
             return Ok(());
         };
-        let (base, handover) = (&mut self.base, &mut self.handover);
-        let (now_us, leads) = (base.now.boot_us, self.leading.current().is_some());
+        let base = &mut self.base;
+        let handover = &mut self.handover;
+        let now_us = base.now.boot_us;
+        let leads = self.leading.current().is_some();
         // An unknown sender may be a new member whose vote or entries are needed.
         let is_removed = base.roster().removed.contains(&from) && !planted!(CountARemovedVoter);
         match message {

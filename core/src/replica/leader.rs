@@ -211,7 +211,8 @@ impl Leadership {
 
     /// When this leader needs an iteration, by CLOCK_BOOTTIME.
     pub(super) fn next_due_us<M: Machine>(&self, base: &Base<M>) -> Option<u64> {
-        let (applied, now_us) = (base.state.applied(), base.now.boot_us);
+        let applied = base.state.applied();
+        let now_us = base.now.boot_us;
         // A leader that may not propose yet has nothing due before the entries that it awaits.
         let proposals = self.may_propose(base).then(|| {
             [

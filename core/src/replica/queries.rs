@@ -111,7 +111,8 @@ impl<M: Machine> Queries<M> {
     /// Responds to clients that wait for a compaction. A timeout gets the same response, since the
     /// compaction has happened and only its memory is not yet freed.
     fn respond_to_sweeps(&mut self, base: &mut Base<M>) {
-        let (keyspace, now_us) = (base.state.keyspace(), base.now.boot_us);
+        let keyspace = base.state.keyspace();
+        let now_us = base.now.boot_us;
         let is_over =
             |sweep: &mut Sweep| keyspace.is_swept(sweep.revision) || sweep.deadline_us <= now_us;
         let over: Vec<_> = self.sweeps.extract_if(.., is_over).collect();
@@ -160,7 +161,8 @@ fn evaluate<M: Machine>(
     steps_left: usize,
 ) -> (AnswerBody<M>, usize) {
     let state = &base.state;
-    let (keyspace, sessions) = (state.keyspace(), state.sessions());
+    let keyspace = state.keyspace();
+    let sessions = state.sessions();
     let ended = |id| (AnswerBody::SessionEnded(state.system().end_reason(id)), 0);
     match query {
         Query::Barrier | Query::Swept(_) => (AnswerBody::Done, 0),

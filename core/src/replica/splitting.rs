@@ -14,7 +14,8 @@ pub(super) fn split_commands(
     let mut groups: Vec<(Vec<Command>, usize)> = Vec::new();
     let mut bytes = 0;
     for command in commands {
-        let (size, its_keys) = (command.encoded_len(), touched(&command));
+        let size = command.encoded_len();
+        let its_keys = touched(&command);
         bytes += size;
         match groups.last_mut() {
             Some((group, keys))

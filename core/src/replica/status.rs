@@ -87,7 +87,9 @@ impl<M: Machine> Replica<M> {
     pub(super) fn update_status(&mut self) {
         let is_behind = self.is_behind() || self.recovery.is_catching_up(&self.base);
         let base = &mut self.base;
-        let (status, consensus, state) = (&mut base.status, &base.consensus, &base.state);
+        let status = &mut base.status;
+        let consensus = &base.consensus;
+        let state = &base.state;
         let system = state.system();
         if system.publications() != base.published_seen {
             base.published_seen = system.publications();

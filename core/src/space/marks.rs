@@ -102,7 +102,8 @@ impl<'a> Limits<'a> {
 
     /// Whether some disk stops the largest queues, or is about to.
     pub(super) fn is_free_space_short(&self) -> bool {
-        let (ceiling, room) = (self.lowered(Mark::Ceiling, self.headroom), self.disk_room());
+        let ceiling = self.lowered(Mark::Ceiling, self.headroom);
+        let room = self.disk_room();
         // Even an empty queue is too large if a single put takes half of the room.
         self.headroom.least() <= 2 * limits::COMMAND_BYTES_MAX as i64
             || ceiling.is_some_and(|it| is_short(self.projected_bytes(), it))

@@ -123,7 +123,8 @@ struct Files {
 impl Measurement {
     /// The reports of a member whose state has this need.
     pub(crate) fn report(&self, need: Need) -> Volumes<VolumeReport> {
-        let (state, packs) = (self.state_files(need), self.pack_files(need));
+        let state = self.state_files(need);
+        let packs = self.pack_files(need);
         match self.volumes.packs {
             None => Volumes {
                 data: self.report_on(self.volumes.data, &[state, packs]),

@@ -105,7 +105,8 @@ impl Limits<'_> {
     }
 
     fn stopped_by_quota(&self) -> Option<Stopped> {
-        let (quota, projected) = (self.settings.quota, self.projected_bytes());
+        let quota = self.settings.quota;
+        let projected = self.projected_bytes();
         if kept_bytes(&self.state, self.settings.counts_history)
             > quota.saturating_add(locks_share(quota))
         {

@@ -98,7 +98,8 @@ impl<M: Machine> State<M> {
         id: SessionId,
         request: &Request,
     ) -> ControlFlow<Outcome<Answer<M>>, Option<(SessionId, u64)>> {
-        let (version, number) = (self.system.apply_version(), request.number);
+        let version = self.system.apply_version();
+        let number = request.number;
         let admitted = self.sessions.change(id, |it| it.admit(request, version));
         ControlFlow::Break(match admitted {
             None => return ControlFlow::Continue(None),

@@ -132,7 +132,8 @@ pub(crate) struct RemovedContender {
 impl Contenders {
     pub(crate) fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
         let keys = KeyRange::prefix(b"");
-        let (mut tickets, mut deadlines) = (Vec::new(), Vec::new());
+        let mut tickets = Vec::new();
+        let mut deadlines = Vec::new();
         let mut contenders = Self {
             sets: Sets::rebuild(records),
             instances: Instances::rebuild(records),
@@ -404,7 +405,8 @@ impl Contenders {
         let is_of_note =
             campaign.slot || campaign.original_revision != 0 || campaign.force_out_ms != 0;
         if is_of_note && is_gone {
-            let (key, held) = (ticket.waiter.key.clone(), front == Some(&ticket));
+            let key = ticket.waiter.key.clone();
+            let held = front == Some(&ticket);
             let removed = RemovedCampaign {
                 ticket,
                 campaign,

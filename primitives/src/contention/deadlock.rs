@@ -82,7 +82,8 @@ pub(crate) fn deadlocks(contenders: &Contenders, view: View<'_>) -> QueryResult 
     let entry = |(queue, at): At| &search.queues[queue].entries[at];
     let shown = |at| listed(contenders, view, entry(at).ticket, entry(at).place);
     let lock = |at| entry(at).ticket.lock_name();
-    let (mut deadlocks, mut room) = (Vec::new(), limits::LIST_WAITERS_MAX / 2);
+    let mut deadlocks = Vec::new();
+    let mut room = limits::LIST_WAITERS_MAX / 2;
     let mut is_truncated = search.is_truncated;
     for cycle in search.cycles() {
         let is_readable = |(at, _): &(At, At)| read_keys(&view.reader, &lock(*at)).is_ok();
@@ -198,7 +199,8 @@ impl<'a> Search<'a> {
         let mut is_seen = vec![false; self.parties.len()];
         let mut cycles = Vec::new();
         for first in 0..self.parties.len() {
-            let (mut party, mut path) = (first, Vec::new());
+            let mut party = first;
+            let mut path = Vec::new();
             while !std::mem::replace(&mut is_seen[party], true)
                 && let Some((waiter, blocker)) = self.edge(party)
             {

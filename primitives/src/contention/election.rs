@@ -332,7 +332,8 @@ pub(crate) fn elections(
     let mut next = page
         .next
         .map(|name| String::from_utf8_lossy(name).into_owned());
-    let (mut elections, mut bytes) = (Vec::<ElectionInfo>::new(), 0);
+    let mut elections = Vec::<ElectionInfo>::new();
+    let mut bytes = 0;
     for name in page.shown {
         if bytes >= limits::LIST_VALUES_BYTES_MAX {
             next = elections.last().map(|last| last.name.clone());

@@ -89,10 +89,8 @@ impl Contenders {
         for gone in shift.gone.iter().filter(|gone| gone.held) {
             let key = &gone.ticket.waiter.key;
             if gone.is_of_session || name::session_of(key).is_some() {
-                let (is_candidate, campaign) = (
-                    shift.campaigns_over.contains(key),
-                    shift.removed_campaign(key),
-                );
+                let is_candidate = shift.campaigns_over.contains(key);
+                let campaign = shift.removed_campaign(key);
                 let is_term = is_candidate && campaign.is_none_or(|it| !it.slot);
                 let session = gone.session.and_then(|id| recorder.sessions.get(id));
                 let has_native_session = session.is_some_and(Session::is_native);

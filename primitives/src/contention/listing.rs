@@ -132,7 +132,8 @@ pub(crate) fn listed(
     ticket: &Ticket,
     place: usize,
 ) -> Contender {
-    let (keyspace, now) = (view.keyspace, view.now);
+    let keyspace = view.keyspace;
+    let now = view.now;
     let record = live(keyspace.get(&ticket.waiter.key));
     let session = record.lease.and_then(|id| view.sessions.get(id));
     let delay = value::delay(record);

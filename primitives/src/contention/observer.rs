@@ -90,7 +90,8 @@ impl Observer {
 
     fn put(&mut self, record: Record) {
         if lock_of(&record.key).as_ref() == Some(&self.name) {
-            let (created, key) = (record.create_revision, record.key.clone());
+            let created = record.create_revision;
+            let key = record.key.clone();
             self.created.insert(key.clone(), created);
             self.contenders.insert((created, key), record);
         }

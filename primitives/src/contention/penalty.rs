@@ -117,7 +117,8 @@ fn count(
     session: SessionId,
     failure: (Failure, u32),
 ) {
-    let (ttl_ms, now) = (ttl_ms(context, session), context.now());
+    let ttl_ms = ttl_ms(context, session);
+    let now = context.now();
     let penalizes_at_once = failure.0 == Failure::LostSlot
         || version(context) < PENALTY_LIMITS_SINCE
         || planted!(BenchAtTheFirstFailure);

@@ -403,7 +403,8 @@ pub(crate) fn grants_of(
     view: View<'_>,
     session: SessionId,
 ) -> QueryResult {
-    let (mut grants, mut waiting) = (Vec::new(), Vec::new());
+    let mut grants = Vec::new();
+    let mut waiting = Vec::new();
     for key in view.keyspace.keys_of(session) {
         let record = live(view.keyspace.get(key));
         let Some(lock) = lock_of(key) else { continue };

@@ -109,14 +109,16 @@ pub(super) fn transfer(
     command: ElectTransfer,
 ) -> Result<Response, Error> {
     validate_name(&command.name)?;
-    let (name, view) = (Bytes::from(command.name), context.view());
+    let name = Bytes::from(command.name);
+    let view = context.view();
     let leader = contenders.front(&name);
     let leader = leader.filter(|it| value_of(view, it).is_some());
     if command.token != 0 && leader.is_none_or(|it| it.waiter.revision != command.token) {
         return Err(not_holder(context, &name, command.token).into());
     }
     let leader = leader.ok_or(Obstacle::NoLeader)?;
-    let (version, to) = (view.system.apply_version(), command.to.as_ref());
+    let version = view.system.apply_version();
+    let to = command.to.as_ref();
     let successor = match contenders.slots.owned(&name) {
         Some(slot) if version >= SLOT_MOVES_SINCE => moves::choose(contenders, context, slot, to)?,
         _ => choose_candidate(contenders, context, leader, to)?,

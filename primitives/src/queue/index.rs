@@ -191,7 +191,8 @@ impl Index {
                 .set_since(name, Some(stored::batch(record).since));
         } else if key.starts_with(WAITS) {
             let wait = stored::wait(record);
-            let (revision, until) = (record.create_revision, wait.wait_until_ms);
+            let revision = record.create_revision;
+            let until = wait.wait_until_ms;
             if until != 0 {
                 self.timers
                     .of_workers
@@ -260,7 +261,8 @@ impl Index {
     }
 
     fn add_job(&mut self, record: &Record, state: Option<&Record>) {
-        let (number, job) = (stored::number(&record.key), stored::job(record));
+        let number = stored::number(&record.key);
+        let job = stored::job(record);
         let decoded = state.map(stored::state);
         if let Some((record, state)) = state.zip(decoded.as_ref()) {
             self.suspects.insert(record, state);
@@ -268,7 +270,9 @@ impl Index {
         if job.payload.is_some() {
             self.payloads.insert(number);
         }
-        let (jobs, timers, batches) = (&mut self.jobs, &mut self.timers, &mut self.batches);
+        let jobs = &mut self.jobs;
+        let timers = &mut self.timers;
+        let batches = &mut self.batches;
         self.queues.change(&job.queue, |queue| {
             let mut entry = Entry::new(Arc::clone(&queue.name), &job, decoded.as_ref());
             entry.set_state_bytes(state.map_or(0, Record::bytes));
@@ -282,7 +286,8 @@ impl Index {
 
     /// Accounts for a job that was replaced, or stripped down to retain its key.
     fn rewrite_job(&mut self, before: &Record, after: &Record) {
-        let (number, job) = (stored::number(&after.key), stored::job(after));
+        let number = stored::number(&after.key);
+        let job = stored::job(after);
         let mut dropped = 0;
         if let Some(entry) = self.jobs.get_mut(number) {
             dropped = entry.payload_bytes;
@@ -312,11 +317,16 @@ impl Index {
     }
 
     fn set_state(&mut self, record: &Record) -> Option<Effect> {
-        let (number, state) = (stored::number(&record.key), &stored::state(record));
-        let (jobs, timers, batches) = (&mut self.jobs, &mut self.timers, &mut self.batches);
+        let number = stored::number(&record.key);
+        let state = &stored::state(record);
+        let jobs = &mut self.jobs;
+        let timers = &mut self.timers;
+        let batches = &mut self.batches;
         let entry = jobs.get(number)?;
         self.suspects.insert(record, state);
-        let (name, before, status) = (Arc::clone(&entry.queue), entry.status, Status::of(state));
+        let name = Arc::clone(&entry.queue);
+        let before = entry.status;
+        let status = Status::of(state);
         timers.set_job(number, entry, false);
         batches.remove(number, entry);
         self.queues.change(&name, |queue| {

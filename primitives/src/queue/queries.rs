@@ -275,7 +275,8 @@ fn jobs(
     body_bytes_max: usize,
 ) -> QueryResult {
     let limit = at_most(limit, limits::JOBS_TAKEN_MAX);
-    let (mut jobs, mut more) = (Vec::new(), false);
+    let mut jobs = Vec::new();
+    let mut more = false;
     let newest = stored::newest(view.records.get(stored::NEWEST));
     let next = |queue| picks(index, queue, newest, Revision::MAX, None).map(|it| it.number);
     let numbers: Box<dyn Iterator<Item = JobNumber>> = match (index.queue(queue), which) {

@@ -75,7 +75,8 @@ impl Commands<'_, '_> {
 
     /// Switches to another limit. Spent tokens stay spent, up to the new burst.
     pub(super) fn change_rate(&mut self, queue: &str, new: Option<Bucket>) {
-        let (old, view) = (Bucket::of(self.index.policy(queue)), self.context.view());
+        let old = Bucket::of(self.index.policy(queue));
+        let view = self.context.view();
         if old == new {
             return;
         }

@@ -156,7 +156,8 @@ impl Commands<'_, '_> {
         else {
             return error.into();
         };
-        let (index, more) = (self.index.queue(queue), (error.len() - paid) as i64);
+        let index = self.index.queue(queue);
+        let more = (error.len() - paid) as i64;
         let gain = Gain::overhead(more);
         let fits = match self.context.rules() {
             Rules::Current(shares) => {
@@ -174,7 +175,8 @@ impl Commands<'_, '_> {
 
     /// Whether one more request may wait for jobs. All waits together count as one consumer.
     pub(super) fn has_space_for_wait(&self) -> bool {
-        let (size, gain) = (self.index.waits() * cost::WAIT_BYTES, cost::WAIT_BYTES);
+        let size = self.index.waits() * cost::WAIT_BYTES;
+        let gain = cost::WAIT_BYTES;
         size < WAITS_BYTES_MIN.max(self.context.quota_bytes() / WAITS_QUOTA_DIVISOR)
             || match self.context.rules() {
                 Rules::Current(shares) => shares.state().admits(size, gain as i64, gain as i64),

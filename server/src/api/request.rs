@@ -163,7 +163,8 @@ impl Messages {
 
     /// The next message with its prefix; nothing at the end.
     async fn next(&mut self) -> Result<Bytes, Status> {
-        let (reader, budget) = (&mut self.reader, &self.handler.budget);
+        let reader = &mut self.reader;
+        let budget = &self.handler.budget;
         if let Some(splitter) = self.splitter.as_mut().filter(|splitter| splitter.left > 0) {
             return splitter.next(reader, budget).await;
         }

@@ -124,7 +124,8 @@ impl Services {
         let is_exempt = || request.uri().path().starts_with(HEALTH);
         let work = match &self.context {
             Some(context) if !starting::is_over(context) && !is_exempt() => {
-                let (services, context) = (self.clone(), Arc::clone(context));
+                let services = self.clone();
+                let context = Arc::clone(context);
                 Box::pin(async move {
                     match starting::hold(&context, is_native(&request)).await {
                         Ok(()) => services.identify(request).await,
@@ -157,7 +158,8 @@ impl Services {
     fn identify(&self, request: Request<Body>) -> Work {
         match (&self.context, Credentials::of(&request)) {
             (Some(context), Some(claim)) => {
-                let (services, context) = (self.clone(), Arc::clone(context));
+                let services = self.clone();
+                let context = Arc::clone(context);
                 Box::pin(async move {
                     match claim.verify(&context).await {
                         Ok(identity) => services.handle_as(identity, request).await,

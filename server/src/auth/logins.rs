@@ -121,7 +121,8 @@ impl Logins {
             return false;
         };
         let check = |hash: &String| {
-            let (logins, hash) = (Arc::clone(self), hash.clone());
+            let logins = Arc::clone(self);
+            let hash = hash.clone();
             let fits = async move { logins.run_blocking(move || bcrypt::verify("", &hash)).await };
             tokio::spawn(fits)
                 .map(|fits| !matches!(fits, Ok(Ok(false))))
@@ -163,7 +164,9 @@ impl Logins {
         if self.cache.contains(user, hash, &password) {
             return true;
         }
-        let (cache, user, hash) = (Arc::clone(&self.cache), user.to_owned(), hash.to_owned());
+        let cache = Arc::clone(&self.cache);
+        let user = user.to_owned();
+        let hash = hash.to_owned();
         let verify = move || {
             // An earlier check may have verified it while this one was queued.
             if cache.contains(&user, &hash, &password) {

@@ -218,7 +218,8 @@ impl TlsOptions {
 
     /// The first flag that restricts who may connect, if one is set.
     fn restriction(&self, port: Port) -> Option<String> {
-        let (prefix, side) = (port.prefix(), port.side());
+        let prefix = port.prefix();
+        let side = port.side();
         let flags = [
             (self.client_cert_auth, prefix, "client-cert-auth"),
             (self.trusted_ca_file.is_some(), prefix, "trusted-ca-file"),

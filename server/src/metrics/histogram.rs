@@ -41,7 +41,8 @@ impl Histogram {
     }
 
     pub(super) fn render(&self, page: &mut Page, metric: Metric, labels: &[(&str, &str)]) {
-        let (name, seconds) = (metric.name, |us| us as f64 / 1e6);
+        let name = metric.name;
+        let seconds = |us| us as f64 / 1e6;
         let mut count = 0;
         for (bound_us, counted) in self.buckets() {
             count += counted;

@@ -90,7 +90,8 @@ impl Places {
             return;
         }
         taken.warned_at = Some(Instant::now());
-        let (connections, most) = (taken.total, taken.most());
+        let connections = taken.total;
+        let most = taken.most();
         // Writing the log may block.
         drop(taken);
         let name =

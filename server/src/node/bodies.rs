@@ -133,7 +133,8 @@ impl Bodies {
 
     async fn read_locally(&self, wanted: Arc<[PayloadRef]>) -> Contents {
         let permit = Arc::clone(&self.local_reads).acquire_owned().await;
-        let (store, own) = (Arc::clone(&self.store), Arc::clone(&wanted));
+        let store = Arc::clone(&self.store);
+        let own = Arc::clone(&wanted);
         // The read goes on even if this future is dropped, so it keeps the permit.
         let read = task::spawn_blocking(move || {
             let _permit = permit;

@@ -395,8 +395,10 @@ impl ServiceContext {
             AccessLevel::Root => {
                 // Boxed, so that it does not enlarge the future of every call.
                 let admitted = Box::pin(self.admit_root(method)).await;
-                let (caller, from) = (caller::current(), caller::address());
-                let (call, user) = (method.label(), caller.user().unwrap_or_default());
+                let caller = caller::current();
+                let from = caller::address();
+                let call = method.label();
+                let user = caller.user().unwrap_or_default();
                 match &admitted {
                     Ok(()) => tracing::info!(target: AUDIT_TARGET, call, user, %from, "admin call"),
                     Err(why) => tracing::warn!(call, user, %from, %why, "rejected a call"),

@@ -76,7 +76,8 @@ pub(crate) fn latencies(metrics: &Metrics) -> Vec<v1::LatencyBucket> {
 }
 
 pub(super) fn queue_disk(handle: &Handle<Coordinator>, payloads: &Store) -> v1::QueueDiskStatus {
-    let (space, usage) = (handle.space(), payloads.usage());
+    let space = handle.space();
+    let usage = payloads.usage();
     let room = space.payloads;
     v1::QueueDiskStatus {
         used_bytes: room.used_bytes(),

@@ -63,7 +63,8 @@ impl Pauses {
 
     /// Measures pauses from now on, for a while.
     pub(crate) fn measure(&self) {
-        let (mut ledger, now) = (locked(&self.0), Instant::now());
+        let mut ledger = locked(&self.0);
+        let now = Instant::now();
         if let Some((_, until)) = &mut ledger.running {
             *until = now + MEASURE_FOR;
             return;
@@ -83,7 +84,8 @@ fn step(ledger: &Weak<Mutex<Ledger>>) -> bool {
     let Some(ledger) = ledger.upgrade() else {
         return false;
     };
-    let (mut ledger, now) = (locked(&ledger), Instant::now());
+    let mut ledger = locked(&ledger);
+    let now = Instant::now();
     ledger.total = ledger.total_at(now);
     let until = ledger
         .running

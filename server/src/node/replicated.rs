@@ -163,7 +163,8 @@ pub(crate) async fn inspect_local<T: Send + 'static>(
     context: &ServiceContext,
     read: impl FnOnce(&Coordinator, View<'_>) -> Result<T, Denied> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let (caller, (sender, receiver)) = (caller::current(), oneshot::channel());
+    let caller = caller::current();
+    let (sender, receiver) = oneshot::channel();
     context.handle.inspect(Box::new(move |state| {
         let found = state.map_err(ApiError::Failed).and_then(|(state, now)| {
             let reader = state.system().auth().permit(&caller)?;
@@ -187,7 +188,8 @@ pub(crate) async fn local_pages(
     ask: impl Fn(String) -> coordinator::Query,
     mut add: impl FnMut(coordinator::QueryResult) -> Option<String>,
 ) {
-    let (mut next, until) = (Some(String::new()), Instant::now() + within);
+    let mut next = Some(String::new());
+    let until = Instant::now() + within;
     while let Some(after) = next.take().filter(|_| Instant::now() < until) {
         let read = context.read_local(Query::Machine(ask(after)));
         if let Ok(Ok(response)) = time::timeout(LOCAL_READ_WITHIN, read).await

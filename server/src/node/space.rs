@@ -24,7 +24,8 @@ const MIB: u64 = 1 << 20;
 impl ServiceContext {
     /// All that the status says about space.
     pub(crate) fn space_notices(&self) -> Vec<SpaceNotice> {
-        let (effects, status) = (self.handle.space_effects(), self.handle.status());
+        let effects = self.handle.space_effects();
+        let status = self.handle.status();
         let now = effects.now.iter().map(|it| current(it, &status));
         let later = effects
             .after_upgrade
@@ -91,7 +92,8 @@ fn current((stopped, cause): &Restriction, status: &Status) -> SpaceNotice {
 }
 
 fn after_upgrade(restriction @ (stopped, cause): &Restriction, status: &Status) -> SpaceNotice {
-    let (effect, reason) = (effect(*stopped).1, reason(*stopped, cause, status));
+    let effect = effect(*stopped).1;
+    let reason = reason(*stopped, cause, status);
     SpaceNotice {
         kind: "upgrade".to_owned(),
         summary: format!(

@@ -105,9 +105,11 @@ impl SyncTimer {
         if save.is_empty() {
             return self.watchdog.during(|| save.run());
         }
-        let (began, before) = (Instant::now(), self.pauses.total());
+        let began = Instant::now();
+        let before = self.pauses.total();
         let saved = self.watchdog.during(|| save.run());
-        let (paused, took) = (self.pauses.total().saturating_sub(before), began.elapsed());
+        let paused = self.pauses.total().saturating_sub(before);
+        let took = began.elapsed();
         self.metrics.syncs.observe(took.saturating_sub(paused));
         if took >= SLOW_SYNC {
             self.pauses.measure();

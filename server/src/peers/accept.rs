@@ -210,7 +210,8 @@ impl PeerService {
         }
         if let Some(link) = self.peers.known.borrow().links.get(&from) {
             let counters = link.outbox.counters();
-            let (count, bytes) = (frame.messages.len() as u64, frame.encoded_len() as u64);
+            let count = frame.messages.len() as u64;
+            let bytes = frame.encoded_len() as u64;
             counters.received.fetch_add(count, Ordering::Relaxed);
             counters.received_bytes.fetch_add(bytes, Ordering::Relaxed);
         }

@@ -75,7 +75,9 @@ pub(super) type Client = PeerClient<transport::Channel>;
 /// Fetches a checkpoint on a new thread. The sink is always dropped at the end; the records
 /// themselves show whether they are complete.
 pub(super) fn start(link: &Link, peers: &Peers, fetch: Fetch, sink: Sink) {
-    let (link, dialler, greeting) = (link.clone(), Arc::clone(&peers.dialler), peers.greeting);
+    let link = link.clone();
+    let dialler = Arc::clone(&peers.dialler);
+    let greeting = peers.greeting;
     let store = Arc::clone(&peers.payloads.store);
     let run = move || {
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -133,7 +135,8 @@ async fn receive(
     };
     let response = time::timeout(CHUNK_WITHIN, client.fetch(request)).await;
     let mut chunks = response.map_err(|_| FetchError::Silent)??.into_inner();
-    let (mut bytes, mut last) = (0, None);
+    let mut bytes = 0;
+    let mut last = None;
     while let Some(CheckpointChunk { mut records }) = next(&mut chunks).await? {
         bytes += records.iter().map(Bytes::len).sum::<usize>();
         records.splice(..0, last);
@@ -148,7 +151,8 @@ async fn receive(
 pub(super) async fn connect(member: &Member, dialler: Arc<Dialler>) -> Result<Client, FetchError> {
     let url = member.peer_url.clone();
     let connect = service_fn(move |_| {
-        let (dialler, url) = (Arc::clone(&dialler), url.clone());
+        let dialler = Arc::clone(&dialler);
+        let url = url.clone();
         async move { dialler.dial(&url, HTTP_2).await.map(TokioIo::new) }
     });
     let channel = endpoint(member)?.connect_with_connector(connect).await;

@@ -70,7 +70,8 @@ impl Peers {
         from: NodeId,
         frame: &PeerFrame,
     ) -> Result<(), String> {
-        let (own, theirs) = (NodeId(self.greeting.node), Lineage::of_sender(frame));
+        let own = NodeId(self.greeting.node);
+        let theirs = Lineage::of_sender(frame);
         let is_removed = frame.roster.iter().any(|it| it.removed.contains(&own.0));
         if !self.lineage().get().is_compatible(&theirs) {
             // A restored member never stops: the peer is probably left from the old cluster.

@@ -46,7 +46,8 @@ async fn newest_membership(
             .map(|url| peers::request_membership(dialler, url)),
     )
     .await;
-    let (mut memberships, mut reasons) = (Vec::new(), Vec::new());
+    let mut memberships = Vec::new();
+    let mut reasons = Vec::new();
     for (url, response) in others.iter().zip(responses) {
         match response {
             Ok(membership) => memberships.push(membership),

@@ -62,10 +62,8 @@ impl Sender {
         }
         let permit = Arc::clone(&self.streams).acquire_owned().await;
         let (chunks, stream) = mpsc::channel(QUEUED_MAX);
-        let (store, pace) = (
-            Arc::clone(&self.store),
-            RateLimiter::new(self.bytes_per_second),
-        );
+        let store = Arc::clone(&self.store);
+        let pace = RateLimiter::new(self.bytes_per_second);
         task::spawn_blocking(move || {
             let _permit = permit;
             if let Err(error) = send(&store, &request, pace, &chunks) {
@@ -101,7 +99,8 @@ fn send(
     };
     send_all(&request.ids)?;
     // New payloads may keep arriving faster than they are sent.
-    let (mut after, newest) = (request.after, store.newest());
+    let mut after = request.after;
+    let newest = store.newest();
     while request.ids.is_empty()
         && after < newest
         && let ids @ [.., last] = &store.ids_after(after)[..]
@@ -154,7 +153,8 @@ impl Incoming {
     /// Writes all of them durably, and returns their total size. If the stream breaks, what has
     /// arrived stays.
     pub(crate) async fn store(mut self, store: &Arc<Store>) -> Result<u64, FetchError> {
-        let (mut importer, mut bytes) = (Importer::new(Arc::clone(store)), 0);
+        let mut importer = Importer::new(Arc::clone(store));
+        let mut bytes = 0;
         let mut logged = Instant::now();
         let ended = loop {
             let payloads = match self.next().await {

@@ -41,10 +41,8 @@ pub(crate) fn read(frame: PeerFrame) -> Result<Presence, LinkError> {
     let is_current = frame.standing.is_some();
     let standing = frame.standing.unwrap_or_default();
     let entry = |Seat { name, peer_url, .. }| Listed { name, peer_url };
-    let (process, list) = (
-        standing.process,
-        standing.list.into_iter().map(entry).collect(),
-    );
+    let process = standing.process;
+    let list = standing.list.into_iter().map(entry).collect();
     let roster = frame.roster.and_then(Roster::from_schema);
     match frame.greeting.zip(roster) {
         Some((greeting, roster)) => Ok(Presence::Member(View {

@@ -65,7 +65,8 @@ impl Peers {
         });
         let requests = Vec::from_iter(asked.map(|link| (link.id, request.clone())));
         let expected = requests.len() - self.send(requests).len();
-        let (mut loads, deadline) = (Vec::new(), Instant::now() + RESPONSES_WITHIN);
+        let mut loads = Vec::new();
+        let deadline = Instant::now() + RESPONSES_WITHIN;
         while loads.len() < expected
             && let Ok(received) = time::timeout_at(deadline, responses.recv()).await
         {

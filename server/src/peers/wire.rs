@@ -114,7 +114,9 @@ impl Wire {
             }
         };
         let hearing = async {
-            let (mut timer, mut silent, mut begun_bytes) = (keepalive_timer(), 0, 0);
+            let mut timer = keepalive_timer();
+            let mut silent = 0;
+            let mut begun_bytes = 0;
             loop {
                 tokio::select! {
                     biased;
@@ -163,7 +165,8 @@ async fn next(
     from: &mut FramedRead<ReadHalf<Stream>, LengthDelimitedCodec>,
     mut progress: impl FnMut(),
 ) -> io::Result<Option<PeerFrame>> {
-    let (mut received, mut reported_at) = (from.read_buffer().len(), None);
+    let mut received = from.read_buffer().len();
+    let mut reported_at = None;
     let frame = poll_fn(|context| {
         let polled = Pin::new(&mut *from).poll_next(context);
         if polled.is_pending() && from.read_buffer().len() > received {

@@ -58,7 +58,8 @@ impl Backups {
     /// Keeps a snapshot with job bodies from filling the disk, which may be that of the log.
     fn check_room(&self, data_dir: &Path, bytes: u64, saved: usize) -> io::Result<()> {
         let stats = statvfs(&self.directory)?;
-        let (free_bytes, keep) = (stats.f_bavail.saturating_mul(stats.f_frsize), self.keep);
+        let free_bytes = stats.f_bavail.saturating_mul(stats.f_frsize);
+        let keep = self.keep;
         let is_shared = fs::metadata(&self.directory)?.dev() == fs::metadata(data_dir)?.dev();
         let spared = (free_bytes / 4).max(if is_shared { SPARED_FOR_DATA_BYTES } else { 0 });
         let room = free_bytes.saturating_sub(spared);
@@ -88,7 +89,8 @@ impl Backups {
         bodies: ExportReader,
         permit: OwnedSemaphorePermit,
     ) -> io::Result<()> {
-        let (series, now) = (self.series(context), Timestamp::now());
+        let series = self.series(context);
+        let now = Timestamp::now();
         let path = series.make_room(now, self.keep)?;
         let mut draft = Draft::create(&path)?;
         let cluster = context.settings.topology.cluster;
@@ -132,7 +134,8 @@ impl Backups {
 
 /// Reports whatever the check finds.
 fn passes_check(context: &ServiceContext, published: Published, path: &Path) -> bool {
-    let (file, checked) = (path.display(), published.check());
+    let file = path.display();
+    let checked = published.check();
     match &checked {
         Ok((_, None)) => {}
         Ok((_, Some(warning))) => tracing::warn!(%file, "{warning}"),

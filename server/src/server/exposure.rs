@@ -51,7 +51,8 @@ pub(crate) fn certificate_gaps(settings: &Settings) -> Vec<String> {
         (Port::Peers, peers, &settings.listen_peer),
     ] {
         let Some(tls) = tls else { continue };
-        let (who, prefix) = (port.name(), port.prefix());
+        let who = port.name();
+        let prefix = port.prefix();
         for address in addresses.iter().filter(|it| !it.is_tls()) {
             gaps.push(format!(
                 "{who} need no certificate at {address}, which accepts plaintext"

@@ -103,9 +103,11 @@ pub fn run_noting_membership(
 ) -> Result<(), ServerError> {
     let listening = runtime()?.block_on(async { shutdown.listen() });
     let mut shutdown = listening.map_err(ServerError::Signals)?;
-    let (mut local, mut end) = (LocalState::open(options, extra, plan)?, End::Rejected);
+    let mut local = LocalState::open(options, extra, plan)?;
+    let mut end = End::Rejected;
     loop {
-        let (data, awaited_host) = (Arc::clone(&local.data), local.awaited_host.clone());
+        let data = Arc::clone(&local.data);
+        let awaited_host = local.awaited_host.clone();
         let applied = run_applicant(local, plan, &end, &mut shutdown);
         let has_run = matches!(applied, Ok(Some(_)));
         let ended = applied.and_then(|parameters| match parameters {
@@ -137,7 +139,8 @@ fn run_applicant(
     last: &End,
     shutdown: &mut Requests,
 ) -> Result<Option<StartParameters>, ServerError> {
-    let (runtime, applicant) = (runtime()?, Applicant::new(local, plan)?);
+    let runtime = runtime()?;
+    let applicant = Applicant::new(local, plan)?;
     let applied = runtime.block_on(async {
         tokio::select! {
             applied = applicant.run(last) => Some(applied),

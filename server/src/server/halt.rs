@@ -102,10 +102,8 @@ pub(super) fn identity(context: &ServiceContext) -> Identity {
 /// A crash may have come between a change of the members and the write of `members.json`. The
 /// member then starts as a sole voter, and finds the change only when it commits its log.
 pub(super) async fn until_settled(context: &ServiceContext) {
-    let (own, last) = (
-        context.settings.topology.own().id,
-        context.handle.status().last,
-    );
+    let own = context.settings.topology.own().id;
+    let last = context.handle.status().last;
     loop {
         let status = context.handle.status();
         if !status.roster.voters().eq([own])

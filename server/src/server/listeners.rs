@@ -97,7 +97,8 @@ pub(crate) fn client_acceptors(
         .is_some_and(|tls| tls.names_users);
     let metrics = Arc::clone(metrics);
     Ok(move |mode| {
-        let (tls, metrics) = (tls.clone(), Arc::clone(&metrics));
+        let tls = tls.clone();
+        let metrics = Arc::clone(&metrics);
         let mut acceptor = Acceptor::new(Port::Clients, mode, tls, metrics);
         acceptor.names_users = names_users;
         Arc::new(acceptor)

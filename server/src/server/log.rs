@@ -113,7 +113,8 @@ fn log_idle_tls(settings: &Settings) {
 }
 
 pub(crate) fn log_leader(status: &Status, had_leader: bool) {
-    let (term, role) = (status.term, role_name(status.role));
+    let term = status.term;
+    let role = role_name(status.role);
     let Some(leader) = status.leader else {
         if had_leader {
             tracing::warn!(term, role, "the leader is no longer known");

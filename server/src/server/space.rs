@@ -61,10 +61,8 @@ async fn warn(context: &ServiceContext, notice: &SpaceNotice) {
         _ => queue_bytes(queue) + queue_disk_bytes(queue),
     };
     let queues = queue::largest(context, |_| ()).await.shown;
-    let (largest, disk) = (
-        queues.iter().max_by_key(|it| size(it)),
-        context.queue_disk(),
-    );
+    let largest = queues.iter().max_by_key(|it| size(it));
+    let disk = context.queue_disk();
     tracing::warn!(
         members = Some(notice.members.join(",")).filter(|it| !it.is_empty()),
         largest_queue = largest.map(|it| &it.name),

@@ -74,10 +74,8 @@ pub(crate) fn open_node(
     if settings.extra.scales_snapshot_count {
         node.scale_checkpoint_interval();
     }
-    let (store, directory) = (
-        Arc::clone(&storage.payloads),
-        settings.data_dir.join(PAYLOADS),
-    );
+    let store = Arc::clone(&storage.payloads);
+    let directory = settings.data_dir.join(PAYLOADS);
     let checkpoints = settings.data_dir.join(CHECKPOINTS);
     node.keep_payloads(store, directory, checkpoints, settings.queue_disk_bytes())
         .map_err(ServerError::Thread)?;
@@ -123,7 +121,8 @@ fn replica_config(settings: &Settings) -> Config {
 
 /// Persists each new cluster configuration and updates the peer links.
 fn follow_membership(settings: &Settings, peers: &Arc<Peers>, watchdog: Watchdog) -> RosterOutlet {
-    let (at_start, peers) = (settings.topology.clone(), Arc::clone(peers));
+    let at_start = settings.topology.clone();
+    let peers = Arc::clone(peers);
     Box::new(move |membership| {
         let topology = at_start.with(membership);
         watchdog.during(|| members::write(peers.directory.checked_path()?, &topology))?;
@@ -194,7 +193,8 @@ pub(crate) fn serve_peers(
         prepare.await;
         membership::grant_all(etcd, received).await;
     });
-    let (handle, load) = (context.handle.clone(), load::reporter(context));
+    let handle = context.handle.clone();
+    let load = load::reporter(context);
     let rate = context.settings.extra.transfer_bytes_per_second;
     let sender = CheckpointSender::new(checkpoints, handle.clone(), rate);
     Arc::clone(&context.peers).run(handle, sender, load, applications, listeners)

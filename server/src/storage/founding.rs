@@ -64,7 +64,8 @@ pub(crate) fn stage(
     seed: Seed<'_>,
     voters_needed: usize,
 ) -> Result<(), RestoreError> {
-    let (path, own) = (&settings.data_dir, settings.topology.own());
+    let path = &settings.data_dir;
+    let own = settings.topology.own();
     let alone = vec![(own.name.clone(), own.peer_url.clone())];
     let topology = Topology::new(&own.name, alone, &random().to_string())?;
     let (keeps_revisions, is_beside_backups) = match seed {
@@ -74,7 +75,8 @@ pub(crate) fn stage(
         } => (keeps_revisions, is_beside_backups),
         Seed::Snapshot(_) => (false, false),
     };
-    let (cluster, now_ms) = (topology.cluster, wall_clock::now_ms());
+    let cluster = topology.cluster;
+    let now_ms = wall_clock::now_ms();
     let beside_backups_ms = if is_beside_backups { now_ms } else { 0 };
     record(path, cluster, voters_needed)
         .and_then(|()| replace_file(&path.join(FOUNDER), format!("{cluster:x}").as_bytes()))

@@ -111,7 +111,8 @@ pub fn inspect_with_bodies(
     let Some(log) = inspection.log.as_ref().filter(|_| has_state) else {
         return Ok((inspection, None));
     };
-    let (log, store) = (&log.recovered, payloads::open_to_read(data_dir)?);
+    let log = &log.recovered;
+    let store = payloads::open_to_read(data_dir)?;
     let state = checkpoint.map_or_else(|| State::new(log.identity.cluster), State::restore);
     let committed = log
         .entries
@@ -141,7 +142,8 @@ fn inspect_locked(
     };
     let log = disk.map_or(Ok(None), Log::inspect);
 
-    let (mut checkpoints, mut loaded) = (Vec::new(), None);
+    let mut checkpoints = Vec::new();
+    let mut loaded = None;
     let mut newest_first = at.into_iter().rev().map(|at| {
         let read = verify(&directory, at);
         checkpoints.push(Checkpoint {
@@ -203,7 +205,8 @@ fn has_other_voters(log: &log::Recovered) -> bool {
 /// Writes a snapshot of a stopped member to any writer; see [`save_snapshot`].
 #[doc(hidden)]
 pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore::RestoreError> {
-    let (path, directory) = (data_dir.to_owned(), data_dir.join(CHECKPOINTS));
+    let path = data_dir.to_owned();
+    let directory = data_dir.join(CHECKPOINTS);
     let _lock = storage::lock_if_exists(data_dir)?;
     let Some(log) = storage::read_log(data_dir, Log::inspect)?.filter(|_| directory.is_dir())
     else {

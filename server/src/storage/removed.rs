@@ -28,7 +28,8 @@ pub(crate) fn set_aside(
 ) -> io::Result<()> {
     mark_replaced(data_dir, node)?;
     let name = format!("{}{node}", prefix(cluster));
-    let (aside, packs) = (data_dir.join(&name), data_dir.join(PAYLOADS));
+    let aside = data_dir.join(&name);
+    let packs = data_dir.join(PAYLOADS);
     make_durable(&aside)?;
     make_durable(&packs.join(&name))?;
     if !aside.join(PAYLOADS).is_symlink() {

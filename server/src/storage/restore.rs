@@ -212,7 +212,8 @@ pub(super) fn unstage(data_dir: &Path) -> io::Result<()> {
 
 /// Forms a new cluster of only this member at `peer_url`. The caller holds the directory lock.
 pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, RestoreError> {
-    let (path, name) = (&settings.data_dir, &settings.name);
+    let path = &settings.data_dir;
+    let name = &settings.name;
     let no_state = || RestoreError::NoState { path: path.clone() };
     let mut old = Storage::load(settings)?.ok_or_else(no_state)?;
     let mut state = old.state.take().ok_or_else(no_state)?;
@@ -375,7 +376,8 @@ fn send_batches<T>(
     sender: mpsc::SyncSender<RecordBatch>,
 ) -> io::Result<(Topology, T)> {
     let send = |batch| sender.send(batch).map_err(io::Error::other);
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     let (revision, topology, result) = read(&mut |record| {
         bytes += size_of::<Record>() + record.encoded_len();
         batch.push(record);
@@ -424,7 +426,8 @@ pub(crate) fn move_in(data_dir: &Path) -> Result<(), StorageError> {
 
 /// Safe to rerun after a crash at any point.
 fn move_files(data_dir: &Path) -> io::Result<()> {
-    let (ready, before) = (data_dir.join(READY), data_dir.join(BEFORE));
+    let ready = data_dir.join(READY);
+    let before = data_dir.join(BEFORE);
     if ready.join(FORCED).exists()
         && let Err(error) = payloads::share(data_dir, &before)
     {

@@ -165,7 +165,8 @@ impl Snapshot {
 
     /// Reads the whole file, and adds to `read_bytes` meanwhile.
     pub(crate) fn compute_hash(&self, read_bytes: &AtomicU64) -> io::Result<Hash> {
-        let (file, has_hash) = (&*self.file, self.has_hash());
+        let file = &*self.file;
+        let has_hash = self.has_hash();
         let covered = self.bytes - if has_hash { HASH_BYTES } else { 0 };
         let mut sum = Context::new(&SHA256);
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, file.starting_at(0).take(covered));
@@ -175,7 +176,8 @@ impl Snapshot {
             reader.consume(length);
             read_bytes.fetch_add(length as u64, Ordering::Relaxed);
         }
-        let (sum, mut given) = (sum.finish(), [0; HASH_BYTES as usize]);
+        let sum = sum.finish();
+        let mut given = [0; HASH_BYTES as usize];
         if has_hash {
             file.read_exact_at(&mut given, covered)?;
         }
@@ -337,7 +339,8 @@ impl PartFile {
         let part = self.part.as_ref().expect("finish is called only once");
         let snapshot = thread::scope(|scope| {
             let syncing = thread::Builder::new().spawn_scoped(scope, || self.file.sync_all())?;
-            let (snapshot, synced) = (Snapshot::open(part), syncing.join());
+            let snapshot = Snapshot::open(part);
+            let synced = syncing.join();
             synced.unwrap_or_else(|panic| panic::resume_unwind(panic))?;
             snapshot
         })?;

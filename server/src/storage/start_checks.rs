@@ -15,7 +15,8 @@ use crate::{
 
 /// Rejects a directory with data that the operator intends to serve but startup would ignore.
 pub(crate) fn check_kind(data_dir: &Path) -> Result<(), StorageError> {
-    let (has, path) = (|name| data_dir.join(name).is_dir(), data_dir.to_owned());
+    let has = |name| data_dir.join(name).is_dir();
+    let path = data_dir.to_owned();
     match (has(CHECKPOINTS), has(OF_ETCD), has(restore::UNFINISHED)) {
         (false, true, _) => Err(StorageError::OfEtcd { path }),
         (false, _, true) => Err(StorageError::RestoreUnfinished { path }),
@@ -94,7 +95,8 @@ pub(crate) fn check_not_replaced(data_dir: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
     let reason = fs::read_to_string(&marker).map_err(failed(&marker))?;
-    let (reason, marker) = (reason.trim(), marker.display());
+    let reason = reason.trim();
+    let marker = marker.display();
     let advice = format!("If that cluster is obsolete, stop its members and delete {marker}");
     Err(rejected(data_dir, format!("{reason}. {advice}")))
 }

@@ -71,7 +71,8 @@ fn role(first: &Contender) -> String {
 
 /// Says what remains of the lock's minimum hold, if it has one.
 pub(crate) fn minimum_hold_message(lock: &LockInfo) -> Option<String> {
-    let (name, left) = (&lock.name, duration::show(lock.at_least_left_ms?));
+    let name = &lock.name;
+    let left = duration::show(lock.at_least_left_ms?);
     Some(format!(
         "`{name}` has a minimum hold (--at-least) that ends in {left}"
     ))

@@ -92,7 +92,8 @@ fn tip(command: &Command, args: &[OsString], at: usize) -> Option<String> {
         Cli::try_parse_from(words).err()
     };
     let before = args[..at].last()?;
-    let (flag, word) = (before.display(), args[at].display());
+    let flag = before.display();
+    let word = args[at].display();
     if before.as_bytes().starts_with(b"--") {
         let value = format!("{flag}={word}");
         let error = attempt(at - 1, value.as_ref());

@@ -47,7 +47,8 @@ struct Translated {
 fn translate(args: &[OsString]) -> Translated {
     let mut root = Cli::command();
     root.build();
-    let (mut command, mut subcommand_at) = (&root, None);
+    let mut command = &root;
+    let mut subcommand_at = None;
     let mut rest = args.iter().cloned();
     let mut words = Vec::from_iter(rest.next());
     while let Some(word) = rest.next() {

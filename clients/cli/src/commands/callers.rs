@@ -54,7 +54,8 @@ async fn query_members(client: &Client) -> Result<Vec<Callers>, Failure> {
         .filter_map(|it| it.status.ok())
         .flat_map(|it| it.members);
     let members = BTreeMap::from_iter(members.map(|it| (it.id, it.name)));
-    let (mut reports, mut failure) = (BTreeMap::new(), None);
+    let mut reports = BTreeMap::new();
+    let mut failure = None;
     for (_, result) in client.callers().await {
         match result {
             Ok(mut report) => {

@@ -165,7 +165,8 @@ fn usage_error(error: conclave_tls::Error) -> Failure {
 }
 
 fn advice(files: &Certificates, hosts: &[String]) -> String {
-    let (ca, client) = (files.authority.display(), &files.client);
+    let ca = files.authority.display();
+    let client = &files.client;
     let all = files.server.hosts().join(", ");
     let flags = files
         .flags()

@@ -128,7 +128,8 @@ fn last_entry(log: &log::Recovered, checkpoints: &[Checkpoint]) -> (u64, u64) {
 
 fn log_rows(log: &log::Inspection, checkpoints: &[Checkpoint]) -> Vec<Row> {
     let recovered = &log.recovered;
-    let (identity, hard_state) = (&recovered.identity, &recovered.hard_state);
+    let identity = &recovered.identity;
+    let hard_state = &recovered.hard_state;
     let identity = format!(
         "cluster {}, member {}, incarnation {}",
         hex(identity.cluster),

@@ -67,10 +67,8 @@ async fn gather(client: &Client, probes: &[Readiness]) -> Vec<Evidence> {
 fn leader_in(status: &StatusResponse) -> Option<String> {
     let header = status.header?;
     let leader = status.members.iter().find(|it| it.id == header.leader_id)?;
-    let (ids, urls) = (
-        (header.cluster_id, header.term, leader.id),
-        &leader.client_urls,
-    );
+    let ids = (header.cluster_id, header.term, leader.id);
+    let urls = &leader.client_urls;
     (!urls.is_empty()).then(|| format!("{ids:?} {} {urls:?}", leader.name))
 }
 

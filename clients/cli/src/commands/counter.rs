@@ -261,7 +261,8 @@ async fn wait(args: WaitArgs, global: &Global) -> Result<u8, Failure> {
             }
             Err(failure) if failure.code == UNREACHABLE && has_begun && !is_over => {}
             Ok(Ended::Done(Err(Error::WaitTimedOut))) => {
-                let (name, at_least) = (output::plain(name), args.at_least);
+                let name = output::plain(name);
+                let at_least = args.at_least;
                 let late = format!("timed out waiting for `{name}` to reach {at_least}");
                 return Err(Failure::new(TIMED_OUT, late));
             }

@@ -208,7 +208,8 @@ fn show(observed: &Observed, format: Format) -> Result<(), Failure> {
 }
 
 fn line(leader: &Leader) -> String {
-    let (value, session) = (output::shown(&leader.value), session_hex(leader.session_id));
+    let value = output::shown(&leader.value);
+    let session = session_hex(leader.session_id);
     format!("term {}  session {session}  {value}", leader.term)
 }
 

@@ -89,10 +89,8 @@ pub(crate) async fn run(args: GatewayArgs, global: Global) -> Result<u8, Failure
             ));
         }
     }
-    let (mut terminated, mut interrupted) = (
-        signal(SignalKind::terminate())?,
-        signal(SignalKind::interrupt())?,
-    );
+    let mut terminated = signal(SignalKind::terminate())?;
+    let mut interrupted = signal(SignalKind::interrupt())?;
     let addresses = Vec::from_iter(targets.iter().map(|it| &*it.address)).join(", ");
     output::report_line(&format!("forwarding connections from {own} to {addresses}"));
     supervisor::notify(supervisor::READY);

@@ -175,7 +175,8 @@ fn described(cycle: &Deadlock) -> String {
     let mut text = "\ndeadlock:\n".to_owned();
     for wait in &cycle.waits {
         if let (Some(waiter), Some(blocker)) = (&wait.waiter, &wait.blocker) {
-            let (lock, token) = (&wait.lock, blocker.token);
+            let lock = &wait.lock;
+            let token = blocker.token;
             let (waiter, blocker) = (party(waiter), party(blocker));
             let line = format!("{waiter} waits for `{lock}` behind {blocker}, token {token}");
             writeln!(text, "  {}", output::plain(&line)).expect("writing to a String cannot fail");

@@ -277,7 +277,8 @@ pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
 /// Starts the server. On first start, joins or discovers the cluster if configured. Returns
 /// `None` if a signal ended the wait for the other members.
 fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, Failure> {
-    let (extra, srv) = (extra_options(&args), args.srv.clone());
+    let extra = extra_options(&args);
+    let srv = args.srv.clone();
     let discovery = args.discovery.clone();
     let retry = Retry(args.exit_to_retry);
     let cluster = Global {
@@ -286,7 +287,8 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
     };
     let mut options = Options::from(args);
     let is_first = storage::is_new(&options.data_dir()) && !options.force_new_cluster;
-    let (mut added, mut shutdown) = (None, Shutdown::on_signals());
+    let mut added = None;
+    let mut shutdown = Shutdown::on_signals();
     let discovers = is_first && cluster.endpoints.is_empty() && discovery.is_given();
     if !discovers {
         discovery.log_unused();

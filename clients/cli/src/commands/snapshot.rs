@@ -284,7 +284,8 @@ async fn download(
         failure
     };
     let mut download = download.map_err(with_hint)?;
-    let (received, mut progress) = (Arc::new(AtomicU64::new(0)), None);
+    let received = Arc::new(AtomicU64::new(0));
+    let mut progress = None;
     let mut next = download.next().await.map_err(with_hint)?;
     while let Some(piece) = next {
         let bytes = piece.len() as u64;
@@ -326,12 +327,14 @@ fn status(source: &Source, format: Format) -> Result<(), Failure> {
 }
 
 fn list(directory: &Path, format: Format) -> Result<(), Failure> {
-    let (mut rows, mut entries) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut entries = Vec::new();
     let mut has_backup = false;
     let store = Store::of(directory).map_err(about(&named(directory)))?;
     let listed = store.list(directory, &|name| name.ends_with(SUFFIX));
     for entry in listed.map_err(about(&named(directory)))? {
-        let (file, bytes) = (entry.name, entry.bytes);
+        let file = entry.name;
+        let bytes = entry.bytes;
         let opened = store.snapshot(&directory.join(&file), Arc::default());
         let verified = opened.as_ref().ok().filter(|it| it.is_verified());
         // A copy of etcd's `member/snap/db` has no hash, but can be restored.

@@ -132,7 +132,8 @@ fn unfinished_upgrade(status: &StatusResponse) -> Option<String> {
             "" => "an unknown version",
             version => version,
         };
-        let (name, max) = (&member.name, member.apply_version_max);
+        let name = &member.name;
+        let max = member.apply_version_max;
         output::plain(&format!("{name} runs {version} and accepts {max}"))
     };
     let mut members: Vec<_> = started.map(describe).collect();

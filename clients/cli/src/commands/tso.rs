@@ -94,7 +94,8 @@ enum TsoCommand {
 }
 
 pub(crate) async fn run(args: TsoArgs, global: Global) -> Result<u8, Failure> {
-    let (client, format) = (&connect(&global)?, global.output);
+    let client = &connect(&global)?;
+    let format = global.output;
     match args.command {
         None => get(client, args.number, format).await,
         Some(TsoCommand::AcceptClock) => accept_clock(client, format).await,
@@ -125,7 +126,8 @@ async fn get(client: &Client, count: u32, format: Format) -> Result<(), Failure>
 
 async fn accept_clock(client: &Client, format: Format) -> Result<(), Failure> {
     let accepted = client.accept_clocks_response().await?;
-    let (date_ms, ahead_ms) = (accepted.date_ms, accepted.timestamps_ahead_ms);
+    let date_ms = accepted.date_ms;
+    let ahead_ms = accepted.timestamps_ahead_ms;
     let value = json!({ "date_ms": date_ms, "timestamps_ahead_ms": ahead_ms });
     let now = date::show(date_ms);
     let text = format!("the cluster's wall-clock time is now {now}");

@@ -81,7 +81,8 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
             output::json(&json!({ "lock": args.name, "released": contender(&released) }))?;
         }
         Format::Table if released.key.ends_with(b"/~at-least") => {
-            let (name, token) = (output::plain(&args.name), released.token);
+            let name = output::plain(&args.name);
+            let token = released.token;
             output::text(&format!(
                 "ended the minimum hold of `{name}`, token {token}\n"
             ))?;
@@ -112,7 +113,8 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
 /// The holder with this token, or the only one. `None` if the list does not have the token.
 fn listed_holder(lock: &LockInfo, token: Option<u64>) -> Result<Option<&Contender>, Failure> {
     if token.is_none() && lock.other_holders_total != 0 {
-        let (name, holders) = (output::plain(&lock.name), lock.other_holders_total + 1);
+        let name = output::plain(&lock.name);
+        let holders = lock.other_holders_total + 1;
         let text = format!(
             "`{name}` has {holders} holders: choose one with --token; `conclave locks` lists them"
         );
@@ -127,7 +129,8 @@ fn delayed(lock: &LockInfo, delay_left_ms: u64) -> Failure {
         Some(left_ms) if left_ms >= delay_left_ms => ("minimum hold", left_ms),
         _ => ("lock-delay", delay_left_ms),
     };
-    let (name, left) = (&lock.name, duration::show(left_ms));
+    let name = &lock.name;
+    let left = duration::show(left_ms);
     let text =
         format!("`{name}` is not held: its {cause} ends in {left}; --skip-delay ends it now");
     Failure::new(GENERAL, text)

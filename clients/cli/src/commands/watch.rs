@@ -74,7 +74,8 @@ async fn serve(
             return Ok(code);
         }
         if code != 0 {
-            let (kind, key) = (show::kind(&event), output::shown(&event.kv.key));
+            let kind = show::kind(&event);
+            let key = output::shown(&event.kv.key);
             output::report_line(&format!("exit code {code} for the {kind} of `{key}`"));
         }
         left -= 1;

@@ -54,7 +54,8 @@ pub(crate) fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
 
 /// Creates a client from the global flags.
 pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
-    let (mut client, access) = (builder(global)?, &global.access);
+    let mut client = builder(global)?;
+    let access = &global.access;
     let token = access.auth_jwt_token.as_deref().map(str::trim);
     if let Some(token) = token.filter(|it| !it.is_empty()) {
         client = client.token(token)?;

@@ -27,7 +27,8 @@ impl Progress {
                 }
                 return;
             }
-            let (began, mut width) = (Instant::now(), 0);
+            let began = Instant::now();
+            let mut width = 0;
             while waits(REDRAW_EVERY) {
                 let line = format!("{} ({} s)", describe(), began.elapsed().as_secs());
                 width = line.len().max(width);

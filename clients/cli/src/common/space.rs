@@ -10,7 +10,8 @@ pub(crate) fn describe(notice: &SpaceNotice) -> String {
 
 /// The text for [`Error::QueueFull`]. That does not carry its cause, so this asks the server.
 pub(crate) async fn why_full(queue: &str, session: &Session) -> String {
-    let (notices, queue) = (session.space_notices().await, output::plain(queue));
+    let notices = session.space_notices().await;
+    let queue = output::plain(queue);
     let why = match notices.first().map(|it| (&*it.kind, describe(it))) {
         None | Some(("upgrade" | "history", _)) => return Error::QueueFull { queue }.to_string(),
         Some(("large_queues" | "large_jobs", why)) => {

@@ -112,7 +112,8 @@ impl Client {
     /// ```
     pub async fn history(&self, query: HistoryQuery, limit: usize) -> Result<History, Error> {
         let mut request = self.in_namespace(query.0)?;
-        let (mut history, mut left) = (History::default(), limit.max(1));
+        let mut history = History::default();
+        let mut left = limit.max(1);
         loop {
             request.limit = u32::try_from(left).unwrap_or(0);
             let page = self.history_page(&request).await?;

@@ -37,7 +37,8 @@ impl Kv {
         revision: Option<i64>,
     ) -> Result<Export, ConfigError> {
         let prefix = prefix.into();
-        let (mut entries, mut leased) = (Entries::new(), 0);
+        let mut entries = Entries::new();
+        let mut leased = 0;
         let add = |kv: KeyValue| {
             if is_transient(&kv) {
                 leased += 1;

@@ -93,7 +93,8 @@ impl Kv {
             deletions: VecDeque::new(),
             window: FIRST_WINDOW,
         };
-        let (mut events, mut at) = (Vec::new(), revision);
+        let mut events = Vec::new();
+        let mut at = revision;
         let end = loop {
             if at <= EMPTY_REVISION {
                 break HistoryEnd::Complete;

@@ -143,7 +143,8 @@ impl Plan {
     /// [`ConfigError::TooLarge`] and [`ConfigError::TooManyOperations`] at the servers' limits.
     /// A plan in steps fails with [`ConfigError::Incomplete`] once a step was made.
     pub async fn apply(self) -> Result<Changes, ConfigError> {
-        let (mut changes, mut changed) = (self.changes, 0);
+        let mut changes = self.changes;
+        let mut changed = 0;
         if changes.is_empty() {
             return Ok(changes);
         }
@@ -187,7 +188,9 @@ impl Changes {
 impl Target {
     /// Reads the range and computes the transaction that gives it the desired state.
     pub(super) async fn plan(self, kv: &Kv) -> Result<Plan, ConfigError> {
-        let (mut changes, mut current, mut count) = (Changes::default(), BTreeMap::new(), 0);
+        let mut changes = Changes::default();
+        let mut current = BTreeMap::new();
+        let mut count = 0;
         let sort = |found: KeyValue| {
             count += 1;
             match self.others {
@@ -298,16 +301,19 @@ impl Target {
 fn steps(writes: Vec<Write>, revision: i64) -> Vec<(Txn, usize)> {
     let size = |write: &Write| 2 * write.key.len() + write.value_bytes;
     let unwritten = |write: &Write| Compare::mod_revision(&write.key).is_below(revision + 1);
-    let (mut writes, mut steps) = (writes.into_iter().peekable(), Vec::new());
+    let mut writes = writes.into_iter().peekable();
+    let mut steps = Vec::new();
     while let Some(first) = writes.next() {
-        let (mut bytes, mut step) = (size(&first), vec![first]);
+        let mut bytes = size(&first);
+        let mut step = vec![first];
         while step.len() < LIST_MAX
             && let Some(next) = writes.next_if(|next| bytes + size(next) <= STEP_BYTES_MAX)
         {
             bytes += size(&next);
             step.push(next);
         }
-        let (txn, keys) = (Txn::when(step.iter().map(unwritten)), step.len());
+        let txn = Txn::when(step.iter().map(unwritten));
+        let keys = step.len();
         steps.push((txn.then(step.into_iter().map(|write| write.op)), keys));
     }
     steps

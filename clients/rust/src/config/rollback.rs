@@ -86,7 +86,8 @@ impl Kv {
     /// unreadable. For a single key, [`ConfigError::NotFound`], [`ConfigError::Leased`] and
     /// [`ConfigError::WasLeased`]; for a prefix, [`ConfigError::TooManyChanges`].
     pub async fn plan_rollback(&self, rollback: &Rollback) -> Result<Plan, ConfigError> {
-        let (range, revision) = (&rollback.range, rollback.revision);
+        let range = &rollback.range;
+        let revision = rollback.revision;
         let is_single = rollback.is_single();
         let mut target = Target {
             range: range.clone(),

@@ -63,7 +63,8 @@ pub(super) async fn no_such_revision(kv: &Kv, key: &Bytes, revision: i64) -> Con
 /// may claim that the watch is current first. So this searches with reads.
 pub(super) async fn oldest_revision(kv: &Kv, key: &Bytes, compacted: i64) -> Result<i64, Error> {
     let read = |revision| kv.get(Get::new(key).at_revision(revision).count_only());
-    let (mut compacted, mut readable) = (compacted, read(0).await?.revision);
+    let mut compacted = compacted;
+    let mut readable = read(0).await?.revision;
     while readable - compacted > 1 {
         let middle = compacted.midpoint(readable);
         match read(middle).await {

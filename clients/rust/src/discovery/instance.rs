@@ -93,7 +93,8 @@ impl NewInstance {
 
     /// The value of the key. `Op` 0 means "add".
     pub(super) fn encode(&self) -> Bytes {
-        let (address, metadata) = (Value::from(&self.address[..]), &self.metadata);
+        let address = Value::from(&self.address[..]);
+        let metadata = &self.metadata;
         format!(r#"{{"Op":0,"Addr":{address},"Metadata":{metadata}}}"#).into()
     }
 }

@@ -122,7 +122,8 @@ impl Manager {
             link.fail(format!("invalid endpoint: {error}"));
         });
         let probes = endpoint.ok().map(|endpoint| {
-            let (link, pool) = (Arc::clone(&link), self.pool.clone());
+            let link = Arc::clone(&link);
+            let pool = self.pool.clone();
             let on_up = move || pool.send_modify(Pool::refresh);
             tokio::spawn(async move { link.maintain(endpoint, on_up).await })
         });

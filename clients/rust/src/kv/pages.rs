@@ -24,7 +24,8 @@ pub(crate) async fn read_pages(
     revision: &mut Option<i64>,
     mut each: impl FnMut(KeyValue),
 ) -> Result<i64, Error> {
-    let (mut rest, mut limit) = (range.clone(), FIRST_PAGE_KEYS);
+    let mut rest = range.clone();
+    let mut limit = FIRST_PAGE_KEYS;
     loop {
         let get = Get::new(rest.clone()).at_revision(revision.unwrap_or(0));
         let page = match kv.get(get.limit(limit as i64)).await {

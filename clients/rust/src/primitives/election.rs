@@ -347,7 +347,8 @@ where
     loop {
         let leadership = Arc::new(campaign.clone().await?);
         // The function may panic before it returns its future.
-        let (call, shared) = (&mut active, Arc::clone(&leadership));
+        let call = &mut active;
+        let shared = Arc::clone(&leadership);
         let mut active = pin!(AssertUnwindSafe(async move { call(shared).await }).catch_unwind());
         tokio::select! {
             biased;

@@ -214,7 +214,8 @@ impl Slots {
     /// `NO_SUCCESSOR` if no other instance could take the slots, or `TRANSFER_FAILED` if the value
     /// is resumed meanwhile.
     pub async fn drain(&self, value: impl Into<Bytes>) -> Result<(), Error> {
-        let (client, request) = (&self.client, self.drain_request(value.into(), false));
+        let client = &self.client;
+        let request = self.drain_request(value.into(), false);
         let drained = client.await_handover(&self.name, request, Duration::ZERO, true);
         Box::pin(drained).await.map(drop)
     }

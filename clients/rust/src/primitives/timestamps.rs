@@ -141,7 +141,9 @@ impl Timestamps {
     /// Sends a batch for the waiting tasks.
     fn start(self: &Arc<Self>, state: &mut State, transport: &Arc<Transport>) {
         state.in_flight += 1;
-        let (timestamps, shared, waiters) = (Arc::clone(self), Arc::clone(transport), state.next());
+        let timestamps = Arc::clone(self);
+        let shared = Arc::clone(transport);
+        let waiters = state.next();
         transport
             .runtime()
             .spawn(async move { timestamps.serve(&shared, waiters).await });

@@ -74,7 +74,8 @@ impl Client {
         is_idempotent: bool,
     ) -> Result<C::Response, Error> {
         let limit = Some(expected.saturating_add(OVERRUN_MAX));
-        let (mut backoff, mut failing_since) = (Backoff::default(), Instant::now());
+        let mut backoff = Backoff::default();
+        let mut failing_since = Instant::now();
         let mut may_have_applied = false;
         loop {
             let sent = Instant::now();
@@ -124,7 +125,8 @@ impl Transfer {
     }
 
     async fn run(self) -> Result<Leader, Error> {
-        let (client, name) = (&self.client, self.name?);
+        let client = &self.client;
+        let name = self.name?;
         let request = TransferRequest {
             name: client.namespace.name(&name),
             // With the term, a retry cannot depose the successor.

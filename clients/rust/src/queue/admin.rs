@@ -372,7 +372,8 @@ impl QueueAdmin {
         how: v1::RescheduleJobsRequest,
     ) -> Result<Vec<u64>, Error> {
         // Oldest first, so that no job of a group starts before an earlier one is back.
-        let (mut numbers, mut rescheduled) = (numbers.to_vec(), Vec::new());
+        let mut numbers = numbers.to_vec();
+        let mut rescheduled = Vec::new();
         numbers.sort_unstable();
         for numbers in numbers.chunks(JOBS_MAX) {
             let request = v1::RescheduleJobsRequest {

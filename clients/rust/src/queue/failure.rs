@@ -17,7 +17,8 @@ pub(crate) fn describe(error: &(impl Display + 'static)) -> String {
         return with_causes(error, "");
     }
     // `anyhow` and `eyre` print their causes in the alternate form.
-    let (plain, whole) = (error.to_string(), format!("{error:#}"));
+    let plain = error.to_string();
+    let whole = format!("{error:#}");
     if whole != plain && whole.starts_with(&plain) {
         shortened(whole, ERROR_BYTES_MAX)
     } else {

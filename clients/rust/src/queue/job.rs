@@ -185,7 +185,9 @@ impl Deref for Claim {
 
 impl Claim {
     pub(crate) fn new(queue: Queue, taken: v1::TakenJob) -> Claim {
-        let (core, number, token) = (queue.session.core(), taken.number, taken.token);
+        let core = queue.session.core();
+        let number = taken.number;
+        let token = taken.token;
         let tracked = core.claims.track(JobClaim { number, token });
         let job = Job {
             session: AssertUnwindSafe(Arc::clone(core)),

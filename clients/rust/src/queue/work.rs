@@ -471,7 +471,8 @@ async fn report(claim: Claim, next: Next, phases: watch::Receiver<Phase>) -> Res
         Verdict::Done(result) => complete(claim, result, jobs, phases).await,
         Verdict::Snoozed(delay) => unless_lost(claim.snooze(delay).await),
         Verdict::Buried(error) => {
-            let (job, queue) = (claim.number(), claim.queue());
+            let job = claim.number();
+            let queue = claim.queue();
             tracing::warn!(job, queue, error, "the job failed permanently");
             unless_lost(claim.bury(error).await)
         }
@@ -479,7 +480,9 @@ async fn report(claim: Claim, next: Next, phases: watch::Receiver<Phase>) -> Res
 }
 
 async fn fail(claim: Claim, error: String) -> Result<(), Error> {
-    let (job, queue, attempt) = (claim.number(), claim.queue(), claim.attempt());
+    let job = claim.number();
+    let queue = claim.queue();
+    let attempt = claim.attempt();
     tracing::warn!(job, queue, attempt, error, "the job failed");
     unless_lost(claim.nack(error).await)
 }
@@ -494,7 +497,8 @@ async fn outlived(
     if let ClaimEnd::SessionLost(reason) = end {
         return Err(Error::SessionLost(reason));
     }
-    let (job, session) = (claim.number(), claim.session());
+    let job = claim.number();
+    let session = claim.session();
     tracing::warn!(job, %end, "stopped the job");
     claim.end();
     tokio::select! {

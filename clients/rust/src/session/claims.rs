@@ -72,7 +72,8 @@ impl Claims {
 
     /// Handles the event that a claim has ended.
     pub(crate) fn ended(&self, claim: SessionClaim, reason: Reason) {
-        let (mut known, key) = (self.known(), (claim.token, claim.number));
+        let mut known = self.known();
+        let key = (claim.token, claim.number);
         if known.live.contains_key(&key) {
             return known.end(key, reason);
         }

@@ -116,7 +116,8 @@ impl Drop for PendingWait {
         if self.is_over {
             return;
         }
-        let (core, request) = (Arc::clone(&self.core), self.request);
+        let core = Arc::clone(&self.core);
+        let request = self.request;
         let runtime = core.transport().runtime().clone();
         runtime.spawn(async move {
             let attempt = || withdraw(&core, request);

@@ -109,7 +109,8 @@ impl Window {
             first = line.turn.as_ref().expect("only `drop` takes it").lock() => first,
             () = &mut expired => return Err(Error::WaitTimedOut),
         };
-        let (mut common, mut spare) = (pin!(room(&self.common)), pin!(room(&self.spare)));
+        let mut common = pin!(room(&self.common));
+        let mut spare = pin!(room(&self.spare));
         let mut pause = Duration::ZERO;
         let (_room, is_spare) = loop {
             tokio::select! {

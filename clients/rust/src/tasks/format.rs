@@ -56,7 +56,8 @@ impl Call {
             }
         };
         let args = serde_ignored::Deserializer::new(Value::Object(self.args), &mut note);
-        let (args, task) = (serde_path_to_error::deserialize(args), self.task);
+        let args = serde_path_to_error::deserialize(args);
+        let task = self.task;
         match unknown {
             Some(name) => Err(format!("task {task:?}: unknown argument {name:?}")),
             None => args.map_err(|error| format!("task {task:?}: bad arguments: {error}")),

@@ -55,8 +55,10 @@ where
     E: fmt::Display + Send + 'static,
 {
     let session = client.session(SessionOptions::default()).await?;
-    let (source, admin) = (session.queue(queue), client.queues().with_short_bodies(1));
-    let (mut drained, mut attempts) = (Drained::default(), 0);
+    let source = session.queue(queue);
+    let admin = client.queues().with_short_bodies(1);
+    let mut drained = Drained::default();
+    let mut attempts = 0;
     let mut clock = Clock::default();
     while let Some(claim) = next_claim(&source, &admin, queue, &mut clock).await? {
         attempts += 1;
@@ -64,7 +66,8 @@ where
             attempts <= ATTEMPTS_MAX,
             "`{queue}` still has jobs after {ATTEMPTS_MAX} attempts: there are too many, or one always snoozes or enqueues another"
         );
-        let (number, attempt) = (claim.number(), claim.attempt());
+        let number = claim.number();
+        let attempt = claim.attempt();
         clock.postponed_at.remove(&number);
         run_one(claim, &work).await?;
         match admin

@@ -102,9 +102,12 @@ impl Connections {
                 ping_interval,
                 ..timeouts
             };
-            let (address, tls) = (address.to_owned(), security.tls.clone());
-            let (contact, runtime) = (Contact::new(&address), runtime.clone());
-            let (shared, resolver) = (contact.clone(), Resolver::default());
+            let address = address.to_owned();
+            let tls = security.tls.clone();
+            let contact = Contact::new(&address);
+            let runtime = runtime.clone();
+            let shared = contact.clone();
+            let resolver = Resolver::default();
             let dial = move || {
                 let _within = runtime.enter();
                 connect(
@@ -188,7 +191,9 @@ fn connect(
     dial.enforce_http(false);
     dial.set_nodelay(true);
     let connect = move |url: Uri| {
-        let (mut dial, tls, contact) = (dial.clone(), tls.clone(), contact.clone());
+        let mut dial = dial.clone();
+        let tls = tls.clone();
+        let contact = contact.clone();
         let connecting = async move {
             let host = url.host().unwrap_or_default().to_owned();
             let host = host.trim_start_matches('[').trim_end_matches(']');

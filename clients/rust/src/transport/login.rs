@@ -110,8 +110,10 @@ impl Login {
             return Ok(known);
         }
         let failed = |text| Err(Status::unavailable(text));
-        let (mut token, mut rejection) = (self.token.subscribe(), self.rejection.subscribe());
-        let (login, since) = (Arc::clone(&self), rejection.clone());
+        let mut token = self.token.subscribe();
+        let mut rejection = self.rejection.subscribe();
+        let login = Arc::clone(&self);
+        let since = rejection.clone();
         let login = tokio::spawn(async move { login.log_in(server, since).await });
         let ended = tokio::select! {
             _ = token.wait_for(|token| *token != Token::Unknown) => return Ok(self.known()),

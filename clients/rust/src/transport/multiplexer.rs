@@ -277,7 +277,8 @@ impl Calls {
                 state.end();
             }
             if !state.has_ended {
-                let (line, tag) = (Arc::clone(line), state.begin(request, sender));
+                let line = Arc::clone(line);
+                let tag = state.begin(request, sender);
                 return Caller { line, tag };
             }
         }

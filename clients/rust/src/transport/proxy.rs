@@ -18,7 +18,8 @@ const REJECTED_HEADER: &str = "conclave-proxy-rejected";
 
 /// The status that replaces such a response. It names the server.
 pub(super) fn status_of<B>(response: &Response<B>, server: &Contact) -> Option<Status> {
-    let (code, headers) = (response.status(), response.headers());
+    let code = response.status();
+    let headers = response.headers();
     if let Some(status) = Status::from_header_map(headers) {
         let is_unknown =
             status.message().is_empty() || status.message().starts_with("unknown service");

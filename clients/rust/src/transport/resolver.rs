@@ -43,7 +43,8 @@ impl Service<Name> for Resolver {
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let (this, lookup) = (self.clone(), GaiResolver::new().call(name));
+        let this = self.clone();
+        let lookup = GaiResolver::new().call(name);
         Box::pin(async move { Ok(this.rotate(lookup.await?.collect())) })
     }
 }

@@ -80,7 +80,8 @@ impl Run<'_, '_> {
 
     fn range(&self, range: Range) -> Found {
         let mut selection = Selection::new(&range).expect("the sort order was validated");
-        let (filter, limit) = (selection.filter(), selection.wanted());
+        let filter = selection.filter();
+        let limit = selection.wanted();
         let keys = KeyRange::new(range.key, range.end);
         let mut piece = Piece::default();
         let mut add = |record: &Record| piece.add(record, &filter, limit);
@@ -140,7 +141,8 @@ pub(super) fn run_delete(
             Vec::new()
         },
     };
-    let (DeleteRange { key, end, .. }, count) = (delete, deleted.len());
+    let DeleteRange { key, end, .. } = delete;
+    let count = deleted.len();
     if count > 0 {
         let range = DeletedRange { key, end, count };
         overlay.deleted_ranges.push(range);

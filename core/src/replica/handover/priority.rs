@@ -246,7 +246,8 @@ impl Priorities {
     }
 
     fn is_fit_to_lead<M: Machine>(&self, base: &Base<M>) -> bool {
-        let (own, now_us) = (base.config.node, base.now.boot_us);
+        let own = base.config.node;
+        let now_us = base.now.boot_us;
         now_us >= self.abstains_until_us
             && base.roster().is_voter(own)
             && base

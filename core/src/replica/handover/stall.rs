@@ -83,7 +83,8 @@ impl Stalls {
         leadership: Option<&Leadership>,
         payloads: &Payloads,
     ) -> Option<NodeId> {
-        let (applied, patience_us) = (base.state.applied(), ELECTIONS_STALLED * base.election_us());
+        let applied = base.state.applied();
+        let patience_us = ELECTIONS_STALLED * base.election_us();
         let is_due = base.consensus.has_state() && applied < base.consensus.committed();
         let waited_us = self
             .applying

@@ -70,7 +70,8 @@ impl<M: Machine> Leader<'_, M> {
     /// Keeps commands in the batch while this leader may not propose. If that takes long, rejects
     /// them before the followers give up, so that their clients know the outcome.
     pub(super) fn hold(&mut self, arrived: Vec<Command>) {
-        let (batching, now_us) = (&mut self.own.batching, self.base.now.boot_us);
+        let batching = &mut self.own.batching;
+        let now_us = self.base.now.boot_us;
         batching.commands.extend(arrived);
         if batching.is_empty() {
             return;
@@ -87,7 +88,8 @@ impl<M: Machine> Leader<'_, M> {
     pub(super) fn batched(&mut self, arrived: Vec<Command>) -> Vec<Command> {
         // Asking decodes a command, so do not if the answer cannot matter.
         let is_urgent = self.own.batching.is_urgent || !arrived.iter().all(|it| self.can_wait(it));
-        let (batching, now_us) = (&mut self.own.batching, self.base.now.boot_us);
+        let batching = &mut self.own.batching;
+        let now_us = self.base.now.boot_us;
         batching.commands.extend(arrived);
         if batching.commands.is_empty() {
             return Vec::new();
@@ -111,7 +113,8 @@ impl<M: Machine> Leader<'_, M> {
         let Some(command::Body::Machine(body)) = &command.body else {
             return false;
         };
-        let (state, decoded) = (&self.base.state, M::decode(body.clone()));
+        let state = &self.base.state;
+        let decoded = M::decode(body.clone());
         decoded.is_some_and(|command| state.machine().can_wait(state.view(), &command))
     }
 }

@@ -54,7 +54,8 @@ impl<M: Machine> Leader<'_, M> {
     /// Notifies followers of commits that their clients await, before applying those entries here.
     /// An idle leader notifies all, since they may have watchers.
     pub(crate) fn send_awaited_commits(&mut self) {
-        let (awaited, consensus) = (&mut self.own.commits.awaited, &mut self.base.consensus);
+        let awaited = &mut self.own.commits.awaited;
+        let consensus = &mut self.base.consensus;
         consensus.broadcast_commit_if_idle();
         let committed = consensus.committed();
         while let Some((entry, follower)) = awaited.front().copied()
@@ -78,7 +79,8 @@ impl<M: Machine> Leader<'_, M> {
     /// Whether to delay the next entry so that followers apply it concurrently. Otherwise they
     /// would start an election while the leader is blocked, and then block one after the other.
     pub(crate) fn delays_slow_entry(&mut self, next: Index) -> bool {
-        let (commits, now_us) = (&mut self.own.commits, self.base.now.boot_us);
+        let commits = &mut self.own.commits;
+        let now_us = self.base.now.boot_us;
         if commits.slow.front() != Some(&next) {
             return false;
         }
@@ -104,7 +106,8 @@ impl<M: Machine> Leader<'_, M> {
 
     /// Schedules a commit broadcast unless one is pending. Under load, appends make it unnecessary.
     pub(crate) fn schedule_commit_broadcast(&mut self) {
-        let (commits, consensus) = (&mut self.own.commits, &self.base.consensus);
+        let commits = &mut self.own.commits;
+        let consensus = &self.base.consensus;
         let is_unsent = |planned: &(Index, u64)| consensus.has_unsent_commit(planned.0);
         let due_us = self.base.now.boot_us + BROADCAST_COMMIT_WITHIN_US;
         let planned = commits.broadcast.filter(is_unsent);

@@ -123,7 +123,8 @@ impl Compactor {
 impl<M: Machine> Leader<'_, M> {
     /// Proposes a compaction if the retention policy requires one.
     pub(super) fn compact(&mut self) {
-        let (keyspace, now) = (self.base.state.keyspace(), self.base.clock.log_time());
+        let keyspace = self.base.state.keyspace();
+        let now = self.base.clock.log_time();
         if let Some(retention) = &self.base.config.retention
             && let Some(revision) = self.own.compactor.due(retention, keyspace, now)
         {
@@ -140,7 +141,8 @@ impl<M: Machine> Leader<'_, M> {
         if space::is_in_the_way(history, free, quota / limits::QUOTA_PARTS_FREE) {
             return self.drop_history(bytes.saturating_sub(quota), Vec::new());
         }
-        let (state, disks) = (&self.base.state, self.payloads.disks());
+        let state = &self.base.state;
+        let disks = self.payloads.disks();
         if free < 0 && history > space::locks_share(quota) / 4 {
             // Locks go on beyond the quota, and their history must not grow for ever.
             self.drop_history(0, Vec::new());
@@ -153,7 +155,8 @@ impl<M: Machine> Leader<'_, M> {
     /// Drops some history, at least `excess` bytes, for the disks of these members or else for the
     /// quota. Returns whether a compaction is under way.
     fn drop_history(&mut self, excess: u64, members: Vec<NodeId>) -> bool {
-        let (state, compactor) = (&self.base.state, &mut self.own.compactor);
+        let state = &self.base.state;
+        let compactor = &mut self.own.compactor;
         let keyspace = state.keyspace();
         if compactor.entry > state.applied() || keyspace.has_superseded() {
             return true;

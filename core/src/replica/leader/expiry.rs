@@ -61,7 +61,8 @@ impl<M: Machine> Leader<'_, M> {
 
     /// The sessions for the next entry, if one may be proposed now.
     fn take_expired(&mut self) -> Vec<SessionId> {
-        let (expiry, state) = (&mut self.own.expiry, &self.base.state);
+        let expiry = &mut self.own.expiry;
+        let state = &self.base.state;
         let now_us = self.base.now.boot_us;
         let is_paused = expiry.resumes_us.is_some_and(|it| now_us < it);
         let is_idle = !is_paused && expiry.entry <= state.applied();

@@ -89,7 +89,8 @@ impl<M: Machine> Leader<'_, M> {
 
     fn decide(&self, asked: &ChangeMembers, caller: &Caller) -> Result<Roster, Refusal> {
         let base = &*self.base;
-        let (node, change) = (NodeId(asked.node), asked.change.as_ref());
+        let node = NodeId(asked.node);
+        let change = asked.change.as_ref();
         let change = change.ok_or(Refusal::NotFound)?;
         if !base.consensus.may_change_members() {
             return Err(Refusal::Busy);
@@ -159,7 +160,8 @@ impl<M: Machine> Leader<'_, M> {
 
     /// Promotes a staging member to voter once it has caught up.
     pub(crate) fn promote_staging(&mut self) {
-        let (base, followers) = (&*self.base, &mut self.own.followers);
+        let base = &*self.base;
+        let followers = &mut self.own.followers;
         if followers.next_mark_us <= base.now.boot_us {
             followers.mark = base.consensus.committed();
             followers.next_mark_us = base.now.boot_us + base.election_us();

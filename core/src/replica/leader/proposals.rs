@@ -78,7 +78,8 @@ impl<M: Machine> Leader<'_, M> {
             self.reject(entry.commands);
             return false;
         }
-        let (index, committed) = (consensus.last_index(), consensus.committed());
+        let index = consensus.last_index();
+        let committed = consensus.committed();
         self.own
             .batching
             .proposed(index, entry.commands.len(), committed);
@@ -95,7 +96,8 @@ impl<M: Machine> Leader<'_, M> {
         self.base.clock.raise(self.base.state.system().log_time());
         let agreed_date_ms = wall_ms(self.base);
         let base = &*self.base;
-        let (version, quota_bytes) = (base.apply_version(), base.config.quota_bytes);
+        let version = base.apply_version();
+        let quota_bytes = base.config.quota_bytes;
         let since = |first: u32, value: u64| if version >= first { value } else { 0 };
         let (ceiling_bytes, queue_disk, marks) = space::stamp(base, self.payloads);
         Stamp {
@@ -145,7 +147,8 @@ impl<M: Machine> Leader<'_, M> {
     /// continues from the last entry's. So it does while a log may shrink with another checkpoint, which
     /// needs a new entry although clients' writes are rejected.
     pub(super) fn propose_due_timers(&mut self) {
-        let (state, now) = (&self.base.state, self.base.clock.log_time());
+        let state = &self.base.state;
+        let now = self.base.clock.log_time();
         let saved_by = state.system().log_time() + limits::LOG_TIME_SAVED_EVERY_MS;
         let is_due = state.next_due().is_some_and(|due| due.min(saved_by) <= now)
             || saved_by <= now && self.awaits_shorter_logs();
@@ -156,7 +159,8 @@ impl<M: Machine> Leader<'_, M> {
     }
 
     fn awaits_shorter_logs(&self) -> bool {
-        let (rates, need) = (self.payloads.rates(), self.base.state.need());
+        let rates = self.payloads.rates();
+        let need = self.base.state.need();
         let has_room = |mark| self.payloads.disks().headroom(mark, need).checkpoints >= 0;
         rates.jobs.is_exhausted && has_room(Mark::Ceiling)
             || rates.others.is_exhausted && has_room(Mark::Keys)

@@ -101,11 +101,13 @@ impl<M: Machine> Leader<'_, M> {
 
     /// Serves waiting requests while the rate limit allows it, and enough timestamps are reserved.
     pub(crate) fn issue_timestamps(&mut self) {
-        let (timestamps, base) = (&mut self.own.timestamps, &mut *self.base);
+        let timestamps = &mut self.own.timestamps;
+        let base = &mut *self.base;
         if timestamps.waiting.is_empty() {
             return;
         }
-        let (wall_ms, now_us) = (wall_ms(base), base.now.boot_us);
+        let wall_ms = wall_ms(base);
+        let now_us = base.now.boot_us;
         while let Some(oracle) = &mut timestamps.oracle
             && let Some(demand) = timestamps.waiting.front().copied()
             && demand.count <= timestamps.rate_limiter.allowance(now_us)

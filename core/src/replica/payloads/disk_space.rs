@@ -40,7 +40,8 @@ pub(super) struct DiskReports {
 impl DiskReports {
     fn summarize<M: Machine>(&mut self, base: &Base<M>) {
         let member = |(id, report): (NodeId, &DiskReport)| {
-            let (data, packs) = (report.data?, report.packs);
+            let data = report.data?;
+            let packs = report.packs;
             Some(Member {
                 id,
                 volumes: Volumes { data, packs },

@@ -23,7 +23,8 @@ pub(super) fn room<M: Machine>(
     let reserve_bytes = RESERVE_BYTES + 2 * base.state.bytes();
     let reserve = |it: Volume| reserve_bytes.min(it.total_bytes / RESERVE_MAX_DIVISOR);
     let is_full = |it: Volume| it.free_bytes < reserve(it) / 2;
-    let (live_bytes, packs) = (live_bytes(base), volumes.of_packs());
+    let live_bytes = live_bytes(base);
+    let packs = volumes.of_packs();
     let to_fetch = live_bytes - local.intake.held_bytes(live_bytes);
     let room = packs.free_bytes.saturating_sub(reserve(packs) + to_fetch);
     (

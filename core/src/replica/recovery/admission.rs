@@ -84,7 +84,8 @@ impl Recovery {
         let Some(admission) = &self.admission else {
             return;
         };
-        let (node, membership) = (base.config.node, base.roster());
+        let node = base.config.node;
+        let membership = base.roster();
         let is_own = |member: &Seat| member.incarnation == base.incarnation;
         let (is_admitted, peers): (_, Vec<_>) = if admission.is_founder {
             (admission.is_complete(), admission.unconfirmed().collect())

@@ -131,7 +131,8 @@ impl Recovery {
         base: &mut Base<M>,
         leadership: &Leadership,
     ) {
-        let (own, committed) = (base.config.node, base.consensus.committed());
+        let own = base.config.node;
+        let committed = base.consensus.committed();
         let patience_us = 2 * base.config.heartbeat_ms * 1_000;
         let is_stuck = leadership.term() != base.state.term()
             && base.consensus.has_committed_in_term()

@@ -117,7 +117,8 @@ impl Contenders {
         };
         let next = next?.clone();
         self.check_shareable(&next);
-        let (token, permits) = (next.waiter.revision, self.mode(&next).permits());
+        let token = next.waiter.revision;
+        let permits = self.mode(&next).permits();
         if permits != 0 {
             *self.permits.entry(lock.clone()).or_default() += u64::from(permits);
         }

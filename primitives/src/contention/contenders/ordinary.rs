@@ -192,7 +192,8 @@ impl RunTail {
     }
 
     fn insert(&mut self, at: usize, (revision, after_name): Short<'_>) {
-        let (encoded, bytes) = (self.edit(), HEADER_BYTES + after_name.len());
+        let encoded = self.edit();
+        let bytes = HEADER_BYTES + after_name.len();
         // So that a full run has no spare capacity.
         encoded.reserve_exact((encoded.len() + bytes).next_power_of_two() - encoded.len());
         encoded.push(after_name.len() as u8);

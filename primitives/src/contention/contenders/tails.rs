@@ -96,7 +96,8 @@ fn merge<'a>(
 impl FromIterator<(Ticket, ContenderKind)> for Tails {
     /// Fast if the tickets are sorted.
     fn from_iter<I: IntoIterator<Item = (Ticket, ContenderKind)>>(tickets: I) -> Self {
-        let (mut lock_keys, mut ordinary) = (Vec::new(), Ordinary::default());
+        let mut lock_keys = Vec::new();
+        let mut ordinary = Ordinary::default();
         for (ticket, kind) in tickets {
             if kind.is_lock_key() {
                 lock_keys.push((ticket, kind));

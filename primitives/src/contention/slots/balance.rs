@@ -45,7 +45,8 @@ impl<'a> Distribution<'a> {
     pub(super) fn of(pool: &'a Pool, known: &Known) -> Self {
         let mut all = Vec::from_iter(&pool.members);
         all.sort_by_key(|(_, it)| it.instance);
-        let (mut members, mut instances) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut instances = Vec::new();
         for same in all.chunk_by(|(_, one), (_, next)| {
             one.instance == next.instance && one.instance != 0 && !planted!(ShareBySession)
         }) {

@@ -89,7 +89,8 @@ pub(crate) fn drain(
     }: SlotsDrain,
 ) -> Result<Response, Error> {
     validate_name(&name)?;
-    let (name, id) = (name.as_bytes(), Role::Member.instance(&value));
+    let name = name.as_bytes();
+    let id = Role::Member.instance(&value);
     let known = contenders.instances.of(name);
     let pool = contenders.slots.pool(name);
     let pool = pool.filter(|it| it.of_instance(id).next().is_some());

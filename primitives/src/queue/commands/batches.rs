@@ -90,7 +90,8 @@ impl Commands<'_, '_> {
         if job.after.is_empty() {
             return Ok(false);
         }
-        let (changes, indexed) = (&mut self.batches, &self.index.batches);
+        let changes = &mut self.batches;
+        let indexed = &self.index.batches;
         let is_awaited = changes.awaited.contains(&job.batch)
             || indexed.get(&job.batch).is_some_and(BatchSeries::is_awaited);
         if !job.batch.is_empty() {
@@ -120,7 +121,8 @@ impl Commands<'_, '_> {
     /// Stops a job from waiting for the batches that have ended.
     fn release(&mut self, number: JobNumber) {
         let entry = self.index.entry(number).expect("a waiter is indexed");
-        let (mut state, even_if_failed) = (self.state(number), entry.even_if_failed());
+        let mut state = self.state(number);
+        let even_if_failed = entry.even_if_failed();
         for (bit, name) in entry.held_for() {
             let batch = self.index.batches.get(name);
             let Some(batch) = batch.filter(|it| it.releases(number, even_if_failed)) else {

@@ -136,7 +136,8 @@ impl Commands<'_, '_> {
     }
 
     fn throttle(&mut self, queue: &str, until: LogTime) {
-        let (key, until) = (stored::throttle_key(queue), until.to_be_bytes());
+        let key = stored::throttle_key(queue);
+        let until = until.to_be_bytes();
         self.context.records.put_slices(&key, &until, None);
     }
 
@@ -175,7 +176,8 @@ impl Commands<'_, '_> {
         } else {
             (taker.max.max(1) as usize).min(limits::JOBS_TAKEN_MAX)
         };
-        let (policy, view) = (index.policy(), self.context.view());
+        let policy = index.policy();
+        let view = self.context.view();
         let bucket = Bucket::of(policy);
         let tokens = bucket.map_or(max, |bucket| bucket.tokens(view, queue));
         let max = max

@@ -32,8 +32,10 @@ const FIRINGS_IN_A_ROW: usize = 4;
 impl Commands<'_, '_> {
     /// Runs a due timer or the next step of a batch. At least one of them must be due.
     pub(in crate::queue) fn fire_next(&mut self) {
-        let (timers, batches) = (&self.index.timers, &self.index.batches);
-        let (now, wall_ms) = (self.context.now(), self.context.date_ms());
+        let timers = &self.index.timers;
+        let batches = &self.index.batches;
+        let now = self.context.now();
+        let wall_ms = self.context.date_ms();
         let (timer, step) = match self.context.timer_turn() {
             // The steps of batches come last, so that many of them delay no timer.
             None => (timers.first_due(now, wall_ms), 0),

@@ -281,7 +281,9 @@ impl Commands<'_, '_> {
         let stage = dead_only.then_some(Stage::Dead);
         let index = self.index.queue(queue).into_iter();
         let mut jobs = index.flat_map(|index| index.jobs_between(after, up_to, stage));
-        let (mut changed, mut after, mut up_to) = (0, after, up_to);
+        let mut changed = 0;
+        let mut after = after;
+        let mut up_to = up_to;
         for _ in 0..self.step_max() {
             let number = match order {
                 Order::NewestFirst => jobs.next_back().inspect(|number| up_to = number - 1),

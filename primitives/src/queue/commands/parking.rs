@@ -82,7 +82,8 @@ fn change(context: &mut Context<'_>, place: &WaiterId, change: impl FnOnce(&mut 
     };
     let mut wait = stored::wait(record);
     change(&mut wait);
-    let (value, session) = (wait.encode_to_vec(), record.lease);
+    let value = wait.encode_to_vec();
+    let session = record.lease;
     if value != record.value {
         // Allowed above the quota, like the take itself.
         context.gives_back();

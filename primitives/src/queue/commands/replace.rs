@@ -54,7 +54,8 @@ impl Commands<'_, '_> {
         let key = stored::job_key(number);
         let record = self.context.records.get(&key);
         let record = record.expect("a job that holds a key has a record");
-        let (old, old_bytes) = (stored::job(record), record.value.len());
+        let old = stored::job(record);
+        let old_bytes = record.value.len();
         let old_payload = payload::bytes(&old);
         // The new body stays in the record, since the ID of a payload is never used twice.
         let job = Job {

@@ -128,14 +128,14 @@ impl Commands<'_, '_> {
     /// Adds these bytes to a queue's usage, and evicts results until they fit. Returns whether they
     /// do. If not, it changes nothing.
     fn make_room_for_result(&mut self, room: Room, queue: QueueHash, bytes: u64) -> bool {
-        let (index, records) = (&self.index.results, self.context.view().records);
+        let index = &self.index.results;
+        let records = self.context.view().records;
         let share = self.context.quota_bytes() / limits::QUOTA_PARTS_RESULTS;
-        let (added, mut freed) = (
-            self.result_changes.added_bytes + bytes,
-            self.result_changes.freed_bytes,
-        );
+        let added = self.result_changes.added_bytes + bytes;
+        let mut freed = self.result_changes.freed_bytes;
         let usages = self.result_changes.usages.get_or_insert_default();
-        let (own, mut evicted) = (usages.add(queue, bytes, index), Vec::new());
+        let own = usages.add(queue, bytes, index);
+        let mut evicted = Vec::new();
         while !fits(room, share, index.bytes(), added, freed) {
             let largest = usages.largest(index);
             let Some((usage, oldest)) = largest.and_then(|it| Some((it, it.oldest?))) else {
@@ -166,7 +166,8 @@ impl Commands<'_, '_> {
 
 /// Whether results of this total size may change so.
 fn fits(room: Room, share: u64, size: u64, added: u64, freed: u64) -> bool {
-    let (after, gain) = (size + added - freed, added as i64 - freed as i64);
+    let after = size + added - freed;
+    let gain = added as i64 - freed as i64;
     if after > share {
         // The quota was lowered. They shrink in steps, so that no command takes long.
         return freed >= 2 * added;

@@ -83,8 +83,10 @@ impl<'a> Retries<'a> {
 
     /// The state after a claim ended without a report. The job may become a [suspect](suspects).
     pub(in crate::queue) fn lost(&self, mut state: JobState, error: &str, loss: Loss) -> JobState {
-        let (version, max) = (self.system.apply_version(), self.settings.attempts_max());
-        let (delay_ms, limit) = (self.after_loss_ms(state.attempts), loss.next_limit(&state));
+        let version = self.system.apply_version();
+        let max = self.settings.attempts_max();
+        let delay_ms = self.after_loss_ms(state.attempts);
+        let limit = loss.next_limit(&state);
         let is_replaced = state.restart.is_some();
         if version >= SUSPECT_LIMITS_SINCE && loss.returns_attempt(&state, max) {
             // The queue's attempts may have been lowered during the claim.

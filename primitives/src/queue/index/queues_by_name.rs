@@ -57,10 +57,12 @@ impl QueuesByName {
                 self.by_name.entry(Arc::clone(&queue.name)).or_insert(queue)
             }
         };
-        let (before, was_matched, idle_before) =
-            (queue.footprint(), queue.is_matched(), queue.idle_since());
+        let before = queue.footprint();
+        let was_matched = queue.is_matched();
+        let idle_before = queue.idle_since();
         change(queue);
-        let (now, sum) = (queue.footprint(), &mut self.footprint);
+        let now = queue.footprint();
+        let sum = &mut self.footprint;
         sum.uncounted_bytes = sum.uncounted_bytes + now.uncounted_bytes - before.uncounted_bytes;
         sum.job_bytes = sum.job_bytes + now.job_bytes - before.job_bytes;
         sum.payload_bytes = sum.payload_bytes + now.payload_bytes - before.payload_bytes;

@@ -98,7 +98,8 @@ impl Read<SearchStep> for Queues {
     }
 
     fn query(&self, view: View<'_>, step: SearchStep) -> Found {
-        let (search, (after, up_to)) = (&step.search, step.range);
+        let search = &step.search;
+        let (after, up_to) = step.range;
         let up_to = or(up_to, stored::newest(view.records.get(stored::NEWEST)));
         let mut found = Found {
             after: up_to,
@@ -108,14 +109,16 @@ impl Read<SearchStep> for Queues {
         let Some(queue) = self.0.queue(&search.queue) else {
             return found;
         };
-        let (stage, counts) = (search.dead_only.then_some(Stage::Dead), queue.counts());
+        let stage = search.dead_only.then_some(Stage::Dead);
+        let counts = queue.counts();
         found.total = if search.dead_only {
             counts.dead
         } else {
             counts.sum()
         };
         let matcher = Matcher::new(search);
-        let (limit, mut matches) = (search.matches_max(), 0);
+        let limit = search.matches_max();
+        let mut matches = 0;
         let searches_contents = !search.body.is_empty() || !search.headers.is_empty();
         for number in queue.jobs_between(after, up_to, stage) {
             found.examined += 1;

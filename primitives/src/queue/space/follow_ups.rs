@@ -188,8 +188,10 @@ impl Commands<'_, '_> {
 
 impl SpaceCheck<'_> {
     fn is_admitted(&self, queue: &str, gained: &Gain) -> bool {
-        let (room, resource) = (&self.room, self.resource);
-        let (gain, total) = (resource.of_gain(gained), resource.of_command(self.growth));
+        let room = &self.room;
+        let resource = self.resource;
+        let gain = resource.of_gain(gained);
+        let total = resource.of_command(self.growth);
         let before = self.finished.by_queue.get(queue);
         if gain <= before.map_or(0, |it| resource.of_gain(it)) {
             // The queue got no follow-up job that needs this resource.

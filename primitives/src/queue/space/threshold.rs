@@ -100,6 +100,7 @@ fn admits(
     gained: Gain,
     growth: &Growth,
 ) -> bool {
-    let (gain, total) = (resource.of_gain(&gained), resource.of_command(growth));
+    let gain = resource.of_gain(&gained);
+    let total = resource.of_command(growth);
     room.admits(resource.of_queue(index), gain, total)
 }

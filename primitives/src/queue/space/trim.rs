@@ -45,7 +45,8 @@ impl Queues {
             Some(Command::Finish(finish)) => &mut finish.jobs,
             _ => return false,
         };
-        let (mut added, mut has_changed) = (Added::default(), false);
+        let mut added = Added::default();
+        let mut has_changed = false;
         for job in &mut *jobs {
             if added.admits(job, &self.0, forecast) {
                 continue;
@@ -78,7 +79,8 @@ impl Added {
         }
         let bytes = forecast.payload_bytes(contents);
         let gained = self.payloads_by_queue.entry(job.queue.clone()).or_default();
-        let (gain, total) = (*gained + bytes, self.payloads + bytes);
+        let gain = *gained + bytes;
+        let total = self.payloads + bytes;
         // A job with a key may be a duplicate, so it does not count against the later jobs.
         if job.key.is_empty() {
             (*gained, self.payloads) = (gain, total);

@@ -169,7 +169,8 @@ pub(super) fn has_space(
     growth: &Growth,
 ) -> bool {
     let gain = gained.bytes + gained.overhead;
-    let (size, total) = (index.map_or(0, QueueIndex::size), growth.projected.max(0));
+    let size = index.map_or(0, QueueIndex::size);
+    let total = growth.projected.max(0);
     gain <= 0 || space.admits(size, gain.cast_unsigned(), total.cast_unsigned())
 }
 

@@ -163,7 +163,8 @@ async fn transact(etcd: &Etcd, request: TxnRequest) -> Result<Outgoing<TxnRespon
         return Err(UNEXPECTED_RESPONSE);
     };
     let header = etcd.header(response.revision, response.term);
-    let (reply, revision) = (reply?, response.revision);
+    let reply = reply?;
+    let revision = response.revision;
     let build = move || convert::transacted(header, reply, revision);
     Ok(permit.respond(build, encode::txn).await)
 }

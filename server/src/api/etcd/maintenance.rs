@@ -197,7 +197,8 @@ fn status(etcd: &Etcd) -> StatusResponse {
 /// Waits for a new checkpoint, and until no pack has the body of a job that is gone. There are no
 /// database pages to defragment, but obsolete checkpoints and log entries can then be removed.
 async fn defragment(etcd: &Etcd) -> Result<DefragmentResponse, Error> {
-    let (handle, store) = (&etcd.handle, &etcd.bodies.store);
+    let handle = &etcd.handle;
+    let store = &etcd.bodies.store;
     handle.end_log_segment();
     etcd.read(|| Query::Barrier).await?;
     let at_least = handle.status().applied;

@@ -85,10 +85,8 @@ async fn add(etcd: &Etcd, request: SeatRequest) -> Result<(), Error> {
 }
 
 async fn vacate(etcd: &Etcd, request: SeatRequest) -> Result<(), Error> {
-    let (id, members) = (
-        request.vacates,
-        etcd.peers.named_members(&etcd.handle.status()),
-    );
+    let id = request.vacates;
+    let members = etcd.peers.named_members(&etcd.handle.status());
     let member = members.seats.get(&NodeId(id));
     if member.is_none_or(|it| it.name != request.name || it.peer_url != request.peer_url) {
         return Err(Error::Members(Refusal::NotFound));

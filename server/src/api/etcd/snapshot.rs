@@ -73,7 +73,8 @@ async fn export(
     let is_stale = catch_up(etcd, allows_stale).await?;
     tracing::info!(possibly_stale = is_stale, "sending a snapshot");
     let bodies = etcd.bodies.for_export();
-    let (parts, to) = (etcd.handle.copy_state().into_iter(), blobs.clone());
+    let parts = etcd.handle.copy_state().into_iter();
+    let to = blobs.clone();
     let parts = parts.take_while(move |_| !to.is_closed());
     let cluster = etcd.settings.topology.cluster;
     // Hold the permit while the copy exists, even if the call is dropped.

@@ -112,7 +112,8 @@ pub(super) async fn clock_offsets(context: &ServiceContext) -> ClockOffsets {
 /// The most that any safe point is blocked, and the oldest ones. Their names are as public as those
 /// of queues; if they are not, only the oldest is shown.
 async fn safe_points(context: &ServiceContext) -> (u64, Vec<(u64, String)>) {
-    let (mut longest_ms, mut oldest) = (0, Vec::new());
+    let mut longest_ms = 0;
+    let mut oldest = Vec::new();
     let ask = |after| Query::SafePoint(safe_point::Query::List { after, limit: 0 });
     let add = |found| {
         let QueryResult::SafePoint(page) = found else {

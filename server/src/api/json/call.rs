@@ -49,17 +49,16 @@ pub(super) struct Call<S> {
 
 impl<S: Services> Call<S> {
     pub(super) async fn serve(self, request: Request) -> Response {
-        let (dialect, streams_out) = (self.method.dialect, self.method.streams_out);
+        let dialect = self.method.dialect;
+        let streams_out = self.method.streams_out;
         if dialect == Dialect::Native && request.uri().query().is_some_and(|it| !it.is_empty()) {
             let text = "arguments belong in the JSON body, not in the query string";
             return dialect.error_response(&Status::invalid_argument(text), false);
         }
         let len = request.body().size_hint().exact();
         let (head, body) = request.into_parts();
-        let (head, reader) = (
-            self.grpc_head(&head),
-            Reader::new(tonic::body::Body::new(body)),
-        );
+        let head = self.grpc_head(&head);
+        let reader = Reader::new(tonic::body::Body::new(body));
         let response = if streams_out {
             Box::pin(self.stream(head, reader)).await
         } else {
@@ -159,7 +158,8 @@ impl<S: Services> Call<S> {
         };
         let mut responses = self.send(head, body).await?;
         streams::wait(&mut responses, &mut malformed).await?;
-        let (kind, held) = (method.dialect.stream_type(), responses.held);
+        let kind = method.dialect.stream_type();
+        let held = responses.held;
         let lines = streams::lines(method, responses, malformed);
         Ok((UNBUFFERED, respond(kind, held, Body::from_stream(lines))).into_response())
     }

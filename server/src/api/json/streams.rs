@@ -47,7 +47,8 @@ impl Messages {
 
     /// Returns the next message as soon as it is complete, or `None` at the end.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let (method, json) = (self.method, self.next_object().await);
+        let method = self.method;
+        let json = self.next_object().await;
         let _reservation = self.reader.end_upload();
         match json? {
             None => Ok(None),

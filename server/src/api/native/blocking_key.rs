@@ -46,7 +46,8 @@ pub(super) async fn explain<T>(
 }
 
 fn describe(name: &str, key: &[u8]) -> String {
-    let (name, key) = (shown(name.as_bytes()), shown(key));
+    let name = shown(name.as_bytes());
+    let key = shown(key);
     format!(
         "`{name}` is blocked by the key `{key}`, since every key directly under that name counts \
          as a contender; use another name, or move that key"

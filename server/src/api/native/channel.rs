@@ -110,7 +110,8 @@ impl Stream for Replies {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
         this.take_calls(cx)?;
-        let (mut replies, mut bytes) = (Vec::new(), 0);
+        let mut replies = Vec::new();
+        let mut bytes = 0;
         // Without a coop budget, finished calls appear pending, and would lose their turn.
         while replies.len() < REPLIES_MAX
             && bytes < REPLIES_BYTES_MAX
@@ -194,7 +195,8 @@ impl Replies {
                 let frame = v1::ClientFrame::decode(frame);
                 let frame = frame.map_err(|error| Status::internal(error.to_string()))?;
                 for call in frame.calls {
-                    let (running, reservation) = (self.begin(call), reservation.take());
+                    let running = self.begin(call);
+                    let reservation = reservation.take();
                     self.push(Box::pin(async move {
                         let _reservation = reservation;
                         running.await

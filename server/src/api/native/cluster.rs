@@ -116,7 +116,8 @@ async fn accept_clocks(context: &ServiceContext) -> Result<v1::AcceptClocksRespo
 
 pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
     let settings = &context.settings;
-    let (status, now_ms) = (context.handle.status(), wall_clock::now_ms());
+    let status = context.handle.status();
+    let now_ms = wall_clock::now_ms();
     let founded_ms = context
         .metrics
         .founded_beside_backups_ms

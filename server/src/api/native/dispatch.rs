@@ -79,7 +79,8 @@ macro_rules! service {
                 request: tonic::Request<v1::$Request>,
             ) -> Result<tonic::Response<v1::$Response>, tonic::Status> {
                 use $crate::api::response::{self, Outgoing};
-                let (context, method) = (&self.0, $crate::methods::Method::$Method);
+                let context = &self.0;
+                let method = $crate::methods::Method::$Method;
                 let target = $crate::node::target::Targeted::target(request.get_ref());
                 let work = std::pin::pin!(async {
                     let page = context.reserve_page(method).await?;

@@ -341,7 +341,8 @@ impl Subscriber {
             coordinator::Event::Queue(_) | coordinator::Event::ClaimEnded(..) => return Ok(()),
             _ => return Ok(()),
         };
-        let (status, caller) = (self.context.handle.status(), caller::current());
+        let status = self.context.handle.status();
+        let caller = caller::current();
         Ok(see_grants(&status.auth.permit(&caller)?, lock)?)
     }
 

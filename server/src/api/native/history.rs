@@ -53,7 +53,8 @@ async fn list(
     context: &ServiceContext,
     request: v1::ListHistoryRequest,
 ) -> Result<v1::ListHistoryResponse, ApiError> {
-    let (filter, caller) = (Filter::new(request)?, caller::current());
+    let filter = Filter::new(request)?;
+    let caller = caller::current();
     let asked = (filter.clone(), caller.clone());
     let read = move |machine: &_, view: View<'_>| Ok(copy(machine, view, &asked.0, &asked.1));
     let (header, copied) = inspect(context, read).await?;
@@ -138,7 +139,8 @@ async fn newest_matches(
 
 /// The events that fit in a response, and where to continue.
 fn page(found: Vec<Event>, limit: usize, restores: &[Restore]) -> (Vec<v1::HistoryEvent>, u64) {
-    let (count, mut bytes) = (found.len(), 0);
+    let count = found.len();
+    let mut bytes = 0;
     let fits = |event: &v1::HistoryEvent| {
         bytes += event.encoded_len();
         bytes <= limits::LIST_VALUES_BYTES_MAX

@@ -58,7 +58,8 @@ async fn member(
     context: &ServiceContext,
     _: v1::InspectMemberRequest,
 ) -> Result<v1::InspectMemberResponse, ApiError> {
-    let (status, caller) = (context.handle.status(), caller::current());
+    let status = context.handle.status();
+    let caller = caller::current();
     let peers = context
         .peers
         .reports()
@@ -88,7 +89,8 @@ async fn callers(
     context: &ServiceContext,
     _: v1::InspectCallersRequest,
 ) -> Result<v1::InspectCallersResponse, ApiError> {
-    let (status, caller) = (context.handle.status(), caller::current());
+    let status = context.handle.status();
+    let caller = caller::current();
     let is_root = status.auth.permit(&caller)?.administer().is_ok();
     let only = (!is_root).then(|| caller.user().unwrap_or_default().to_owned());
     let own = Load::of(context).report(only.as_deref());
@@ -242,7 +244,8 @@ async fn add_holdings(
     waiting.retain(|waiting| is_place(&waiting.contends.key));
     keys.retain(|key| !is_place(key) && !key.starts_with(RESERVED_PREFIX));
     response.truncated |= grants.len().max(waiting.len()).max(keys.len()) > HOLDINGS_MAX;
-    let (count, mut bytes) = (keys.len(), 0);
+    let count = keys.len();
+    let mut bytes = 0;
     keys.retain(|key| {
         bytes += key.len();
         bytes <= KEYS_BYTES_MAX

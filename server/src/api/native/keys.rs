@@ -80,10 +80,8 @@ pub(crate) async fn write(
         write: Some(write),
     };
     let response = context.command(Body::GuardedWrite(write)).await?;
-    let (header, revision) = (
-        context.header(response.revision, response.term),
-        response.revision,
-    );
+    let header = context.header(response.revision, response.term);
+    let revision = response.revision;
     let reply = match response.body {
         AnswerBody::Operation(reply) => reply.map_err(wrong)?,
         AnswerBody::Txn(reply) => OperationReply::Txn(reply.map_err(wrong)?),

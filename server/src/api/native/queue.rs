@@ -189,7 +189,8 @@ async fn take_for(
 ) -> Result<v1::TakeJobsResponse, ApiError> {
     validate::lock_name(&request.queue)?;
     let number = request.number.as_ref().map_or(0, |number| number.request);
-    let (mut wait_ms, mut timeout_ms) = (request.wait_ms, request.timeout_ms);
+    let mut wait_ms = request.wait_ms;
+    let mut timeout_ms = request.timeout_ms;
     // The response may be lost, so neither the wait nor its claims may last forever.
     if number == 0 {
         wait_ms = Some(validate::wait_without_id(wait_ms)?);

@@ -46,7 +46,8 @@ pub(super) async fn unary(
     context: &ServiceContext,
     request: Request<v1::RenewSessionRequest>,
 ) -> Result<Response<v1::RenewSessionResponse>, Status> {
-    let (wants, target) = (wants_events(&request), request.get_ref().target());
+    let wants = wants_events(&request);
+    let target = request.get_ref().target();
     let work = std::pin::pin!(WANTS_EVENTS.scope(wants, renew(context, request.into_inner())));
     let renewed = context.serve(Method::SessionRenew, target, work).await?;
     let message = Outgoing::from(renewed.into_inner()).forced(&context.budget);
@@ -65,7 +66,8 @@ pub(crate) async fn renew(
     let AnswerBody::Renewed { ttl_ms } = response.body else {
         return Err(ApiError::Internal("renewal"));
     };
-    let (mut header, mut attached) = (context.header(response.revision, response.term), None);
+    let mut header = context.header(response.revision, response.term);
+    let mut attached = None;
     if response.has_news() && WANTS_EVENTS.try_with(|it| *it).unwrap_or(false) {
         // If this fails, so must the renewal: the client would go on trusting a lost grant.
         let (at, details) = Box::pin(detailed(context, Query::GrantsOf(of.session))).await?;

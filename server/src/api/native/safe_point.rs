@@ -58,7 +58,9 @@ pub(crate) async fn hold(
     request: v1::HoldSafePointRequest,
 ) -> Result<v1::HoldSafePointResponse, ApiError> {
     let mut command = addressed(request.name, request.session_id, request.number)?;
-    let (id, at, ttl_ms) = (hold_id(request.id)?, request.at, request.ttl_ms);
+    let id = hold_id(request.id)?;
+    let at = request.at;
+    let ttl_ms = request.ttl_ms;
     if at == 0 {
         return Err(Invalid::Argument("at: a hold needs a timestamp").into());
     }

@@ -106,7 +106,8 @@ impl PeerCheck {
 }
 
 async fn check_address(names: &Names, from: IpAddr) -> Result<(), String> {
-    let (hosts, from) = (names.hosts(), from.to_canonical());
+    let hosts = names.hosts();
+    let from = from.to_canonical();
     if hosts.is_empty()
         || names.covers(&from.to_string())
         || time::timeout(LOOKUPS_WITHIN, is_in_dns(&names.dns, from)).await == Ok(true)

@@ -73,7 +73,8 @@ impl Calendar for CronLine {
 
 /// Returns the stored form of an expression, if it differs. Rejects steps larger than their range.
 pub(super) fn translate(line: &str) -> Result<Option<String>, String> {
-    let (written, first) = (Vec::from_iter(line.split_whitespace()), first_field(line));
+    let written = Vec::from_iter(line.split_whitespace());
+    let first = first_field(line);
     if !(5..=7).contains(&written.len()) {
         return Ok(None);
     }

@@ -264,17 +264,16 @@ impl<'a> Applicant<'a> {
         process: u64,
     ) -> Result<(), String> {
         self.check_room()?;
-        let (grantors, is_learner) = (round.grantors(cluster), self.is_learner(cluster, request)?);
+        let grantors = round.grantors(cluster);
+        let is_learner = self.is_learner(cluster, request)?;
         // Chosen at random, so that one unhealthy member cannot block every attempt.
         let Some(chosen) = (random() as usize).checked_rem(grantors.len()) else {
             return self.request_as_client(round, request, is_learner).await;
         };
         let (position, view) = grantors[chosen];
         let (grantor, url) = &self.local.list[position];
-        let (own, (user, password)) = (
-            self.local.own(),
-            self.plan.login.clone().unwrap_or_default(),
-        );
+        let own = self.local.own();
+        let (user, password) = self.plan.login.clone().unwrap_or_default();
         let (vacates, done) = match request {
             Request::Vacate { node, .. } => (
                 node.0,

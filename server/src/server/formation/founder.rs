@@ -132,8 +132,10 @@ pub(super) fn describe(others: &[String]) -> String {
 }
 
 async fn write(local: &LocalState, plan: &Plan, newest: Newest) -> Result<Staged, String> {
-    let (keeps_revisions, needed) = (plan.keeps_revisions, voters_needed(plan.members.len()));
-    let (settings, data) = (local.settings.clone(), Arc::clone(&local.data));
+    let keeps_revisions = plan.keeps_revisions;
+    let needed = voters_needed(plan.members.len());
+    let settings = local.settings.clone();
+    let data = Arc::clone(&local.data);
     let staged = match &newest {
         Newest::Found(it) => Staged::Restored(it.name.clone(), it.saved_at),
         Newest::Unmatched(others) => Staged::Empty(others.clone()),

@@ -72,7 +72,8 @@ impl LocalState {
         extra: &ExtraOptions,
         plan: &Plan,
     ) -> Result<Self, ServerError> {
-        let (list, data_dir) = (parse_list(&plan.members)?, given.data_dir());
+        let list = parse_list(&plan.members)?;
+        let data_dir = given.data_dir();
         let mut options = given.clone();
         let listed = list.iter().find(|it| it.0 == options.name).map(|it| &it.1);
         let awaited_host = AwaitedHost::new(listed, options.listen_peer_urls.is_empty());

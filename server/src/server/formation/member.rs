@@ -93,7 +93,8 @@ pub(super) enum End {
 impl StartParameters {
     /// Consumes `local`, which unlocks the data directory so that the member can lock it.
     pub(super) fn new(local: LocalState, founded: Option<Staged>) -> Result<Self, ServerError> {
-        let (mut options, mut extra) = (local.options.clone(), local.settings.extra.clone());
+        let mut options = local.options.clone();
+        let mut extra = local.settings.extra.clone();
         let data_dir = local.data.unreplaced()?;
         learner::forget(data_dir).map_err(failed(data_dir))?;
         extra.list = local.entries();
@@ -229,7 +230,8 @@ async fn prepare(context: Arc<ServiceContext>, root_password: Option<String>) {
 }
 
 async fn finish_founding(context: &ServiceContext) {
-    let (needed, mut warned_at) = (context.peers.voters_needed(), Instant::now());
+    let needed = context.peers.voters_needed();
+    let mut warned_at = Instant::now();
     while context.handle.status().roster.voters().count() < needed {
         if warned_at.elapsed() >= WARN_EVERY {
             warned_at = Instant::now();
@@ -254,10 +256,8 @@ async fn delete_former_files(context: &ServiceContext) {
     while !(context.votes() && http::is_ready(context).await.is_ok() && has_bodies()) {
         time::sleep(HEALTH_EVERY).await;
     }
-    let (directory, cluster) = (
-        Arc::clone(&context.peers.directory),
-        context.settings.topology.cluster,
-    );
+    let directory = Arc::clone(&context.peers.directory);
+    let cluster = context.settings.topology.cluster;
     let delete = move || removed::delete(directory.checked_path()?, cluster);
     if let Ok(Err(error)) = task::spawn_blocking(delete).await {
         tracing::warn!(%error, "cannot delete the files of the removed member");

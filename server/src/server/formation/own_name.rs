@@ -87,7 +87,8 @@ impl AwaitedHost {
             }
             _ => return None,
         };
-        let (host, cause) = (self.0.as_deref()?, error.source()?);
+        let host = self.0.as_deref()?;
+        let cause = error.source()?;
         (host == url.host()).then(|| {
             format!(
                 "{host} does not lead to this machine ({error}: {cause}); correct the DNS or \

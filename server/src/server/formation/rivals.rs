@@ -57,7 +57,8 @@ struct ListedServer<'a> {
 
 impl ListedServer<'_> {
     async fn watch(self) -> Halt {
-        let (mut ask_at, mut warn_at) = (Instant::now(), Instant::now() + WARN_EVERY);
+        let mut ask_at = Instant::now();
+        let mut warn_at = Instant::now() + WARN_EVERY;
         loop {
             time::sleep_until(ask_at + ASK_EVERY).await;
             ask_at = Instant::now();

@@ -84,8 +84,11 @@ pub(super) fn check_first_format(file: &dyn Medium) -> io::Result<()> {
 
 /// Simulates the first start after a restore, in memory.
 pub(super) fn simulate_restore(snapshot: &Snapshot) -> io::Result<Contents> {
-    let (mut first, mut reader) = (FirstCheckpoint::default(), checkpoint::Reader::default());
-    let (mut bound_to, mut sessions, mut keys) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let mut first = FirstCheckpoint::default();
+    let mut reader = checkpoint::Reader::default();
+    let mut bound_to = BTreeSet::new();
+    let mut sessions = BTreeSet::new();
+    let mut keys = 0;
     let contents = snapshot.read(&mut |record| {
         match &record {
             Record::Version(it) | Record::Unversioned(it) if it.ended_revision == 0 => {

@@ -87,8 +87,10 @@ impl Export {
         read: impl FnMut(&[PayloadRef]) -> io::Result<Vec<Result<Bytes, Missing>>>,
         mut put: impl FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<Vec<u8>> {
-        let (mut sum, mut pace) = (Context::new(&SHA256), RateLimiter::new(bytes_per_second));
-        let (mut payloads, mut lost) = (ReadAhead::new(&self.payloads, read), 0u64);
+        let mut sum = Context::new(&SHA256);
+        let mut pace = RateLimiter::new(bytes_per_second);
+        let mut payloads = ReadAhead::new(&self.payloads, read);
+        let mut lost = 0u64;
         let append = |value: &Value, buffer: &mut Vec<u8>| {
             match value {
                 Value::Payload(_) => match payloads.next()? {
@@ -219,7 +221,8 @@ impl Buckets {
     }
 
     fn add(&mut self, bucket: &'static str, key: Vec<u8>, value: Value) {
-        let (items, bytes) = (self.items.entry(bucket).or_default(), value.bytes());
+        let items = self.items.entry(bucket).or_default();
+        let bytes = value.bytes();
         items.push(Item { key, bytes, value });
     }
 

@@ -19,7 +19,8 @@ pub(super) fn read(file: &dyn Medium, sink: Sink<'_>) -> io::Result<Revision> {
     let mut file = BufReader::with_capacity(BUFFER_BYTES, file.starting_at(MAGIC.len() as u64));
     let mut verifier = Verifier::default();
     loop {
-        let (mut length, mut stored) = ([0; 4], Vec::new());
+        let mut length = [0; 4];
+        let mut stored = Vec::new();
         file.read_exact(&mut length)?;
         let length = u32::from_be_bytes(length).into();
         if file.by_ref().take(length).read_to_end(&mut stored)? == 0 {

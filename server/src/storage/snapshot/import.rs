@@ -97,7 +97,8 @@ pub(super) fn payloads(
         ))
     };
     wanted.sort_unstable_by_key(|it| it.id);
-    let (mut wanted, mut lost) = (wanted.into_iter(), lost_payloads(file)?);
+    let mut wanted = wanted.into_iter();
+    let mut lost = lost_payloads(file)?;
     file.each(schema::PAYLOADS, Order::Ascending, |key, stored| {
         let next = wanted.next().ok_or_else(schema::corrupt)?;
         if key != next.id.to_be_bytes() || stored.len() != next.bytes as usize {

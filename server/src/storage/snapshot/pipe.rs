@@ -112,7 +112,8 @@ impl Snapshot {
             io::Error::new(error.kind(), text)
         };
         let mut file = tempfile::tempfile_in(directory).map_err(in_directory)?;
-        let (mut from, mut piece) = (from.take(0), Vec::new());
+        let mut from = from.take(0);
+        let mut piece = Vec::new();
         let mut copy_piece = |file: &mut File| {
             piece.clear();
             from.set_limit(BUFFER_BYTES as u64);

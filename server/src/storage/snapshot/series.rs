@@ -48,14 +48,16 @@ impl Series {
                 }
             }
         }
-        let (name, time) = (&self.name, now.strftime(TIME_FORMAT));
+        let name = &self.name;
+        let time = now.strftime(TIME_FORMAT);
         Ok(self.directory.join(format!("{name}-{time}{COMPLETE}")))
     }
 
     /// Like [`Self::next`], but first prunes, or a lower `keep` could not free a full disk. That
     /// leaves the newest intact snapshot, and at least `keep` files.
     pub fn make_room(&self, now: Timestamp, keep: NonZeroUsize) -> io::Result<PathBuf> {
-        let (store, next) = (Store::of(&self.directory)?, self.next(now)?);
+        let store = Store::of(&self.directory)?;
+        let next = self.next(now)?;
         // A failure must not prevent the save. The pruning after it reports the cause.
         if keep != Self::KEEP_ALL
             && let Ok(saved) = self.files(&store, "")

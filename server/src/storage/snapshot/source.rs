@@ -27,7 +27,8 @@ pub(crate) enum Newest {
 
 /// Checks only the syntax.
 pub(crate) fn check(location: &str) -> Result<(), String> {
-    let (path, (directory, file)) = (Path::new(location), split(location));
+    let path = Path::new(location);
+    let (directory, file) = split(location);
     if Store::is_url(path) {
         url(path)
             .and_then(|it| it.check_object())
@@ -54,7 +55,8 @@ pub(crate) fn check(location: &str) -> Result<(), String> {
 /// directory or bucket was listed. It never falls back to an older file.
 pub(crate) fn newest(location: &str) -> io::Result<Newest> {
     check(location).map_err(io::Error::other)?;
-    let (store, (directory, pattern)) = (Store::of(location.as_ref())?, split(location));
+    let store = Store::of(location.as_ref())?;
+    let (directory, pattern) = split(location);
     if !pattern.contains('*') {
         return open(&store, location.to_owned()).map(Newest::Found);
     }

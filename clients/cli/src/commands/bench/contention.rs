@@ -198,7 +198,8 @@ async fn hold(
     load: &Load,
     run: &str,
 ) -> Result<Vec<(Session, Vec<LockGuard>)>, Failure> {
-    let (count, are_readers) = (load.held, load.hot && load.kind == Kind::Shared);
+    let count = load.held;
+    let are_readers = load.hot && load.kind == Kind::Shared;
     let needed = count.div_ceil(HELD_PER_SESSION) as usize;
     let sessions = open(clients, needed, &SessionOptions::default()).await?;
     let mut holders = Vec::new();

@@ -102,7 +102,9 @@ async fn vanish(
     name: &str,
 ) -> Result<RenewalStats, Failure> {
     let (done, result) = oneshot::channel();
-    let (load, global, name) = (load.clone(), global.clone(), name.to_owned());
+    let load = load.clone();
+    let global = global.clone();
+    let name = name.to_owned();
     thread::spawn(move || {
         let kept = (|| {
             let runtime = Builder::new_current_thread().enable_all().build()?;

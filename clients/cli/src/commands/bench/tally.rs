@@ -111,7 +111,8 @@ impl RunStats {
             max_us,
         } = self.figures();
         let seconds = self.end.duration_since(self.start).as_secs_f64();
-        let (errors, violations) = (self.errors.get(), self.violations.get());
+        let errors = self.errors.get();
+        let violations = self.violations.get();
         match format {
             Format::Json => {
                 of["seconds"] = seconds.into();

@@ -24,7 +24,9 @@ pub(super) async fn run(load: BenchTso, global: Global) -> Result<u8, Failure> {
     let running = async {
         let tasks = clients.iter().cycle().take(load.clients as usize);
         let tasks = tasks.map(|client| {
-            let (client, tally, highest) = (client.clone(), Rc::clone(&tally), Rc::clone(&highest));
+            let client = client.clone();
+            let tally = Rc::clone(&tally);
+            let highest = Rc::clone(&highest);
             spawn_local(request_timestamps(client, tally, highest))
         });
         all(tasks.collect()).await
@@ -42,7 +44,8 @@ pub(super) async fn run(load: BenchTso, global: Global) -> Result<u8, Failure> {
 /// request was sent.
 async fn request_timestamps(client: Client, tally: Rc<RunStats>, highest: Rc<Cell<u64>>) {
     while !tally.is_over() {
-        let (began, before) = (Instant::now(), highest.get());
+        let began = Instant::now();
+        let before = highest.get();
         match client.timestamp().await {
             Ok(timestamp) => {
                 if timestamp <= before {

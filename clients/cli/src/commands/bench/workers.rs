@@ -132,7 +132,8 @@ impl Run {
 
     /// Counts a violation for each job that never ran, or that ran and was not acknowledged.
     fn count_unfinished(&self, unacknowledged: u64) {
-        let (violations, lost) = (&self.tally.violations, self.pending.borrow().len() as u64);
+        let violations = &self.tally.violations;
+        let lost = self.pending.borrow().len() as u64;
         violations.set(violations.get() + lost + unacknowledged);
     }
 }

@@ -117,7 +117,8 @@ async fn make_history(client: &Client) -> Result<(), Error> {
     };
     let session = client.session(options).await?;
     let _held = session.lock("deploy").await?;
-    let (imports, queues) = (session.queue("imports"), client.queues());
+    let imports = session.queue("imports");
+    let queues = client.queues();
     imports
         .put_all(["customers.csv", "orders.csv", "refunds.csv"])
         .await?;

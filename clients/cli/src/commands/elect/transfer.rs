@@ -22,7 +22,8 @@ use crate::{
 const EXPLAIN_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(args: &ElectArgs, global: &Global) -> Result<u8, Failure> {
-    let (client, name) = (connect(global)?, &args.name);
+    let client = connect(global)?;
+    let name = &args.name;
     let mut transfer = client.transfer(name).within(args.within);
     if let Some(value) = &args.to {
         transfer = transfer.to(value.clone());

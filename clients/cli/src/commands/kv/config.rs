@@ -98,7 +98,8 @@ pub(super) async fn export(
         return Err(Failure::new(GENERAL, message));
     }
     files::write(&args.file, args.format, &export.entries)?;
-    let (keys, revision) = (export.entries.len(), export.revision);
+    let keys = export.entries.len();
+    let revision = export.revision;
     match format {
         _ if files::is_stdio(&args.file) => {}
         Format::Json => {

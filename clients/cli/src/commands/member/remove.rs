@@ -144,10 +144,8 @@ impl Survey {
 
         // The leader checks each removal, but might refuse only the last one.
         staying.retain(|it| !it.is_learner && !it.client_urls.is_empty());
-        let (up, voters) = (
-            staying.iter().filter(|it| self.is_up(it)).count(),
-            staying.len(),
-        );
+        let up = staying.iter().filter(|it| self.is_up(it)).count();
+        let voters = staying.len();
         if leaving.len() > 1 && up * 2 <= voters {
             let message =
                 format!("no majority would remain: {up} of the {voters} other voters are up");
@@ -174,7 +172,8 @@ impl Survey {
 async fn remove(id: u64, global: &Global) -> Result<(), Failure> {
     // A new client, since the last one may be connected to a member that was just removed.
     let client = connect(global)?;
-    let (members, warning) = (client.members(), end_of_upgrade(&client, id).await);
+    let members = client.members();
+    let warning = end_of_upgrade(&client, id).await;
     let is_gone = async || Ok::<_, Error>(members.list().await?.iter().all(|it| it.id != id));
     let mut errors: Vec<Error> = Vec::new();
     // If the list fails after an attempt, that attempt's error says what may have happened.

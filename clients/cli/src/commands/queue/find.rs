@@ -92,7 +92,8 @@ pub(super) async fn run(
         ));
     }
     if args.changes() && tally.changed < tally.matched {
-        let (how, left) = (args.how(), render::count(tally.matched - tally.changed));
+        let how = args.how();
+        let left = render::count(tally.matched - tally.changed);
         let why = if args.redrive {
             "changed meanwhile, or another job has the same key"
         } else {
@@ -169,7 +170,8 @@ fn with<T: Clone + PartialEq>(
 async fn list(mut search: JobSearch, args: &FindArgs, format: Format) -> Result<Tally, Failure> {
     let (shown, publish) = progress();
     let limit = args.limit.map_or(LISTED, |limit| limit as usize);
-    let (mut listed, mut tally) = (Vec::new(), Tally::default());
+    let mut listed = Vec::new();
+    let mut tally = Tally::default();
     while !tally.has_more
         && let Some(jobs) = search.step().await?
     {
@@ -188,7 +190,8 @@ async fn list(mut search: JobSearch, args: &FindArgs, format: Format) -> Result<
 /// Changes the matches, and prints their count.
 async fn change(search: JobSearch, args: &FindArgs, format: Format) -> Result<Tally, Failure> {
     let (shown, publish) = progress();
-    let (limit, mut tally) = (args.limit.and_then(NonZeroU32::new), Tally::default());
+    let limit = args.limit.and_then(NonZeroU32::new);
+    let mut tally = Tally::default();
     let note = |done: &ChangeProgress| {
         tally = Tally {
             examined: done.examined,
@@ -206,7 +209,8 @@ async fn change(search: JobSearch, args: &FindArgs, format: Format) -> Result<Ta
     };
     drop(shown);
     if done.is_err() && tally.changed > 0 {
-        let (changed, how) = (render::count(tally.changed), args.how());
+        let changed = render::count(tally.changed);
+        let how = args.how();
         output::report_line(&format!(
             "{changed} {how} before the error; run it again for the rest"
         ));

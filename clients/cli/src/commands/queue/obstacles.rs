@@ -96,7 +96,8 @@ impl Obstacles {
     pub(super) fn report(&self, queue: &QueueInfo) {
         report_halts(&queue.name, &self.halted_by);
         if let Some(first) = self.held_for.first() {
-            let (name, jobs) = (&queue.name, count(queue.held));
+            let name = &queue.name;
+            let jobs = count(queue.held);
             let batches = batches(self.held_for.iter());
             let advice = unhold(first, self.stuck.as_ref());
             let note = format!("`{name}` has {jobs} held for {batches}; {advice}");

@@ -60,7 +60,8 @@ pub(super) async fn run(
 }
 
 async fn purge(queues: &QueueAdmin, args: PurgeArgs, format: Format) -> Result<(), Failure> {
-    let (queue, progress) = (&args.queue.queue, Progress::default());
+    let queue = &args.queue.queue;
+    let progress = Progress::default();
     let before = surprises::before(queues, queue).await;
     let deleted = queues.purge(queue, args.dead, |done| progress.report(done));
     counted(queues, queue, deleted.await?, "deleted", format).await?;
@@ -227,7 +228,8 @@ async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
         group_concurrency: args.group_concurrency,
         fair: args.fair,
     };
-    let (ordering, policy) = (changed_only(ordering), changed_only(policy));
+    let ordering = changed_only(ordering);
+    let policy = changed_only(policy);
     let change = SetQueuePolicyRequest {
         queue: args.queue.queue,
         settings: Some(settings),

@@ -197,10 +197,8 @@ fn policy_lines(policy: &QueuePolicy) -> impl Iterator<Item = (&'static str, Str
 }
 
 fn queue(info: &QueueInfo, obstacles: &Obstacles) -> Value {
-    let (policy, totals) = (
-        info.policy.unwrap_or_default(),
-        info.totals.unwrap_or_default(),
-    );
+    let policy = info.policy.unwrap_or_default();
+    let totals = info.totals.unwrap_or_default();
     json!({
         "name": info.name,
         "ready": info.ready,
@@ -501,7 +499,8 @@ pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Resul
     }
     let rows = parts.map(|(schedule, job, info)| {
         if info.overflows > 0 {
-            let (name, jobs) = (output::plain(&schedule.name), count(info.overflows));
+            let name = output::plain(&schedule.name);
+            let jobs = count(info.overflows);
             output::report_line(&format!("`{name}` skipped {jobs}: the queue was full"));
         }
         let rule = match schedule.every_ms {

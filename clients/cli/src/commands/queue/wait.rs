@@ -23,7 +23,9 @@ pub(super) async fn run(
     limit: Option<Duration>,
     format: Format,
 ) -> Result<u8, Failure> {
-    let (mut signals, started, mut exit_code) = (Signals::new()?, Instant::now(), 0);
+    let mut signals = Signals::new()?;
+    let started = Instant::now();
+    let mut exit_code = 0;
     let mut spawned = numbers.iter().map(|&number| {
         let queues = queues.clone();
         let left = limit
@@ -48,7 +50,8 @@ pub(super) async fn run(
                 return None;
             }
             let job = queues.job(*number).await.ok()??;
-            let (status, queue) = (job.status().as_str_name().to_lowercase(), job.job?.queue);
+            let status = job.status().as_str_name().to_lowercase();
+            let queue = job.job?.queue;
             is_explained.set(true);
             Some(format!(
                 "still waiting for job {number} in `{queue}`, which is {status}"

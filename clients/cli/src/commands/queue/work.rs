@@ -209,7 +209,8 @@ impl Worker {
         if !self.runner.args.drain || !self.running.is_empty() {
             return take.into_future();
         }
-        let (queue, queues) = (self.queue.clone(), self.queues.clone());
+        let queue = self.queue.clone();
+        let queues = self.queues.clone();
         let name = self.runner.args.queue.queue.clone();
         Box::pin(async move {
             queue.withdrawn().await;
@@ -227,7 +228,8 @@ impl Worker {
                 claim.release().await.ok();
                 continue;
             }
-            let (runner, idle) = (Rc::clone(&self.runner), self.idle.pop());
+            let runner = Rc::clone(&self.runner);
+            let idle = self.idle.pop();
             self.running
                 .spawn_local(async move { runner.run(claim, idle).await });
         }
@@ -271,7 +273,8 @@ async fn has_ready(queues: &QueueAdmin, queue: &str) -> Result<bool, Error> {
 /// Reports the jobs left in the queue. Fails if any command failed.
 async fn drained(queues: &QueueAdmin, queue: &str, failures: u64) -> Result<(), Failure> {
     let found = queues.queue(queue).await?.unwrap_or_default();
-    let (left, problems) = (render::left(&found), render::problems(&found));
+    let left = render::left(&found);
+    let problems = render::problems(&found);
     let queue = output::plain(queue);
     if left > 0 {
         let left = render::count(left);

@@ -76,7 +76,8 @@ fn check_data_dir(options: &Options) -> Result<(), Failure> {
     let existing = path.ancestors().find(|it| it.exists()).unwrap_or(&path);
     // The `.` makes this fail for a file.
     access(existing.join("."), Access::WRITE_OK).map_err(|error| {
-        let (path, error) = (path.display(), io::Error::from(error));
+        let path = path.display();
+        let error = io::Error::from(error);
         Failure::new(GENERAL, format!("data directory {path}: {error}"))
     })
 }
@@ -120,7 +121,8 @@ impl Discovery {
                     }
                 }
                 Step::Wait { names, size } => {
-                    let (count, registered) = (names.len(), names.join(","));
+                    let count = names.len();
+                    let registered = names.join(",");
                     tracing::info!(
                         registered,
                         "waiting: {count} of {size} members have registered"

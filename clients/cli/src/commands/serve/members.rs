@@ -45,7 +45,8 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<(), Failure> {
     if args.discovery.is_given() || args.srv.domain().is_some() {
         tracing::warn!("ignoring the discovery settings, since --members is set");
     }
-    let (plan, extra) = (plan(&args, global)?, extra_options(&args));
+    let plan = plan(&args, global)?;
+    let extra = extra_options(&args);
     allocator::purge_in_background();
     let exit_to_retry = args.exit_to_retry;
     let options = Options::from(args);
@@ -68,7 +69,8 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<(), Failure> {
 }
 
 fn plan(args: &ServeArgs, global: Global) -> Result<Plan, Failure> {
-    let (given, mut plan) = (args.formation.clone(), Plan::default());
+    let given = args.formation.clone();
+    let mut plan = Plan::default();
     plan.members = given.members;
     plan.restore_from = given.restore_from;
     plan.is_strict = given.restore_strict;

@@ -84,7 +84,8 @@ impl Presence {
         let mut is_reported = false;
         loop {
             self.check.passed().await;
-            let (service, instance) = (self.service.clone(), self.instance.clone());
+            let service = self.service.clone();
+            let instance = self.instance.clone();
             let registering = &mut self.state.registering;
             registering.spawn(async move { service.register(instance).await });
             let joined = registering.join_next().await.and_then(Result::ok);
@@ -126,7 +127,8 @@ impl Presence {
     }
 
     fn report(&self, status: &str, text: &str) {
-        let (service, address) = (self.service.name(), &self.address);
+        let service = self.service.name();
+        let address = &self.address;
         let message = format!("`{service}` at {address} {text}");
         let line =
             json!({"service": service, "address": address, "status": status, "message": message});

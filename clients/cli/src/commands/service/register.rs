@@ -143,7 +143,8 @@ async fn supervise(
         .spawn();
     let mut child = child.map_err(|error| not_started(&words[0], &error))?;
     let waiting = "`conclave service register` is waiting for them";
-    let (running, has_failed) = (Cell::new(pid(&child)), Notify::new());
+    let running = Cell::new(pid(&child));
+    let has_failed = Notify::new();
     let mut finished = pin!(async {
         let code = exit_code(ended(&mut child).await?);
         running.set(None);

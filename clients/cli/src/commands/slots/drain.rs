@@ -44,7 +44,8 @@ async fn report_progress(slots: &Slots, value: &str) -> Infallible {
         let mut left = Vec::from_iter(drained.flat_map(|member| member.slots));
         left.sort_unstable();
         if !left.is_empty() && left != reported {
-            let (count, indexes) = (left.len(), ranges(&left));
+            let count = left.len();
+            let indexes = ranges(&left);
             output::report_line(&format!(
                 "waiting for `{value}` to give up its slots; {count} left: {indexes}"
             ));

@@ -74,7 +74,8 @@ pub(super) async fn run(
     // The supervisor limits the time after a loss. Dropping it would kill without SIGTERM.
     let slots = client.slots(name, count).grace(Duration::MAX);
     let slots = slots.session_options(options);
-    let (mut exit, shared) = (commands.exit.subscribe(), Arc::clone(&commands));
+    let mut exit = commands.exit.subscribe();
+    let shared = Arc::clone(&commands);
     let stop = async { drop(exit.wait_for(Option::is_some).await) };
     tokio::select! {
         served = slots.serve_until(value, stop, move |slot| Arc::clone(&shared).serve(slot)) => served?,

@@ -85,7 +85,8 @@ fn not_empty(name: &str) -> Result<&str, Failure> {
 }
 
 async fn follow(client: &Client, name: &str, format: Format) -> Result<u8, Failure> {
-    let (mut watching, mut shown) = (None, None);
+    let mut watching = None;
+    let mut shown = None;
     loop {
         match list_after_change(client, name, &mut watching).await {
             Ok(slots) if shown == Some(slots.clone().map(without_countdowns)) => {}
@@ -196,7 +197,8 @@ fn state(member: &SlotMember) -> String {
 
 fn blockers(blocked: &[BlockedSlot]) -> String {
     let describe = |slot: &BlockedSlot| {
-        let (index, key) = (slot.index, output::shown(&slot.key));
+        let index = slot.index;
+        let key = output::shown(&slot.key);
         match slot.delay_left_ms.map(duration::show) {
             Some(left) => format!("{index} is blocked by a lock-delay for {left}"),
             None => format!("{index} is blocked by the key `{key}`"),

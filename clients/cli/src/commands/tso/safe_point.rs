@@ -151,7 +151,8 @@ fn show(details: &SafePointDetails, format: Format) -> io::Result<()> {
 /// Describes the oldest pin or hold, and how to end it.
 fn oldest(details: &SafePointDetails) -> Option<String> {
     let pin = details.pins.first().map(|it| {
-        let (name, id) = (&it.session_name, session_hex(it.session_id));
+        let name = &it.session_name;
+        let id = session_hex(it.session_id);
         let remedy = format!("if it is stuck, end its session with `conclave lease revoke {id}`");
         (it.at, format!("the pin of `{name}`; {remedy}"))
     });

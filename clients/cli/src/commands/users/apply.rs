@@ -92,7 +92,8 @@ async fn read(users: &Users) -> Result<Accounts, Error> {
         accounts.roles.insert(name, grants.collect());
     }
     for name in users.list().await?.into_iter().filter(|it| it != ROOT) {
-        let (roles, password) = (BTreeSet::from_iter(users.roles_of(&name).await?), None);
+        let roles = BTreeSet::from_iter(users.roles_of(&name).await?);
+        let password = None;
         accounts.users.insert(name, User { roles, password });
     }
     Ok(accounts)

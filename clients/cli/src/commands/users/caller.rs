@@ -58,7 +58,8 @@ fn user_with_password(access: &Access) -> Option<&str> {
 /// Only the cluster knows whom a token or certificate stands for. It names a session's owner.
 async fn ask_for_name(client: &Client) -> Result<Option<String>, Error> {
     let session = client.session(SessionOptions::default()).await?;
-    let (id, listed) = (session.id(), client.sessions().await);
+    let id = session.id();
+    let listed = client.sessions().await;
     // Otherwise it expires.
     session.close().await.ok();
     let own = listed?.into_iter().find(|it| it.session_id == id);

@@ -8,7 +8,9 @@ const BLANKS: [char; 2] = [' ', '\t'];
 const NAME_RULE: &str = "a name consists of letters, digits and `_.-/:`";
 
 pub(super) fn parse(text: &str) -> Result<Entries, FormatError> {
-    let (mut parsed, mut rest, mut line) = (Parsed::default(), text, 1);
+    let mut parsed = Parsed::default();
+    let mut rest = text;
+    let mut line = 1;
     while !rest.is_empty() {
         let (first, mut after) = split_line(rest);
         if first.contains('\r') {

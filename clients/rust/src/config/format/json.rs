@@ -116,7 +116,8 @@ impl<'a> Parser<'a> {
 
     fn object(&mut self, depth: usize) -> Result<Node, FormatError> {
         let fields = self.items('}', |parser| {
-            let (line, key) = (parser.line, parser.string()?);
+            let line = parser.line;
+            let key = parser.string()?;
             if !parser.eat(':')? {
                 return Err(parser.expected("`:`"));
             }

@@ -27,7 +27,9 @@ pub(super) fn parse(text: &str, document: Option<usize>) -> Result<Entries, Form
         anchors: BTreeMap::new(),
         tree: Tree::default(),
     };
-    let (mut root, mut count, mut second_line) = (None, 0, None);
+    let mut root = None;
+    let mut count = 0;
+    let mut second_line = None;
     while let Some((event, span)) = parser.next()? {
         if !event.is_node() || is_omitted(&event) {
             continue;
@@ -168,7 +170,9 @@ impl<'a> Parser<'a> {
     }
 
     fn map(&mut self, depth: usize) -> Result<Node, FormatError> {
-        let (mut fields, mut merged, mut merge_line) = (Vec::new(), None, None);
+        let mut fields = Vec::new();
+        let mut merged = None;
+        let mut merge_line = None;
         while let Some((event, span)) = self.child()? {
             let line = span.start.line();
             let is_merge = matches!(event.scalar(), Some(("<<", ScalarStyle::Plain { .. })));

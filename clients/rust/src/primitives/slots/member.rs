@@ -188,7 +188,8 @@ impl Member {
     /// Tells the cluster to grant no more slots.
     fn drain(&self) -> impl Future<Output = Result<(), Error>> + use<> {
         let core = Arc::clone(self.session.core());
-        let (name, owner) = (self.name.clone(), self.owner.clone());
+        let name = self.name.clone();
+        let owner = self.owner.clone();
         async move {
             let attempt = |number| {
                 let request = LeaveSlotsRequest {

@@ -94,7 +94,8 @@ async fn serve(core: Arc<Core>, queue: String) {
 
 /// Divides a round into calls.
 fn calls(round: Vec<Put>) -> Vec<Vec<Put>> {
-    let (mut calls, mut room) = (Vec::<Vec<Put>>::new(), 0);
+    let mut calls = Vec::<Vec<Put>>::new();
+    let mut room = 0;
     for put in round {
         let bytes = put.item.encoded_len() + FRAMING_BYTES;
         match calls.last_mut() {

@@ -128,7 +128,9 @@ impl ChunkReader {
     /// least `keys` keys to read. Returns a chunk without records, whose count is that of the
     /// skipped keys.
     async fn skip_to_last(&mut self, etcd: &Etcd, keys: u64) -> Result<Piece, Error> {
-        let (mut counting, mut starts, mut count) = (self.clone(), Vec::new(), 0);
+        let mut counting = self.clone();
+        let mut starts = Vec::new();
+        let mut count = 0;
         while let Some(start) = counting.next.clone()
             && let Some(piece) = counting.read(etcd, Filter::default(), 0).await?
         {

@@ -66,7 +66,8 @@ async fn measure_one(etcd: &Etcd, range: &internal::Range) -> Result<Size, Error
         .ok_or(TxnError::UnknownOrder)?
         .filter();
     let mut chunks = ChunkReader::new(range, Consistency::Local);
-    let (mut all, mut largest) = (Size::default(), 0);
+    let mut all = Size::default();
+    let mut largest = 0;
     // In key order, the first keys are the ones that it returns.
     let enough = if chunks::is_sorted(range) {
         usize::MAX

@@ -111,8 +111,10 @@ impl<'a> LargeRead<'a> {
         filter: Filter,
     ) -> Result<Selected, Error> {
         let mut chunks = ChunkReader::new(range, Consistency::Local);
-        let (mut totals, mut kvs) = (RangeResponse::default(), Encoding::default());
-        let (mut left, mut source) = (chunks::limit(range), None);
+        let mut totals = RangeResponse::default();
+        let mut kvs = Encoding::default();
+        let mut left = chunks::limit(range);
+        let mut source = None;
         while let Some(piece) = chunks
             .next(self.etcd, filter, chunks::wanted(range, left, totals.more))
             .await?
@@ -172,7 +174,8 @@ impl Segment {
         source: &Arc<Source>,
         rest: &mut impl Iterator<Item = KeyValue>,
     ) -> Option<(Self, Vec<KeyValue>)> {
-        let (mut kvs, mut bytes) = (Vec::new(), 0);
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
         while bytes < SEGMENT_BYTES
             && let Some(kv) = rest.next()
         {

@@ -33,7 +33,8 @@ pub(super) fn open(
     request: RangeRequest,
 ) -> Result<BoxStream<'static, Result<Message, Status>>, Error> {
     let consistency = Consistency::of(&request);
-    let (needs_another_order, is_filtered) = (needs_another_order(&request), is_filtered(&request));
+    let needs_another_order = needs_another_order(&request);
+    let is_filtered = is_filtered(&request);
     let range = convert::range(request);
     rules::check_range(&range)?;
     if needs_another_order {
@@ -104,7 +105,9 @@ impl Batches {
 
     /// Reads keys up to the size of a request.
     async fn read(&mut self, mut last: RangeResponse) -> Result<RangeResponse, Error> {
-        let (etcd, mut kvs, mut bytes) = (&self.etcd, Vec::new(), 0);
+        let etcd = &self.etcd;
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
         while let Some(piece) = self
             .chunks
             .next(

@@ -116,7 +116,8 @@ fn run(event: &Event) -> String {
 }
 
 fn deleted(event: &Event) -> String {
-    let (count, keys) = (counted(event.count, "key"), describe_deleted(event));
+    let count = counted(event.count, "key");
+    let keys = describe_deleted(event);
     match &*event.detail {
         "" => format!("deleted {count}: {keys}"),
         how => format!("deleted {count} {how}: {keys}"),
@@ -137,7 +138,8 @@ fn age(event: &Event) -> String {
 }
 
 fn queue(event: &Event) -> String {
-    let (action, worker) = (&event.action, worker(event));
+    let action = &event.action;
+    let worker = worker(event);
     match (event.attempt, event.count) {
         (0, 0) if event.jobs.is_empty() => action.clone(),
         (0, 0) => format!("{} {action}", jobs(event)),

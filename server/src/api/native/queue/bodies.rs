@@ -192,7 +192,8 @@ pub(super) async fn load_listed(
 ) -> Result<Vec<JobInfo>, ApiError> {
     let lacking = |it: &JobInfo| payload::reference(it.number, &it.job);
     let wanted = Vec::from_iter(listed.iter().filter_map(lacking));
-    let (mut unread, mut unmatched) = (&wanted[..], BTreeSet::new());
+    let mut unread = &wanted[..];
+    let mut unmatched = BTreeSet::new();
     let mut unreadable_ids = BTreeSet::new();
     let mut incomplete = listed.iter_mut().filter(|it| it.job.payload.is_some());
     while !unread.is_empty() {

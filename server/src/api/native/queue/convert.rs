@@ -211,7 +211,8 @@ pub(super) fn settings(settings: v1::QueueSettings) -> internal::Queue {
 
 /// `None` if the request changes nothing about it.
 pub(super) fn ordering(request: &v1::SetQueuePolicyRequest) -> Option<internal::QueueOrdering> {
-    let (ordering, unordered) = (request.ordering.unwrap_or_default(), request.unordered);
+    let ordering = request.ordering.unwrap_or_default();
+    let unordered = request.unordered;
     (request.ordering.is_some() || unordered.is_some()).then_some(internal::QueueOrdering {
         halt_on_dead: ordering.halt_on_dead,
         group_concurrency: ordering.group_concurrency,
@@ -242,7 +243,9 @@ pub(super) fn policy(policy: v1::QueuePolicy) -> Result<internal::QueuePolicy, I
 }
 
 pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
-    let (counts, settings, totals) = (queue.counts, queue.settings, queue.totals);
+    let counts = queue.counts;
+    let settings = queue.settings;
+    let totals = queue.totals;
     let obstacles = settings.obstacles.unwrap_or_default();
     v1::QueueInfo {
         name: queue.name,
@@ -297,7 +300,8 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
 }
 
 pub(super) fn batch_progress(batch: BatchInfo) -> v1::ShowBatchResponse {
-    let (counts, (stuck, stuck_behind)) = (batch.counts, batch.stuck.unwrap_or_default());
+    let counts = batch.counts;
+    let (stuck, stuck_behind) = batch.stuck.unwrap_or_default();
     v1::ShowBatchResponse {
         header: None,
         finished: counts.sum() == 0,

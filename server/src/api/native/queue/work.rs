@@ -150,7 +150,8 @@ fn counted(limit: u32) -> (u32, Instant) {
 
 impl Worker {
     async fn run(mut self, requests: Streaming<v1::WorkRequest>) {
-        let (context, responses) = (Arc::clone(&self.context), self.responses.clone());
+        let context = Arc::clone(&self.context);
+        let responses = self.responses.clone();
         let work = async { caller::while_logged_in(&context, pin!(self.work(requests))).await };
         let ended = tokio::select! {
             ended = work => ended.unwrap_or_else(|why| Err(context.status_of(why))),
@@ -165,7 +166,8 @@ impl Worker {
 
     /// Runs until the worker has half-closed the stream and received all responses.
     async fn work(&mut self, mut requests: Streaming<v1::WorkRequest>) -> Result<(), Status> {
-        let (mut taking, mut extending) = (Own::terminated(), Own::terminated());
+        let mut taking = Own::terminated();
+        let mut extending = Own::terminated();
         let mut finishing = FuturesOrdered::new();
         let timeout = Duration::from_millis(self.start.timeout_ms);
         // When the last request arrived, and the last one that triggered an extension.
@@ -283,7 +285,9 @@ impl Worker {
             return;
         }
         for job in &taken.jobs {
-            let (number, token, is_first) = (job.number, job.token, job.attempt == 1);
+            let number = job.number;
+            let token = job.token;
+            let is_first = job.attempt == 1;
             if job.suspect_limit != 0 {
                 self.suspects
                     .insert((number, token), counted(job.suspect_limit));

@@ -85,7 +85,8 @@ impl<'a> Reader<'a> {
         if meta.pages > file.size()? / meta.page_bytes {
             return Err(invalid("it is truncated"));
         }
-        let (mut buckets, mut root_pages) = (BTreeMap::new(), Visited::new());
+        let mut buckets = BTreeMap::new();
+        let mut root_pages = Visited::new();
         let reader = Self {
             file,
             meta,
@@ -284,7 +285,8 @@ fn meta(file: &dyn Medium, at: u64) -> Option<Meta> {
 /// The elements of a leaf or a branch.
 fn elements(page: &[u8]) -> io::Result<Vec<(&[u8], Content<'_>)>> {
     let mut header = part(page, 8, 4)?;
-    let (kind, count) = (header.get_u16_le(), usize::from(header.get_u16_le()));
+    let kind = header.get_u16_le();
+    let count = usize::from(header.get_u16_le());
     let mut end = HEADER_BYTES + count * ELEMENT_BYTES;
     let mut elements = Vec::with_capacity(count);
     for at in (HEADER_BYTES..end).step_by(ELEMENT_BYTES) {

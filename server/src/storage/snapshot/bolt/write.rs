@@ -70,7 +70,9 @@ impl<V> Layout<V> {
     /// Lays out a bucket, and returns its root.
     fn tree(&mut self, mut items: Vec<Item<V>>) -> u64 {
         items.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-        let (mut level, mut leaf, mut bytes) = (Vec::new(), Vec::new(), HEADER_BYTES);
+        let mut level = Vec::new();
+        let mut leaf = Vec::new();
+        let mut bytes = HEADER_BYTES;
         for item in items {
             let more = ELEMENT_BYTES + item.key.len() + item.bytes;
             if !leaf.is_empty() && bytes + more > LEAF_BYTES {
@@ -83,7 +85,8 @@ impl<V> Layout<V> {
         level.push(self.place(Node::Leaf(leaf)));
         while level.len() > 1 {
             // Distribute evenly, since bbolt requires two children per branch.
-            let (count, branches) = (level.len(), level.len().div_ceil(CHILDREN_MAX));
+            let count = level.len();
+            let branches = level.len().div_ceil(CHILDREN_MAX);
             let shares = (0..branches).map(|n| n * count / branches..(n + 1) * count / branches);
             let branch = |share| Node::Branch(<[Child]>::to_vec(&level[share]));
             level = shares.map(branch).map(|node| self.place(node)).collect();
@@ -92,7 +95,8 @@ impl<V> Layout<V> {
     }
 
     fn place(&mut self, node: Node<V>) -> Child {
-        let (id, elements) = (self.pages, node.elements());
+        let id = self.pages;
+        let elements = node.elements();
         let first = elements.first().map(|(key, _)| key.to_vec());
         self.pages += pages(&elements) as u64;
         self.nodes.push((id, node));

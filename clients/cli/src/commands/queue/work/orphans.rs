@@ -59,7 +59,8 @@ impl Orphans {
     }
 
     fn all(&self) -> Option<Vec<Pid>> {
-        let (listed, own) = (self.adopts.then(children)??, self.own.borrow());
+        let listed = self.adopts.then(children)??;
+        let own = self.own.borrow();
         let all = listed
             .split_whitespace()
             .filter_map(|id| Pid::from_raw(id.parse().ok()?));

@@ -58,7 +58,8 @@ impl Pipes {
         body: Bytes,
         finished: impl Future<Output = T>,
     ) -> (T, Printed) {
-        let (mut printed, is_over) = (Printed::default(), SetOnce::new());
+        let mut printed = Printed::default();
+        let is_over = SetOnce::new();
         let finished = async {
             let result = finished.await;
             is_over.set(()).ok();
@@ -104,7 +105,8 @@ async fn pump(
 ) -> io::Result<()> {
     let Some(mut pipe) = pipe else { return Ok(()) };
     let mut echoed = Ok(());
-    let (mut chunk, mut chunks_left) = (vec![0; CHUNK_BYTES], CHUNKS_LEFT_MAX);
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut chunks_left = CHUNKS_LEFT_MAX;
     while chunks_left > 0 {
         let read = tokio::select! {
             biased;

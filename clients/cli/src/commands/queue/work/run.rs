@@ -276,7 +276,8 @@ impl Runner {
 
     fn record_failure(&self, job: &Job, what: &str) {
         self.failures.set(self.failures.get() + 1);
-        let (number, attempt) = (job.number(), job.attempt());
+        let number = job.number();
+        let attempt = job.attempt();
         output::report_line(&format!("job {number} failed on attempt {attempt}: {what}"));
     }
 
@@ -301,8 +302,8 @@ impl Runner {
             match claim.complete(output.clone(), [job.clone()]).await {
                 Err(Error::QueueFull { queue }) => {
                     if !is_reported {
-                        let (number, why) =
-                            (claim.number(), space::why_full(&queue, &self.session).await);
+                        let number = claim.number();
+                        let why = space::why_full(&queue, &self.session).await;
                         output::report_line(&format!("job {number} is waiting for space: {why}"));
                     }
                     is_reported = true;

@@ -305,9 +305,7 @@ fn quoted(found: &KeyValue) -> String {
     } else {
         ""
     };
-    let (key, shown) = (
-        String::from_utf8_lossy(&found.key),
-        String::from_utf8_lossy(shown),
-    );
+    let key = String::from_utf8_lossy(&found.key);
+    let shown = String::from_utf8_lossy(shown);
     format!("{key} is {shown:?}{rest}")
 }
