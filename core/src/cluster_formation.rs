@@ -154,7 +154,7 @@ impl Candidate {
                 list,
                 roster: own.roster.clone(),
                 leader: Leader::Absent,
-                // It has no say in whether its cluster serves.
+                // A member that has not started yet has no say in whether its cluster serves.
                 voters_needed: usize::MAX,
             }),
             directory => Presence::Outsider(Outsider {
@@ -199,7 +199,8 @@ impl Candidate {
         }
         let roster = |cluster| clusters.get(&cluster).map(|it| &it.roster);
         match &self.directory {
-            // Nobody can remove a sole voter, so such a configuration is not that of its cluster.
+            // Note this member's removal, unless it is a sole voter. Nobody can remove one, so a
+            // configuration that says so is not that of its cluster.
             Directory::Member(own)
                 if !own.is_sole_voter()
                     && roster(own.cluster).is_some_and(|it| it.removed.contains(&own.node)) =>
@@ -212,7 +213,8 @@ impl Candidate {
                 }
                 return self.resume(own, &clusters);
             }
-            // It may be the only one to know that its removal was committed.
+            // A removed member that its cluster still lists resumes, since it may be the only one to
+            // know that its removal was committed.
             Directory::Removed(cluster, node)
                 if roster(*cluster).is_some_and(|it| it.seats.contains_key(node)) =>
             {

@@ -385,8 +385,8 @@ impl Consensus {
         if message.msg_type == MessageType::MsgReadIndex {
             self.serves(from, now_us);
             if !self.leads() {
-                // raft-rs would forward it in the sender's name, which the leader rejects. The
-                // sender will retry.
+                // Drop a request for a read index unless this member leads. raft-rs would forward it in
+                // the sender's name, which the leader rejects. The sender will retry.
                 return Ok(None);
             }
         }

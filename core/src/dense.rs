@@ -68,7 +68,7 @@ impl<T: Keyed> DenseMap<T> {
     /// Adds an item. Returns the one that it replaces.
     pub fn insert(&mut self, item: T) -> Option<T> {
         let Some((_, chunk)) = self.chunks.range_mut(up_to(item.key())).next_back() else {
-            // It is the lowest item, so the first chunk needs a lower key.
+            // The new item is the lowest, so the first chunk needs its key.
             let first = self.chunks.pop_first().map(|(_, chunk)| chunk);
             self.chunks
                 .insert(item.key().clone(), first.unwrap_or_default());

@@ -156,7 +156,7 @@ impl History {
             restores.remove(0);
         }
         restores.push(restore);
-        // The old cluster's clocks may have been ahead.
+        // Forget the times after the restore, since the old cluster's clocks may have been ahead.
         self.forget_times_after(restore.until_ms);
         self.events.restores.last().map_or(0, |it| it.since_ms)
     }

@@ -443,7 +443,7 @@ impl<D: Disk> Log<D> {
             self.sparse_index.remove(oldest.number);
             self.attempt(|log| remove(&mut log.disk, &name))?;
             self.older.pop_front();
-            // The disk may have been too full until now.
+            // Try again to reserve space, since the disk may have been too full until this removal.
             self.reserve();
         }
         Ok(is_attested)

@@ -360,7 +360,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.send(begun.messages);
         self.start_log_reads();
         if begins_anew {
-            // The fetched checkpoint may be adopted only once this is durable.
+            // Save at once, since the fetched checkpoint may be adopted only when the batch that
+            // restarts the log is durable.
             self.save()?;
         }
         let idle_us = now.boot_us.saturating_sub(self.last_append_us);
@@ -492,7 +493,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let leads = self.replica.status().role == Role::Leader;
         let is_any_waiting = self.window.is_waiting() || self.scans.is_waiting();
         let has_work = leads || self.replica.owes_answers() || is_any_waiting || self.is_more_left;
-        // A member that applies nothing more could never finish new work, such as leading.
+        // A member that has stopped applying does not wait for its work, such as leading, since it
+        // could never finish it.
         (!has_work || self.replica.has_stopped_applying()) && self.replica.save_last_commit()
     }
 
@@ -506,13 +508,14 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         for peer in mem::take(&mut inbox.sending) {
             self.replica.peer_is_sending(peer);
         }
-        // First, or large commands would always have taken the room.
+        // A waiting scan starts before the waiting commands, or large commands would always have taken
+        // the room in the window.
         if let Some(scan) = self.scans.next(self.window.has_room()) {
             inputs.push(self.start(scan));
             self.scans.start(self.last_number);
         }
         while let Some(mut decision) = self.window.pop(self.iteration_us) {
-            // A disk may have filled while it waited.
+            // Trim the request now, since a disk may have filled while it waited.
             if let Decision::Start(request) = &mut decision {
                 window::trim(&self.replica, request);
             }
@@ -640,7 +643,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let space = replica.space();
         *unpoisoned(shared.space.lock()) = (space, replica.space_effects(&space));
         *unpoisoned(shared.watch_buffer.lock()) = replica.watch_buffer();
-        // Cleared before the status is published, and set after it.
+        // The shared `knows_users` is cleared before the status is published, and set only after that.
         let knows_users = replica.knows_users();
         shared.knows_users.fetch_and(knows_users, Ordering::Release);
         let mut published = unpoisoned(self.shared.status.lock());

@@ -202,7 +202,7 @@ impl<T> Block<T> {
         }
         self.offsets.toggle(offset);
         match self.items.len() {
-            // It may stay alone.
+            // Allocate for the first item only, since it may stay alone in its block.
             0 => self.items.reserve_exact(1),
             len if len < self.items.capacity() => {}
             len => self

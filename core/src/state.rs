@@ -485,7 +485,8 @@ impl<M: Machine> State<M> {
             self.system.timer_turn =
                 turn.filter(|_| self.system.apply_version() >= TIMER_TURNS_SINCE);
             self.fire(applied);
-            // A follow-up must not use up the turn of another timer.
+            // A timer that fired by turn gets its follow-ups at once and outside the turns, so that
+            // they do not use up the turn of another timer.
             if self.system.timer_turn.take().is_some() {
                 self.follow_up(applied);
             }
@@ -812,7 +813,8 @@ impl<M: Machine> State<M> {
         self.keep_staged(staged);
         let settled = self.update_machine(&changes, Cause::Machine(&note), applied);
         if let (Some(request_id), Outcome::Waiting(place)) = (request_id, &outcome) {
-            // Most acquires end their own wait.
+            // Register the wait only if it is still open. Most acquires are granted at once, which ends
+            // their own wait.
             match settled.resolved.iter().find(|(ended, _)| ended == place) {
                 Some((_, result)) => {
                     let completed = self.completed_now(KeptReply::Machine(M::keep(result)));
@@ -964,7 +966,7 @@ impl<M: Machine> Applied<M> {
         let events = self
             .events
             .iter()
-            // Earlier versions have no such events.
+            // Leave out events without a session, since earlier versions have none.
             .filter(|event| event.session != SessionId::NONE)
             .map(|event| event.session.0.cast_unsigned());
         let lives = self.lives.iter().map(|life| match life {

@@ -739,7 +739,7 @@ impl Hub {
             Stage::Starved => {
                 self.starved.remove(&(watcher.next, id));
             }
-            // It stays in the queue, where `catch_up` skips it.
+            // The watcher stays in the queue of those that are behind, where `catch_up` skips it.
             Stage::Behind => {}
         }
         match stage {

@@ -374,7 +374,7 @@ impl Primitive for Contenders {
             return Err(Invalid::NameOfSequence.into());
         }
         context.stops_with(match &command {
-            // The calls of etcd's services.
+            // Plain commands are the calls of etcd's services, and stop when writes of keys do.
             Command::LockAcquire(it) if it.plain => Tier::Keys,
             Command::ElectCampaign(it) if it.plain => Tier::Keys,
             _ => Tier::Locks,
@@ -420,7 +420,7 @@ impl Primitive for Contenders {
 
     #[inline]
     fn next_due(&self) -> Option<LogTime> {
-        // This runs after every command.
+        // A shortcut for the usual case, since `next_due` runs after every command.
         if self.steps.is_empty() && self.slots.steps.is_empty() && self.instances.timers.is_empty()
         {
             return rules::next_due(self);

@@ -92,7 +92,8 @@ impl Primitive for SafePoints {
         Resource::SafePoint
             .write(permit, &command.name)
             .or_else(|denied| {
-                // A pin outlasts its user's permission, and would freeze the safe point if it could not move.
+                // Moving an existing pin needs no permission: a pin outlasts its user's permission, and
+                // would freeze the safe point if it could not move.
                 let key = pin_key(&command.name, SessionId(command.session_id));
                 let moves_its_pin = matches!(command.command, Some(Command::MovePin(_)))
                     && self.pins.get(&key).is_some()
@@ -233,7 +234,7 @@ impl SafePoints {
         }
         let hold = SafePointReader {
             at: hold.at,
-            // Log time is rounded down.
+            // Add a millisecond, since log time is rounded down.
             until_ms: (context.now() + 1).saturating_add(hold.ttl_ms),
         };
         put_reader(context, name, key, hold, None)

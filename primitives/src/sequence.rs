@@ -159,7 +159,8 @@ impl Primitive for Sequences {
         let reply = match command.command {
             Some(Command::Next(next)) => put_next(context, &command.name, next)?,
             Some(Command::NextWithoutRoom(_)) => {
-                // Core then responds with its own rejection.
+                // The reply is a placeholder, since core responds with its own rejection for lack of
+                // space.
                 context.reject_for_space();
                 Reply::Next(0)
             }

@@ -228,7 +228,8 @@ impl Budget {
         let mut used = ledger.used;
         used[kind as usize] += bytes;
         if kind == Kind::Large && ledger.used[Kind::Large as usize] == 0 {
-            // The requests may belong to calls that wait behind this one.
+            // The only large reservation does not count the requests, which may belong to calls that
+            // wait behind this one.
             used[Kind::Request as usize] = 0;
         }
         // A steady flow of small reservations would never leave room for a large one.

@@ -240,7 +240,8 @@ async fn next(listener: &Listener, places: Option<&Places>) -> (StdStream, Optio
             Ok(accepted) => return accepted,
             Err(error) => error,
         };
-        // Other files can use up the reserve, so that the limit comes before the last place.
+        // Warn about the limit on connections here too: other files can use up the reserve, so that the
+        // limit on open files comes before the last place.
         let lacks_files = Errno::from_io_error(&error) == Some(Errno::MFILE);
         if let Some(places) = places.filter(|_| lacks_files) {
             places.warn();

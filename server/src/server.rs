@@ -422,7 +422,8 @@ impl Server {
     /// Runs [`Server::leave`]. Returns false if a second shutdown request forces an immediate stop.
     async fn drain(&self, shutdown: &mut Requests) -> bool {
         tracing::info!("stopping");
-        // The process may outlive a removed member, and systemd would then kill it.
+        // Tell systemd only of a requested shutdown. The process may outlive a removed member, and
+        // systemd would then kill it.
         if shutdown.has_come {
             systemd::notify(systemd::STOPPING);
         }

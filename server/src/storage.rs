@@ -97,7 +97,8 @@ impl Storage {
         let Some(storage) = Self::load(settings)? else {
             return Self::create(settings);
         };
-        // Reading the log may have taken long enough for a volume to be mounted.
+        // Check the path again, since reading the log may have taken long enough for a volume to be
+        // mounted.
         let checked = storage.directory.checked_path();
         checked
             .and_then(|it| members::write(it, &settings.topology))

@@ -59,7 +59,7 @@ pub(crate) fn at_low_priority<T: Send>(
     work: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
     let lowered = || {
-        // If a sandbox forbids this, the work is still worth doing.
+        // Ignore a failure: if a sandbox forbids lowering the priority, the work is still worth doing.
         #[cfg(target_os = "linux")]
         rustix::process::nice(NICENESS).ok();
         work()

@@ -164,7 +164,8 @@ impl CheckpointStore for FjallCheckpoints {
         let written = written
             .and_then(|()| sync_directories(&directory))
             .and_then(|()| fs::rename(&directory, self.directory(slot)?));
-        // It may have filled the disk. The first error is the one to report.
+        // Remove the unfinished checkpoint, which may have filled the disk. If that fails too, the
+        // first error is the one to report.
         written.inspect_err(|_| drop(remove_directory(&directory)))?;
         self.root.sync()
     }

@@ -190,7 +190,7 @@ impl Schedule {
             && slowest < self.older
             && log_bytes > self.transfer_log_bytes_max(state_bytes)
         {
-            // One at a time: compacting up to the next may free enough.
+            // Abandon only the slowest receiver, since compacting up to the next one may free enough.
             self.abandoned_below = slowest + 1;
         }
         let lagging = (log_bytes <= self.log_bytes_max).then_some(min_matched);

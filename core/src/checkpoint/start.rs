@@ -85,7 +85,7 @@ fn first_valid(
                 log.check(&frozen)?;
                 return Ok(Some(frozen));
             }
-            // Includes incomplete checkpoints.
+            // A checkpoint that was never completed is skipped here too.
             Err(reason) => tracing::warn!(checkpoint = at, %reason, "skipped a checkpoint"),
         }
     }

@@ -243,7 +243,8 @@ fn run<M: Machine>(
                 load(&mut store)
             }
             Task::KeepOnly(at) => {
-                // The next checkpoint removes them too, and reports a lasting error.
+                // Ignore a failure: the next checkpoint also removes the old ones, and reports a
+                // lasting error.
                 keep_only(&mut store, at).ok();
                 continue;
             }

@@ -29,8 +29,8 @@ impl Consensus {
             MsgAppendResponse if message.reject && message.reject_hint > message.index => {
                 Err("rejection hint beyond the rejected index")
             }
-            // Only for the leader of that term: if this member led before a restart, a late
-            // response may acknowledge more than its log now holds.
+            // Only the leader of the response's term checks the acknowledged index: if this member led
+            // before a restart, a late response may acknowledge more than its log now holds.
             MsgAppendResponse
                 if !message.reject
                     && self.leads()
@@ -59,7 +59,8 @@ impl Consensus {
     fn check_append(&self, message: &Message) -> Result<(), &'static str> {
         let mut before = (message.index, message.log_term);
         if before.0 > 0 && before.1 == 0 {
-            // raft-rs returns 0 as the term of any index after its log, so this would match.
+            // raft-rs returns 0 as the term of any index after its log, so it would take a term of 0
+            // for a match.
             return Err("append after an entry without a term");
         }
         for entry in message.entries.iter() {

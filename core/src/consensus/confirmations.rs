@@ -33,7 +33,8 @@ impl Consensus {
 
     /// Responds to the request of such a follower.
     pub(super) fn confirm_for(&mut self, request: Message) {
-        // Until then, the commit index may lack entries of earlier terms. The follower will retry.
+        // Respond only after a commit in this term. Until then, the commit index may lack entries of
+        // earlier terms. The follower will retry.
         if self.has_committed_in_term() {
             let response = Message {
                 msg_type: MessageType::MsgReadIndexResp,

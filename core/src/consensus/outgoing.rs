@@ -133,7 +133,8 @@ impl Consensus {
         let behind_on_commit: Vec<_> = self.behind_on_commit(committed).collect();
         for follower in behind_on_commit {
             self.send_commit(NodeId(follower), committed);
-            // A follower whose appends are paused learns of it from a heartbeat.
+            // Count the commit as sent even if the follower's appends are paused, since it then learns
+            // of the commit from a heartbeat.
             self.sent_commits.insert(follower, committed);
         }
     }

@@ -191,7 +191,8 @@ impl Candidate {
                 self.directory = Directory::Removed(cluster, node);
             }
             Directory::Member(cluster, _) => return self.resume(cluster, round, &clusters),
-            // It may be the only one to know that its removal was committed.
+            // A removed member that its cluster still lists resumes, since it may be the only one to
+            // know that its removal was committed.
             Directory::Removed(cluster, node)
                 if roster(cluster).is_some_and(|it| it.seats.contains_key(&node)) =>
             {

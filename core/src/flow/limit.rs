@@ -121,7 +121,8 @@ impl Limit {
             self.period_ends_us = now_us + PERIOD_US;
             self.lowest_us = [u64::MAX, self.lowest_us[0]];
         }
-        // A command that ended in its first iteration may have been rejected.
+        // A latency of 0 does not count as the lowest, since a command that ended in its first
+        // iteration may have been rejected.
         if latency_us > 0 {
             self.lowest_us[0] = self.lowest_us[0].min(latency_us);
         }

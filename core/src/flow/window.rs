@@ -184,7 +184,7 @@ impl<T> Window<T> {
     /// Ends an iteration: makes room for the commands that have been applied or have failed.
     pub fn release(&mut self, now_us: u64, is_pending: impl Fn(RequestNumber) -> bool) {
         let counts = |it: &Pending| now_us < it.counts_until_us || is_pending(it.number);
-        // A window that was never full says nothing about a larger one.
+        // Only a full window may grow, since one that was never full says nothing about a larger one.
         let was_full = self.can_start() || !self.has_room();
         self.rate_limiter.now_us = now_us;
         while let Some(&ended) = self.pending.front()

@@ -217,7 +217,8 @@ impl ExcerptBuilder<'_> {
         if self.of.includes(entry.kind) && self.of.range.contains(&entry.key) {
             let mut event = self.keyspace.event(entry);
             if event.revision <= self.keyspace.compacted() {
-                // Members may already have dropped this version, and all must report the same.
+                // Omit the previous version: some members may already have dropped it, and all must
+                // report the same event.
                 event.before = None;
             }
             self.bytes += event.bytes();

@@ -103,7 +103,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             && let Some(received) = self.received.take()
         {
             self.save()?;
-            // Not earlier, or the node could checkpoint the state that is about to be replaced.
+            // The schedule learns of the received checkpoint only now, or the node could checkpoint the
+            // state that is about to be replaced.
             self.schedule.received();
             inputs.push(Input::Fetched(received));
         }
@@ -122,7 +123,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
         let Some(at) = attempts.writing.take() else {
             self.received = Some(None);
-            // If the log supplies the entries after all, only a checkpoint of its own ends the failure.
+            // The failed checkpoint was a fetched one, so ask for one of this member's own state too.
+            // If the member catches up from the log after all, it fetches no other, and only writing
+            // its own ends the failure.
             self.shared
                 .wanted
                 .fetch_max(self.replica.state().applied() + 1, Ordering::Relaxed);
@@ -130,7 +133,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         };
         self.schedule.abandon();
         self.shared.wanted.fetch_max(at, Ordering::Relaxed);
-        // Otherwise the frozen view is already that of a copy.
+        // Release the frozen view of the failed checkpoint, unless it already belongs to a copy.
         if self.copy.is_none() {
             self.replica.thaw();
         }
@@ -140,7 +143,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         match self.replica.discard_state(manifest) {
             Some(old) => {
                 self.checkpoints.load(old);
-                // The rest of that state is gone.
+                // Abandon a copy in progress, since the rest of the state that it was reading is gone.
                 self.copy = None;
             }
             None => self.received = Some(None),
@@ -179,7 +182,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     fn warn_if_overdue(&self) {
         let state_bytes = self.replica.state().bytes();
-        // A member that receives a checkpoint is busy too, but not because its disk is slow.
+        // A member that is behind gets no warning: receiving a checkpoint keeps it busy too, but not
+        // because its disk is slow.
         let is_overdue = !self.replica.status().is_behind
             && self.schedule.is_overdue(self.written_bytes, state_bytes);
         let shared = &self.shared;
@@ -228,10 +232,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let state = self.replica.state();
         let applied = state.applied();
         let state_bytes = state.bytes();
-        // A member that is behind may need the next attempt for a fetch.
+        // After a failed attempt, a member that is behind starts no checkpoint of its own, since it may
+        // need the next attempt for a fetch.
         let yields = self.attempts.has_failed() && self.replica.status().is_behind;
         let may_begin = self.attempts.may_begin(self.iteration_us) && !yields;
-        // A checkpoint goes first. Writing it takes longer than reading, which leaves copies a turn.
+        // A due checkpoint goes before a copy. Writing it takes longer than reading the state for it,
+        // which leaves copies a turn.
         if may_begin && self.schedule.is_due(applied, written_bytes, state_bytes) {
             self.attempts.writing = Some(applied);
             self.schedule.begin(applied, written_bytes);

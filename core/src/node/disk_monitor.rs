@@ -172,7 +172,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     fn discount_refused(&mut self, measurement: &mut Measurement) -> bool {
         let reports = measurement.report(self.replica.state().need());
         let is_ample = reports.map(|it| Tightness::of(it) == Tightness::Ample);
-        // If the figures explain the failure, they will also show its end, sooner than a retry.
+        // Forget a refused write if the measured free space explains it. The measurements will then
+        // also show the end of the shortage, sooner than a retry.
         self.attempts.was_refused &= is_ample.data;
         let refuses_packs =
             is_ample.of_packs() && self.packer.as_ref().is_some_and(Packer::refuses_packs);

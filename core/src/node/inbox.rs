@@ -291,7 +291,8 @@ impl<M: Machine> Shared<M> {
             watch::Request::Progress { .. } | watch::Request::ProgressOf { .. } => {
                 (0, limits::QUEUED_WATCHES_MAX)
             }
-            // These free resources, and existing watchers and events limit their number.
+            // These requests need no limit: they free resources, and the existing watchers and events
+            // bound their number.
             watch::Request::Cancel { .. }
             | watch::Request::Consumed { .. }
             | watch::Request::Close { .. } => (0, usize::MAX),

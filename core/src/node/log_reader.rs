@@ -91,7 +91,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         };
         while let Ok((read, began_us, outcome)) = reader.outcomes.try_recv() {
             let entries = match outcome {
-                // A follower's entries may be compacted during the read.
+                // Ignore the error if the entries that a follower needs were compacted during the read.
                 Err(_) if read.indexes.start <= self.replica.log_begins_behind() => Vec::new(),
                 Err(LogError::Io { source, .. })
                     if !proves_loss(&source)

@@ -104,7 +104,7 @@ fn write_frames(disk: &mut dyn Disk, file: &str, payloads: &[Payload]) -> io::Re
         buffer.put_u64_le(payload.hash);
         buffer.put_slice(&payload.data);
         if buffer.len() >= WRITE_BYTES {
-            // Whole blocks, or the next write would have to read the last one back.
+            // Write only whole blocks, or the next write would have to read the last one back.
             let whole = buffer.len() / ALIGNMENT * ALIGNMENT;
             disk.write(file, offset, &buffer[..whole])?;
             offset += whole as u64;

@@ -58,7 +58,8 @@ impl Store {
         let data = |wanted: &PayloadRef| match found.intact.get(&wanted.id) {
             Some(payload) if payload.reference() == *wanted => Ok(payload.data.clone()),
             Some(_) => {
-                // Not as corrupt, since the next verification would find the frame intact.
+                // The frame holds a payload of another cluster. Disown it instead of marking it as
+                // corrupt, since the next verification would find the frame intact.
                 self.catalog().disown(wanted.id);
                 has_foreign = true;
                 Err(Missing::Lost)
@@ -149,12 +150,14 @@ impl Store {
         let file = pack::name(first.pack);
         let start = first.range().start;
         let (bytes, error) = match (self.reader)(&file, start..last.range().end) {
-            // No repair would help.
+            // After a transient error, the payloads count only as unreadable, since no repair would
+            // help.
             Err(error) if is_transient(&error) => {
                 found.unreadable.extend(run.iter().map(|(id, _)| id));
                 return Vec::new();
             }
-            // A bad sector must not take its neighbors along.
+            // Read the frames one by one, so that a bad sector does not lose the neighboring payloads
+            // too.
             Err(_) if run.len() > 1 => {
                 let moved = run.chunks(1).flat_map(|one| self.read_run(one, found));
                 return moved.collect();
@@ -196,7 +199,8 @@ fn decode_run(
     start: u64,
 ) -> Vec<Option<Payload>> {
     let mut frames = Vec::from_iter(run.iter().map(|it| pack::decode_frame(*it, bytes, start)));
-    // Or a few small payloads would keep a large buffer alive.
+    // Copy the payloads if they fill less than half of the buffer, or a few small ones would keep a
+    // large buffer alive.
     let is_sparse = 2 * run.iter().map(|(_, it)| it.bytes as usize).sum::<usize>() < bytes.len();
     for payload in frames.iter_mut().flatten().filter(|_| is_sparse) {
         payload.data = Bytes::copy_from_slice(&payload.data);

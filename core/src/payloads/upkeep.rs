@@ -116,7 +116,7 @@ impl Store {
             }
             directory.newest = number;
         }
-        // Only the newest may be unfinished.
+        // Warn about each unusable pack but the newest, which may simply be unfinished.
         for number in directory
             .unusable
             .iter()
@@ -139,14 +139,15 @@ impl Store {
     /// come in order. Returns whether a payload in a pack has died.
     pub fn settle(&self, cut: &Cut) -> io::Result<bool> {
         let mut directory = locked(&self.directory);
-        // First, since the disk may be nearly full.
+        // Delete dead packs before writing new ones, since the disk may be nearly full.
         let pinned = self.pinned();
         let has_deaths = self.catalog().forget_dead(&cut.live, pinned);
         self.delete_empty(&mut directory)?;
         let sealed = self.change_fresh(|it| Vec::from_iter(it.up_to(cut.sealed).cloned()));
         let has_written = !sealed.is_empty();
         for payloads in self.split(sealed) {
-            // After a restart, packs have some already. Check those while there is a good copy.
+            // After a restart, some of these payloads are in packs already. Verify those now, while
+            // memory has a good copy.
             self.read_packed(payloads.iter().map(|it| it.id).collect());
             self.write_new(&mut directory, payloads.clone())?;
             for some in payloads.chunks(RELEASED_AT_ONCE) {
@@ -161,7 +162,8 @@ impl Store {
             }
         }
         self.delete_empty(&mut directory)?;
-        // Those that were just written may have died meanwhile, which the next call finds.
+        // The deaths up to this cut count as known only if nothing was written: payloads that were just
+        // written may have died meanwhile, which the next call finds.
         if pinned == 0 && !has_written {
             self.deaths_known.store(cut.at, Ordering::Relaxed);
         }
@@ -217,7 +219,8 @@ impl Store {
         if sources.is_empty() || planted!(NeverMergePacks) {
             return Ok(false);
         }
-        // A source stays until its other payloads have been repaired or can be read again.
+        // Only the intact payloads move. A source pack stays until its others have been repaired or can
+        // be read again.
         let payloads = Vec::from_iter(self.read_packed(ids).intact.into_values());
         self.write(&mut directory, &payloads)?;
         self.delete_empty(&mut directory)?;
@@ -248,7 +251,7 @@ impl Store {
 
     fn to_merge(&self, catalog: &Catalog, tolerance: Tolerance) -> Vec<PackNumber> {
         let corrupt = catalog.corrupt_packs();
-        // A pack with a corrupt payload would stay, and be chosen again.
+        // Skip packs with a corrupt payload: they would outlast the merge, and be chosen again.
         let packs = catalog
             .packs
             .iter()
@@ -294,7 +297,7 @@ impl Store {
         let mut directory = locked(&self.directory);
         self.retry_unread(&mut directory)?;
         let Ok(files) = directory.disk()?.list() else {
-            // That proves no loss.
+            // A failure to list the directory does not prove that any pack is lost.
             return Ok(());
         };
         let present = BTreeSet::from_iter(files.iter().filter_map(|it| pack::number(it)));

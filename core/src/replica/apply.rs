@@ -164,7 +164,7 @@ impl<M: Machine> Replica<M> {
         self.payloads
             .cut(base, self.recovery.is_behind(base), SealPolicy::All);
         base.clock.follow(base.state.system().log_time());
-        // The checkpoint may be old.
+        // Only resume from the checkpoint's wall-clock time, since the checkpoint may be old.
         base.wall_clock
             .resume(base.state.system().date_ms(), base.now);
         self.clients.resume(base);

@@ -84,8 +84,8 @@ impl Arrivals {
         } else if let Err(denied) = permits_piggybacked(base, &command) {
             base.respond(command.number, AnswerBody::Denied(denied));
         } else {
-            // The member was only lagging. The client must retry, since a cancellation may have
-            // overtaken the command.
+            // The command is permitted after all; this member was only lagging. The client must still
+            // retry, since a cancellation may have overtaken the command.
             base.redirect(command.number);
         }
     }

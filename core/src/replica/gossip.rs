@@ -65,7 +65,8 @@ impl Gossip {
     }
 
     pub(super) fn receive_min_matched<M: Machine>(&mut self, base: &Base<M>, index: Index) {
-        // A higher one is impossible: an entry held by all members would also be in this log.
+        // Ignore an index beyond this log. It is impossible, since an entry held by all members would
+        // also be here.
         if index <= base.consensus.last_index() {
             self.min_matched = self.min_matched.max(index);
         }

@@ -110,7 +110,8 @@ impl<M: Machine> Replica<M> {
         let state = &self.base.state;
         let notices = &mut self.base.output.notices;
         match request {
-            // This node's state may be older than what the client has seen on another node.
+            // Refuse a new watcher while local reads are not allowed, since this node's state may be
+            // older than what the client has seen on another node.
             watch::Request::Create {
                 stream, watcher, ..
             } if !may_read => notices.push((stream, Notice::Refused { watcher })),

@@ -151,7 +151,7 @@ impl Payloads {
             .as_ref()
             .is_some_and(|it| it.intake.has_unsealed())
         {
-            // A member that needs a checkpoint is behind.
+            // Cut as a member that is behind, since only such a member needs to fetch a checkpoint.
             self.cut(base, true, SealPolicy::All);
         }
         let is_done = |it: &LocalStore| it.intake.has_packed(it.intake.sealed());

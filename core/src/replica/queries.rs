@@ -38,7 +38,8 @@ impl<M: Machine> Query<M> {
     /// A renewal after a recent event waits for such a read, so others must not crowd it out.
     pub(crate) fn is_about_a_session(&self) -> bool {
         match self {
-            // A stream of events asks for both, and needs the responses in order.
+            // Both kinds of query count, since a stream of events asks for both, and needs the
+            // responses in order.
             Self::Session(_) => true,
             Self::Machine(query) => M::queried_session(query).is_some(),
             _ => false,

@@ -117,7 +117,8 @@ impl<M: Machine> Replica<M> {
                 if self.trim_for(forecast, body) {
                     return None;
                 }
-                // With a request ID, it may have succeeded before.
+                // A put with a request ID is not rejected for lack of space, since it may have
+                // succeeded before.
                 forecast.is_some() && !has_request_id::<M>(body)
             }
             Flow::Keys => limits.disks_reject_keys(),

@@ -121,7 +121,8 @@ impl<M: Machine> Replica<M> {
         status.stored.clear();
         status.stored.extend(consensus.stored());
         status.stored.sort_unstable();
-        // These appear in responses, so they must not go back while the state is being replaced.
+        // These three fields appear in responses, so they must not go back while the state is being
+        // replaced.
         if !base.is_loading {
             status.applied = state.applied();
             status.revision = state.keyspace().revision();

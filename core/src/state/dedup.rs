@@ -47,7 +47,8 @@ impl<M: Machine> State<M> {
                 return known;
             }
         };
-        // Only now, so that a retry of a request that already ran gets its original response.
+        // Deny the command only after deduplication, so that a retry of a request that already ran gets
+        // its original response.
         if let Err(why) = permitted {
             return Outcome::Done(self.response(term, AnswerBody::Denied(why)));
         }

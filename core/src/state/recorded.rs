@@ -44,7 +44,8 @@ impl<M: Machine> State<M> {
         let Some(session) = self.sessions.get(id).filter(|it| it.is_native()) else {
             return;
         };
-        // Any user can end its own sessions, and must not evict administrative calls that way.
+        // Ending one's own session is not recorded as administration: any user can do it, and must not
+        // evict administrative calls from the history that way.
         let user = self.call.caller.user();
         let is_own = user.is_some() && user == session.owner.as_deref();
         let is_others = user.is_some() && session.owner.is_some() && !is_own;

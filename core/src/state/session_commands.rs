@@ -152,7 +152,7 @@ impl<M: Machine> State<M> {
             return AnswerBody::SessionEnded(self.system.end_reason(id));
         };
         if attach.replaces == 0 {
-            // The client only queries the session's state.
+            // An attach that replaces nothing only queries the session's state.
             return self.attached(id);
         }
         let attachment = session.requests.attachment();

@@ -207,7 +207,8 @@ impl System {
         } = stamp;
         self.log_time = self.log_time.max(log_time_ms);
         self.wall_ms = if self.apply_version >= WALL_CLOCK_SINCE {
-            // An entry proposed before the upgrade has no agreed time.
+            // The time never goes back, not even for an entry that was proposed before the upgrade, and
+            // so has no agreed time.
             self.wall_ms.max(agreed_date_ms)
         } else {
             date_ms

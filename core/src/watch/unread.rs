@@ -48,7 +48,7 @@ impl Unread {
         self.bytes += bytes;
         self.owned_bytes += owned_bytes;
         match self.batches.back_mut() {
-            // Keeps the queue short.
+            // Merge small batches, to keep the queue short.
             Some(last) if last.bytes + bytes <= limits::WATCH_CONSUMED_BYTES_MAX => {
                 last.first = last.first.min(first);
                 last.bytes += bytes;

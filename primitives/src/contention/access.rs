@@ -32,7 +32,8 @@ impl Contenders {
             }
             Command::LockDowngrade(command) => &command.name,
             Command::LockRelease(command) => {
-                // It releases the entire set, and needs no live session to end its lock-delays.
+                // A release needs permission for every lock of its set: it releases them all, and needs
+                // no live session to end their lock-delays.
                 let set = self.sets.get(command.token).into_iter();
                 let set = set.filter(|set| set.session.0 == command.session_id);
                 for ticket in set.flat_map(Set::tickets) {
@@ -81,7 +82,7 @@ impl Contenders {
         let Ok(key) = contender_key(name, session, owner) else {
             return false;
         };
-        // A set may have lost this key, and still block its other locks.
+        // Look for a set too, since one may have lost this key, and still block its other locks.
         let set = match token {
             Some(token) => self.sets.of(&key, token),
             None => self.sets.of_request(&key, session, request),

@@ -242,7 +242,7 @@ impl Queue<'_> {
             return Some(first);
         }
         if at == self.next {
-            // Only the permits of others block it.
+            // The next waiter in line is blocked only by holders that take permits.
             self.holders
                 .iter()
                 .copied()

@@ -208,7 +208,8 @@ fn lock_info(
 ) -> LockInfo {
     let lock = first.lock();
     let others = || contenders.admitted(&lock).skip(1).map(|ticket| (0, ticket));
-    // If there are more, no budget is left for the waiters.
+    // Count only as many holders as can be listed. If there are more, no budget is left for the waiters
+    // anyway.
     let sharing = others().take(room.len_max()).count();
     let (other_holders, other_holders_total) = room.list(contenders, view, others(), sharing);
     let minimum_hold = contenders.minimum_hold(&lock);

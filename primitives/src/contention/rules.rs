@@ -128,7 +128,7 @@ pub(crate) fn cancel(
     let found = found.filter(|record| is_requested_by(contenders, context, record, acquire_id));
     let found = found.filter(|it| is_request_id || !must_keep(contenders, context, it));
     let set = contenders.sets.of_request(&key, id, acquire_id);
-    // The set may have lost this key.
+    // A set is removed even if no key was found, since it may have lost this key.
     match (
         set.filter(|set| acquire_id != 0 && set.members.len() > 1),
         found,
@@ -289,7 +289,8 @@ pub(crate) fn settle(
 
 #[cold]
 fn settle_succession(changes: SuccessionChanges, cause: &Cause<'_, Note>, settled: &mut Settled) {
-    // Only its companion knew the ID of such a wait, so the wait ends even if the key remains.
+    // End the wait of a moved candidate whose companion was removed, even if its key remains: only the
+    // companion knew the ID of that wait.
     for removed in changes.removed.into_values() {
         if has_moved(&removed.campaign) && !removed.held {
             let place = wait_of(removed.ticket, &removed.campaign);

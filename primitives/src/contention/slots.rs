@@ -149,7 +149,7 @@ pub(super) fn join(
     {
         return Err(InvalidJoin::TooManySlots.into());
     }
-    // Timers write the slots' keys, and cannot be rejected.
+    // Check now that the slots' keys will fit, since timers write them, and a timer cannot be rejected.
     let known = pool.map_or(0, Pool::slot_bytes);
     let added = slot_bytes(&key, &command.value).saturating_sub(known) * u64::from(command.count);
     if added != 0 && !fits(context, contenders.slots.ungranted_bytes + added) {
@@ -259,7 +259,8 @@ pub(super) fn fire(contenders: &Contenders, context: &mut Context<'_>, name: &By
     let pool = contenders.slots.pool(name).expect("it has a step");
     let version = context.view().system.apply_version();
     if version >= PENALTY_LIMITS_SINCE && !pool.shares_by_instance() {
-        // The index does not know the version, and has planned this step by the earlier rule.
+        // Switch the pool to sharing by instance, and skip the step: the index does not know the
+        // version, and has planned it by the earlier rule.
         for id in pool.members.keys() {
             amend(context, name, id, |it| it.shares_by_instance = true);
         }

@@ -116,7 +116,8 @@ pub(crate) fn native_or_lost(record: &Record) -> Option<LockContender> {
 
 /// The same, if several acquires share it.
 pub(crate) fn reentered(record: &Record) -> Option<LockContender> {
-    // Few are, and most others have no byte that could start the tag of that field.
+    // Avoid decoding: few grants are reentered, and most other values have no byte that could start the
+    // tag of `inner`.
     let may_be_tag = |byte: &&u8| matches!(**byte & 0x7f, INNER | INNER_PACKED);
     record.value.iter().find(may_be_tag)?;
     native_or_lost(record).filter(|value| !value.inner.is_empty())

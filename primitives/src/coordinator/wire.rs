@@ -22,7 +22,7 @@ pub(super) fn encode(Guarded { guard, command }: Guarded) -> Bytes {
 /// Decodes a command; `None` if it has parts that this version does not know.
 pub(super) fn decode(bytes: Bytes) -> Option<Guarded> {
     let length = bytes.len();
-    // In place, since it is large.
+    // Decode in place, since the message is large.
     let mut whole = PrimitiveCommand::default();
     whole.merge(bytes).ok()?;
     // Decoding drops unknown fields. The length shows whether there were any.

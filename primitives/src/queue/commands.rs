@@ -157,7 +157,7 @@ impl<'a, 'b> Commands<'a, 'b> {
     ) -> Result<(), Error> {
         let payload = payload::detach(number, job, self.context.disk_room());
         with_encoding(job, |value| {
-            // This comes first, since a schedule's timer must fail before it writes.
+            // Check for room first, since a schedule's timer must fail before it writes.
             let added = i64::from(superseded.is_none());
             self.make_room_for(job, added, value.len(), growth)?;
             if let Some(number) = superseded {

@@ -146,7 +146,7 @@ async fn serve_one(
         if RENEWING_PATHS.iter().any(|it| path.ends_with(it)) {
             time_slice::prioritize();
         } else if request.version() < Version::HTTP_2 {
-            // Such a call runs in the task of its connection.
+            // An HTTP/1 call runs in the task of its connection, so that task gives up any priority.
             time_slice::deprioritize();
         }
         let mut request = request.map(Body::new);
@@ -184,8 +184,8 @@ impl<F: Future<Output: Send> + Send + 'static> Executor<F> for SlicedExecutor {
 fn builder(keepalive: Keepalive, streams_max: u32) -> auto::Builder<SlicedExecutor> {
     let mut builder = auto::Builder::new(SlicedExecutor);
     builder.http1().max_buf_size(HTTP_1_BUFFER_BYTES);
-    // This timeout would also close idle connections that clients keep for reuse, and those whose
-    // last response is still in its batch.
+    // Disable the timeout for headers: it would also close idle connections that clients keep for
+    // reuse, and those whose last response is still in its batch.
     builder.http1().header_read_timeout(None);
     builder
         .http2()

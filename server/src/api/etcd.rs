@@ -210,7 +210,8 @@ impl Etcd {
                 let work = pin!(work(request));
                 let work = pin!(self.measure(method, &target, work));
                 if method.may_wait() {
-                    // Dropping the call withdraws it, so it has no effect.
+                    // A waiting call ends with its login. Dropping the call withdraws it, so it has no
+                    // effect.
                     caller::while_logged_in(self, work)
                         .await
                         .unwrap_or(Err(Error::Api(ApiError::Denied(Denied::LoginOver))))

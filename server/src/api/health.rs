@@ -79,7 +79,7 @@ async fn readiness(context: &ServiceContext) -> Response<HealthCheckResponse> {
     for name in checks::missing_members(context) {
         metadata.append_bin("conclave-missing-bin", value(name));
     }
-    // Without a leader, no client can log in to list them.
+    // Name the voters here, since without a leader no client can log in to list them.
     let roster = Arc::clone(&context.handle.status().roster);
     let topology = context.settings.topology.with(&roster);
     for voter in topology

@@ -25,7 +25,8 @@ impl Identity {
             auth.permit(&self.caller).is_err()
                 || self.key.as_ref().is_some_and(|key| key != auth.key())
         };
-        // The published status may be older than the read that verified the credentials.
+        // Check for revocation only if `auth` is recent enough, since the published status may be older
+        // than the read that verified the credentials.
         auth.is_enabled() && (is_expired() || auth.revision() >= self.verified_at && is_revoked())
     }
 }

@@ -42,7 +42,7 @@ impl Lag {
     /// Notes that the client took this long for these bytes.
     pub(crate) fn note(&mut self, waited: Duration, bytes: usize) {
         let earned = Duration::from_secs(bytes as u64) / self.bytes_per_second;
-        // Capped, so that a client can make up for a long pause that harmed nobody.
+        // The lag is capped, so that a client can make up for a long pause that harmed nobody.
         self.behind = (self.behind + waited)
             .saturating_sub(earned)
             .min(2 * LAG_MAX);

@@ -78,7 +78,8 @@ impl Progress {
         named: impl Iterator<Item = &'a str>,
         now_s: u64,
     ) -> Trouble {
-        // Not at once, since a scrape that runs out of time misses queues that still exist.
+        // Forget a queue only after a minute, since a scrape that runs out of time misses queues that
+        // still exist.
         self.queues.retain(|_, it| it.seen_s.abs_diff(now_s) <= 60);
         let named = BTreeSet::from_iter(named.map(|it| self.hasher.hash_one(it)));
         let others = self.queues.iter().filter(|(key, _)| !named.contains(key));

@@ -67,7 +67,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
                     let reason = "TLS connection to a plaintext port";
                     outcome = Err(io::Error::new(io::ErrorKind::InvalidData, reason));
                 }
-                // Here, since hyper does not report a failed read before the first request.
+                // Log the rejection here, since hyper does not report a failed read before the first
+                // request.
                 if let Err(error) = &outcome
                     && error.kind() == io::ErrorKind::InvalidData
                 {

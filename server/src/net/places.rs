@@ -92,7 +92,7 @@ impl Places {
         taken.warned_at = Some(Instant::now());
         let connections = taken.total;
         let most = taken.most();
-        // Writing the log may block.
+        // Release the lock, since writing the log may block.
         drop(taken);
         let name =
             |from: Option<IpAddr>| from.map_or_else(|| "unix".to_owned(), |it| it.to_string());

@@ -72,7 +72,7 @@ impl Bodies {
         if let Some(fresh) = self.store.read_fresh(wanted) {
             return fresh.into_iter().map(Ok).collect();
         }
-        // As a task, since a stream with a slow reader is not polled, and would keep a permit.
+        // Read in a task, since a stream with a slow reader is not polled, and would keep a permit.
         let read = tokio::spawn(Arc::clone(self).read_anywhere(wanted.into()));
         AbortOnDropHandle::new(read)
             .await
@@ -225,7 +225,7 @@ impl ExportReader {
 
     fn read_once(&self, wanted: &[PayloadRef]) -> io::Result<Contents> {
         let read = Arc::clone(&self.bodies).read_anywhere(wanted.into());
-        // As a task, which ends cleanly if the runtime does.
+        // Read in a task, which ends cleanly if the runtime does.
         Ok(self.runtime.block_on(self.runtime.spawn(read))?)
     }
 }

@@ -178,7 +178,8 @@ impl Credentials {
             found = self.identity(context, &auth).await;
         }
         let identity = match found {
-            // Even while auth is disabled, so that open streams survive `auth enable`.
+            // A valid identity counts even while auth is disabled, so that open streams survive `auth
+            // enable`.
             Ok(identity) => Identity {
                 verified_at: auth.revision(),
                 ..identity

@@ -538,7 +538,8 @@ fn needs_address(request: &Request<Coordinator>) -> bool {
     let (Request::Command(command) | Request::PriorityCommand(command)) = request else {
         return false;
     };
-    // A server that asks to become a member calls no method.
+    // A membership change is recognized by its body, since a server that asks to become a member calls
+    // no method.
     matches!(command.body, Body::ChangeMembers(_))
         || deletes_keys(&command.body)
         || latency::method().is_some_and(Method::needs_address)

@@ -71,7 +71,7 @@ impl Pauses {
         }
         let shared = Arc::downgrade(&self.0);
         let thread = thread::Builder::new().name("conclave-pauses".to_owned());
-        // Without the thread, pauses count as the disk's time.
+        // If the thread cannot start, pauses count as the disk's time.
         if thread.spawn(move || while step(&shared) {}).is_ok() {
             ledger.running = Some((now, now + MEASURE_FOR));
         }

@@ -118,7 +118,7 @@ fn watch(shared: &Weak<Shared>) {
             return;
         };
         if shared.step() {
-            // Before the warning, which may go to the same disk.
+            // Announce the hang before logging the warning, which may go to the same disk.
             shared.hung.send_replace(());
             tracing::warn!("a write of the log hangs; this member serves nothing until it ends");
         }

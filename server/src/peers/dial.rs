@@ -32,7 +32,8 @@ const PING_EVERY: Duration = Duration::from_secs(1);
 
 /// Maintains a link to every current and future peer.
 pub(super) async fn keep_links(peers: Arc<Peers>, handle: Handle<Coordinator>) {
-    // A learner would otherwise serve its clients through a leader that may have a rival.
+    // Dial only once this member has started. A learner would otherwise serve its clients through a
+    // leader that may have a rival.
     peers.started().await;
     let mut dialled = BTreeSet::new();
     loop {

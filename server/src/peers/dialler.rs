@@ -70,7 +70,7 @@ async fn connect(url: &Url) -> io::Result<TcpStream> {
                 super::wire::limit_unsent(&stream);
                 return Ok(stream);
             }
-            // A refusal says most: it starts a failover.
+            // Keep a refusal in preference to later errors, since it starts a failover.
             Ok(Err(error)) if failure.kind() != io::ErrorKind::ConnectionRefused => failure = error,
             _ => {}
         }

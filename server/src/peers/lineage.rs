@@ -92,7 +92,8 @@ impl LineageFile {
         }
         // Several directories may compete for an unstarted member's ID; the leader picks one.
         let own = configured.is_voter(node).then_some((node, incarnation));
-        // One of these may be a wiped directory, so use them only if the rest outweigh it.
+        // One of the incarnations in the log may be a wiped directory, so use them only if the rest
+        // outweigh it.
         let met = &log.membership.incarnations;
         let met = (2 * met.len() > log.membership.voters.len()).then(|| met.clone());
         let lineage = Lineage::default()

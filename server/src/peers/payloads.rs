@@ -98,7 +98,8 @@ fn send(
         io::Result::Ok(())
     };
     send_all(&request.ids)?;
-    // New payloads may keep arriving faster than they are sent.
+    // Stop at the payload that is the newest now, since new ones may keep arriving faster than they are
+    // sent.
     let mut after = request.after;
     let newest = store.newest();
     while request.ids.is_empty()

@@ -101,7 +101,7 @@ impl Peers {
         };
         let peers = Arc::clone(self);
         tokio::spawn(async move {
-            // This thread runs the replica.
+            // Build the report on the worker thread, since this thread runs the replica.
             let report = async move { load(user.as_deref()).encode_to_vec().into() };
             let load = worker::run(report).await;
             let response = Message::LoadResponse(LoadResponse { number, load });

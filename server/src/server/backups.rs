@@ -112,7 +112,8 @@ impl Backups {
         // Completing and checking an upload can take minutes, and needs no copy of the state.
         drop((bodies, permit));
         draft.writer().write_all(&hash)?;
-        // Saving again soon, as after a failed upload, would only pile up files that are not pruned.
+        // A file that fails its check is no failure of the save: saving again soon, as after a failed
+        // upload, would only pile up files that are not pruned.
         if passes_check(context, draft.publish()?, &path) {
             note_saved(context, now);
             self.prune(context, &path);
@@ -156,8 +157,8 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     // The state of a member that has a rival must not become the newest backup.
     context.peers.started().await;
     let directory = backups.directory.display();
-    // Only until it has succeeded: a directory that disappears later may have been unmounted, and
-    // creating it again would put the backups on another disk.
+    // Prepare the directory only until that has succeeded: one that disappears later may have been
+    // unmounted, and creating it again would put the backups on another disk.
     let prepared = OnceCell::new();
     let prepare = || prepared.get_or_try_init(|| prepare(backups.clone()));
     if let Err(error) = prepare().await {

@@ -124,7 +124,7 @@ pub fn run_noting_membership(
                 tracing::warn!("the data directory was replaced: starting from the new one");
                 End::Rejected
             }
-            // The record has changed again since the applicant checked it.
+            // The DNS record of this server's name has changed again since the applicant checked it.
             Err(error) if awaited_host.reason(&error).is_some() => end,
             ended => ended?,
         };

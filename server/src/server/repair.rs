@@ -69,7 +69,7 @@ async fn repair(context: &ServiceContext) -> u64 {
             }
         }
     }
-    // A read may have failed for a reason that has passed.
+    // Read the corrupt bodies again, since a read may have failed for a reason that has passed.
     let store = Arc::clone(store);
     task::spawn_blocking(move || store.reread_corrupt())
         .await

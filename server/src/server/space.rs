@@ -34,7 +34,7 @@ pub(super) async fn warn_while_short(context: Arc<ServiceContext>) {
                 at.elapsed() < WARN_ANEW_AFTER
             }
         });
-        // The leader logs a compaction as it proposes it.
+        // Skip the notices about history, since the leader logs a compaction as it proposes it.
         for notice in notices.iter().filter(|it| it.kind != "history") {
             if !logged.contains_key(&subject(notice)) && context.handle.knows_users() {
                 logged.insert(subject(notice), Instant::now());

@@ -212,7 +212,7 @@ pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore
     else {
         return Err(restore::RestoreError::NoState { path });
     };
-    // Without this, every checkpoint would seem corrupt.
+    // Check first that a scratch directory can be made, or every checkpoint would seem corrupt.
     let no_scratch = |error| io::Error::other(format!("cannot use TMPDIR for a copy: {error}"));
     scratch()
         .map_err(no_scratch)

@@ -45,7 +45,7 @@ pub(crate) fn set_aside(
     for file in [LOG, CHECKPOINTS, LINEAGE, members::FILE] {
         let (from, to) = (data_dir.join(file), aside.join(file));
         if from.is_dir() {
-            // An earlier directory of the same member.
+            // Remove what was set aside from an earlier directory of the same member.
             restore::remove(&to)?;
         }
         if from.exists() {

@@ -278,7 +278,7 @@ pub(crate) fn replay(
         }
     }
     match state.applied() {
-        // A member that has never received an entry.
+        // Nothing is applied if the member has never received an entry.
         0 => Err(RestoreError::NoState {
             path: data_dir.to_owned(),
         }),
@@ -306,7 +306,8 @@ pub(super) fn stage<T>(
     read: impl FnOnce(Sink<'_>, &mut Importer) -> Source<T>,
 ) -> Result<(Topology, T), RestoreError> {
     let path = data_dir.join(UNFINISHED);
-    // Staging takes long enough for a volume to be mounted.
+    // Hold the directory open to notice its replacement, since staging takes long enough for a volume
+    // to be mounted.
     let directory = OpenDirectory::new(data_dir).map_err(failed(data_dir))?;
     let empty = || {
         directory.checked_path()?;
@@ -333,7 +334,7 @@ fn write_state<T>(
     let mut importer = Importer::new(payloads::open_staged(data_dir)?);
     let written = write_checkpoint(path, continuation, |sink| read(sink, &mut importer));
     let result = written.map_err(|error| match error {
-        // Reading never fails this way.
+        // Blame a full disk on the new files, since reading the snapshot never fails this way.
         RestoreError::Snapshot(error) if is_full(&error) => failed(path)(error).into(),
         error => error,
     })?;
@@ -433,7 +434,7 @@ fn move_files(data_dir: &Path) -> io::Result<()> {
     {
         tracing::warn!(%error, "the old files will lack the job bodies, which stay in place");
     }
-    // The first is from an interrupted run of 0.1.4.
+    // Only an interrupted run of 0.1.4 leaves packs in `ready`.
     for packs in [ready.join(PAYLOADS), payloads::staged(data_dir)] {
         payloads::move_in(&packs, data_dir)?;
     }

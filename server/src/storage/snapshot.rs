@@ -145,7 +145,7 @@ impl Snapshot {
     /// Opens a file, which counts as unverified until [`Self::with_hash`].
     pub(crate) fn unhashed(file: Box<dyn Medium>, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
         let bytes = file.size()?;
-        // This also rejects other file types before reading them in full.
+        // Reading the header also rejects other file types before they are read in full.
         let header = Header::of(&*file)?;
         Ok(Self {
             file,
@@ -310,7 +310,8 @@ impl PartFile {
     /// Creates the file, or reuses one left by a killed process. Fails if another is writing it.
     /// A symbolic link stays, and its target gets the snapshot.
     pub fn create(path: &Path) -> io::Result<Self> {
-        // This also lets the kernel refuse another user's link in a shared directory.
+        // Following the path here also lets the kernel refuse another user's link in a shared
+        // directory.
         let is_file = match fs::metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => true,
             found => found?.is_file(),

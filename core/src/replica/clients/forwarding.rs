@@ -141,7 +141,7 @@ impl Clients {
             && by <= base.state.applied()
         {
             self.renewals_ended.pop_first();
-            // Otherwise the request already has a response.
+            // A renewal that is no longer listed already has a response.
             if let Some((_, session)) = self.renewals.remove(&number) {
                 let reason = base.state.system().end_reason(session);
                 base.respond(number, AnswerBody::SessionEnded(reason));

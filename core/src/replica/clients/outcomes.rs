@@ -79,7 +79,8 @@ impl Waiters {
             for asked in asked_by {
                 match request.and_then(|(session, number)| base.state.outcome_of(session, number)) {
                     Some(outcome) => self.settle(base, asked, outcome),
-                    // The request may even have been granted and already ended.
+                    // The new state has no outcome for the request, which may even have been granted
+                    // and already ended.
                     None => base.fail(asked, Failure::OutcomeUnknown),
                 }
             }

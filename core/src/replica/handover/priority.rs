@@ -176,7 +176,7 @@ impl Priorities {
     /// Tells the others that this member does not want to lead for a while.
     pub(crate) fn abstain<M: Machine>(&mut self, base: &mut Base<M>) {
         self.abstains_until_us = base.now.boot_us + PROBATION * self.interval_us;
-        // A member that stops may not reach its next tick.
+        // Report at once, since a member that stops may not reach its next tick.
         self.next_report_us = 0;
         if self.own != 0 {
             self.report(base, false);
@@ -268,7 +268,7 @@ impl Priorities {
         let since_us = self.fit_since_us(from, now_us).unwrap_or(now_us);
         let preferred = self.preferred.entry(from).or_default();
         let committed = mem::replace(&mut preferred.committed, base.consensus.committed());
-        // A follower cannot tell how far its log lags.
+        // The leader judges whether the sender's log lags, since a follower cannot tell that itself.
         let lags = leads && base.consensus.matched(from) < committed;
         preferred.priority = report.priority;
         preferred.unreached = report.unreached;
@@ -320,7 +320,8 @@ impl Priorities {
                 && base.roster().is_voter(id)
                 && !self.would_cut_off(base, leadership, id)
         });
-        // A transfer blocks all writes until the successor has caught up.
+        // Transfer only to a member that is in sync, since a transfer blocks all writes until the
+        // successor has caught up.
         if let Some((to, priority)) = best
             && priority > self.own
             && leadership.is_in_sync(base, to)

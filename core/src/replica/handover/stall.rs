@@ -103,7 +103,8 @@ impl Stalls {
         }
         let to = next_voter(base, leadership?, payloads)?;
         if !self.is_stalled && payloads.lags_at(to) {
-            // That voter would hold back new jobs too, and might even stall.
+            // Do not hand over to a voter whose packs lag too: it would also hold back new jobs, and
+            // might even stall.
             return None;
         }
         tracing::warn!(%to, cause, "this leader waits for its disk; transferring leadership");

@@ -86,7 +86,7 @@ impl<M: Machine> Leader<'_, M> {
 
     /// Adds new commands to the batch and returns those to propose now.
     pub(super) fn batched(&mut self, arrived: Vec<Command>) -> Vec<Command> {
-        // Asking decodes a command, so do not if the answer cannot matter.
+        // `can_wait` decodes a command, so skip it if the batch is urgent already.
         let is_urgent = self.own.batching.is_urgent || !arrived.iter().all(|it| self.can_wait(it));
         let batching = &mut self.own.batching;
         let now_us = self.base.now.boot_us;

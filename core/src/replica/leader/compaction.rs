@@ -144,7 +144,8 @@ impl<M: Machine> Leader<'_, M> {
         let state = &self.base.state;
         let disks = self.payloads.disks();
         if free < 0 && history > space::locks_share(quota) / 4 {
-            // Locks go on beyond the quota, and their history must not grow for ever.
+            // Drop history even if that cannot restore the quota: locks go on beyond the quota, and
+            // their history must not grow for ever.
             self.drop_history(0, Vec::new());
         } else if let Some(members) = disks.filled_by_history(state.keyspace(), state.need()) {
             self.drop_history(0, members);
@@ -163,7 +164,7 @@ impl<M: Machine> Leader<'_, M> {
         }
         let now = self.base.clock.log_time();
         let retention = self.base.config.retention.as_ref();
-        // Once the alarm is raised, the policy's own checks will do.
+        // Once the alarm is raised, a retention that does not yield to space is left to its own checks.
         let retention =
             retention.filter(|it| it.yields_to_space() || !state.system().is_out_of_space());
         let revision = retention.and_then(|it| compactor.for_space(it, keyspace, now, excess));

@@ -70,7 +70,8 @@ impl<M: Machine> Leader<'_, M> {
             renewed,
         } = forward;
         if term != self.accepted_forwards.term {
-            // From another term. The sender rejects the requests once it applies a later one.
+            // Drop requests that were forwarded in another term. The sender rejects them once it
+            // applies a later one.
             return;
         }
         let before = accepted.len();

@@ -67,7 +67,8 @@ impl<M: Machine> Leader<'_, M> {
         };
         match self.decide(asked, &Caller::from_schema(command.caller.clone())) {
             Ok(next) if !next.is_voter(self.base.config.node) => {
-                // The client retries with the next leader.
+                // The change leaves this leader no voter, so it resigns instead. The client retries
+                // with the next leader.
                 self.priorities.resign(self.base, Some(self.own));
                 self.reject(vec![command]);
             }
@@ -80,7 +81,8 @@ impl<M: Machine> Leader<'_, M> {
                 if self.base.apply_version() >= MEMBERSHIP_CHANGES_SINCE {
                     self.propose(vec![command]);
                 } else {
-                    // The outdated member, which remains, would stop at this entry.
+                    // Keep the rejection out of the log: the outdated member, which remains, would stop
+                    // at that entry.
                     self.reject(vec![command]);
                 }
             }
@@ -129,7 +131,8 @@ impl<M: Machine> Leader<'_, M> {
         }
         let mut commands = Vec::new();
         if self.base.apply_version() < MEMBERSHIP_CHANGES_SINCE {
-            // This removes the last member that blocked the upgrade.
+            // Raise the apply version with this change, which removes the last member that blocked the
+            // upgrade.
             let version = MEMBERSHIP_CHANGES_SINCE;
             commands.push(own(Body::RaiseApplyVersion(RaiseApplyVersion { version })));
         }

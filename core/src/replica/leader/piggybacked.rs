@@ -54,7 +54,7 @@ impl<M: Machine> Leader<'_, M> {
     pub(super) fn note_piggybacked(&mut self, before: Index) {
         let piggybacked = &mut self.own.piggybacked;
         if self.base.consensus.last_index() > before {
-            // The commit of the first one confirms all of them.
+            // The commit of the first new entry confirms all these renewals.
             let fresh = piggybacked.fresh.drain(..);
             piggybacked
                 .proposed
@@ -62,7 +62,8 @@ impl<M: Machine> Leader<'_, M> {
         } else if self.own.batching.is_empty()
             && let Some(liveness) = &mut self.own.liveness
         {
-            // Their commands were rejected.
+            // Nothing was proposed or is still batched, so the commands that carried these renewals
+            // were rejected.
             for renewal in mem::take(&mut piggybacked.fresh) {
                 liveness.finish_renewal(renewal.session, None);
             }

@@ -13,7 +13,8 @@ impl<M: Machine> Leader<'_, M> {
     /// again while the state is too large.
     pub(super) fn guard_quota(&mut self) {
         let is_raised = self.base.state.system().is_out_of_space();
-        // Commands keep arriving while the compaction commits.
+        // During a compaction, tolerate some excess over the quota, since commands keep arriving while
+        // it commits.
         let tolerated = if self.compact_for_space() {
             self.base.consensus.allowance().uncommitted_bytes()
         } else {

@@ -110,7 +110,7 @@ impl<M: Machine> Leader<'_, M> {
             }
             return;
         };
-        // In order, since an ended session's id may be reused.
+        // Handle openings and ends in their order, since an ended session's id may be reused.
         let mut parked = Vec::new();
         for life in lives {
             match *life {

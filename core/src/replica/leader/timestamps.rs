@@ -138,7 +138,8 @@ impl<M: Machine> Leader<'_, M> {
         timestamps.is_used = false;
         follow(oracle, self.base.state.system());
         let wanted = mem::take(&mut timestamps.arriving) + timestamps.awaited;
-        // A successor skips all that is reserved, so that must keep to the rate limit too.
+        // The reservation keeps to the rate limit too, since a successor skips all timestamps that are
+        // reserved.
         let count = wanted.min(timestamps.rate_limiter.allowance(self.base.now.boot_us));
         if let Some(end) = oracle.next_reservation(count, wall_ms) {
             let reserve = own(command::Body::ReserveTimestamps(ReserveTimestamps { end }));

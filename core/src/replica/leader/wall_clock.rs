@@ -14,7 +14,8 @@ use crate::{
 /// The wall-clock time for the leader's next entry; 0 if the apply version is too old.
 pub(super) fn wall_ms<M: Machine>(base: &mut Base<M>) -> u64 {
     if base.apply_version() < WALL_CLOCK_SINCE {
-        // Until then, entries carry the time of a single clock, which may be wrong.
+        // Do not follow the time of entries before that version: they carry the time of a single clock,
+        // which may be wrong.
         base.wall_clock.follow(0, base.now);
         return 0;
     }

@@ -168,7 +168,8 @@ impl Payloads {
             }
         };
         let mut report = if is_behind {
-            // Its files are incomplete, and rejecting writes would not make the backlog fit there.
+            // A member that is behind reports no capacity: its files are incomplete, and rejecting
+            // writes would not make the backlog fit there.
             DiskReport {
                 capacity_bytes: UNKNOWN,
                 ..DiskReport::default()

@@ -97,7 +97,7 @@ impl Recovery {
         let holds = base.consensus.holds(at);
         if base.consensus.has_state() {
             if holds || at.0 <= base.consensus.committed() {
-                // The log has caught up without it.
+                // The log has caught up without this checkpoint.
                 return false;
             }
         } else if !holds && at.0 <= base.consensus.committed() {

@@ -136,7 +136,7 @@ impl Recovery {
         let patience_us = 2 * base.config.heartbeat_ms * 1_000;
         let is_stuck = leadership.term() != base.state.term()
             && base.consensus.has_committed_in_term()
-            // Its own first entry alone is no reason.
+            // The leader is not stuck if only its own first entry is left to apply.
             && base.state.applied() + 1 < committed
             && base.now.boot_us >= leadership.since_us() + patience_us;
         let Some(catch_up) = self

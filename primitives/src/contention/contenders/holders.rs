@@ -170,7 +170,8 @@ impl Contenders {
         let Some(set) = self.sets.get(token) else {
             return;
         };
-        // Not the key's session, which the write that ends the set may already have changed.
+        // Take the set's session and not the key's, which the write that ends the set may already have
+        // changed.
         let session = Some(set.session);
         let (ticket, held) = match set.standing {
             Standing::Waits => (set.first().clone(), false),

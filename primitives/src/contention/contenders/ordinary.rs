@@ -194,7 +194,7 @@ impl RunTail {
     fn insert(&mut self, at: usize, (revision, after_name): Short<'_>) {
         let encoded = self.edit();
         let bytes = HEADER_BYTES + after_name.len();
-        // So that a full run has no spare capacity.
+        // Grow to a power of two, so that a full run has no spare capacity.
         encoded.reserve_exact((encoded.len() + bytes).next_power_of_two() - encoded.len());
         encoded.push(after_name.len() as u8);
         encoded.extend_from_slice(&revision.to_le_bytes());

@@ -116,7 +116,7 @@ impl<'a> Distribution<'a> {
         // Slots fill the healthy instances up to the limit, and only then the penalized ones.
         match self.moving.checked_sub(room(false, self.limit)) {
             None => self.moving < room(false, left),
-            // It would get the slot back.
+            // The giver would get the slot back.
             Some(_) if !giver.is_penalized && giver.kept <= self.limit => false,
             Some(overflow) => overflow < room(true, left),
         }

@@ -18,7 +18,8 @@ use crate::contention::instances::{Known, is_drained};
 /// A time that has passed. A timer at 0 would run all steps at once, however many there are.
 const OVERDUE: LogTime = 1;
 
-/// The rest is chosen when the step runs, since it depends on the apply version.
+/// The next change to the slots of a name. Who gets the slot, or which slot is given up, is chosen only
+/// when the step runs, since that depends on the apply version.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Step {
     /// Grant this slot.

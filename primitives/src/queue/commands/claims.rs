@@ -154,7 +154,7 @@ impl Commands<'_, '_> {
         let Some(index) = self.index.queue(queue).filter(|index| !index.is_paused()) else {
             return Some(Vec::new());
         };
-        // Only turns need the newest number.
+        // Only the turns of a fair queue need the newest job number.
         let newest = index.ordering().fair().then(|| self.newest());
         let token = self.context.records.revision();
         let load = SuspectLoad::reported(taker.has_suspect, taker.held);

@@ -102,7 +102,7 @@ impl Commands<'_, '_> {
             ..before
         };
         if self.has_version(SHARED_SPACE_SINCE) {
-            // The job has reserved the space for its state.
+            // Allowed above the quota, since the job has reserved the space for its state.
             self.context.gives_back();
         }
         self.write(number, &state, None);
@@ -132,7 +132,8 @@ impl Commands<'_, '_> {
         if self.has_version(ORDERED_DELETES_SINCE) {
             let is_meant = |status: Status| match status {
                 _ if delete.dead_only => status.is_dead(),
-                // It is too late to cancel it, and its key must keep it from being enqueued again.
+                // It is too late to cancel a job that is done, and its key must keep it from being
+                // enqueued again.
                 Status::Done(_) => !delete.claimed,
                 _ => true,
             };
@@ -166,7 +167,8 @@ impl Commands<'_, '_> {
             if !may_keep {
                 job.result_kept_ms = 0;
             }
-            // Without this, its worker could not tell the cancellation from an ack.
+            // Retain a claimed job for a while, or its worker could not tell the cancellation from an
+            // ack.
             if status.is_claimed() && self.has_policies() {
                 job.result_kept_ms = job.result_kept_ms.max(limits::CANCELLED_CLAIM_KEPT_MS);
             }
@@ -178,7 +180,7 @@ impl Commands<'_, '_> {
             self.keep_finished(number, &job, end);
         }
         self.leave_batch(number, Exit::Cancelled);
-        // This writes less than it deletes.
+        // Allowed above the quota, since a cancellation writes less than it deletes.
         self.context.gives_back();
         self.delete_one(number, &mut Growth::default());
         true
@@ -192,7 +194,7 @@ impl Commands<'_, '_> {
         }
         let (after, up_to) = (purge.after, or(purge.up_to, self.newest()));
         let up_to = planted!(PurgeNewerJobs, self.newest(), up_to);
-        // Retaining so many jobs would evict the results of other queues.
+        // Purged jobs are not retained, since so many would evict the results of other queues.
         let cancel = |this: &mut Self, number| this.cancel(number, purge.with_settings, false);
         let first = self.purged_first(purge, after, up_to);
         let changed = first.iter().filter(|it| cancel(self, **it)).count();

@@ -169,7 +169,8 @@ fn fits(room: Room, share: u64, size: u64, added: u64, freed: u64) -> bool {
     let after = size + added - freed;
     let gain = added as i64 - freed as i64;
     if after > share {
-        // The quota was lowered. They shrink in steps, so that no command takes long.
+        // The results exceed their share, as after the quota was lowered. They shrink in steps, so that
+        // no command takes long.
         return freed >= 2 * added;
     }
     // Like follow-up jobs, a few may pass the threshold, so that a backlog drains with its results.

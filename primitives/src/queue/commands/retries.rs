@@ -43,7 +43,8 @@ impl<'a> Retries<'a> {
             if entry.attempts_max() != 0 {
                 settings.attempts_max = Some(entry.attempts_max());
             }
-            // Deleting it would start the jobs that wait for it.
+            // A dead job that halts its group or belongs to a batch never expires, since deleting it
+            // would start the jobs that wait for it.
             if entry.halts() || !entry.batch().is_empty() {
                 settings.dead_ms_max = None;
             }
@@ -89,7 +90,8 @@ impl<'a> Retries<'a> {
         let limit = loss.next_limit(&state);
         let is_replaced = state.restart.is_some();
         if version >= SUSPECT_LIMITS_SINCE && loss.returns_attempt(&state, max) {
-            // The queue's attempts may have been lowered during the claim.
+            // Return as many attempts as leave the job one more. That can be several, since the queue's
+            // attempts may have been lowered during the claim.
             let returned = state.attempts - (max - 1);
             state.attempts -= returned;
             state.losses.get_or_insert_default().attempts_returned += returned;

@@ -53,7 +53,7 @@ impl Queues {
             }
             let may_be_duplicate = !job.key.is_empty() && !job.replace;
             if !may_be_duplicate || forecast.rejects_all() {
-                // One job fails the whole put, so the others are not needed.
+                // Keep only a stub of this job: it fails the whole put, so the others are not needed.
                 *jobs = vec![NewJob {
                     queue: job.queue.clone(),
                     lacks_body: true,

@@ -119,13 +119,14 @@ impl Commands<'_, '_> {
         let share = self.context.quota_bytes() / limits::QUOTA_PARTS_RESULTS;
         let budget = share.min(match space {
             _ if self.forbids_growth() => results.bytes(),
-            // Like a queue, they may grow until they are as large as the room that is left.
+            // Like a queue, the results may grow until they are as large as the room that is left.
             Some(space) if space.is_short() => {
                 results.bytes().max(results.bytes().midpoint(space.room()))
             }
             _ => share,
         });
-        // Otherwise results would fit one by one, but not when a client merges their reports.
+        // Allow more evictions for larger results. Otherwise results would fit one by one, but not when
+        // a client merges their reports.
         let needed = if self.has_version(EVICTIONS_BY_SIZE_SINCE) {
             (self.result_changes.added_bytes + bytes).div_ceil(limits::RECORD_OVERHEAD_BYTES)
         } else {

@@ -54,7 +54,8 @@ async fn grant(etcd: &Etcd, request: SeatRequest, is_certified: bool) -> Result<
         _ => Method::MemberRemove,
     };
     caller::scope(identity, async {
-        // First, so that only a caller with the permission can make this member dial an address.
+        // Admit the caller first, so that only one with the permission can make this member dial an
+        // address.
         etcd.admit_caller(method)
             .await
             .map_err(|it| explain(it.into()))?;

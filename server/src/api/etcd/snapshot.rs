@@ -118,7 +118,8 @@ async fn run<T: Send + 'static>(
 
 /// Waits until this member has all acknowledged writes. Returns whether it may still lack some.
 pub(crate) async fn catch_up(etcd: &Etcd, allows_stale: bool) -> Result<bool, Error> {
-    // One attempt lasts long enough for an election.
+    // Try only once before settling for a stale snapshot, since one attempt lasts long enough for an
+    // election.
     if allows_stale && etcd.0.read(Query::Barrier).await.is_err() {
         let has_state = etcd.read_local(Query::Barrier).await.is_ok();
         if has_state && etcd.handle.status().applied > 0 {

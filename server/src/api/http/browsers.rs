@@ -59,7 +59,8 @@ impl Policy {
             return Some((StatusCode::MISDIRECTED_REQUEST, text).into_response());
         }
         let origin = request.headers().get(header::ORIGIN)?;
-        // Browsers send an origin for scripts too. These hold no data, and explain the rejections.
+        // Any origin may fetch the console's files. Browsers send an origin for scripts too, and these
+        // files hold no data, and explain the rejections.
         if request.method() == Method::GET && request.uri().path().starts_with("/ui/") {
             return None;
         }

@@ -202,7 +202,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
             name @ ("authorization" | conclave_proto::RENEWAL_EVENTS_HEADER) => name,
             name => name.strip_prefix(METADATA_PREFIX)?,
         };
-        // The others would change how messages are encoded.
+        // Drop names that start with `grpc-`, which would change how messages are encoded.
         let name = HeaderName::try_from(name)
             .ok()
             .filter(|_| !name.starts_with("grpc-"));

@@ -95,7 +95,7 @@ impl Schemas {
     fn of(&mut self, message: &MessageDescriptor) -> Value {
         let name = message.full_name();
         if !self.named.contains_key(name) {
-            // Transactions contain themselves.
+            // A placeholder ends the recursion, since transactions contain themselves.
             self.named.insert(name.to_owned(), Value::Null);
             let fields = message.fields();
             let fields = fields.map(|field| (field.name().to_owned(), self.field(&field)));

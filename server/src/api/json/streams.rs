@@ -63,7 +63,7 @@ impl Messages {
                 return Ok(Some(json.freeze()));
             }
             if self.splitter.len() > SMALL_BYTES && !self.reader.is_uploading() {
-                // Its size is not known in advance.
+                // Reserve for the largest object, since the size of this one is not known in advance.
                 let bytes = self.splitter.bytes_max();
                 self.reader
                     .begin_upload(&self.budget, self.method.rpc, bytes)?;

@@ -85,7 +85,7 @@ pub(crate) async fn campaign(
         value: request.value,
         plain: false,
         priority: request.priority,
-        // No leader has a lower priority than 0.
+        // A candidate of priority 0 never preempts, since no leader has a lower priority.
         preempt_after_ms: request.preempt_after_ms.filter(|_| request.priority != 0),
     };
     let (name, session_id, owner) = candidate.clone();

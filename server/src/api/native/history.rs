@@ -125,13 +125,13 @@ async fn newest_matches(
     for category in filter.categories() {
         let needle = filter.needle(category);
         let all = events.newest_first(category, filter.before, &needle);
-        // Again after `visible`, so that a condition reveals nothing about a hidden field.
+        // Match again after `visible`, so that a condition reveals nothing about a hidden field.
         let matches = all.filter(|it| filter.matches(it)).filter_map(&visible);
         let matches = matches.filter(|it| filter.matches(it));
         found.extend(matches.take(filter.limit + 1));
         found.sort_unstable_by_key(|event: &Event| Reverse(event.number));
         found.truncate(filter.limit + 1);
-        // TLS handshakes share this thread.
+        // Yield after each category, since TLS handshakes share this thread.
         tokio::task::yield_now().await;
     }
     found

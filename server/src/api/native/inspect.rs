@@ -231,7 +231,8 @@ async fn add_holdings(
     let mut keys = match context.read(Query::KeysOf(id)).await.map(|read| read.body) {
         Ok(AnswerBody::Keys(keys)) => keys,
         Ok(_) => return Err(UNEXPECTED_RESPONSE),
-        // Its owner may be allowed to write the keys, but not to read them; or it has just ended.
+        // Omit the keys if the session's owner may write but not read them, or if the session has just
+        // ended.
         Err(ApiError::Denied(_) | ApiError::SessionEnded(_)) => {
             response.truncated = true;
             Vec::new()

@@ -160,7 +160,8 @@ impl Acquirer {
         match self {
             Self::WithRequestId(key) => {
                 let response = granted(run(context, tagged(0)).await?)?;
-                // Otherwise it is the stored response to another acquire.
+                // A grant with another key is the stored response to another acquire with this request
+                // ID.
                 let response = Some(response).filter(|it| it.key == key);
                 response.ok_or_else(|| REQUEST_ID_REUSED.into())
             }

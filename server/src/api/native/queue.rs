@@ -278,7 +278,8 @@ pub(crate) async fn finish(
         guard: request.guard.take(),
     };
     let finish = reports(request)?;
-    // Goes ahead in any case, since a worker may take `OVERLOADED` for a failure of its job.
+    // The report goes ahead even if no room comes, since a worker may take `OVERLOADED` for a failure
+    // of its job.
     bodies::wait_for_room(context, &finish.jobs).await;
     let (header, reply) = execute(context, caller, Command::Finish(finish)).await?;
     let finished = v1::FinishJobsResponse {

@@ -69,7 +69,8 @@ pub(crate) async fn renew(
     let mut header = context.header(response.revision, response.term);
     let mut attached = None;
     if response.has_news() && WANTS_EVENTS.try_with(|it| *it).unwrap_or(false) {
-        // If this fails, so must the renewal: the client would go on trusting a lost grant.
+        // If reading the grants fails, so must the renewal: the client would go on trusting a lost
+        // grant.
         let (at, details) = Box::pin(detailed(context, Query::GrantsOf(of.session))).await?;
         (header, attached) = (at, Some(convert::attached(details)?));
     }

@@ -91,7 +91,8 @@ pub(crate) async fn advance(
     request: v1::AdvanceSafePointRequest,
 ) -> Result<v1::AdvanceSafePointResponse, ApiError> {
     let mut command = addressed(request.name, 0, None)?;
-    // The end of the reservation would be above the timestamps of transactions that begin later.
+    // Start from a fresh timestamp. The end of the oracle's reservation would be above the timestamps
+    // of transactions that begin later.
     let target = fresh(context)
         .await?
         .saturating_sub(first_of(request.keep_ms));

@@ -98,7 +98,8 @@ async fn drain(
     };
     let (mut header, _) = run(context, Command::SlotsDrain(command)).await?;
     if !resume {
-        // The caller learns only that its own command has taken effect, so it need not read.
+        // Wait as the member: the caller learns only that its own command has taken effect, so it needs
+        // no permission to read.
         header = caller::as_member(await_drained(context, &name, &value)).await?;
     }
     Ok(v1::DrainSlotsResponse { header })

@@ -56,7 +56,7 @@ impl FrameSplitter {
         while self.left > 0 && frame.len() < FRAME_BYTES {
             let head = reader.peek(self.left.min(HEAD_BYTES)).await?;
             let head = Head::parse(head).filter(|head| head.bytes <= self.left);
-            // The decoder deals with anything unusual.
+            // If the head cannot be parsed, treat the rest as one call, and leave it to the decoder.
             let head = head.unwrap_or(Head {
                 bytes: self.left,
                 tag: None,

@@ -133,7 +133,8 @@ fn pieces(large: Large, budget: Arc<Budget>, compresses: bool) -> Pieces {
             let text = format!("the response has {len} bytes, but gRPC allows only 4 GiB");
             return Err(Status::resource_exhausted(text));
         }
-        // The length comes first, so all of the output is in memory. gRPC lets each message choose.
+        // Compress only a response that fits its reservation: the length comes first, so all of the
+        // output is in memory. gRPC lets each message choose.
         let fits = large
             .reservation
             .as_ref()

@@ -142,7 +142,7 @@ impl<'a> Applicant<'a> {
                 return Ok(());
             };
             let reason = self.local.awaited_host.reason(&error).ok_or(error)?;
-            // The probes' address may be the one that is missing.
+            // Ignore a failure to open the probes, since their address may be the one that is missing.
             lobby.open_probes(&self.local.settings).ok();
             // `systemctl start` would otherwise wait with the server.
             systemd::notify(systemd::READY);

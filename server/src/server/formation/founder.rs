@@ -148,12 +148,12 @@ async fn write(local: &LocalState, plan: &Plan, newest: Newest) -> Result<Staged
                 is_beside_backups: !others.is_empty(),
             },
         };
-        // Reading the snapshot has taken time.
+        // Check the data directory again, since reading the snapshot has taken time.
         data.check()?;
         founding::stage(&settings, seed, needed)
     });
     let written = written.await;
-    // The snapshot is not to blame then.
+    // Report a replaced data directory first, so that the snapshot is not blamed for the failure.
     local
         .data
         .unreplaced()

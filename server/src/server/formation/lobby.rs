@@ -181,7 +181,7 @@ impl Lobby {
 
 impl WaitStatus {
     fn post(&mut self, text: &str) {
-        // It may quote another server.
+        // Replace control characters, since the text may quote another server.
         self.text = text.replace(char::is_control, " ");
         systemd::notify(&format!("STATUS={}", self.text));
         let now = Instant::now();

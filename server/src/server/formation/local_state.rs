@@ -202,7 +202,7 @@ fn classify(data_dir: &Path, recorded: Option<&Topology>) -> Option<Directory> {
             roster: it.membership(),
         }),
         None if !storage::is_new(data_dir) => return None,
-        // The volume of the job bodies has outlived the other one.
+        // Only job bodies are left: their volume has outlived that of the data directory.
         None if payloads::exist(data_dir) => orphaned,
         None => Directory::Empty,
     })

@@ -83,7 +83,8 @@ impl ListedServer<'_> {
         let Ok(Some(view)) = found else {
             return Ok(None);
         };
-        // Read only now, since the server may have joined while it was asked.
+        // Read this member's identity only now, since the other server may have joined while it was
+        // asked.
         let own = halt::identity(self.context);
         let is_related = view.is_related_to(
             &self.context.settings.name,

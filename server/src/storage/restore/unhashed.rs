@@ -53,7 +53,8 @@ pub fn from_file_while_hashing(
     });
     let restored = verified_hash().is_ok().then_some(restored);
     if restored.is_none() {
-        // A failed restore leaves them empty. One that is not belongs to somebody else by now.
+        // Remove the directories that the restore has created. A failed restore leaves them empty, so
+        // one that is not belongs to somebody else by now.
         missing.iter().for_each(|it| drop(fs::remove_dir(it)));
     }
     let computed = match &*hash {

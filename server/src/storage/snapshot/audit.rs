@@ -106,7 +106,7 @@ pub(super) fn simulate_restore(snapshot: &Snapshot) -> io::Result<Contents> {
     }
     ensure(bound_to.is_subset(&sessions))?;
     let mut state = State::<Coordinator>::restore(reader.finish().map_err(invalid)?);
-    // There are fewer if corruption has made two names equal.
+    // The state has fewer keys than the file if corruption has made two names equal.
     ensure(state.keyspace().len() + state.records().len() == keys)?;
     ensure(conclave_primitives::are_consistent(state.records()))?;
     ensure(conclave_primitives::are_keys_consistent(state.keyspace()))?;

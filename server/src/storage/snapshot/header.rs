@@ -40,7 +40,8 @@ impl Header {
         }
         let database = Reader::open(file)?;
         let own = |key: &str| match database.get(schema::OWN_META, key)? {
-            // etcd copies these into its own snapshots, where they are meaningless.
+            // Ignore Conclave's metadata in a file that has been in etcd, which copies it into its own
+            // snapshots, where it is meaningless.
             Some(_) if import::has_been_in_etcd(&database)? => Ok(None),
             value => io::Result::Ok(value),
         };

@@ -122,7 +122,7 @@ pub(super) fn lost_payloads(file: &Reader<'_>) -> io::Result<u64> {
 
 /// The apply version of the cluster that wrote the file; `None` if that was etcd.
 pub(super) fn apply_version(file: &Reader<'_>) -> io::Result<Option<u32>> {
-    // The record is among the last.
+    // Search backwards, since the system record is among the last.
     let found = file.find_last(schema::OWN, |_, stored| match checkpoint::decode(stored)? {
         Record::System(system) => Some(system.apply_version),
         _ => None,

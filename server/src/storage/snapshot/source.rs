@@ -43,7 +43,7 @@ pub(crate) fn check(location: &str) -> Result<(), String> {
     } else if file.contains('*')
         && (file.contains(['?', '[', '{', '"', '\'']) || file.trim() != file)
     {
-        // It would match nothing, and so found an empty cluster.
+        // Such a pattern would match nothing, and the servers would then found an empty cluster.
         "a pattern may have no wildcard but `*`, no quotes, and no space at either end"
     } else {
         return Ok(());
@@ -95,7 +95,8 @@ fn choose(pattern: &str, matching: Vec<Entry>) -> io::Result<Option<String>> {
     let newest = meant
         .clone()
         .max_by_key(|it| saved_at(&it.name, it.modified));
-    // Copying a directory makes every file without a time in its name look new.
+    // Reject an undated file that looks newer than a dated one, since copying a directory makes every
+    // file without a time in its name look new.
     let is_dated = |file: &&Entry| series::parse(&file.name).is_some();
     if let Some((undated, dated)) = newest.filter(|it| !is_dated(it)).zip(meant.rfind(is_dated)) {
         return Err(io::Error::other(format!(

@@ -108,7 +108,7 @@ fn compare(request: Compare) -> internal::Compare {
     };
     let Ok(result) = CompareResult::try_from(request.result) else {
         if let Target::Value(_) = target {
-            // Exception: a value compare never holds for a missing key.
+            // Even with an unknown relation, a value compare never holds for a missing key.
             return internal::Compare {
                 key: request.key,
                 end: request.range_end,

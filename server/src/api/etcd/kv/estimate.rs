@@ -68,7 +68,8 @@ async fn measure_one(etcd: &Etcd, range: &internal::Range) -> Result<Size, Error
     let mut chunks = ChunkReader::new(range, Consistency::Local);
     let mut all = Size::default();
     let mut largest = 0;
-    // In key order, the first keys are the ones that it returns.
+    // A read in key order returns the first keys, so measuring can stop at its limit. A sorted one may
+    // return any.
     let enough = if chunks::is_sorted(range) {
         usize::MAX
     } else {
@@ -140,7 +141,7 @@ impl WritePermit {
         context: &Arc<ServiceContext>,
         txn: &internal::Txn,
     ) -> Result<Self, ApiError> {
-        // Such as an unlock, which must not wait for the budget.
+        // A transaction that returns no values, such as an unlock, must not wait for the budget.
         if !returns_values(txn) {
             return Ok(Self(None));
         }

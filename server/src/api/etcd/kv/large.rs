@@ -88,7 +88,7 @@ impl<'a> LargeRead<'a> {
             .next(self.etcd, selection.filter(), selection.wanted())
             .await?
         {
-            // Adding may sort.
+            // Add the piece on the worker thread, since that may sort the selection.
             let add = async move {
                 selection.add(piece);
                 selection

@@ -84,7 +84,8 @@ fn is_wanted(election: &v1::ElectionInfo, to: Option<Bytes>, successor: Option<B
     match (successor, to) {
         (Some(key), _) => leader.key == key,
         (None, Some(value)) => leader.value == value,
-        // Not the former leader, which may have campaigned again. An etcd client's key has no mark.
+        // Without a named successor, the leader must be a chosen one, and not the former leader, which
+        // may have campaigned again. An etcd client's key has no such mark.
         (None, None) => listed.chosen || !listed.candidate,
     }
 }

@@ -82,7 +82,7 @@ struct Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.receiver.close();
-        // The response may have arrived but not been read.
+        // Release the claims of a response that has arrived but was not read.
         if let Ok(untaken) = self.receiver.try_recv() {
             release(&self.context, claims(untaken));
         }

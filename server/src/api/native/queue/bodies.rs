@@ -138,7 +138,8 @@ async fn read_within_budget(
     if bytes <= SMALL_BYTES {
         return Ok(context.bodies.read(wanted).await);
     }
-    // The response reserves again, but as another kind, whose floor these cannot take.
+    // The bodies have their own kind of reservation. The response reserves again, but as another kind,
+    // whose floor the bodies cannot take.
     let reservation = Arc::new(context.budget.reserve(Kind::Bodies, bytes).await?);
     let reserved = |data| {
         let _reservation = Arc::clone(&reservation);
@@ -203,7 +204,8 @@ pub(super) async fn load_listed(
         for (data, info) in contents.into_iter().zip(&mut incomplete) {
             payload::attach(&mut info.job, data.ok());
             unmatched.extend((!matches(&info.job)).then_some(info.number));
-            // A copy, or it would keep the whole read in memory.
+            // Copy the part of the body that is shown, since a slice would keep the whole read in
+            // memory.
             let shown = info.job.body.len().min(body_bytes_max);
             info.job.body = Bytes::copy_from_slice(&info.job.body[..shown]);
         }
@@ -213,7 +215,7 @@ pub(super) async fn load_listed(
     if lost.is_empty() {
         return Ok(listed);
     }
-    // Most likely, they have just finished or been replaced.
+    // Look up the jobs without a body again. Most likely, they have just finished or been replaced.
     let (_, now, _) = Box::pin(jobs(context, Query::Numbers(lost))).await?;
     let mut now = BTreeMap::from_iter(now.into_iter().map(|it| (it.number, it)));
     let update = |info: JobInfo| {

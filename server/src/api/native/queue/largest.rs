@@ -37,7 +37,7 @@ impl Largest {
             let is_halted = obstacles.halted_groups > 0;
             Reverse((is_halted, queue.counts.sum(), queue.totals.put))
         });
-        // To the front, so that neither takes the other's place.
+        // Move the largest queue by each measure to the front, so that neither takes the other's place.
         for size in [queue_bytes, queue_disk_bytes] {
             let largest = (0..shown.len()).min_by_key(|at| Reverse(size(&shown[*at])));
             if let Some(at) = largest.filter(|_| shown.len() > QUEUES_MAX) {

@@ -87,7 +87,8 @@ pub(super) async fn serve(
 ) -> Result<Response<Placeholder<ChangeMatchingResponse>>, Status> {
     let open = async {
         let mut change = Change::new(Arc::clone(context), action, request)?;
-        // Here, so that most calls fail before their stream begins, with their own HTTP status.
+        // Run the first step here, so that most failures come before the stream begins, with their own
+        // HTTP status.
         let first = change.next().await?;
         let (out, responses) = mpsc::channel(1);
         caller::spawn(change.run(first, out));
@@ -231,7 +232,8 @@ impl Change {
         }
         caller::check_login(&self.context)?;
         let command = self.command(some.keys().copied().collect());
-        // The method decides whether the history gets the client's address.
+        // Run the step under the call's method, which decides whether the history gets the client's
+        // address.
         let step = execute(&self.context, NOBODY, command);
         let (header, reply) = latency::timed(self.action.method(), step).await.0?;
         let changed = numbers(reply)?.all;

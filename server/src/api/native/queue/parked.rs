@@ -54,7 +54,7 @@ impl Drop for OpenCall<'_> {
             ..QueueCommand::default()
         });
         let context = Arc::clone(self.context);
-        // If this fails, the wait stays as it is.
+        // If parking fails, the wait stays as it is.
         let park = async move { clean_up(&context, body).await };
         self.context.pending_cleanup.spawn(caller::as_member(park));
     }

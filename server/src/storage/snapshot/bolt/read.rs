@@ -136,7 +136,7 @@ impl<'a> Reader<'a> {
         pick: impl Fn(&[u8], &[u8]) -> Option<T>,
     ) -> io::Result<Option<T>> {
         let mut found = None;
-        // Only an error ends the walk.
+        // Return an error once something is found, since only an error ends the walk.
         let walked = self.each(bucket, Order::Descending, |key, value| {
             found = pick(key, value);
             match found {
@@ -306,7 +306,7 @@ fn elements(page: &[u8]) -> io::Result<Vec<(&[u8], Content<'_>)>> {
         elements.push((part(page, end, key)?, content));
         end += key + value;
     }
-    // Zeros follow, unless the count or the last size is too small.
+    // Zeros follow the last element, unless the count or the last size is too small.
     let is_complete = page
         .iter()
         .skip(end)
