@@ -966,7 +966,7 @@ impl<M: Machine> Applied<M> {
         let events = self
             .events
             .iter()
-            // Leave out events without a session, since earlier versions have none.
+            // Leave out events without a session, since earlier versions have no such events.
             .filter(|event| event.session != SessionId::NONE)
             .map(|event| event.session.0.cast_unsigned());
         let lives = self.lives.iter().map(|life| match life {

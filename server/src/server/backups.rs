@@ -112,7 +112,7 @@ impl Backups {
         // Completing and checking an upload can take minutes, and needs no copy of the state.
         drop((bodies, permit));
         draft.writer().write_all(&hash)?;
-        // A file that fails its check is no failure of the save: saving again soon, as after a failed
+        // A failed check is reported, but returns no error: saving again soon, as after a failed
         // upload, would only pile up files that are not pruned.
         if passes_check(context, draft.publish()?, &path) {
             note_saved(context, now);

@@ -67,7 +67,7 @@ impl<M: Machine> Leader<'_, M> {
         };
         match self.decide(asked, &Caller::from_schema(command.caller.clone())) {
             Ok(next) if !next.is_voter(self.base.config.node) => {
-                // The change leaves this leader no voter, so it resigns instead. The client retries
+                // This leader would no longer be a voter, so it resigns instead. The client retries
                 // with the next leader.
                 self.priorities.resign(self.base, Some(self.own));
                 self.reject(vec![command]);

@@ -194,7 +194,8 @@ impl Commands<'_, '_> {
         }
         let (after, up_to) = (purge.after, or(purge.up_to, self.newest()));
         let up_to = planted!(PurgeNewerJobs, self.newest(), up_to);
-        // Purged jobs are not retained, since so many would evict the results of other queues.
+        // Purged jobs are not retained unless they are claimed, since so many would evict the results
+        // of other queues.
         let cancel = |this: &mut Self, number| this.cancel(number, purge.with_settings, false);
         let first = self.purged_first(purge, after, up_to);
         let changed = first.iter().filter(|it| cancel(self, **it)).count();

@@ -85,8 +85,8 @@ impl Filter {
             .flat_map(|it| events.newest_first(it, u64::MAX, &needle));
         let own = all.filter(|it| it.subject() == Subject::Queue && it.jobs.contains(&self.job));
         let last = own.max_by_key(|event| event.number);
-        // Only a cancellation with a count rules out a purge, since a purge also cancels the runs of
-        // schedules, but without a count.
+        // A cancellation rules out a purge only if it has a count, since a purge also cancels the runs
+        // of schedules, but without a count.
         let has_ended =
             |it: &Event| it.action == "done" || it.action == "cancelled" && it.count > 0;
         self.is_not_purged = queue.is_some() || last.as_ref().is_some_and(has_ended);
