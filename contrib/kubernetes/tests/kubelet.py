@@ -183,7 +183,9 @@ class Pod:
         """Wraps a command so that it runs in the container."""
         context = self.spec["securityContext"]
         user = f"--userspec={context['runAsUser']}:{context['runAsGroup']}"
-        variables = image_defaults()[1] | CHEAP_LOGINS | IO_THREADS | self.variables
+        # That release would warn of the variable.
+        threads = {} if self.container["image"].endswith(":0.1.4") else IO_THREADS
+        variables = image_defaults()[1] | CHEAP_LOGINS | threads | self.variables
         return [
             *("nsenter", f"--net=/run/netns/{self.sandbox}", "env", "-i"),
             *(f"{name}={value}" for name, value in variables.items()),
