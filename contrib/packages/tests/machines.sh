@@ -5,7 +5,7 @@
 set -euo pipefail
 base=$1 scratch=$2 cgroup=$3
 manual=docs/operating
-declare -A init=() launcher=() number=([a]=1 [b]=2 [c]=3 [d]=4 [e]=5 [f]=6)
+declare -A init=() launcher=() port=() number=([a]=1 [b]=2 [c]=3 [d]=4 [e]=5 [f]=6)
 boots=0
 members=a=http://a.example:2380,b=http://b.example:2380,c=http://c.example:2380
 
@@ -28,7 +28,8 @@ boot() {
         start_systemd "$disk/root" "$cgroup/$boots" &
         launcher[$name]=$!
         until init[$name]=$(pgrep -x -P $! systemd); do kill -0 $!; sleep 0.1; done
-        ip link add "port$boots" up master switch type veth peer eth0 netns "${init[$name]}"
+        port[$name]=port$boots
+        ip link add "${port[$name]}" up master switch type veth peer eth0 netns "${init[$name]}"
         in_network_of "$name" sh -ec "ip link set lo up; ip link set eth0 up; ip address add 10.0.0.${number[$name]}/24 dev eth0"
         on "$name" 'until systemctl is-active basic.target; do sleep 0.2; done'
     done
@@ -58,6 +59,8 @@ start_systemd() {
 power_off() {
     local name
     for name; do
+        # Its network namespace lasts as long as its closing connections, and would still respond at its address.
+        ip link delete "${port[$name]}"
         kill -KILL "${init[$name]}"
         wait "${launcher[$name]}" 2>/dev/null || true
         unset "init[$name]"
