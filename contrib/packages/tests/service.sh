@@ -116,8 +116,8 @@ test_a_missing_certificate_fails_a_restart_and_is_retried_or_fetched() {
     is_retried a
     on a "cat certs/server.pem >/etc/conclave/server.pem; $serves"
 
-    drop_in a 'ExecStartPre=+/usr/bin/install -m 644 /work/certs/server.pem /etc/conclave'
-    on a "rm /etc/conclave/server.pem; systemctl restart conclave; $serves"
+    drop_in a 'ExecStartPre=+/usr/bin/install -m 644 /srv/server.pem /etc/conclave'
+    on a "mv /etc/conclave/server.pem /srv; systemctl restart conclave; $serves"
 }
 
 test_a_failed_sync_and_an_invalid_setting_are_not_restarted() {
