@@ -15,6 +15,7 @@ mod copies;
 mod deprecated;
 mod disk_monitor;
 mod handle;
+mod health;
 mod inbox;
 mod log_reader;
 mod packer;
@@ -35,6 +36,8 @@ use std::{
 use conclave_proto::internal::PeerMessage;
 use rustix::time::{ClockId, clock_gettime};
 
+#[doc(hidden)]
+pub use self::health::Health;
 use self::{
     backlog::Decision,
     checkpoints::{Attempts, DeletionPause},
@@ -621,12 +624,6 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         shared
             .log_cache_bytes
             .store(replica.log_cache_bytes(), Ordering::Relaxed);
-        shared
-            .is_disk_slow
-            .store(replica.is_disk_slow(), Ordering::Relaxed);
-        shared
-            .is_stalled
-            .store(replica.is_stalled(), Ordering::Relaxed);
         let timestamps_end = replica.state().system().timestamps_end();
         shared
             .timestamps_end
@@ -636,10 +633,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             .store(replica.sync_latency_us(), Ordering::Relaxed);
         let postpones =
             self.attempts.has_failed() || self.packer.as_ref().is_some_and(Packer::lacks_space);
-        shared.postpones_writes.store(postpones, Ordering::Relaxed);
-        shared
-            .holds_back_jobs
-            .store(replica.holds_back_jobs(), Ordering::Relaxed);
+        shared.health.update(|health| {
+            health.is_disk_slow = replica.is_disk_slow();
+            health.is_stalled = replica.is_stalled();
+            health.postpones_writes = postpones;
+            health.holds_back_jobs = replica.holds_back_jobs();
+        });
         let space = replica.space();
         *unpoisoned(shared.space.lock()) = (space, replica.space_effects(&space));
         *unpoisoned(shared.watch_buffer.lock()) = replica.watch_buffer();

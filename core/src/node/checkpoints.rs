@@ -187,9 +187,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let is_overdue = !self.replica.status().is_behind
             && self.schedule.is_overdue(self.written_bytes, state_bytes);
         let shared = &self.shared;
-        let was_overdue = shared
-            .is_checkpoint_overdue
-            .swap(is_overdue, Ordering::Relaxed);
+        let was_overdue = shared.health.load().is_checkpoint_overdue;
+        shared
+            .health
+            .update(|health| health.is_checkpoint_overdue = is_overdue);
         if is_overdue && !was_overdue {
             tracing::warn!(
                 log_bytes = shared.log_bytes.load(Ordering::Relaxed),

@@ -9,7 +9,9 @@ use std::{
 
 use conclave_proto::internal::PeerMessage;
 
-use super::{Inspector, Shared, TimedResponder, inbox::Request, responders::Respond, unpoisoned};
+use super::{
+    Health, Inspector, Shared, TimedResponder, inbox::Request, responders::Respond, unpoisoned,
+};
 use crate::{
     auth::Caller,
     checkpoint::Part,
@@ -118,6 +120,12 @@ impl<M: Machine> Handle<M> {
         Arc::clone(&*unpoisoned(self.shared.status.lock()))
     }
 
+    /// What impairs this member. Never blocks, even while the node's thread hangs.
+    #[doc(hidden)]
+    pub fn health(&self) -> Health {
+        self.shared.health.load()
+    }
+
     /// Whether the users in [`Handle::status`] may authorize calls. Until a member has
     /// caught up after its start, they may lack changes, or be missing altogether.
     /// A member that has waited in vain for a leader loses this again if it finds one later.
@@ -172,12 +180,12 @@ impl<M: Machine> Handle<M> {
     /// Whether new jobs should wait until earlier ones are on disk.
     #[doc(hidden)]
     pub fn holds_back_jobs(&self) -> bool {
-        self.shared.holds_back_jobs.load(Ordering::Relaxed)
+        self.health().holds_back_jobs
     }
 
     /// Whether log syncs have been slow for several seconds of writing.
     pub fn is_disk_slow(&self) -> bool {
-        self.shared.is_disk_slow.load(Ordering::Relaxed)
+        self.health().is_disk_slow
     }
 
     /// How long a majority takes to sync even a small write.
@@ -189,7 +197,7 @@ impl<M: Machine> Handle<M> {
     /// Whether this member has applied none of its committed entries for two election timeouts.
     #[doc(hidden)]
     pub fn is_stalled(&self) -> bool {
-        self.shared.is_stalled.load(Ordering::Relaxed)
+        self.health().is_stalled
     }
 
     /// Timestamps below this may have been issued, as far as this member has applied.
@@ -207,7 +215,7 @@ impl<M: Machine> Handle<M> {
     /// Whether the last checkpoint or pack has failed, and awaits another attempt.
     #[doc(hidden)]
     pub fn postpones_writes(&self) -> bool {
-        self.shared.postpones_writes.load(Ordering::Relaxed)
+        self.health().postpones_writes
     }
 
     /// Lets the log's next write begin a new segment, so that two more checkpoints remove all entries
@@ -219,7 +227,7 @@ impl<M: Machine> Handle<M> {
 
     /// Whether the checkpoint in progress is much slower than the log grows.
     pub fn is_checkpoint_overdue(&self) -> bool {
-        self.shared.is_checkpoint_overdue.load(Ordering::Relaxed)
+        self.health().is_checkpoint_overdue
     }
 
     /// The last entry in the newest durable checkpoint; 0 for none.

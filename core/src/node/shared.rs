@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use super::inbox::Inbox;
+use super::{health::AtomicHealth, inbox::Inbox};
 use crate::{
     allowance::Allowance,
     disk::Disk,
@@ -25,6 +25,7 @@ pub(super) struct Shared<M: Machine> {
     pub(super) peer_bytes_max: usize,
     pub(super) wake: Arc<dyn Fn() + Send + Sync>,
     pub(super) status: Mutex<Arc<Status>>,
+    pub(super) health: AtomicHealth,
     /// Set only while `status` has such users.
     pub(super) knows_users: AtomicBool,
     /// The highest apply version of each member in `Status::members`.
@@ -35,14 +36,9 @@ pub(super) struct Shared<M: Machine> {
     pub(super) old_log_bytes: Arc<AtomicU64>,
     pub(super) space: Mutex<(space::Report, space::Effects)>,
     pub(super) free_bytes: AtomicU64,
-    pub(super) holds_back_jobs: AtomicBool,
-    pub(super) is_disk_slow: AtomicBool,
-    pub(super) is_stalled: AtomicBool,
     pub(super) timestamps_end: AtomicU64,
     pub(super) failed_reads: AtomicU64,
-    pub(super) postpones_writes: AtomicBool,
     pub(super) sync_latency_us: AtomicU64,
-    pub(super) is_checkpoint_overdue: AtomicBool,
     /// See [`Handle::end_log_segment`](super::Handle::end_log_segment).
     pub(super) ends_segment: AtomicBool,
     /// The last entry in the newest durable checkpoint.
@@ -66,6 +62,7 @@ impl<M: Machine> Shared<M> {
             peer_bytes_max: allowance.peer_inbox_bytes(),
             wake,
             status: Mutex::default(),
+            health: AtomicHealth::default(),
             knows_users: AtomicBool::new(false),
             apply_versions: Mutex::default(),
             log_bytes: AtomicU64::new(0),
@@ -73,14 +70,9 @@ impl<M: Machine> Shared<M> {
             old_log_bytes: Arc::default(),
             space: Mutex::default(),
             free_bytes: AtomicU64::new(0),
-            holds_back_jobs: AtomicBool::new(false),
-            is_disk_slow: AtomicBool::new(false),
-            is_stalled: AtomicBool::new(false),
             timestamps_end: AtomicU64::new(0),
             failed_reads: AtomicU64::new(0),
-            postpones_writes: AtomicBool::new(false),
             sync_latency_us: AtomicU64::new(0),
-            is_checkpoint_overdue: AtomicBool::new(false),
             ends_segment: AtomicBool::new(false),
             checkpoint: AtomicU64::new(checkpoint),
             wanted: AtomicU64::new(0),
