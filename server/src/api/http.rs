@@ -111,6 +111,8 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         )
     };
     let ((queues, trouble), slots, held, clock_offsets) = caller::as_member(reads).await;
+    let health = context.handle.health();
+    let space = context.handle.space();
     let text = context.metrics.render(&Readings {
         status: &status,
         member: &context.settings.name,
@@ -118,12 +120,12 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         watched_sessions: context.hub.watched(),
         log_bytes: context.handle.log_bytes(),
         log_cache_bytes: context.handle.log_cache_bytes(),
-        is_disk_slow: context.handle.is_disk_slow(),
+        is_disk_slow: health.is_disk_slow,
         sync_latency: context.handle.sync_latency(),
-        is_stalled: context.handle.is_stalled(),
+        is_stalled: health.is_stalled,
         failed_reads: context.handle.failed_log_reads() + context.bodies.late_reads(),
-        postpones_writes: context.handle.postpones_writes(),
-        is_checkpoint_overdue: context.handle.is_checkpoint_overdue(),
+        postpones_writes: health.postpones_writes,
+        is_checkpoint_overdue: health.is_checkpoint_overdue,
         allowance_bytes: context.settings.allowance().limit_bytes(),
         installs: context.handle.installs(),
         id: context.settings.topology.own().id,
@@ -138,9 +140,9 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
         slots: &slots.slots,
         benched_instances: slots.benched_instances,
         clock_offsets,
-        projected_bytes: context.handle.space().projected_bytes,
-        disks_reject_keys: context.handle.space().disks_reject_keys,
-        is_short_of_space: context.handle.space().is_quota_short,
+        projected_bytes: space.projected_bytes,
+        disks_reject_keys: space.disks_reject_keys,
+        is_short_of_space: space.is_quota_short,
         queue_disk: context.queue_disk(),
         certificates: certificates(&context.settings),
     });
