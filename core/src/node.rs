@@ -11,14 +11,15 @@
 
 mod backlog;
 mod checkpoints;
-mod copies;
 mod deprecated;
 mod disk_monitor;
 mod handle;
 mod health;
 mod inbox;
 mod log_reader;
+mod log_writer;
 mod packer;
+mod requests;
 mod responders;
 mod save;
 mod scans;
@@ -44,6 +45,7 @@ use self::{
     disk_monitor::DiskMonitor,
     inbox::{Inbox, InboxBatch, Queued},
     log_reader::LogReader,
+    log_writer::MARK_AFTER_US,
     packer::Packer,
     responders::Responders,
     scans::Scans,
@@ -74,9 +76,6 @@ use crate::{
 /// How often a waiting node checks whether the checkpoint writer has room. Short, since the writer
 /// idles once it has emptied its queue.
 const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The idle time after which the log gets a mark; see [`Log::mark`]. Until then, corruption of the
-/// newest batch looks like a torn write. A shorter time would cost extra syncs between requests.
-const MARK_AFTER_US: u64 = 50_000;
 
 /// Called once, on the node's thread, with the outcome of a request. Must not block.
 pub type Responder<M> = Box<dyn FnOnce(Result<Answer<M>, Failure>) + Send>;
@@ -260,7 +259,7 @@ pub struct Node<M: Machine, D: Disk> {
     schedule: Schedule,
     attempts: Attempts,
     /// Receives the frozen view in progress, unless that is for a checkpoint.
-    copy: Option<copies::StateCopy>,
+    copy: Option<checkpoints::StateCopy>,
     /// See [`Handle::copy_state`].
     wanted_copies: VecDeque<SyncSender<Part>>,
     deletion_pause: DeletionPause,
@@ -326,12 +325,6 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
     }
 
-    /// The deadline for the next save, unless one is in progress.
-    fn save_by_us(&self) -> Option<u64> {
-        let can_save = self.log.is_some() && !self.unsaved.is_empty();
-        can_save.then(|| self.replica.save_by_us()).flatten()
-    }
-
     /// The first half of an iteration: processes inputs and sends messages that need no sync.
     /// Returns a save if one is due and none is in progress. The driver runs it inline or on
     /// another thread, and passes the result to [`Node::saved`]; the loop continues meanwhile.
@@ -376,47 +369,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         Ok((is_due || wants_mark).then(|| self.start_save()).flatten())
     }
 
-    fn start_save(&mut self) -> Option<Save<D>> {
-        let mut log = self.log.take()?;
-        if self.shared.ends_segment.swap(false, Ordering::Relaxed) {
-            log.end_segment();
-        }
-        let batches = mem::take(&mut self.unsaved);
-        self.handed += batches.len() as u64;
-        Some(Save { log, batches })
-    }
-
-    /// Saves on this thread, unless a save is in progress.
-    fn save(&mut self) -> Result<(), Fatal> {
-        if self.unsaved.is_empty() {
-            return Ok(());
-        }
-        self.start_save()
-            .map_or(Ok(()), |save| self.saved(save.run()))
-    }
-
     /// Whether the inbox has requests that the last iteration did not take.
     pub fn has_arrived(&self) -> bool {
         self.is_more_left || !unpoisoned(self.shared.inbox.lock()).is_empty()
-    }
-
-    /// Takes back the log after a save.
-    pub fn saved(&mut self, saved: Saved<D>) -> Result<(), Fatal> {
-        let Saved {
-            log,
-            outcome,
-            took_us,
-        } = saved;
-        if outcome.map_err(storage)? {
-            self.replica
-                .save_took(took_us, log.written_bytes() - self.written_bytes);
-            self.last_append_us = now().boot_us;
-        }
-        self.written_bytes = log.written_bytes();
-        self.shared.note_size(&log);
-        self.log = Some(log);
-        self.replica.saved(self.handed);
-        Ok(())
     }
 
     /// The second half of an iteration: applies entries and sends responses.
@@ -538,48 +493,6 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         inputs.extend(inbox.hand_over.map(Input::HandOver));
         self.wanted_copies.extend(inbox.copies);
         inputs
-    }
-
-    /// Starts a request, unless it has to wait or is rejected.
-    fn admit(&mut self, mut request: Queued<M>) -> Option<Input<M>> {
-        let machine = self.replica.state().machine();
-        request.flow = request.flow.map(|flow| machine.resolve_flow(flow));
-        window::trim(&self.replica, &mut request);
-        let decision = match self.scans.admit(request, self.replica.state().keyspace()) {
-            Decision::Start(request) => window::admit(&mut self.window, request, self.iteration_us),
-            decision => decision,
-        };
-        self.carry_out(decision)
-    }
-
-    fn carry_out(&mut self, decision: Decision<M>) -> Option<Input<M>> {
-        match decision {
-            Decision::Start(request) => return Some(self.start(request)),
-            Decision::Queued => {}
-            Decision::Rejected(mut request) => {
-                let Some(response) = window::reject(&self.replica, &mut request) else {
-                    return Some(self.start(request));
-                };
-                request.respond.call(response, Timing::default());
-                (self.responded)();
-            }
-        }
-        None
-    }
-
-    /// Numbers a request. The leader runs this member's commands only in the order of their numbers.
-    fn start(&mut self, queued: Queued<M>) -> Input<M> {
-        self.last_number += 1;
-        if queued.flow.is_some() {
-            self.window
-                .start(self.last_number, queued.bytes as u64, self.iteration_us);
-        }
-        self.responders
-            .start(self.last_number, queued.respond, self.iteration_us);
-        if let Some(address) = queued.address {
-            self.replica.attribute(self.last_number, address);
-        }
-        queued.request.into_input(self.last_number, queued.caller)
     }
 
     fn send(&mut self, messages: Vec<Addressed>) {

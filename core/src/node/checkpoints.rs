@@ -1,10 +1,14 @@
 //! The node's checkpoint handling: starts checkpoints, collects their results and compacts the log.
 
+mod compaction;
+mod copies;
+
 use std::{mem, sync::atomic::Ordering};
 
 use conclave_proto::internal::CheckpointManifest;
 
-use super::{Node, boot_us, storage, unpoisoned};
+pub(super) use self::{compaction::DeletionPause, copies::StateCopy};
+use super::{Node, unpoisoned};
 use crate::{
     checkpoint::{Done, WriteError},
     disk::Disk,
@@ -39,32 +43,6 @@ impl Attempts {
 
     pub(super) fn may_begin(&self, now_us: u64) -> bool {
         self.retry_us.is_none_or(|it| now_us >= it)
-    }
-}
-
-/// Lets writes pass between the deletions of segments. Each can occupy the disk for tens of
-/// milliseconds, and a checkpoint frees several.
-#[derive(Debug, Default)]
-pub(super) struct DeletionPause {
-    until_us: u64,
-    /// It also ends once the log has written this much, so that deletions keep up with a fast log.
-    until_bytes: u64,
-}
-
-impl DeletionPause {
-    /// The longest pause: a few times as long as a deletion can occupy the disk, so that writes get
-    /// most of its time.
-    const LENGTH_US: u64 = 150_000;
-
-    fn begin(now_us: u64, written_bytes: u64, segment_bytes: u64) -> Self {
-        Self {
-            until_us: now_us + Self::LENGTH_US,
-            until_bytes: written_bytes + segment_bytes / 2,
-        }
-    }
-
-    fn is_over(&self, now_us: u64, written_bytes: u64) -> bool {
-        now_us >= self.until_us || written_bytes >= self.until_bytes
     }
 }
 
@@ -248,45 +226,5 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             self.replica.freeze();
             self.copy = Some(copy.into());
         }
-    }
-
-    /// Compacts the log, unless a save is in progress. Pauses between segments while the disk has room.
-    pub(super) fn compact_log(&mut self) -> Result<(), Fatal> {
-        let is_due = self
-            .deletion_pause
-            .is_over(self.iteration_us, self.written_bytes)
-            || self.replica.disk_tightness().data > Tightness::Ample;
-        let Some(log) = self.log.as_mut().filter(|_| is_due) else {
-            return Ok(());
-        };
-        let held = self.replica.min_matched();
-        let sent = unpoisoned(self.shared.sent.lock());
-        let needed = sent
-            .iter()
-            .filter_map(|(to, at)| self.replica.log_needed_after(*to, *at));
-        let state_bytes = self.replica.state().bytes();
-        let retained = self.replica.log_retained_after();
-        let upto = self
-            .schedule
-            .compact_log(retained, needed, log.bytes(), state_bytes);
-        drop(sent);
-        if upto > held && !self.is_warned {
-            let reason = "the log is too large to retain for a lagging member";
-            tracing::info!(upto, held, reason, "a member will need a checkpoint");
-        }
-        self.is_warned = upto > held;
-        // A log restarted after an installed checkpoint needs nothing before it.
-        if log
-            .compact(upto.max(log.last_included()))
-            .map_err(storage)?
-        {
-            self.deletion_pause =
-                DeletionPause::begin(boot_us(), self.written_bytes, self.segment_bytes);
-            self.replica.compact_log(upto);
-            let bytes = log.bytes();
-            tracing::info!(upto, bytes, "compacted the log");
-            self.shared.note_size(log);
-        }
-        Ok(())
     }
 }

@@ -2,12 +2,11 @@
 
 use std::sync::mpsc::{SyncSender, TrySendError};
 
-use super::Node;
-use crate::{checkpoint::Part, disk::Disk, limits, machine::Machine};
+use crate::{checkpoint::Part, disk::Disk, limits, machine::Machine, node::Node};
 
-/// A copy in progress; see [`Handle::copy_state`](super::Handle::copy_state).
+/// A copy in progress; see [`Handle::copy_state`](crate::node::Handle::copy_state).
 #[derive(Debug)]
-pub(super) struct StateCopy {
+pub(in crate::node) struct StateCopy {
     receiver: SyncSender<Part>,
     /// The part for which the channel had no room.
     unsent: Option<Part>,
