@@ -45,7 +45,7 @@ use self::{
     disk_monitor::DiskMonitor,
     inbox::{Inbox, InboxBatch, Queued},
     log_reader::LogReader,
-    log_writer::MARK_AFTER_US,
+    log_writer::LogWriter,
     packer::Packer,
     responders::Responders,
     scans::Scans,
@@ -197,16 +197,12 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         election_us: config.election_ms * 1_000,
         schedule: Schedule::new(checkpoint_every, log_bytes_max, newest),
         replica: Replica::bounded(config, allowance, evicted, recovered, state, now),
-        written_bytes: log.written_bytes(),
         packer: None,
         disk_monitor: None,
-        segment_bytes: log.segment_bytes(),
-        log: Some(log),
+        log_writer: LogWriter::new(log, now.boot_us),
         log_reader: None,
         window: Window::new(allowance),
         scans: Scans::new(allowance.in_flight_bytes()),
-        unsaved: Vec::new(),
-        handed: 0,
         received: None,
         checkpoints,
         attempts: Attempts::default(),
@@ -225,7 +221,6 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         responders: Responders::new(),
         last_number: 0,
         iteration_us: now.boot_us,
-        last_append_us: now.boot_us,
         is_more_left: false,
         give_up_us: None,
     };
@@ -239,22 +234,13 @@ pub struct Node<M: Machine, D: Disk> {
     /// Dropped before the log, whose lock keeps other processes out of the data directory.
     packer: Option<Packer>,
     disk_monitor: Option<DiskMonitor>,
-    /// `None` while a [`Save`] has it.
-    log: Option<Log<D>>,
+    log_writer: LogWriter<D>,
     /// `None` if the whole log stays in memory.
     log_reader: Option<LogReader>,
     window: Window<Queued<M>>,
     scans: Scans<M>,
-    /// Batches for the next [`Save`].
-    unsaved: Vec<Batch>,
     /// The outcome of a checkpoint fetch, not yet passed to the replica.
     received: Option<Option<Box<State<M>>>>,
-    /// The total number of batches handed out.
-    handed: u64,
-    /// [`Log::written_bytes`] after the last save.
-    written_bytes: u64,
-    /// The size of the log's new segments.
-    segment_bytes: u64,
     checkpoints: Writer<M>,
     schedule: Schedule,
     attempts: Attempts,
@@ -283,7 +269,6 @@ pub struct Node<M: Machine, D: Disk> {
     /// When the current iteration began.
     iteration_us: u64,
     election_us: u64,
-    last_append_us: u64,
     /// The last iteration left requests in the inbox.
     is_more_left: bool,
     /// The shutdown deadline, once a stop was requested.
@@ -315,7 +300,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         if self.is_more_left || can_start || can_read_frozen && self.has_room_for_part() {
             return Duration::ZERO;
         }
-        let save_us = self.save_by_us().unwrap_or(u64::MAX);
+        let save_us = self
+            .log_writer
+            .save_by_us(&self.replica)
+            .unwrap_or(u64::MAX);
         let next_us = self.replica.next_turn_us().min(save_us);
         let wait = Duration::from_micros(next_us.saturating_sub(now().boot_us));
         if can_read_frozen {
@@ -351,27 +339,31 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
         let begun = self.replica.begin(now, inputs)?;
         let begins_anew = begun.batch.as_ref().is_some_and(Batch::begins_anew);
-        self.unsaved.extend(begun.batch);
+        if let Some(batch) = begun.batch {
+            self.log_writer.push(batch);
+        }
         self.persist_new_membership()?;
         self.send(begun.messages);
         self.start_log_reads();
         if begins_anew {
             // Save at once, since the fetched checkpoint may be adopted only when the batch that
             // restarts the log is durable.
-            self.save()?;
+            self.log_writer.save(&mut self.replica, &self.shared)?;
         }
-        let idle_us = now.boot_us.saturating_sub(self.last_append_us);
-        // Saving the commit index will mark the log too.
-        let wants_mark = idle_us >= MARK_AFTER_US
-            && !self.replica.has_unsaved_commit()
-            && self.log.as_ref().is_some_and(Log::wants_mark);
-        let is_due = self.save_by_us().is_some_and(|due| due <= now.boot_us);
-        Ok((is_due || wants_mark).then(|| self.start_save()).flatten())
+        Ok(self
+            .log_writer
+            .start_save_if_due(&self.replica, &self.shared, now.boot_us))
     }
 
     /// Whether the inbox has requests that the last iteration did not take.
     pub fn has_arrived(&self) -> bool {
         self.is_more_left || !unpoisoned(self.shared.inbox.lock()).is_empty()
+    }
+
+    /// Takes back the log after a save.
+    pub fn saved(&mut self, saved: Saved<D>) -> Result<(), Fatal> {
+        self.log_writer
+            .saved(saved, &mut self.replica, &self.shared)
     }
 
     /// The second half of an iteration: applies entries and sends responses.
@@ -528,7 +520,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     #[doc(hidden)]
     pub fn scale_checkpoint_interval(&mut self) {
         self.schedule.follow_state();
-        self.schedule.follow_segments(self.segment_bytes);
+        self.schedule
+            .follow_segments(self.log_writer.segment_bytes());
     }
 
     fn publish_status(&self) {

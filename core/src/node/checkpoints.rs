@@ -70,17 +70,17 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
                 Ok(Done::Adopted(at)) => self.checkpointed(at),
             }
         }
-        if self.log.is_some()
+        if !self.log_writer.is_saving()
             && let Some(manifest) = self.checkpoints.poll_stored()
         {
-            self.save()?;
+            self.log_writer.save(&mut self.replica, &self.shared)?;
             self.load_if_needed(&manifest);
         }
         // Installing may restart the log, so no earlier batch may still be in flight.
-        if self.log.is_some()
+        if !self.log_writer.is_saving()
             && let Some(received) = self.received.take()
         {
-            self.save()?;
+            self.log_writer.save(&mut self.replica, &self.shared)?;
             // The schedule learns of the received checkpoint only now, or the node could checkpoint the
             // state that is about to be replaced.
             self.schedule.received();
@@ -163,7 +163,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         // A member that is behind gets no warning: receiving a checkpoint keeps it busy too, but not
         // because its disk is slow.
         let is_overdue = !self.replica.status().is_behind
-            && self.schedule.is_overdue(self.written_bytes, state_bytes);
+            && self
+                .schedule
+                .is_overdue(self.log_writer.written_bytes(), state_bytes);
         let shared = &self.shared;
         let was_overdue = shared.health.load().is_checkpoint_overdue;
         shared
@@ -207,7 +209,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     fn freeze_if_due(&mut self) {
         self.schedule
             .want(self.shared.wanted.load(Ordering::Relaxed));
-        let written_bytes = self.written_bytes;
+        let written_bytes = self.log_writer.written_bytes();
         let state = self.replica.state();
         let applied = state.applied();
         let state_bytes = state.bytes();

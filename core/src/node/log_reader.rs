@@ -73,7 +73,7 @@ impl LogReader {
 impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Starts the reads that the replica needs, unless a save has the log.
     pub(super) fn start_log_reads(&mut self) {
-        let (Some(reader), Some(log)) = (&self.log_reader, &self.log) else {
+        let (Some(reader), Some(log)) = (&self.log_reader, self.log_writer.log()) else {
             return;
         };
         for read in self.replica.take_log_reads() {

@@ -242,7 +242,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             checkpoints,
             packs: directory.clone(),
             store: Arc::clone(&store),
-            segment_bytes: self.segment_bytes,
+            segment_bytes: self.log_writer.segment_bytes(),
             old_log_bytes: Arc::clone(&self.shared.old_log_bytes),
         };
         self.disk_monitor = Some(DiskMonitor::start(sources, Arc::clone(&self.shared.wake))?);

@@ -37,11 +37,13 @@ impl DeletionPause {
 impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Compacts the log, unless a save is in progress. Pauses between segments while the disk has room.
     pub(in crate::node) fn compact_log(&mut self) -> Result<(), Fatal> {
+        let written_bytes = self.log_writer.written_bytes();
+        let segment_bytes = self.log_writer.segment_bytes();
         let is_due = self
             .deletion_pause
-            .is_over(self.iteration_us, self.written_bytes)
+            .is_over(self.iteration_us, written_bytes)
             || self.replica.disk_tightness().data > Tightness::Ample;
-        let Some(log) = self.log.as_mut().filter(|_| is_due) else {
+        let Some(log) = self.log_writer.log_mut().filter(|_| is_due) else {
             return Ok(());
         };
         let held = self.replica.min_matched();
@@ -65,8 +67,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             .compact(upto.max(log.last_included()))
             .map_err(storage)?
         {
-            self.deletion_pause =
-                DeletionPause::begin(boot_us(), self.written_bytes, self.segment_bytes);
+            self.deletion_pause = DeletionPause::begin(boot_us(), written_bytes, segment_bytes);
             self.replica.compact_log(upto);
             let bytes = log.bytes();
             tracing::info!(upto, bytes, "compacted the log");
