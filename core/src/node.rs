@@ -18,6 +18,7 @@ mod health;
 mod inbox;
 mod log_reader;
 mod log_writer;
+mod outputs;
 mod packer;
 mod requests;
 mod responders;
@@ -46,6 +47,7 @@ use self::{
     inbox::{Inbox, InboxBatch, Queued},
     log_reader::LogReader,
     log_writer::LogWriter,
+    outputs::Outputs,
     packer::Packer,
     responders::Responders,
     scans::Scans,
@@ -173,27 +175,16 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         checkpoint_every,
         log_bytes_max,
     } = stores;
-    let Outlets {
-        wake,
-        answered: responded,
-        send,
-        publish,
-        missed,
-        notify,
-        fetch,
-        roster: persist_membership,
-    } = outlets;
+    let (outputs, wake) = Outputs::new(outlets, config.roster.version);
     log.reserve();
     let newest = state.as_ref().map_or(0, State::applied);
-    let shared = Arc::new(Shared::new(allowance, wake.into(), newest));
+    let shared = Arc::new(Shared::new(allowance, wake, newest));
     shared.note_size(&log);
     let handle = Handle {
         shared: Arc::clone(&shared),
     };
     let now = now();
     let node = Node {
-        persist_membership,
-        persisted_membership_version: config.roster.version,
         election_us: config.election_ms * 1_000,
         schedule: Schedule::new(checkpoint_every, log_bytes_max, newest),
         replica: Replica::bounded(config, allowance, evicted, recovered, state, now),
@@ -210,12 +201,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         wanted_copies: VecDeque::new(),
         deletion_pause: DeletionPause::default(),
         is_warned: false,
-        responded,
-        send,
-        publish,
-        missed,
-        notify,
-        fetch,
+        outputs,
         is_fetch_rejected: false,
         shared,
         responders: Responders::new(),
@@ -251,15 +237,7 @@ pub struct Node<M: Machine, D: Disk> {
     deletion_pause: DeletionPause,
     /// Whether compacting entries that a member still needs has been logged.
     is_warned: bool,
-    responded: Box<dyn FnMut() + Send>,
-    send: Outlet<Addressed, Vec<Addressed>>,
-    publish: Outlet<SessionEvent<M::Event>>,
-    missed: Box<dyn FnMut() + Send>,
-    notify: Outlet<(watch::StreamId, watch::Notice)>,
-    fetch: Box<dyn FnMut(Fetch, Sink) + Send>,
-    persist_membership: RosterOutlet,
-    /// The version of the newest durable cluster configuration.
-    persisted_membership_version: u64,
+    outputs: Outputs<M>,
     /// A fetch was rejected because a checkpoint is being written or has just failed. The replica
     /// must retry.
     is_fetch_rejected: bool,
@@ -342,8 +320,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         if let Some(batch) = begun.batch {
             self.log_writer.push(batch);
         }
-        self.persist_new_membership()?;
-        self.send(begun.messages);
+        self.outputs.persist_new_membership(&self.replica)?;
+        self.outputs.send(begun.messages, &mut self.replica);
         self.start_log_reads();
         if begins_anew {
             // Save at once, since the fetched checkpoint may be adopted only when the batch that
@@ -378,10 +356,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             installed,
         } = self.replica.finish()?;
         let applied = (applying_us, boot_us());
-        self.persist_new_membership()?;
+        self.outputs.persist_new_membership(&self.replica)?;
         // Publish first, so that a client with a response never sees an older status.
         self.publish_status();
-        self.send(messages);
+        self.outputs.send(messages, &mut self.replica);
         let has_responses = !responses.is_empty();
         for (number, response) in responses {
             if matches!(response, Err(Failure::OutcomeUnknown)) {
@@ -394,24 +372,20 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             self.responders.block(*number);
         }
         if has_responses {
-            (self.responded)();
+            self.outputs.responded();
         }
         if let Some(at) = installed {
-            (self.missed)();
+            self.outputs.missed();
             self.installed(at);
         }
-        if !events.is_empty() {
-            (self.publish)(events);
-        }
-        if !notices.is_empty() {
-            (self.notify)(notices);
-        }
+        self.outputs.publish(events);
+        self.outputs.notify(notices);
         let may_fetch = !self.schedule.is_busy() && self.attempts.may_begin(self.iteration_us);
         match fetch {
             Some(_) if !may_fetch => self.is_fetch_rejected = true,
             Some(fetch) => {
                 self.schedule.receive();
-                (self.fetch)(
+                self.outputs.fetch(
                     fetch,
                     self.checkpoints.receive_unloaded(self.schedule.newest()),
                 );
@@ -487,24 +461,6 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         inputs
     }
 
-    fn send(&mut self, messages: Vec<Addressed>) {
-        if !messages.is_empty() {
-            let unsent = (self.send)(messages);
-            self.replica.unsent(unsent);
-        }
-    }
-
-    fn persist_new_membership(&mut self) -> Result<(), Fatal> {
-        let membership = self.replica.roster();
-        if mem::replace(&mut self.persisted_membership_version, membership.version)
-            == membership.version
-        {
-            return Ok(());
-        }
-        let kept = (self.persist_membership)(membership);
-        kept.map_err(|error| Fatal::Storage(format!("cannot write the member list: {error}")))
-    }
-
     /// See [`Replica::limit_watch_buffer`].
     pub fn limit_watch_buffer(&mut self, bytes_max: u64) {
         self.replica.limit_watch_buffer(bytes_max);
@@ -573,7 +529,7 @@ impl<M: Machine, D: Disk> Drop for Node<M, D> {
         }
         // The replica has accepted these requests, so they may still be applied.
         self.responders.fail_all(Failure::OutcomeUnknown);
-        (self.responded)();
+        self.outputs.responded();
     }
 }
 

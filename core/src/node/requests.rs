@@ -25,7 +25,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
                     return Some(self.start(request));
                 };
                 request.respond.call(response, Timing::default());
-                (self.responded)();
+                self.outputs.responded();
             }
         }
         None
