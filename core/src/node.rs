@@ -41,16 +41,14 @@ use rustix::time::{ClockId, clock_gettime};
 #[doc(hidden)]
 pub use self::health::Health;
 use self::{
-    backlog::Decision,
     checkpoints::{Attempts, DeletionPause},
     disk_monitor::DiskMonitor,
-    inbox::{Inbox, InboxBatch, Queued},
+    inbox::{Inbox, InboxBatch},
     log_reader::LogReader,
     log_writer::LogWriter,
     outputs::Outputs,
     packer::Packer,
-    responders::Responders,
-    scans::Scans,
+    requests::Requests,
     shared::Shared,
 };
 pub use self::{
@@ -63,8 +61,7 @@ use crate::{
     allowance::Allowance,
     checkpoint::{Part, Schedule, Sink, Writer},
     disk::{Disk, RangeReader},
-    flow::Window,
-    ids::{Index, LogTime, NodeId, RequestNumber},
+    ids::{Index, LogTime, NodeId},
     log::{Batch, Evicted, Log, LogError, Recovered},
     machine::Machine,
     replica::{
@@ -192,8 +189,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         disk_monitor: None,
         log_writer: LogWriter::new(log, now.boot_us),
         log_reader: None,
-        window: Window::new(allowance),
-        scans: Scans::new(allowance.in_flight_bytes()),
+        requests: Requests::new(allowance),
         received: None,
         checkpoints,
         attempts: Attempts::default(),
@@ -204,8 +200,6 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         outputs,
         is_fetch_rejected: false,
         shared,
-        responders: Responders::new(),
-        last_number: 0,
         iteration_us: now.boot_us,
         is_more_left: false,
         give_up_us: None,
@@ -223,8 +217,7 @@ pub struct Node<M: Machine, D: Disk> {
     log_writer: LogWriter<D>,
     /// `None` if the whole log stays in memory.
     log_reader: Option<LogReader>,
-    window: Window<Queued<M>>,
-    scans: Scans<M>,
+    requests: Requests<M>,
     /// The outcome of a checkpoint fetch, not yet passed to the replica.
     received: Option<Option<Box<State<M>>>>,
     checkpoints: Writer<M>,
@@ -242,8 +235,6 @@ pub struct Node<M: Machine, D: Disk> {
     /// must retry.
     is_fetch_rejected: bool,
     shared: Arc<Shared<M>>,
-    responders: Responders<M>,
-    last_number: RequestNumber,
     /// When the current iteration began.
     iteration_us: u64,
     election_us: u64,
@@ -274,7 +265,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// The time until the next iteration is due, if nothing arrives.
     pub fn wait(&self) -> Duration {
         let can_read_frozen = self.replica.can_read_frozen();
-        let can_start = self.window.can_start() || self.scans.has_work(self.window.has_room());
+        let can_start = self.requests.can_start();
         if self.is_more_left || can_start || can_read_frozen && self.has_room_for_part() {
             return Duration::ZERO;
         }
@@ -355,25 +346,18 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             fetch,
             installed,
         } = self.replica.finish()?;
-        let applied = (applying_us, boot_us());
+        let applied_us = boot_us();
         self.outputs.persist_new_membership(&self.replica)?;
         // Publish first, so that a client with a response never sees an older status.
         self.publish_status();
         self.outputs.send(messages, &mut self.replica);
-        let has_responses = !responses.is_empty();
-        for (number, response) in responses {
-            if matches!(response, Err(Failure::OutcomeUnknown)) {
-                self.window
-                    .timed_out(number, self.replica.request_deadline_us());
-            }
-            self.responders.respond(number, response, applied);
-        }
-        for number in self.replica.newly_queued() {
-            self.responders.block(*number);
-        }
-        if has_responses {
-            self.outputs.responded();
-        }
+        self.requests.respond(
+            responses,
+            applying_us,
+            applied_us,
+            &self.replica,
+            &mut self.outputs,
+        );
         if let Some(at) = installed {
             self.outputs.missed();
             self.installed(at);
@@ -396,12 +380,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         self.drive_checkpoints();
         self.drive_packer()?;
         self.start_log_reads();
-        let is_pending = |number| self.replica.is_pending(number);
-        self.window.allow_for_syncs(self.replica.sync_latency_us());
-        self.window.set_rates(self.replica.bulk_rates());
-        self.window.release(self.iteration_us, is_pending);
-        self.scans.release(is_pending);
-        self.window.follow(self.replica.status().leader);
+        self.requests.release(&self.replica, self.iteration_us);
         let Some(give_up_us) = self.give_up_us else {
             return Ok(Progress::GoOn);
         };
@@ -415,7 +394,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Saves the commit index once no work is left. Returns whether the node can stop.
     fn wind_down(&mut self) -> bool {
         let leads = self.replica.status().role == Role::Leader;
-        let is_any_waiting = self.window.is_waiting() || self.scans.is_waiting();
+        let is_any_waiting = self.requests.is_waiting();
         let has_work = leads || self.replica.owes_answers() || is_any_waiting || self.is_more_left;
         // A member that has stopped applying does not wait for its work, such as leading, since it
         // could never finish it.
@@ -426,30 +405,19 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let mut inputs = mem::take(&mut inbox.peers);
         for input in &inputs {
             if let Input::PeerLost { peer } = input {
-                self.window.peer_lost(*peer);
+                self.requests.peer_lost(*peer);
             }
         }
         for peer in mem::take(&mut inbox.sending) {
             self.replica.peer_is_sending(peer);
         }
-        // A waiting scan starts before the waiting commands, or large commands would always have taken
-        // the room in the window.
-        if let Some(scan) = self.scans.next(self.window.has_room()) {
-            inputs.push(self.start(scan));
-            self.scans.start(self.last_number);
-        }
-        while let Some(mut decision) = self.window.pop(self.iteration_us) {
-            // Trim the request now, since a disk may have filled while it waited.
-            if let Decision::Start(request) = &mut decision {
-                window::trim(&self.replica, request);
-            }
-            inputs.extend(self.carry_out(decision));
-        }
-        while let Some(request) = self.scans.next_uncounted() {
-            inputs.extend(self.admit(request));
-        }
+        let replica = &mut self.replica;
+        let outputs = &mut self.outputs;
+        let now_us = self.iteration_us;
+        self.requests
+            .start_waiting(&mut inputs, replica, outputs, now_us);
         for request in inbox.take_requests() {
-            inputs.extend(self.admit(request));
+            inputs.extend(self.requests.admit(request, replica, outputs, now_us));
         }
         for (inspect, ()) in inbox.inspections.into_iter() {
             inspect(self.replica.readable_state());
@@ -523,12 +491,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 impl<M: Machine, D: Disk> Drop for Node<M, D> {
     fn drop(&mut self) {
         let mut inbox = self.shared.close();
-        let queued = self.window.close().chain(inbox.take_requests());
-        for respond in queued.map(|it| it.respond).chain(self.scans.close()) {
-            respond.fail(Failure::ShuttingDown);
-        }
-        // The replica has accepted these requests, so they may still be applied.
-        self.responders.fail_all(Failure::OutcomeUnknown);
+        self.requests.fail_all(inbox.take_requests());
         self.outputs.responded();
     }
 }

@@ -78,7 +78,8 @@ impl<M: Machine> Responders<M> {
         &mut self,
         number: RequestNumber,
         outcome: Result<Answer<M>, Failure>,
-        (from_us, to_us): (u64, u64),
+        from_us: u64,
+        to_us: u64,
     ) {
         if let Some(started) = self.0.remove(&number) {
             let timing = Timing {
