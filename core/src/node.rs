@@ -31,6 +31,7 @@ use std::{
     collections::VecDeque,
     error::Error as _,
     fmt, io, mem,
+    path::PathBuf,
     sync::{Arc, PoisonError, atomic::Ordering, mpsc::SyncSender},
     time::{Duration, SystemTime},
 };
@@ -42,7 +43,7 @@ use rustix::time::{ClockId, clock_gettime};
 pub use self::health::Health;
 use self::{
     checkpoints::{Attempts, DeletionPause},
-    disk_monitor::DiskMonitor,
+    disk_monitor::{DiskMonitor, Sources},
     inbox::{Inbox, InboxBatch},
     log_reader::LogReader,
     log_writer::LogWriter,
@@ -62,8 +63,10 @@ use crate::{
     checkpoint::{Part, Schedule, Sink, Writer},
     disk::{Disk, RangeReader},
     ids::{Index, LogTime, NodeId},
+    limits,
     log::{Batch, Evicted, Log, LogError, Recovered},
     machine::Machine,
+    payloads::Store,
     replica::{
         Answer, Config, Failure, Fatal, Fetch, Finished, Input, Now, Replica, Role, SessionEvent,
     },
@@ -300,7 +303,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let mut inputs = self.checkpoints_done()?;
         // Compact before handing out the log: under load it is rarely back by the next iteration.
         self.compact_log()?;
-        self.finish_log_reads()?;
+        if let Some(reader) = &mut self.log_reader {
+            reader.finish_reads(&mut self.replica, &self.shared, now.boot_us)?;
+        }
         inputs.extend(self.inputs(inbox));
         if stopping && self.give_up_us.is_none() {
             self.give_up_us = Some(now.boot_us.saturating_add(self.election_us));
@@ -378,7 +383,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
         self.read_disk_monitor();
         self.drive_checkpoints();
-        self.drive_packer()?;
+        if let Some(packer) = &self.packer {
+            packer.drive(&mut self.replica)?;
+        }
         self.start_log_reads();
         self.requests.release(&self.replica, self.iteration_us);
         let Some(give_up_us) = self.give_up_us else {
@@ -427,6 +434,41 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         inputs.extend(inbox.hand_over.map(Input::HandOver));
         self.wanted_copies.extend(inbox.copies);
         inputs
+    }
+
+    /// Starts the reads that the replica needs, unless a save has the log.
+    fn start_log_reads(&mut self) {
+        if let Some(reader) = &self.log_reader
+            && let Some(log) = self.log_writer.log()
+        {
+            reader.start_reads(&mut self.replica, log);
+        }
+    }
+
+    /// Keeps job bodies in this store, whose files are in `directory`. As the leader, this member
+    /// lets them take `limit_bytes`; with 0, new jobs stay in memory. Also measures the disks from now
+    /// on. Fails if a thread cannot be started.
+    #[doc(hidden)]
+    pub fn keep_payloads(
+        &mut self,
+        store: Arc<Store>,
+        directory: PathBuf,
+        checkpoints: PathBuf,
+        limit_bytes: u64,
+    ) -> io::Result<()> {
+        let sources = Sources {
+            checkpoints,
+            packs: directory.clone(),
+            store: Arc::clone(&store),
+            segment_bytes: self.log_writer.segment_bytes(),
+            old_log_bytes: Arc::clone(&self.shared.old_log_bytes),
+        };
+        self.disk_monitor = Some(DiskMonitor::start(sources, Arc::clone(&self.shared.wake))?);
+        let wake = Arc::clone(&self.shared.wake);
+        self.packer = Some(Packer::start(Arc::clone(&store), directory, wake)?);
+        self.replica
+            .keep_payloads(store, limit_bytes, limits::INLINE_BYTES_MAX);
+        Ok(())
     }
 
     /// See [`Replica::limit_watch_buffer`].

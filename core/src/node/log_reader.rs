@@ -9,13 +9,13 @@ use std::{
     thread::Builder,
 };
 
-use super::{Node, boot_us, storage};
+use super::{Shared, boot_us, storage};
 use crate::{
     disk::{Disk, RangeReader, is_transient, proves_loss},
     limits,
-    log::{Location, LogEntry, LogError},
+    log::{Location, Log, LogEntry, LogError},
     machine::Machine,
-    replica::{Fatal, LogRead},
+    replica::{Fatal, LogRead, Replica},
 };
 
 /// For how long failed reads are retried before the member stops. It lets network storage fail
@@ -68,41 +68,37 @@ impl LogReader {
         self.failed_us = Some((first_us, now_us));
         is_transient(error) || now_us < first_us + PATIENCE_US
     }
-}
 
-impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
-    /// Starts the reads that the replica needs, unless a save has the log.
-    pub(super) fn start_log_reads(&mut self) {
-        let (Some(reader), Some(log)) = (&self.log_reader, self.log_writer.log()) else {
-            return;
-        };
-        for read in self.replica.take_log_reads() {
+    /// Starts the reads that the replica needs.
+    pub(super) fn start_reads<M: Machine>(&self, replica: &mut Replica<M>, log: &Log<impl Disk>) {
+        for read in replica.take_log_reads() {
             let location = log.locate(read.indexes.clone(), limits::LOG_READ_BYTES);
             // The thread ends early only by a panic, which ends the process in release builds.
-            reader.reads.send((read, location)).ok();
+            self.reads.send((read, location)).ok();
         }
     }
 
     /// Passes finished reads to the replica. A log that stays unreadable stops the member, as it
     /// would at the next start, so that another leader serves the followers.
-    pub(super) fn finish_log_reads(&mut self) -> Result<(), Fatal> {
-        let Some(reader) = &mut self.log_reader else {
-            return Ok(());
-        };
-        while let Ok((read, began_us, outcome)) = reader.outcomes.try_recv() {
+    pub(super) fn finish_reads<M: Machine>(
+        &mut self,
+        replica: &mut Replica<M>,
+        shared: &Shared<M>,
+        now_us: u64,
+    ) -> Result<(), Fatal> {
+        while let Ok((read, began_us, outcome)) = self.outcomes.try_recv() {
             let entries = match outcome {
                 // Ignore the error if the entries that a follower needs were compacted during the read.
-                Err(_) if read.indexes.start <= self.replica.log_begins_behind() => Vec::new(),
+                Err(_) if read.indexes.start <= replica.log_begins_behind() => Vec::new(),
                 Err(LogError::Io { source, .. })
-                    if !proves_loss(&source)
-                        && reader.retries(&source, began_us, self.iteration_us) =>
+                    if !proves_loss(&source) && self.retries(&source, began_us, now_us) =>
                 {
-                    self.shared.failed_reads.fetch_add(1, Ordering::Relaxed);
+                    shared.failed_reads.fetch_add(1, Ordering::Relaxed);
                     Vec::new()
                 }
                 outcome => outcome.map_err(storage)?,
             };
-            self.replica.entries_read(&read, entries);
+            replica.entries_read(&read, entries);
         }
         Ok(())
     }

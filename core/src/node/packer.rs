@@ -12,16 +12,12 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    Node, boot_us,
-    disk_monitor::{DiskMonitor, Sources},
-};
+use super::boot_us;
 use crate::{
-    disk::{Disk, is_full, is_transient},
-    limits,
+    disk::{is_full, is_transient},
     machine::Machine,
     payloads::{Cut, Store, Tolerance},
-    replica::Fatal,
+    replica::{Fatal, Replica},
     space::Tightness,
 };
 
@@ -106,6 +102,61 @@ impl Pass {
 }
 
 impl Packer {
+    /// Starts the thread for a store whose files are in `directory`. It calls `wake` after each cut,
+    /// and if it fails.
+    pub(super) fn start(
+        store: Arc<Store>,
+        directory: PathBuf,
+        wake: Arc<dyn Fn() + Send + Sync>,
+    ) -> io::Result<Self> {
+        let (cuts, received) = channel();
+        let (failed, failure) = channel();
+        let space = Arc::default();
+        let mut worker = Worker {
+            store,
+            space: Arc::clone(&space),
+            wake,
+            cut: None,
+            next_tick_us: 0,
+            next_check_us: 0,
+            next_merge_us: 0,
+            last_death_us: boot_us(),
+            pass: Pass::default(),
+        };
+        let run = move || {
+            if let Err(error) = worker.work(&received) {
+                let why = format!(
+                    "cannot store job bodies in {}: {error}",
+                    directory.display()
+                );
+                // An error means that the node was dropped.
+                failed.send(why).ok();
+                (worker.wake)();
+            }
+            worker.store.close();
+        };
+        let thread = Builder::new().name("conclave-packs".to_owned());
+        Ok(Self {
+            cuts: Some(cuts),
+            failure,
+            space,
+            thread: Some(thread.spawn(run)?),
+        })
+    }
+
+    /// Passes the next cut to the thread, and fails if that has.
+    pub(super) fn drive<M: Machine>(&self, replica: &mut Replica<M>) -> Result<(), Fatal> {
+        if let Some((cuts, cut)) = self.cuts.as_ref().zip(replica.take_cut()) {
+            // If the thread has ended, its failure says why.
+            cuts.send(cut).ok();
+        }
+        let is_tight = replica.disk_tightness().of_packs() > Tightness::Ample;
+        self.space.is_tight.store(is_tight, Ordering::Relaxed);
+        self.failure
+            .try_recv()
+            .map_or(Ok(()), |why| Err(Fatal::Storage(why)))
+    }
+
     /// Whether the last new pack has failed for lack of space.
     pub(super) fn refuses_packs(&self) -> bool {
         self.space.refuses_packs.load(Ordering::Relaxed)
@@ -223,82 +274,6 @@ fn unless_passing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     match result {
         Err(error) if is_full(&error) || is_transient(&error) => Ok(T::default()),
         result => result,
-    }
-}
-
-impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
-    /// Keeps job bodies in this store, whose files are in `directory`. As the leader, this member
-    /// lets them take `limit_bytes`; with 0, new jobs stay in memory. Also measures the disks from now
-    /// on. Fails if a thread cannot be started.
-    #[doc(hidden)]
-    pub fn keep_payloads(
-        &mut self,
-        store: Arc<Store>,
-        directory: PathBuf,
-        checkpoints: PathBuf,
-        limit_bytes: u64,
-    ) -> io::Result<()> {
-        let sources = Sources {
-            checkpoints,
-            packs: directory.clone(),
-            store: Arc::clone(&store),
-            segment_bytes: self.log_writer.segment_bytes(),
-            old_log_bytes: Arc::clone(&self.shared.old_log_bytes),
-        };
-        self.disk_monitor = Some(DiskMonitor::start(sources, Arc::clone(&self.shared.wake))?);
-        let (cuts, received) = channel();
-        let (failed, failure) = channel();
-        let space = Arc::default();
-        let mut worker = Worker {
-            store: Arc::clone(&store),
-            space: Arc::clone(&space),
-            wake: Arc::clone(&self.shared.wake),
-            cut: None,
-            next_tick_us: 0,
-            next_check_us: 0,
-            next_merge_us: 0,
-            last_death_us: boot_us(),
-            pass: Pass::default(),
-        };
-        let run = move || {
-            if let Err(error) = worker.work(&received) {
-                let why = format!(
-                    "cannot store job bodies in {}: {error}",
-                    directory.display()
-                );
-                // An error means that the node was dropped.
-                failed.send(why).ok();
-                (worker.wake)();
-            }
-            worker.store.close();
-        };
-        let thread = Builder::new().name("conclave-packs".to_owned());
-        self.packer = Some(Packer {
-            cuts: Some(cuts),
-            failure,
-            space,
-            thread: Some(thread.spawn(run)?),
-        });
-        self.replica
-            .keep_payloads(store, limit_bytes, limits::INLINE_BYTES_MAX);
-        Ok(())
-    }
-
-    /// Passes the next cut to the thread, and fails if that has.
-    pub(super) fn drive_packer(&mut self) -> Result<(), Fatal> {
-        let Some(packer) = &self.packer else {
-            return Ok(());
-        };
-        if let Some((cuts, cut)) = packer.cuts.as_ref().zip(self.replica.take_cut()) {
-            // If the thread has ended, its failure says why.
-            cuts.send(cut).ok();
-        }
-        let is_tight = self.replica.disk_tightness().of_packs() > Tightness::Ample;
-        packer.space.is_tight.store(is_tight, Ordering::Relaxed);
-        packer
-            .failure
-            .try_recv()
-            .map_or(Ok(()), |why| Err(Fatal::Storage(why)))
     }
 }
 
