@@ -28,11 +28,10 @@ mod shared;
 mod window;
 
 use std::{
-    collections::VecDeque,
     error::Error as _,
     fmt, io, mem,
     path::PathBuf,
-    sync::{Arc, PoisonError, atomic::Ordering, mpsc::SyncSender},
+    sync::{Arc, PoisonError, atomic::Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -42,7 +41,7 @@ use rustix::time::{ClockId, clock_gettime};
 #[doc(hidden)]
 pub use self::health::Health;
 use self::{
-    checkpoints::{Attempts, DeletionPause},
+    checkpoints::Checkpoints,
     disk_monitor::{DiskMonitor, Sources},
     inbox::{Inbox, InboxBatch},
     log_reader::LogReader,
@@ -60,7 +59,7 @@ pub use self::{
 };
 use crate::{
     allowance::Allowance,
-    checkpoint::{Part, Schedule, Sink, Writer},
+    checkpoint::{Schedule, Sink, Writer},
     disk::{Disk, RangeReader},
     ids::{Index, LogTime, NodeId},
     limits,
@@ -183,25 +182,18 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
     let handle = Handle {
         shared: Arc::clone(&shared),
     };
+    let schedule = Schedule::new(checkpoint_every, log_bytes_max, newest);
     let now = now();
     let node = Node {
         election_us: config.election_ms * 1_000,
-        schedule: Schedule::new(checkpoint_every, log_bytes_max, newest),
         replica: Replica::bounded(config, allowance, evicted, recovered, state, now),
         packer: None,
         disk_monitor: None,
         log_writer: LogWriter::new(log, now.boot_us),
         log_reader: None,
         requests: Requests::new(allowance),
-        received: None,
-        checkpoints,
-        attempts: Attempts::default(),
-        copy: None,
-        wanted_copies: VecDeque::new(),
-        deletion_pause: DeletionPause::default(),
-        is_warned: false,
+        checkpoints: Checkpoints::new(checkpoints, schedule, Arc::clone(&shared)),
         outputs,
-        is_fetch_rejected: false,
         shared,
         iteration_us: now.boot_us,
         is_more_left: false,
@@ -221,22 +213,8 @@ pub struct Node<M: Machine, D: Disk> {
     /// `None` if the whole log stays in memory.
     log_reader: Option<LogReader>,
     requests: Requests<M>,
-    /// The outcome of a checkpoint fetch, not yet passed to the replica.
-    received: Option<Option<Box<State<M>>>>,
-    checkpoints: Writer<M>,
-    schedule: Schedule,
-    attempts: Attempts,
-    /// Receives the frozen view in progress, unless that is for a checkpoint.
-    copy: Option<checkpoints::StateCopy>,
-    /// See [`Handle::copy_state`].
-    wanted_copies: VecDeque<SyncSender<Part>>,
-    deletion_pause: DeletionPause,
-    /// Whether compacting entries that a member still needs has been logged.
-    is_warned: bool,
+    checkpoints: Checkpoints<M>,
     outputs: Outputs<M>,
-    /// A fetch was rejected because a checkpoint is being written or has just failed. The replica
-    /// must retry.
-    is_fetch_rejected: bool,
     shared: Arc<Shared<M>>,
     /// When the current iteration began.
     iteration_us: u64,
@@ -269,7 +247,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     pub fn wait(&self) -> Duration {
         let can_read_frozen = self.replica.can_read_frozen();
         let can_start = self.requests.can_start();
-        if self.is_more_left || can_start || can_read_frozen && self.has_room_for_part() {
+        if self.is_more_left || can_start || can_read_frozen && self.checkpoints.has_room_for_part()
+        {
             return Duration::ZERO;
         }
         let save_us = self
@@ -300,9 +279,12 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         if inbox.abstains {
             self.replica.abstain();
         }
-        let mut inputs = self.checkpoints_done()?;
+        let mut inputs =
+            self.checkpoints
+                .poll(&mut self.replica, &mut self.log_writer, now.boot_us)?;
         // Compact before handing out the log: under load it is rarely back by the next iteration.
-        self.compact_log()?;
+        self.checkpoints
+            .compact_log(&mut self.replica, &mut self.log_writer, now.boot_us)?;
         if let Some(reader) = &mut self.log_reader {
             reader.finish_reads(&mut self.replica, &self.shared, now.boot_us)?;
         }
@@ -365,28 +347,16 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         );
         if let Some(at) = installed {
             self.outputs.missed();
-            self.installed(at);
+            self.checkpoints.installed(at);
         }
         self.outputs.publish(events);
         self.outputs.notify(notices);
-        let may_fetch = !self.schedule.is_busy() && self.attempts.may_begin(self.iteration_us);
-        match fetch {
-            Some(_) if !may_fetch => self.is_fetch_rejected = true,
-            Some(fetch) => {
-                self.schedule.receive();
-                self.outputs.fetch(
-                    fetch,
-                    self.checkpoints.receive_unloaded(self.schedule.newest()),
-                );
-            }
-            None => {}
+        if let Some(fetch) = fetch
+            && let Some(sink) = self.checkpoints.begin_fetch(self.iteration_us)
+        {
+            self.outputs.fetch(fetch, sink);
         }
-        self.read_disk_monitor();
-        self.drive_checkpoints();
-        if let Some(packer) = &self.packer {
-            packer.drive(&mut self.replica)?;
-        }
-        self.start_log_reads();
+        self.drive_threads()?;
         self.requests.release(&self.replica, self.iteration_us);
         let Some(give_up_us) = self.give_up_us else {
             return Ok(Progress::GoOn);
@@ -396,6 +366,23 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         } else {
             Progress::GoOn
         })
+    }
+
+    /// Takes the disk monitor's reading, and gives the other background threads their next work.
+    fn drive_threads(&mut self) -> Result<(), Fatal> {
+        let replica = &mut self.replica;
+        if let Some(monitor) = &mut self.disk_monitor {
+            let packer = self.packer.as_ref();
+            monitor.report(replica, &mut self.checkpoints, packer, &self.shared);
+        }
+        let written_bytes = self.log_writer.written_bytes();
+        self.checkpoints
+            .drive(replica, written_bytes, self.iteration_us);
+        if let Some(packer) = &self.packer {
+            packer.drive(replica)?;
+        }
+        self.start_log_reads();
+        Ok(())
     }
 
     /// Saves the commit index once no work is left. Returns whether the node can stop.
@@ -432,7 +419,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let watches = inbox.watches.into_iter();
         inputs.extend(watches.map(|(request, ())| Input::Watch(request)));
         inputs.extend(inbox.hand_over.map(Input::HandOver));
-        self.wanted_copies.extend(inbox.copies);
+        self.checkpoints.want_copies(inbox.copies);
         inputs
     }
 
@@ -485,9 +472,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// log bytes between checkpoints follow the size of its segments.
     #[doc(hidden)]
     pub fn scale_checkpoint_interval(&mut self) {
-        self.schedule.follow_state();
-        self.schedule
-            .follow_segments(self.log_writer.segment_bytes());
+        self.checkpoints
+            .scale_interval(self.log_writer.segment_bytes());
     }
 
     fn publish_status(&self) {
@@ -504,7 +490,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             .sync_latency_us
             .store(replica.sync_latency_us(), Ordering::Relaxed);
         let postpones =
-            self.attempts.has_failed() || self.packer.as_ref().is_some_and(Packer::lacks_space);
+            self.checkpoints.has_failed() || self.packer.as_ref().is_some_and(Packer::lacks_space);
         shared.health.update(|health| {
             health.is_disk_slow = replica.is_disk_slow();
             health.is_stalled = replica.is_stalled();

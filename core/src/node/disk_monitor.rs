@@ -18,11 +18,12 @@ use std::{
     time::Duration,
 };
 
-use super::{Node, packer::Packer};
+use super::{Shared, checkpoints::Checkpoints, packer::Packer};
 use crate::{
-    disk::{Disk, Volume},
+    disk::Volume,
     machine::Machine,
     payloads::Store,
+    replica::Replica,
     space::{Measurement, Tightness, Volumes},
 };
 
@@ -140,50 +141,56 @@ impl DiskMonitor {
         self.fewest_inodes = few.map_or(INODES_MIN, |it| it.min(before));
         Some((measurement, self.fewest_inodes < before))
     }
-}
 
-impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Passes the newest reading to the replica, and frees space if needed.
-    pub(super) fn read_disk_monitor(&mut self) {
-        let Some((mut measurement, lacks_inodes)) =
-            self.disk_monitor.as_mut().and_then(DiskMonitor::read)
-        else {
+    pub(super) fn report<M: Machine + Send + 'static>(
+        &mut self,
+        replica: &mut Replica<M>,
+        checkpoints: &mut Checkpoints<M>,
+        packer: Option<&Packer>,
+        shared: &Shared<M>,
+    ) {
+        let Some((mut measurement, lacks_inodes)) = self.read() else {
             return;
         };
         if lacks_inodes {
-            self.shared
-                .wanted
-                .fetch_max(self.schedule.newest() + 1, Ordering::Relaxed);
+            checkpoints.want_newer();
         }
         let free = measurement.volumes.map(|it| it.free_bytes);
         let least = free.data.min(free.of_packs());
         if least < Volume::AMPLE.free_bytes {
-            self.shared.free_bytes.store(least, Ordering::Relaxed);
+            shared.free_bytes.store(least, Ordering::Relaxed);
         }
-        let refuses_writes = self.discount_refused(&mut measurement);
-        self.replica.set_refuses_writes(refuses_writes);
-        if let Some(relief) = self.replica.disk_measured(measurement) {
-            self.free_space(relief);
+        let refuses_writes = discount_refused(&mut measurement, replica, checkpoints, packer);
+        replica.set_refuses_writes(refuses_writes);
+        if let Some(relief) = replica.disk_measured(measurement) {
+            checkpoints.free_space(relief, replica);
         }
     }
+}
 
-    /// Takes the free space from each volume that has refused a write although it seems to have
-    /// room. Returns whether there is one.
-    fn discount_refused(&mut self, measurement: &mut Measurement) -> bool {
-        let reports = measurement.report(self.replica.state().need());
-        let is_ample = reports.map(|it| Tightness::of(it) == Tightness::Ample);
-        // Forget a refused write if the measured free space explains it. The measurements will then
-        // also show the end of the shortage, sooner than a retry.
-        self.attempts.was_refused &= is_ample.data;
-        let refuses_packs =
-            is_ample.of_packs() && self.packer.as_ref().is_some_and(Packer::refuses_packs);
-        let Volumes { data, packs } = &mut measurement.volumes;
-        if self.attempts.was_refused {
-            data.free_bytes = 0;
-        }
-        if refuses_packs {
-            packs.as_mut().unwrap_or(data).free_bytes = 0;
-        }
-        self.attempts.was_refused || refuses_packs
+/// Takes the free space from each volume that has refused a write although it seems to have
+/// room. Returns whether there is one.
+fn discount_refused<M: Machine + Send + 'static>(
+    measurement: &mut Measurement,
+    replica: &Replica<M>,
+    checkpoints: &mut Checkpoints<M>,
+    packer: Option<&Packer>,
+) -> bool {
+    let reports = measurement.report(replica.state().need());
+    let is_ample = reports.map(|it| Tightness::of(it) == Tightness::Ample);
+    // Forget a refused write if the measured free space explains it. The measurements will then
+    // also show the end of the shortage, sooner than a retry.
+    if !is_ample.data {
+        checkpoints.forget_refusal();
     }
+    let refuses_packs = is_ample.of_packs() && packer.is_some_and(Packer::refuses_packs);
+    let Volumes { data, packs } = &mut measurement.volumes;
+    if checkpoints.was_refused() {
+        data.free_bytes = 0;
+    }
+    if refuses_packs {
+        packs.as_mut().unwrap_or(data).free_bytes = 0;
+    }
+    checkpoints.was_refused() || refuses_packs
 }

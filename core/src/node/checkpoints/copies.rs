@@ -1,37 +1,66 @@
 //! Passes a copy of the state to its receiver, no faster than that takes it.
 
-use std::sync::mpsc::{SyncSender, TrySendError};
+use std::{
+    collections::VecDeque,
+    sync::mpsc::{SyncSender, TrySendError},
+};
 
-use crate::{checkpoint::Part, disk::Disk, limits, machine::Machine, node::Node};
+use crate::{checkpoint::Part, limits, machine::Machine, replica::Replica};
 
-/// A copy in progress; see [`Handle::copy_state`](crate::node::Handle::copy_state).
+/// The requests of [`Handle::copy_state`](crate::node::Handle::copy_state), served one at a time.
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    /// Receives the frozen view in progress, unless that is for a checkpoint.
+    current: Option<StateCopy>,
+    wanted: VecDeque<SyncSender<Part>>,
+}
+
+/// A copy in progress.
 #[derive(Debug)]
-pub(in crate::node) struct StateCopy {
+struct StateCopy {
     receiver: SyncSender<Part>,
     /// The part for which the channel had no room.
     unsent: Option<Part>,
 }
 
-impl From<SyncSender<Part>> for StateCopy {
-    fn from(receiver: SyncSender<Part>) -> Self {
-        let unsent = None;
-        Self { receiver, unsent }
+impl Copies {
+    pub(super) fn want(&mut self, receivers: Vec<SyncSender<Part>>) {
+        self.wanted.extend(receivers);
     }
-}
 
-impl StateCopy {
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.current.is_some()
+    }
+
+    /// Whether a copy is in progress, and its channel had room for the last part.
     pub(super) fn has_room(&self) -> bool {
-        self.unsent.is_none()
+        self.current
+            .as_ref()
+            .is_some_and(|copy| copy.unsent.is_none())
     }
-}
 
-impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
+    /// Freezes the state for the oldest request, if there is one. The frozen view must be free.
+    pub(super) fn start_next<M: Machine>(&mut self, replica: &mut Replica<M>) {
+        if let Some(receiver) = self.wanted.pop_front() {
+            replica.freeze();
+            self.current = Some(StateCopy {
+                receiver,
+                unsent: None,
+            });
+        }
+    }
+
+    /// Ends the copy in progress without its last part.
+    pub(super) fn abandon(&mut self) {
+        self.current = None;
+    }
+
     /// Sends the next part, if there is room. Ends the copy if its receiver is gone.
-    pub(super) fn continue_copy(&mut self) {
-        let Some(copy) = &mut self.copy else {
+    pub(super) fn send_part<M: Machine>(&mut self, replica: &mut Replica<M>) {
+        let Some(copy) = &mut self.current else {
             return;
         };
-        let next = || self.replica.read_frozen_part(limits::DRAWN_PER_TURN_MAX);
+        let next = || replica.read_frozen_part(limits::DRAWN_PER_TURN_MAX);
         let Some(part) = copy.unsent.take().or_else(next) else {
             return;
         };
@@ -40,8 +69,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             Ok(()) if !is_last => {}
             Err(TrySendError::Full(part)) => copy.unsent = Some(part),
             Ok(()) | Err(TrySendError::Disconnected(_)) => {
-                self.replica.thaw();
-                self.copy = None;
+                replica.thaw();
+                self.current = None;
             }
         }
     }
