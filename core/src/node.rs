@@ -31,7 +31,7 @@ use std::{
     error::Error as _,
     fmt, io, mem,
     path::PathBuf,
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, PoisonError},
     time::{Duration, SystemTime},
 };
 
@@ -477,42 +477,9 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     }
 
     fn publish_status(&self) {
-        let shared = &self.shared;
-        let replica = &self.replica;
-        shared
-            .log_cache_bytes
-            .store(replica.log_cache_bytes(), Ordering::Relaxed);
-        let timestamps_end = replica.state().system().timestamps_end();
-        shared
-            .timestamps_end
-            .store(timestamps_end, Ordering::Relaxed);
-        shared
-            .sync_latency_us
-            .store(replica.sync_latency_us(), Ordering::Relaxed);
-        let postpones =
+        let postpones_writes =
             self.checkpoints.has_failed() || self.packer.as_ref().is_some_and(Packer::lacks_space);
-        shared.health.update(|health| {
-            health.is_disk_slow = replica.is_disk_slow();
-            health.is_stalled = replica.is_stalled();
-            health.postpones_writes = postpones;
-            health.holds_back_jobs = replica.holds_back_jobs();
-        });
-        let space = replica.space();
-        *unpoisoned(shared.space.lock()) = (space, replica.space_effects(&space));
-        *unpoisoned(shared.watch_buffer.lock()) = replica.watch_buffer();
-        // The shared `knows_users` is cleared before the status is published, and set only after that.
-        let knows_users = replica.knows_users();
-        shared.knows_users.fetch_and(knows_users, Ordering::Release);
-        let mut published = unpoisoned(self.shared.status.lock());
-        if **published != *self.replica.status() {
-            if !Arc::ptr_eq(&published.members, &self.replica.status().members) {
-                let members = self.replica.state().system().members().iter();
-                let versions = members.map(|(id, member)| (*id, member.apply_version));
-                *unpoisoned(self.shared.apply_versions.lock()) = versions.collect();
-            }
-            *published = Arc::new(self.replica.status().clone());
-        }
-        shared.knows_users.store(knows_users, Ordering::Release);
+        self.shared.publish(&self.replica, postpones_writes);
     }
 }
 

@@ -8,14 +8,14 @@ use std::{
     },
 };
 
-use super::{health::AtomicHealth, inbox::Inbox};
+use super::{health::AtomicHealth, inbox::Inbox, unpoisoned};
 use crate::{
     allowance::Allowance,
     disk::Disk,
     ids::{Index, NodeId},
     log::Log,
     machine::Machine,
-    replica::Status,
+    replica::{Replica, Status},
     space, watch,
 };
 
@@ -85,5 +85,46 @@ impl<M: Machine> Shared<M> {
     pub(super) fn note_size(&self, log: &Log<impl Disk>) {
         self.log_bytes.store(log.bytes(), Ordering::Relaxed);
         self.old_log_bytes.store(log.old_bytes(), Ordering::Relaxed);
+    }
+
+    /// Publishes the replica as of this iteration. Whether a checkpoint is overdue is decided and
+    /// published later in the iteration, by [`Checkpoints`](super::checkpoints::Checkpoints).
+    pub(super) fn publish(&self, replica: &Replica<M>, postpones_writes: bool) {
+        self.publish_figures(replica);
+        self.health.update(|health| {
+            health.is_disk_slow = replica.is_disk_slow();
+            health.is_stalled = replica.is_stalled();
+            health.postpones_writes = postpones_writes;
+            health.holds_back_jobs = replica.holds_back_jobs();
+        });
+        let space = replica.space();
+        *unpoisoned(self.space.lock()) = (space, replica.space_effects(&space));
+        *unpoisoned(self.watch_buffer.lock()) = replica.watch_buffer();
+        self.publish_status(replica);
+    }
+
+    fn publish_figures(&self, replica: &Replica<M>) {
+        self.log_cache_bytes
+            .store(replica.log_cache_bytes(), Ordering::Relaxed);
+        let timestamps_end = replica.state().system().timestamps_end();
+        self.timestamps_end.store(timestamps_end, Ordering::Relaxed);
+        self.sync_latency_us
+            .store(replica.sync_latency_us(), Ordering::Relaxed);
+    }
+
+    fn publish_status(&self, replica: &Replica<M>) {
+        // The shared `knows_users` is cleared before the status is published, and set only after that.
+        let knows_users = replica.knows_users();
+        self.knows_users.fetch_and(knows_users, Ordering::Release);
+        let mut published = unpoisoned(self.status.lock());
+        if **published != *replica.status() {
+            if !Arc::ptr_eq(&published.members, &replica.status().members) {
+                let members = replica.state().system().members().iter();
+                let versions = members.map(|(id, member)| (*id, member.apply_version));
+                *unpoisoned(self.apply_versions.lock()) = versions.collect();
+            }
+            *published = Arc::new(replica.status().clone());
+        }
+        self.knows_users.store(knows_users, Ordering::Release);
     }
 }
