@@ -8,6 +8,9 @@
 //! The driver runs the loop on one thread: sleep for [`Node::wait`] or until woken, call
 //! [`Node::begin_turn`], run or offload the save, and call [`Node::finish_turn`]. Once a save is
 //! done, it calls [`Node::saved`] before the next iteration.
+//!
+//! `begin_turn` and `finish_turn` list the steps of an iteration in their order. The steps belong to
+//! parts. Each owns its state, and gets the replica or other parts as arguments, never the node.
 
 mod backlog;
 mod checkpoints;
