@@ -64,8 +64,8 @@ fn collect(tokens: TokenStream, found: &mut Vec<Vec<u8>>) {
 /// Unpacks what each release and etcd have stored for the tests: a file `snapshot`, and for a
 /// release its directory `data`.
 pub fn fixtures() -> impl Iterator<Item = TempDir> {
-    let mut folders = entries(&in_repository("clients/cli/tests/released"));
-    folders.push(in_repository("clients/cli/tests/etcd/fixture"));
+    let mut folders = entries(&in_repository("tests/released"));
+    folders.push(in_repository("tests/etcd/fixture"));
     folders.into_iter().filter(|it| it.is_dir()).map(|folder| {
         let (into, mut tar) = (TempDir::new().unwrap(), Command::new("tar"));
         tar.arg("-xf").arg(folder.join("stored.tar.gz"));

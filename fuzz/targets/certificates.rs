@@ -27,7 +27,7 @@ mod tls {
 mod der;
 #[path = "certificates/input.rs"]
 mod input;
-#[path = "../../clients/cli/tests/etcd/certificate_shapes.rs"]
+#[path = "../../tests/etcd/certificate_shapes.rs"]
 mod shapes;
 #[path = "../models/verdict.rs"]
 mod verdict;

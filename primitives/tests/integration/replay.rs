@@ -5,7 +5,7 @@
 //! final state, which covers every key change and the effects of each entry.
 //!
 //! `log-v1` is what [`history`] records. The other uncompressed logs are from the data directories
-//! that releases wrote for `clients/cli/tests/released`. The compressed logs are from the simulator
+//! that releases wrote for `tests/released`. The compressed logs are from the simulator
 //! of their release: `users` and `quota` with all workloads that run together, and the others with
 //! the workload of their name. Only `log-v7-space` has random commands instead, under changing
 //! limits for the quota and the disk. Released versions are frozen, so the fixtures never change: a

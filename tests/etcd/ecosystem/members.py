@@ -12,7 +12,7 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 
-GUIDE = Path(__file__).parents[2] / "docs/integrations/etcd-tools.md"
+GUIDE = Path(__file__).parents[3] / "docs/integrations/etcd-tools.md"
 HOSTS = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 TIMEOUT = 120
 BEGAN = time.monotonic()

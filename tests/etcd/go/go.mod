@@ -96,4 +96,4 @@ tool (
 	go.etcd.io/etcd/server/v3
 )
 
-replace conclave.example/conclave => ../../../../go
+replace conclave.example/conclave => ../../../clients/go

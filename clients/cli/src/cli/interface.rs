@@ -6,7 +6,7 @@ use clap::{Arg, Command, CommandFactory as _};
 
 use super::Cli;
 
-const FIXTURES: &str = "tests/released";
+const FIXTURES: &str = "../../tests/released";
 const FILE: &str = "command-line.txt";
 const REQUIRED: &str = " is required";
 
