@@ -39,7 +39,6 @@ mod nemesis;
 mod ordered;
 mod packs;
 mod proxy;
-mod shim;
 mod slots;
 mod sockets;
 mod store;
@@ -56,6 +55,7 @@ use std::{
 };
 
 use conclave_client::Client;
+use conclave_testkit::shim;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
@@ -360,7 +360,7 @@ async fn recover(
     })
     .await;
     world.note(drained);
-    world.note(cluster.all_run()?);
+    world.note(cluster.all_run());
     for node in cluster.members() {
         if !cluster.stop(node).await? {
             let what = format!("{} did not exit with 0 after SIGTERM", name(node));

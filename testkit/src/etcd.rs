@@ -2,17 +2,16 @@
 
 use std::{
     env,
-    fs::File,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
-use crate::{Scratch, free_ports, lacks};
+use crate::{Child, Scratch, ServerFlags, free_ports, lacks};
 
 /// An etcd cluster with members named n0, n1, ... They are killed when this is dropped.
 #[derive(Debug)]
 pub struct Etcd {
     endpoints: Vec<String>,
-    members: Vec<Child>,
+    _members: Vec<Child>,
     _directory: Scratch,
 }
 
@@ -47,25 +46,22 @@ impl Etcd {
         let cluster = Vec::from_iter((0..size).map(|n| format!("n{n}=http://{}", peers[n])));
         let start = |n: usize| {
             let [client, peer] = [&endpoints, &peers].map(|it| format!("http://{}", it[n]));
+            let name = format!("n{n}");
+            let data_dir = directory.join(format!("{name}.etcd"));
+            let flags = ServerFlags {
+                initial_cluster: Some(cluster.join(",")),
+                ..ServerFlags::new(&name, data_dir, &client, &peer)
+            };
             let mut command = Command::new("etcd");
             command
                 .env_clear()
-                .env("PATH", env::var_os("PATH").unwrap_or_default())
-                .arg("--data-dir")
-                .arg(directory.join(format!("n{n}.etcd")))
-                .args(["--name", &format!("n{n}"), "--log-level", "error"])
-                .args(["--listen-client-urls", &client])
-                .args(["--advertise-client-urls", &client])
-                .args(["--listen-peer-urls", &peer])
-                .args(["--initial-advertise-peer-urls", &peer])
-                .args(["--initial-cluster", &cluster.join(",")]);
-            let log = File::create(directory.join(format!("n{n}.log"))).expect("a log file");
-            let mut command = change(command);
-            command.stdin(Stdio::null()).stdout(Stdio::null());
-            command.stderr(log).spawn().expect("etcd starts")
+                .env("PATH", env::var_os("PATH").unwrap_or_default());
+            flags.add_to(command.args(["--log-level", "error"]));
+            let log = directory.join(format!("{name}.log"));
+            Child::spawn_with_log(change(command).stdin(Stdio::null()), &log).expect("etcd starts")
         };
         Self {
-            members: (0..size).map(start).collect(),
+            _members: (0..size).map(start).collect(),
             endpoints,
             _directory: directory,
         }
@@ -74,14 +70,5 @@ impl Etcd {
     /// The client addresses, as `HOST:PORT`.
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        for member in &mut self.members {
-            member.kill().ok();
-            member.wait().ok();
-        }
     }
 }

@@ -1,23 +1,30 @@
 //! What the tests of several crates share. Functions panic where a test cannot continue.
 
 mod admission;
+mod child;
 mod etcd;
 pub mod machines;
 mod proxy;
+mod server;
+pub mod shim;
+mod wait;
 
 use std::{
     env,
     io::{self, Write as _},
     net::TcpListener,
     ops::Deref,
-    path::Path,
+    path::{Path, PathBuf},
     sync::atomic::{AtomicU32, Ordering},
     thread,
 };
 
+pub use child::{Child, clean_command, running, runs};
 pub use etcd::Etcd;
 pub use proxy::{Link, Proxy};
+pub use server::{ServerFlags, http_get, ready};
 use tempfile::TempDir;
+pub use wait::{TIMEOUT, eventually, soon, within};
 
 /// The election timeout of servers in tests, so that a busy machine changes no leader and times out
 /// no request. A leader that exits or is killed is still replaced at once; one that hangs is not.
@@ -70,6 +77,20 @@ pub fn skip(what: &str) {
         test.name().unwrap_or("a test")
     );
     io::stderr().write_all(line.as_bytes()).ok();
+}
+
+/// The absolute form of a path that is relative to the root of the repository.
+pub fn in_repository(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(path)
+}
+
+/// Calls [`skip`] and returns `None` if this product of `.ci/tools` is missing.
+pub fn require(path: &Path) -> Option<()> {
+    if !path.exists() {
+        skip(&format!("{} (.ci/tools)", path.display()));
+        return None;
+    }
+    Some(())
 }
 
 /// Whether a program is on the `PATH`.

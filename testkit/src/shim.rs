@@ -31,7 +31,8 @@ enum Field {
 
 /// The library's counters, which follow those fields.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Counter {
+#[expect(missing_docs, reason = "`shim.c` describes them")]
+pub enum Counter {
     SlowSyncs = 8,
     FailedSyncs,
     RejectedWrites,
@@ -44,7 +45,7 @@ const SYNC_SLOW: i64 = 1;
 const SYNC_FAILS: i64 = 2;
 
 /// Compiles the library.
-pub(crate) fn compile(directory: &Path) -> Result<PathBuf, String> {
+pub fn compile(directory: &Path) -> Result<PathBuf, String> {
     let source = directory.join("shim.c");
     let library = directory.join("shim.so");
     fs::write(&source, SOURCE).map_err(|error| format!("{}: {error}", source.display()))?;
@@ -62,7 +63,7 @@ pub(crate) fn compile(directory: &Path) -> Result<PathBuf, String> {
 
 /// Controls the library of one server.
 #[derive(Debug)]
-pub(crate) struct Shim {
+pub struct Shim {
     library: PathBuf,
     path: PathBuf,
     control: File,
@@ -92,7 +93,7 @@ impl BootClock {
 
 impl Shim {
     /// Creates the control file for one server.
-    pub(crate) fn new(library: &Path, path: PathBuf) -> io::Result<Self> {
+    pub fn new(library: &Path, path: PathBuf) -> io::Result<Self> {
         let control = File::options()
             .create(true)
             .truncate(true)
@@ -111,7 +112,7 @@ impl Shim {
     }
 
     /// Preloads the library into a server.
-    pub(crate) fn preload(&self, command: &mut Command) {
+    pub fn preload(&self, command: &mut Command) {
         command
             .env("LD_PRELOAD", &self.library)
             .env("SHIM_CONTROL", &self.path)
@@ -123,7 +124,7 @@ impl Shim {
     }
 
     /// Deletes the packs of a stopped server that might not have survived a power cut.
-    pub(crate) fn lose_unsynced_packs(&self) -> io::Result<()> {
+    pub fn lose_unsynced_packs(&self) -> io::Result<()> {
         for path in unsynced(&fs::read_to_string(self.journal())?) {
             match fs::remove_file(path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -134,34 +135,34 @@ impl Shim {
     }
 
     /// Delays every later sync by `delay`.
-    pub(crate) fn slow_syncs(&self, delay: Duration) -> io::Result<()> {
+    pub fn slow_syncs(&self, delay: Duration) -> io::Result<()> {
         self.write(Field::SyncDelay, delay.as_millis() as i64)?;
         self.write(Field::SyncMode, SYNC_SLOW)
     }
 
     /// Makes every later sync fail.
-    pub(crate) fn fail_syncs(&self) -> io::Result<()> {
+    pub fn fail_syncs(&self) -> io::Result<()> {
         self.write(Field::SyncMode, SYNC_FAILS)
     }
 
     /// Simulates a full disk.
-    pub(crate) fn fill_disk(&self) -> io::Result<()> {
+    pub fn fill_disk(&self) -> io::Result<()> {
         self.write(Field::DiskIsFull, 1)
     }
 
     /// Ends all disk faults.
-    pub(crate) fn heal_disk(&self) -> io::Result<()> {
+    pub fn heal_disk(&self) -> io::Result<()> {
         self.write(Field::SyncMode, SYNC_AS_USUAL)?;
         self.write(Field::DiskIsFull, 0)
     }
 
     /// Sets the offset of the wall clock.
-    pub(crate) fn shift_wall_clock(&self, ahead_ms: i64) -> io::Result<()> {
+    pub fn shift_wall_clock(&self, ahead_ms: i64) -> io::Result<()> {
         self.write(Field::WallAhead, ahead_ms * 1_000_000)
     }
 
     /// Sets the drift of the boot clock.
-    pub(crate) fn drift(&mut self, rate_ppm: i64) -> io::Result<()> {
+    pub fn drift(&mut self, rate_ppm: i64) -> io::Result<()> {
         self.boot = self.boot.at_rate(boot_ns(), rate_ppm);
         let version = self.read(Field::Version as u64)?;
         self.write(Field::Version, version + 1)?;
@@ -172,7 +173,7 @@ impl Shim {
     }
 
     /// Reads one of the library's counters.
-    pub(crate) fn count(&self, counter: Counter) -> io::Result<i64> {
+    pub fn count(&self, counter: Counter) -> io::Result<i64> {
         self.read(counter as u64)
     }
 

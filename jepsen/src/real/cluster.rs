@@ -1,37 +1,28 @@
 //! Runs the servers as processes of the built binary, each behind its proxies.
 
 use std::{
-    fs::{self, File},
-    io,
-    net::{Ipv4Addr, TcpListener},
-    os::unix::process::ExitStatusExt as _,
+    fs, io,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::Arc,
     time::Duration,
 };
 
 use conclave_client::{Client, Error, StatusResponse};
-use rustix::{
-    io::Errno,
-    process::{Pid, Signal, kill_process},
+use conclave_testkit::{
+    Child, ServerFlags, TIMEOUT, clean_command, free_ports, io_threads, shim::Shim,
 };
-use tokio::time::{Instant, sleep, timeout};
+use rustix::{io::Errno, process::Signal};
+use tokio::time::timeout;
 
 use super::{
     endpoints::{self, Endpoints},
     proxy::Network,
-    shim::Shim,
 };
 use crate::{
     checkers::{STAYS_UP, Verdict, broken},
     rng::Rng,
 };
-
-/// Polling interval for process exit.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Timeout for stopping a server, and for running a command.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The server processes, which are killed on drop.
 #[derive(Debug)]
@@ -48,7 +39,7 @@ pub(crate) struct Cluster {
 
 #[derive(Debug)]
 struct Server {
-    child: Option<Child>,
+    process: Option<Child>,
     ports: Ports,
     shim: Option<Shim>,
     slot: Slot,
@@ -85,7 +76,9 @@ impl Cluster {
         let network = Network::new(nodes);
         let mut servers = Vec::new();
         for node in 0..nodes {
-            let (clients, peers) = (free_port()?, free_port()?);
+            let [clients, peers] = free_ports(2)[..] else {
+                unreachable!("two ports were requested")
+            };
             let ports = Ports {
                 clients,
                 peers,
@@ -95,7 +88,7 @@ impl Cluster {
             let control = directory.join(format!("{}.shim", name(node)));
             let shim = library.map(|library| Shim::new(library, control));
             servers.push(Server {
-                child: None,
+                process: None,
                 slot: Slot::Founded,
                 ports,
                 shim: shim.transpose()?,
@@ -158,7 +151,7 @@ impl Cluster {
             .current_dir(&self.directory)
             .env_clear()
             .kill_on_drop(true);
-        let output = timeout(WAIT_TIMEOUT, command.output()).await??;
+        let output = timeout(TIMEOUT, command.output()).await??;
         if output.status.success() {
             Ok(())
         } else {
@@ -232,21 +225,12 @@ impl Cluster {
 
     /// Like `start`, with `flags` in place of those that name the other members.
     pub(crate) fn start_with(&mut self, node: usize, flags: &[&str]) -> io::Result<()> {
-        if self.servers[node].child.is_some() || self.servers[node].slot == Slot::None {
+        if self.servers[node].process.is_some() || self.servers[node].slot == Slot::None {
             return Ok(());
         }
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_file(node))?;
-        let mut command = self.command(node, flags);
-        command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        let child = command.spawn()?;
-        self.network.set_process(node, Some(child.id()));
-        self.servers[node].child = Some(child);
+        let process = Child::spawn_with_log(&mut self.command(node, flags), &self.log_file(node))?;
+        self.network.set_process(node, Some(process.id()));
+        self.servers[node].process = Some(process);
         Ok(())
     }
 
@@ -254,27 +238,23 @@ impl Cluster {
         let Server {
             ports, shim, slot, ..
         } = &self.servers[node];
-        let mut command = Command::new(&self.binary);
-        for (variable, _) in std::env::vars_os() {
-            let variable = variable.to_string_lossy();
-            if variable.starts_with("CONCLAVE_") || variable.starts_with("ETCD_") {
-                command.env_remove(&*variable);
-            }
-        }
+        let mut command = clean_command(&self.binary);
         if let Some(shim) = shim {
             shim.preload(&mut command);
         }
         let url = |port| url(port, self.certificates.is_some());
+        let server_flags = ServerFlags {
+            name: name(node),
+            data_dir: self.data_dir(node),
+            listen_client_urls: url(ports.clients),
+            listen_peer_urls: url(ports.peers),
+            advertise_client_urls: Some(url(ports.proxied_clients)),
+            initial_advertise_peer_urls: Some(url(ports.proxied_peers)),
+            initial_cluster: None,
+        };
+        server_flags.add_to(command.arg("serve"));
         command
-            .env("CONCLAVE_IO_THREADS", conclave_testkit::io_threads(node))
-            .arg("serve")
-            .args(["--name", &name(node)])
-            .arg("--data-dir")
-            .arg(self.data_dir(node))
-            .args(["--listen-client-urls", &url(ports.clients)])
-            .args(["--advertise-client-urls", &url(ports.proxied_clients)])
-            .args(["--listen-peer-urls", &url(ports.peers)])
-            .args(["--initial-advertise-peer-urls", &url(ports.proxied_peers)])
+            .env("CONCLAVE_IO_THREADS", io_threads(node))
             .args(["--snapshot-count", &self.checkpoint_every.to_string()])
             // So that a member that was down sometimes needs a checkpoint.
             .args(["--log-retention-bytes", "1000000"]);
@@ -290,29 +270,24 @@ impl Cluster {
     }
 
     /// Kills a server with SIGKILL. Returns whether it was running.
-    pub(crate) fn kill(&mut self, node: usize) -> io::Result<bool> {
-        let Some(mut child) = self.servers[node].child.take() else {
-            return Ok(false);
-        };
+    pub(crate) fn kill(&mut self, node: usize) -> bool {
         self.network.set_process(node, None);
-        child.kill()?;
-        child.wait()?;
-        Ok(true)
+        self.servers[node].process.take().is_some()
     }
 
     /// Stops a server with SIGTERM and waits for it. Returns whether it exited with 0.
     pub(crate) async fn stop(&mut self, node: usize) -> io::Result<bool> {
         self.signal(node, Signal::TERM)?;
-        let code = self.ended(node, WAIT_TIMEOUT).await?;
+        let code = self.ended(node, TIMEOUT).await;
         Ok(code == Some(0))
     }
 
     /// Signals a running server. Unexpected exits are left for [`Cluster::all_run`] to detect.
     pub(crate) fn signal(&self, node: usize, signal: Signal) -> io::Result<()> {
-        let Some(child) = &self.servers[node].child else {
+        let Some(process) = &self.servers[node].process else {
             return Ok(());
         };
-        match kill_process(pid(child)?, signal) {
+        match process.signal(signal) {
             Err(Errno::SRCH) => Ok(()),
             sent => Ok(sent?),
         }
@@ -320,47 +295,24 @@ impl Cluster {
 
     /// Waits for a server to exit. Returns its exit code, 128+n after signal n, or `None` on
     /// timeout.
-    pub(crate) async fn ended(
-        &mut self,
-        node: usize,
-        time_limit: Duration,
-    ) -> io::Result<Option<i32>> {
-        let until = Instant::now() + time_limit;
-        loop {
-            if let Some(code) = self.exit_code(node)? {
-                self.servers[node].child = None;
-                self.network.set_process(node, None);
-                return Ok(Some(code));
-            }
-            if Instant::now() >= until {
-                return Ok(None);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    fn exit_code(&mut self, node: usize) -> io::Result<Option<i32>> {
-        let Some(child) = &mut self.servers[node].child else {
-            return Ok(None);
-        };
-        let status = child.try_wait()?;
-        Ok(status.map(|status| {
-            let signal = status.signal().unwrap_or_default();
-            status.code().unwrap_or(128 + signal)
-        }))
+    pub(crate) async fn ended(&mut self, node: usize, time_limit: Duration) -> Option<i32> {
+        let process = self.servers[node].process.as_mut()?;
+        let code = process.exit_code_within(time_limit).await?;
+        self.kill(node);
+        Some(code)
     }
 
     /// Checks that no server has exited unexpectedly.
-    pub(crate) fn all_run(&mut self) -> io::Result<Verdict> {
-        for node in 0..self.size() {
-            if let Some(code) = self.exit_code(node)? {
-                return Ok(broken(
+    pub(crate) fn all_run(&mut self) -> Verdict {
+        for (node, server) in self.servers.iter_mut().enumerate() {
+            if let Some(code) = server.process.as_mut().and_then(Child::exit_code) {
+                return broken(
                     STAYS_UP,
                     format!("{} exited unexpectedly with code {code}", name(node)),
-                ));
+                );
             }
         }
-        Ok(Ok(()))
+        Ok(())
     }
 
     /// Deletes the servers' data, but not their logs.
@@ -369,15 +321,6 @@ impl Cluster {
             self.delete_data(node)?;
         }
         Ok(())
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in 0..self.size() {
-            // It may have exited already.
-            self.kill(node).ok();
-        }
     }
 }
 
@@ -421,29 +364,4 @@ pub(crate) fn name(node: usize) -> String {
 fn url(port: u16, has_tls: bool) -> String {
     let scheme = if has_tls { "https" } else { "http" };
     format!("{scheme}://127.0.0.1:{port}")
-}
-
-fn pid(child: &Child) -> io::Result<Pid> {
-    let id = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    id.ok_or_else(|| io::Error::other("invalid process ID"))
-}
-
-/// Returns an unused port below the ephemeral range, so that no connection takes it while its
-/// server is down.
-fn free_port() -> io::Result<u16> {
-    use std::sync::atomic::{AtomicU16, Ordering};
-    const FIRST: u16 = 10_000;
-    const COUNT: u16 = 20_000;
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Concurrent runs on this machine start at different ports.
-    let start = std::process::id().wrapping_mul(131) % u32::from(COUNT);
-    for _ in 0..COUNT {
-        let next = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
-        let offset = (start + next) % u32::from(COUNT);
-        let port = FIRST + u16::try_from(offset).expect("less than COUNT, a u16");
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    Err(io::Error::other("no free port"))
 }

@@ -112,7 +112,7 @@ impl Run {
         let founders = self.cluster.listed(founders.iter().copied());
         // As under a supervisor that restarts it.
         for _ in 0..2 {
-            self.cluster.kill(node)?;
+            self.cluster.kill(node);
             self.cluster
                 .start_with(node, &["--initial-cluster", &founders])?;
             self.try_stray(node).await?;
@@ -157,7 +157,7 @@ impl Run {
             .run(&format!("snapshot save unused --endpoints {endpoint}"))
             .await?;
         // The flag works again only after a start without it.
-        self.cluster.kill(survivor)?;
+        self.cluster.kill(survivor);
         self.cluster.start(survivor)?;
         self.serves(survivor).await?;
         let strays = self.power_off(survivor, self.cluster.size() / 2)?;
@@ -170,7 +170,7 @@ impl Run {
     /// Kills all servers and chooses the strays, which keep their data.
     fn power_off(&mut self, founder: usize, strays: usize) -> io::Result<Vec<usize>> {
         for node in self.all_but(&[]) {
-            self.cluster.kill(node)?;
+            self.cluster.kill(node);
         }
         let mut chosen = self.all_but(&[founder]);
         chosen.sort_by_cached_key(|_| self.rng.next());
@@ -203,7 +203,7 @@ impl Run {
         let members = self.all_but(strays);
         self.exercise(strays).await?;
         for node in &members {
-            self.cluster.kill(*node)?;
+            self.cluster.kill(*node);
             self.cluster.start(*node)?;
         }
         self.exercise(strays).await?;
@@ -270,7 +270,7 @@ impl Run {
     }
 
     fn wipe(&mut self, node: usize) -> io::Result<()> {
-        self.cluster.kill(node)?;
+        self.cluster.kill(node);
         self.cluster.delete_data(node)
     }
 

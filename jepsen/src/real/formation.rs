@@ -64,7 +64,7 @@ impl Run {
             survived += usize::from(self.episode().await?);
             (episodes, writes) = (episodes + 1, writes + self.writes);
             for node in 0..self.cluster.size() {
-                self.cluster.kill(node)?;
+                self.cluster.kill(node);
                 self.cluster.delete_data(node)?;
             }
             self.ledger.lose_all();
@@ -85,7 +85,7 @@ impl Run {
             while Instant::now() < until {
                 self.use_any_server().await?;
             }
-            self.cluster.all_run()?.map_err(Stop::Violation)?;
+            self.cluster.all_run().map_err(Stop::Violation)?;
             let faults = [Wipe, Wipe, Restart, Relist, Remove, Split, Heal, Heal];
             let (fault, node) = (faults[self.rng.index(faults.len())], self.rng.index(size));
             say(&format!("{fault:?} {}, ", name(node)));
@@ -115,14 +115,16 @@ impl Run {
     async fn inject(&mut self, fault: Fault, node: usize) -> Result<(), Stop> {
         match fault {
             Fault::Wipe => {
-                self.cluster.kill(node)?;
+                self.cluster.kill(node);
                 let survives = |it| it != node && self.recorded(it).is_some();
                 let is_new = self.writes == 0 && !(0..self.cluster.size()).any(survives);
                 if is_new || (0..ALWAYS_LISTED).any(survives) {
                     self.cluster.delete_data(node)?;
                 }
             }
-            Fault::Restart => drop(self.cluster.kill(node)?),
+            Fault::Restart => {
+                self.cluster.kill(node);
+            }
             Fault::Relist => self.listed = ALWAYS_LISTED.max(node + 1),
             Fault::Remove => {
                 let own = self
@@ -176,13 +178,15 @@ impl Run {
         self.listed = self.cluster.size();
         // A removal may be committed only after the first restart, and leave a server idle.
         for _ in 0..2 {
-            (0..self.listed).try_for_each(|it| self.cluster.kill(it).map(drop))?;
+            for node in 0..self.listed {
+                self.cluster.kill(node);
+            }
             self.start_listed()?;
             let until = Instant::now() + WAIT_TIMEOUT;
             while Instant::now() < until {
                 let before = self.writes;
                 self.use_any_server().await?;
-                self.cluster.all_run()?.map_err(Stop::Violation)?;
+                self.cluster.all_run().map_err(Stop::Violation)?;
                 match self.voters_with_disks() {
                     None => return Ok(false),
                     Some(voters) if voters < self.listed || self.writes == before => {}

@@ -27,7 +27,7 @@ pub(crate) async fn remove(
     rng: &mut Rng,
 ) -> io::Result<()> {
     remove_from_cluster(node, cluster, world, rng).await?;
-    match cluster.ended(node, WAIT_TIMEOUT).await? {
+    match cluster.ended(node, WAIT_TIMEOUT).await {
         Some(0) => cluster.wipe(node)?,
         code => world.note(broken(
             STAYS_UP,
@@ -44,7 +44,7 @@ pub(crate) async fn replace(
     world: &World,
     rng: &mut Rng,
 ) -> io::Result<()> {
-    cluster.kill(node)?;
+    cluster.kill(node);
     cluster.wipe(node)?;
     remove_from_cluster(node, cluster, world, rng).await?;
     add(node, cluster, world, rng).await
@@ -68,7 +68,7 @@ pub(crate) async fn add(
         if Instant::now() >= until {
             world.note(broken("liveness", format!("{} is not a voter", name(node))));
         }
-        match cluster.ended(node, POLL_INTERVAL).await? {
+        match cluster.ended(node, POLL_INTERVAL).await {
             // A joining server exits if it reaches no majority for a few seconds.
             Some(1 | 69) if !cluster.data_dir(node).exists() => cluster.start(node)?,
             Some(code) => world.note(broken(
@@ -115,7 +115,7 @@ async fn until_unlisted(members: Members, name: String) {
 async fn kill_one(within_ms: u64, cluster: &mut Cluster, rng: &mut Rng) -> io::Result<()> {
     sleep(Duration::from_millis(rng.below(within_ms))).await;
     let victim = cluster.any_member(rng);
-    cluster.kill(victim)?;
+    cluster.kill(victim);
     sleep(Duration::from_millis(rng.below(1_000))).await;
     cluster.start(victim)
 }

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeMap, io, str::FromStr, sync::Arc, time::Duration};
 
+use conclave_testkit::shim::Counter;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
@@ -11,7 +12,6 @@ use super::{
     cluster::{Cluster, Observer, name},
     members, packs,
     proxy::{Link, LinkMode, Network},
-    shim::Counter,
     world::World,
 };
 use crate::{
@@ -262,7 +262,7 @@ impl FaultSeries {
     ) -> io::Result<()> {
         while Instant::now() < until && !world.is_broken() {
             sleep(self.part_of_slot(20, 40)).await;
-            world.note(cluster.all_run()?);
+            world.note(cluster.all_run());
             let Some((fault, span)) = self.deal() else {
                 continue;
             };
@@ -345,7 +345,7 @@ impl FaultSeries {
         world.history.fault(fault.word(), &edn(&victims));
         let mut killed = !victims.is_empty();
         for victim in &victims {
-            killed &= cluster.kill(*victim)?;
+            killed &= cluster.kill(*victim);
             if let Some(shim) = cluster.shim(*victim).filter(|_| fault == Fault::KillAll) {
                 shim.lose_unsynced_packs()?;
             }
@@ -398,10 +398,10 @@ impl FaultSeries {
                 _ => shim.fail_syncs()?,
             }
         }
-        let code = cluster.ended(node, END_WITHIN).await?;
+        let code = cluster.ended(node, END_WITHIN).await;
         if code.is_none() {
             // Otherwise it might exit later, which would count as a crash.
-            cluster.kill(node)?;
+            cluster.kill(node);
         }
         if let Some(code) = code.filter(|code| *code == 0 || *code >= 101) {
             world.note(broken(

@@ -49,7 +49,7 @@ pub(super) async fn damage(
             shim.shift_wall_clock(0)?;
         }
     }
-    cluster.kill(node)?;
+    cluster.kill(node);
     for path in packs(cluster, node)? {
         let mut bytes = fs::read(&path)?;
         let at = rng.index(bytes.len().max(1));

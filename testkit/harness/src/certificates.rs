@@ -5,7 +5,7 @@ use std::{
     process::Command,
 };
 
-use crate::support::{Cluster, Directory, Process, conclave};
+use crate::{Cluster, Directory, Process, conclave};
 
 /// Runs `conclave certs` in `directory`.
 pub async fn certs(directory: &Path, arguments: &[&str]) -> PathBuf {

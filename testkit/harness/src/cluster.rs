@@ -1,305 +1,38 @@
-//! Helpers for running real servers and commands in tests of the binary.
+//! A cluster on the loopback interface.
 
 use std::{
-    env,
     ffi::OsStr,
-    fs::{self, File},
-    io::{Read as _, Write as _},
-    net::TcpStream,
-    os::unix::process::ExitStatusExt as _,
+    fs,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    sync::{
-        Once,
-        atomic::{AtomicU32, Ordering},
-    },
-    time::{Duration, Instant},
+    process::Command,
+    time::Duration,
 };
 
 use conclave_client::{Client, Session, SessionOptions};
-use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, free_ports, io_threads};
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::sleep,
+use conclave_testkit::{
+    Child, ELECTION_TIMEOUT_MS, ServerFlags, TIMEOUT, eventually, free_ports, http_get, io_threads,
+    ready,
 };
+use rustix::process::Signal;
+use serde_json::Value;
+use tokio::time::sleep;
 
-/// The timeout of all waits. No successful operation takes this long.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::{Directory, Ended, Process, binary, conclave, conclave_at};
+
 /// The server's default, for tests in which a hung leader must be replaced within a TTL.
 pub const QUICK_ELECTIONS: &[&str] = &["--election-timeout=500"];
 /// The shortest TTL that outlasts a hung leader without those: ten election timeouts.
 pub const FAILOVER_TTL: Duration = Duration::from_millis(10 * ELECTION_TIMEOUT_MS);
-/// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// A temporary directory that is removed on drop, unless the test failed.
-pub struct Directory(Scratch);
-
-impl Directory {
-    pub fn new(name: &str) -> Self {
-        Self(Scratch::new(name))
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.0
-    }
-
-    /// Starts the binary in this directory, with the arguments in `line`.
-    pub fn begin(&self, line: &str) -> Process {
-        Process::start(
-            &self.0,
-            conclave()
-                .current_dir(self.path())
-                .args(line.split_whitespace()),
-        )
-    }
-
-    /// Like `begin`, but waits for the exit.
-    pub async fn run(&self, line: &str) -> Ended {
-        self.begin(line).ended().await
-    }
-}
-
-/// Installs handlers for signals that this process inherited as ignored, as under `nohup` or in a
-/// background job. Child processes would otherwise ignore them too, and tests send them.
-fn unignore_signals() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| std::thread::spawn(catch_ignored).join().unwrap());
-}
-
-fn catch_ignored() {
-    let status = fs::read_to_string("/proc/self/status").unwrap();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = u64::from_str_radix(ignored.unwrap().trim(), 16).unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    let _within = runtime.enter();
-    for kind in [
-        SignalKind::hangup(),
-        SignalKind::interrupt(),
-        SignalKind::quit(),
-    ] {
-        if ignored >> (kind.as_raw_value() - 1) & 1 == 1 {
-            drop(signal(kind).unwrap());
-        }
-    }
-}
-
-/// Returns a command for the binary, without inherited `CONCLAVE_*` and `ETCD_*` variables.
-pub fn conclave() -> Command {
-    conclave_at(Path::new(env!("CARGO_BIN_EXE_conclave")))
-}
-
-/// Like `conclave`, for another version of the binary or a program that calls it.
-pub fn conclave_at(program: &Path) -> Command {
-    unignore_signals();
-    let mut command = Command::new(program);
-    for (name, _) in env::vars_os() {
-        let name = name.to_string_lossy();
-        if name.starts_with("CONCLAVE_") || name.starts_with("ETCD_") {
-            command.env_remove(&*name);
-        }
-    }
-    // Let child commands find the binary by name.
-    let own = Path::new(env!("CARGO_BIN_EXE_conclave")).parent().unwrap();
-    let path = env::var_os("PATH").unwrap_or_default();
-    let path = [own.to_owned()].into_iter().chain(env::split_paths(&path));
-    command
-        .env("PATH", env::join_paths(path).unwrap())
-        .env("CONCLAVE_IO_THREADS", io_threads(0))
-        .stdin(Stdio::null());
-    command
-}
-
-/// The highest apply version of the current code.
-pub const APPLY_VERSION: u32 = 9;
-/// The last release, and its highest apply version.
-pub const LAST_RELEASE: (&str, u32) = ("0.1.6", 9);
-/// The releases before it.
-pub const OLDER_RELEASES: [(&str, u32); 6] = [
-    ("0.1.0", 1),
-    ("0.1.1", 4),
-    ("0.1.2", 5),
-    ("0.1.3", 6),
-    ("0.1.4", 7),
-    ("0.1.5", 8),
-];
-/// The last release with an older apply version, so that an upgrade from it ends with a switch.
-pub const RELEASE_BEFORE_SWITCH: (&str, u32) = if LAST_RELEASE.1 < APPLY_VERSION {
-    LAST_RELEASE
-} else {
-    OLDER_RELEASES[OLDER_RELEASES.len() - 1]
-};
-const _: () = assert!(RELEASE_BEFORE_SWITCH.1 < APPLY_VERSION);
-
-/// The last release, and [`RELEASE_BEFORE_SWITCH`] if that is another.
-pub fn recent_releases() -> Vec<(&'static str, u32)> {
-    let mut releases = vec![LAST_RELEASE, RELEASE_BEFORE_SWITCH];
-    releases.dedup();
-    releases
-}
-
-/// The binary of a release.
-pub fn released(version: &str) -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let path = root.join(format!("target/released/conclave-{version}"));
-    assert!(path.exists(), "no {}: run .ci/released", path.display());
-    path
-}
-
-/// The exit code and output of a process.
-#[derive(Debug)]
-pub struct Ended {
-    /// The exit code as a shell reports it: 128+n for signal n.
-    pub code: i32,
-    pub stdout: String,
-    pub stderr: String,
-}
-
-impl Ended {
-    /// Asserts success and parses stdout as JSON.
-    pub fn json(&self) -> Value {
-        assert_eq!(self.code, 0, "{self:?}");
-        serde_json::from_str(&self.stdout).unwrap()
-    }
-
-    /// Returns the one-line error message.
-    pub fn error_message(&self) -> &str {
-        let lines = self.stderr.lines();
-        let reported: Vec<&str> = lines.filter_map(|l| l.strip_prefix("conclave: ")).collect();
-        assert_eq!(reported.len(), 1, "{self:?}");
-        assert!(self.stderr.trim_end().ends_with(reported[0]), "{self:?}");
-        reported[0]
-    }
-}
-
-/// A process that is killed on drop. Its output is redirected to files.
-pub struct Process {
-    child: Child,
-    stdout: PathBuf,
-    stderr: PathBuf,
-}
-
-impl Process {
-    pub fn start(directory: &Path, command: &mut Command) -> Self {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let stdout = directory.join(format!("{count}.stdout"));
-        let stderr = directory.join(format!("{count}.stderr"));
-        let child = command
-            .stdout(File::create(&stdout).unwrap())
-            .stderr(File::create(&stderr).unwrap())
-            .spawn()
-            .unwrap();
-        Self {
-            child,
-            stdout,
-            stderr,
-        }
-    }
-
-    pub fn signal(&self, signal: Signal) {
-        kill_process(pid(&self.child), signal).unwrap();
-    }
-
-    /// Returns stdout so far.
-    pub fn stdout(&self) -> String {
-        fs::read_to_string(&self.stdout).unwrap()
-    }
-
-    /// Returns stderr so far.
-    pub fn stderr(&self) -> String {
-        fs::read_to_string(&self.stderr).unwrap()
-    }
-
-    /// Waits until stdout contains `text`.
-    pub async fn printed(&self, text: &str) {
-        eventually(text, || async {
-            self.stdout().contains(text).then_some(())
-        })
-        .await;
-    }
-
-    /// Waits for the process to exit.
-    pub async fn ended(self) -> Ended {
-        self.ended_within(TIMEOUT).await
-    }
-
-    pub async fn ended_within(mut self, timeout: Duration) -> Ended {
-        let status = ended(&mut self.child, timeout).await;
-        Ended {
-            code: status,
-            stdout: fs::read_to_string(&self.stdout).unwrap(),
-            stderr: fs::read_to_string(&self.stderr).unwrap(),
-        }
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
-}
-
-fn pid(child: &Child) -> Pid {
-    Pid::from_raw(child.id().try_into().unwrap()).unwrap()
-}
-
-async fn ended(child: &mut Child, timeout: Duration) -> i32 {
-    let until = Instant::now() + timeout;
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status
-                .code()
-                .unwrap_or_else(|| 128 + status.signal().unwrap());
-        }
-        assert!(Instant::now() < until, "gave up waiting for an exit");
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Returns whether a process exists and is not a zombie.
-pub fn runs(id: u32) -> bool {
-    state(Path::new(&format!("/proc/{id}"))).is_some_and(|it| it != 'Z')
-}
-
-/// The state of the process or thread with this directory in `/proc`, if it exists.
-fn state(directory: &Path) -> Option<char> {
-    let stat = fs::read_to_string(directory.join("stat")).ok()?;
-    stat.rsplit(") ").next()?.chars().next()
-}
-
-/// Whether no thread of a process can run.
-fn is_stopped(id: u32) -> bool {
-    let threads = fs::read_dir(format!("/proc/{id}/task")).unwrap().flatten();
-    let mut states = threads.filter_map(|thread| state(&thread.path()));
-    states.all(|it| matches!(it, 'T' | 't' | 'Z'))
-}
-
-/// Returns the PIDs of processes whose command line contains `text`.
-pub fn running(text: &str) -> Vec<u32> {
-    fs::read_dir("/proc")
-        .unwrap()
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-        .filter(|id| {
-            let line = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
-            runs(*id) && String::from_utf8_lossy(&line).contains(text)
-        })
-        .collect()
-}
 
 /// Servers named n0, n1, and so on, which are killed on drop.
+#[expect(missing_debug_implementations, reason = "it holds a closure")]
 pub struct Cluster {
+    /// Declared first, so that the servers are killed before their directory is removed.
+    servers: Vec<Option<Child>>,
     directory: Directory,
     ports: Vec<(u16, u16)>,
     /// The host in the peer URLs that the servers advertise.
     peer_host: &'static str,
-    servers: Vec<Option<Child>>,
     /// The binary that each server runs at its next start.
     programs: Vec<PathBuf>,
     environment: Environment,
@@ -308,7 +41,7 @@ pub struct Cluster {
 }
 
 /// A hook that adjusts a server's command, given its index.
-type Environment = Box<dyn Fn(usize, &mut Command)>;
+pub type Environment = Box<dyn Fn(usize, &mut Command)>;
 
 impl Cluster {
     /// Starts `size` servers without waiting for them.
@@ -335,15 +68,14 @@ impl Cluster {
         let environment = move |_, command: &mut Command| {
             command.args(flags);
         };
-        let programs = vec![Path::new(env!("CARGO_BIN_EXE_conclave")); size];
+        let programs = vec![binary(); size];
         let peer_host = if size == 1 { "localhost" } else { "127.0.0.1" };
         Self::start_at(peer_host, directory, &programs, Box::new(environment))
     }
 
     /// Like `start`, in the given directory and with a hook that adjusts each command.
     pub fn start_in(directory: Directory, size: usize, environment: Environment) -> Self {
-        let program = Path::new(env!("CARGO_BIN_EXE_conclave"));
-        Self::start_programs(directory, &vec![program; size], environment)
+        Self::start_programs(directory, &vec![binary(); size], environment)
     }
 
     /// Like `start_in`, with one binary per server.
@@ -386,14 +118,17 @@ impl Cluster {
         self.certificates = Some(certificates.to_owned());
     }
 
+    /// The directory with the data and the logs of all servers.
     pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
+    /// The same directory, in which commands can be run.
     pub fn own_directory(&self) -> &Directory {
         &self.directory
     }
 
+    /// The client address of each server.
     pub fn endpoints(&self) -> Vec<String> {
         let scheme = if self.certificates.is_some() {
             "https://"
@@ -411,6 +146,7 @@ impl Cluster {
         self.ports[node]
     }
 
+    /// The value of `--initial-cluster`.
     pub fn initial_cluster(&self) -> String {
         let members = (0..self.ports.len()).map(|n| format!("n{n}={}", self.peer_url(n)));
         Vec::from_iter(members).join(",")
@@ -426,29 +162,9 @@ impl Cluster {
     }
 
     fn command_with(&self, node: usize, flags: &[&str]) -> Command {
-        let (client, peer) = self.ports[node];
-        let (client, peer) = (
-            format!("http://127.0.0.1:{client}"),
-            format!("http://127.0.0.1:{peer}"),
-        );
         let mut command = conclave_at(&self.programs[node]);
-        command
-            .env("CONCLAVE_IO_THREADS", io_threads(node))
-            .arg("serve")
-            .args(["--name", &format!("n{node}")])
-            .args(["--data-dir", &self.data_dir(node).to_string_lossy()])
-            .args(["--listen-client-urls", &client])
-            .args(["--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer]);
-        // Repeated list flags would be concatenated.
-        for (flag, value) in [
-            ("--initial-advertise-peer-urls", self.peer_url(node)),
-            ("--initial-cluster", self.initial_cluster()),
-        ] {
-            if !flags.contains(&flag) {
-                command.args([flag, &value]);
-            }
-        }
+        command.env("CONCLAVE_IO_THREADS", io_threads(node));
+        self.server_flags(node, flags).add_to(command.arg("serve"));
         (self.environment)(node, &mut command);
         command.args(flags);
         let is_timeout = |it: &OsStr| it.to_string_lossy().starts_with("--election-timeout");
@@ -458,10 +174,27 @@ impl Cluster {
         command
     }
 
+    /// Leaves out the lists that `extra` has, since repeated ones would be concatenated.
+    fn server_flags(&self, node: usize, extra: &[&str]) -> ServerFlags {
+        let (client, peer) = self.ports[node];
+        let [client, peer] = [client, peer].map(|port| format!("http://127.0.0.1:{port}"));
+        let unless_given = |flag, value| (!extra.contains(&flag)).then_some(value);
+        ServerFlags {
+            initial_advertise_peer_urls: unless_given(
+                "--initial-advertise-peer-urls",
+                self.peer_url(node),
+            ),
+            initial_cluster: unless_given("--initial-cluster", self.initial_cluster()),
+            ..ServerFlags::new(&format!("n{node}"), self.data_dir(node), &client, &peer)
+        }
+    }
+
+    /// A server's data directory.
     pub fn data_dir(&self, node: usize) -> PathBuf {
         self.directory().join(format!("n{node}.conclave"))
     }
 
+    /// The file with a server's output.
     pub fn log_file(&self, node: usize) -> PathBuf {
         self.directory().join(format!("n{node}.log"))
     }
@@ -478,7 +211,7 @@ impl Cluster {
         newest.map_or(0, |(_, it)| it.split(' ').next().unwrap().parse().unwrap())
     }
 
-    /// `None` if the server does not respond.
+    /// The value of a metric, or `None` if the server does not respond.
     pub async fn try_metric(&self, node: usize, name: &str) -> Option<u64> {
         let port = self.ports(node).0;
         let page = tokio::task::spawn_blocking(move || http_get(port, "/metrics"));
@@ -487,6 +220,7 @@ impl Cluster {
         Some(page.lines().find_map(value).expect(name))
     }
 
+    /// Waits until a server responds, and returns the value of a metric.
     pub async fn metric(&self, node: usize, name: &str) -> u64 {
         eventually(name, || self.try_metric(node, name)).await
     }
@@ -499,19 +233,16 @@ impl Cluster {
         page.lines().filter_map::<u64, _>(count).sum()
     }
 
+    /// Starts a server that is stopped, without waiting for it.
     pub fn spawn(&mut self, node: usize) {
         self.spawn_with(node, &[]);
     }
 
+    /// Like `spawn`, with further flags for this start.
     pub fn spawn_with(&mut self, node: usize, flags: &[&str]) {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log_file(node))
-            .unwrap();
         let mut command = self.command_with(node, flags);
-        command.stdout(log.try_clone().unwrap()).stderr(log);
-        let before = self.servers[node].replace(command.spawn().unwrap());
+        let server = Child::spawn_with_log(&mut command, &self.log_file(node));
+        let before = self.servers[node].replace(server.unwrap());
         assert!(before.is_none(), "n{node} runs already");
     }
 
@@ -520,7 +251,7 @@ impl Cluster {
         let ports = free_ports(2);
         self.ports.push((ports[0], ports[1]));
         self.servers.push(None);
-        self.programs.push(env!("CARGO_BIN_EXE_conclave").into());
+        self.programs.push(binary().to_owned());
     }
 
     /// Starts a server with `--join`, and waits until it is a voter.
@@ -536,23 +267,15 @@ impl Cluster {
 
     /// Kills a server with SIGKILL.
     pub fn kill(&mut self, node: usize) {
-        let mut server = self.servers[node].take().expect("it runs");
-        server.kill().unwrap();
-        server.wait().unwrap();
+        drop(self.servers[node].take().expect("it runs"));
     }
 
     /// Signals a server. While it is stopped, its connections stay open but silent.
     pub fn signal(&self, node: usize, signal: Signal) {
         let server = self.servers[node].as_ref().expect("it runs");
-        kill_process(pid(server), signal).unwrap();
-        // The other threads keep serving until the one that got the signal is scheduled.
-        let until = Instant::now() + TIMEOUT;
-        while signal == Signal::STOP && !is_stopped(server.id()) {
-            assert!(
-                Instant::now() < until,
-                "gave up waiting for n{node} to stop"
-            );
-            std::thread::sleep(Duration::from_millis(1));
+        server.signal(signal).unwrap();
+        if signal == Signal::STOP {
+            server.wait_until_stopped();
         }
     }
 
@@ -576,18 +299,22 @@ impl Cluster {
     /// Waits for a server to exit and returns its exit code.
     pub async fn ended(&mut self, node: usize) -> i32 {
         let mut server = self.servers[node].take().expect("it runs");
-        ended(&mut server, TIMEOUT).await
+        let code = server.exit_code_within(TIMEOUT).await;
+        code.expect("gave up waiting for an exit")
     }
 
+    /// A running server's process ID.
     pub fn pid(&self, node: usize) -> u32 {
         self.servers[node].as_ref().unwrap().id()
     }
 
+    /// Whether a server was started, and has not exited.
     pub fn is_running(&mut self, node: usize) -> bool {
         let server = self.servers[node].as_mut();
-        server.is_some_and(|server| server.try_wait().unwrap().is_none())
+        server.is_some_and(|server| server.exit_code().is_none())
     }
 
+    /// Returns a new client of all servers.
     pub fn client(&self) -> Client {
         self.client_of(self.endpoints())
     }
@@ -676,68 +403,5 @@ impl Cluster {
             agreed.then(|| leaders.iter().find_map(|(_, node)| *node))?
         })
         .await
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for server in self.servers.iter_mut().flatten() {
-            server.kill().ok();
-            server.wait().ok();
-        }
-    }
-}
-
-/// Sends an HTTP GET and returns the body if the status is 200.
-pub fn http_get(port: u16, path: &str) -> Option<String> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    stream.set_read_timeout(Some(TIMEOUT)).ok()?;
-    stream
-        .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
-        .ok()?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response).ok()?;
-    let (head, body) = response.split_once("\r\n\r\n")?;
-    head.starts_with("HTTP/1.0 200").then(|| body.to_owned())
-}
-
-/// Waits until the server at `port` is a voter and ready to serve.
-pub async fn ready(port: u16) {
-    let probe = || tokio::task::spawn_blocking(move || http_get(port, "/readyz"));
-    eventually("a server that is ready", || async {
-        probe().await.unwrap()
-    })
-    .await;
-}
-
-/// Waits until the process has written this text to stderr.
-pub async fn reported(process: &Process, text: &str) {
-    eventually(text, || async {
-        process.stderr().contains(text).then_some(())
-    })
-    .await;
-}
-
-/// Polls `attempt` until it returns a value. Panics on timeout.
-pub async fn eventually<T, F: Future<Output = Option<T>>>(
-    what: &str,
-    attempt: impl FnMut() -> F,
-) -> T {
-    within(TIMEOUT, what, attempt).await
-}
-
-/// Like [`eventually`], with another timeout.
-pub async fn within<T, F: Future<Output = Option<T>>>(
-    timeout: Duration,
-    what: &str,
-    mut attempt: impl FnMut() -> F,
-) -> T {
-    let until = Instant::now() + timeout;
-    loop {
-        if let Some(value) = attempt().await {
-            return value;
-        }
-        assert!(Instant::now() < until, "gave up waiting for {what}");
-        sleep(POLL_INTERVAL).await;
     }
 }

@@ -6,7 +6,7 @@ use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     thread::{self, JoinHandle},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use conclave_proto::v1::{
@@ -15,7 +15,7 @@ use conclave_proto::v1::{
     queue_client::QueueClient, session_client::SessionClient,
 };
 use conclave_server::{Options, Server, ServerError, Shutdown, Stopper, server::Addresses};
-use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, free_ports};
+use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, free_ports, machines::becomes_true};
 use tonic::{Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
@@ -254,10 +254,6 @@ pub(crate) fn exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Polls until the condition holds. Panics on timeout.
-pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let until = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < until, "{what}: not in time");
-        thread::sleep(Duration::from_millis(20));
-    }
+pub(crate) fn eventually(what: &str, holds: impl FnMut() -> bool) {
+    assert!(becomes_true(TIMEOUT, holds), "{what}: not in time");
 }
