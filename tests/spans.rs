@@ -3,13 +3,11 @@
 
 #![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
-#[expect(dead_code, unreachable_pub, reason = "shared with other tests")]
-#[path = "binary/support.rs"]
-mod support;
-
 use std::sync::Mutex;
 
 use conclave_client::{Job, NewJob, Next};
+use conclave_harness::Cluster;
+use conclave_testkit::{TIMEOUT, eventually};
 use opentelemetry::{
     Context, global,
     trace::{FutureExt as _, Status, TraceContextExt as _, Tracer as _},
@@ -18,8 +16,6 @@ use opentelemetry_sdk::{
     error::OTelSdkResult,
     trace::{SdkTracerProvider, SpanData, SpanExporter},
 };
-
-use crate::support::{Cluster, eventually};
 
 static SPANS: Mutex<Vec<SpanData>> = Mutex::new(Vec::new());
 
@@ -42,7 +38,7 @@ async fn attempts_and_follow_ups_are_spans_of_the_producers_trace() {
     );
     let cluster = Cluster::ready("trace-spans", 1).await;
     let queue = cluster
-        .session(&cluster.client(), support::TIMEOUT)
+        .session(&cluster.client(), TIMEOUT)
         .await
         .queue("traced");
     let request = Context::current_with_span(global::tracer("test").start("request"));

@@ -8,11 +8,13 @@ use std::{
     process::Command,
 };
 
+use conclave_testkit::in_repository;
 use serde_json::Value;
 
 /// All allowed dependencies between workspace crates.
-const EDGES: [(&str, &[&str]); 11] = [
+const EDGES: [(&str, &[&str]); 12] = [
     ("conclave-testkit", &[]),
+    ("conclave-harness", &["conclave-client"]),
     ("conclave-proto", &[]),
     ("conclave-core", &["conclave-proto"]),
     ("conclave-primitives", &["conclave-core", "conclave-proto"]),
@@ -34,6 +36,7 @@ const EDGES: [(&str, &[&str]); 11] = [
         "conclave",
         &[
             "conclave-client",
+            "conclave-harness",
             "conclave-postgres",
             "conclave-proto",
             "conclave-server",
@@ -207,11 +210,10 @@ fn modules_import_only_from_lower_layers() {
             layers.split('>').position(has)
         };
         let has_root_items = matches!(root, "core/src" | "primitives/src");
-        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let entries = fs::read_dir(workspace.join(root)).unwrap();
+        let entries = fs::read_dir(in_repository(root)).unwrap();
         let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
         let nested = NESTED.iter().filter(|path| path.starts_with(root));
-        paths.extend(nested.map(|path| workspace.join(path)));
+        paths.extend(nested.map(|path| in_repository(path)));
         let mut checked = 0;
         for path in paths {
             assert!(path.exists(), "{path:?} has moved");
@@ -235,9 +237,8 @@ fn modules_import_only_from_lower_layers() {
 /// `imports` sees only `crate::` paths.
 #[test]
 fn nested_modules_import_nothing_from_their_parent() {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for path in NESTED {
-        let source = fs::read_to_string(workspace.join(path)).unwrap();
+        let source = fs::read_to_string(in_repository(path)).unwrap();
         let code = source.split("#[cfg(test)]\nmod tests").next().unwrap();
         assert!(!code.contains("super::"), "{path} uses `super::`");
     }
@@ -246,11 +247,29 @@ fn nested_modules_import_nothing_from_their_parent() {
 /// `session_state` is the client's lowest layer, but its file lies inside `session`, a higher one.
 #[test]
 fn the_session_state_machine_imports_no_other_module() {
-    let source = include_str!("../../rust/src/session/state.rs");
+    let source = include_str!("../clients/rust/src/session/state.rs");
     let (machine, _tests) = source.split_once("#[cfg(test)]\nmod tests").unwrap();
     let is_code = |line: &&str| !line.trim_start().starts_with("//");
     for line in machine.lines().filter(is_code) {
         let is_import = line.contains("crate::") || line.contains("super::");
         assert!(!is_import, "session/state.rs has `{line}`");
+    }
+}
+
+#[test]
+fn areas_of_the_system_tests_do_not_import_each_other() {
+    let entries = fs::read_dir(in_repository("tests/system")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let mut areas = Vec::from_iter(paths.filter(|path| path.is_dir()));
+    assert!(areas.len() > 1, "no areas found");
+    areas.push(in_repository("tests/conformance"));
+    for area in areas {
+        let own = area.file_name().unwrap().to_str().unwrap();
+        for import in imports(&area) {
+            assert!(
+                ["", "support", own].contains(&import.as_str()),
+                "{own} imports {import}; move what they share to tests/system/support"
+            );
+        }
     }
 }

@@ -6,18 +6,19 @@ use std::{
     env,
     ffi::OsString,
     io::{BufRead as _, BufReader, Write as _},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Child, Stdio},
     sync::{Arc, Mutex},
     thread,
     time::Duration,
 };
 
+use conclave_harness::conclave_at;
+use conclave_testkit::{TIMEOUT, eventually, in_repository, require};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::way::Protocol;
-use crate::support::{TIMEOUT, conclave_at, eventually};
 
 /// The value after `ok`, or the reason after `error`.
 pub type Reply = Result<String, String>;
@@ -28,21 +29,6 @@ pub struct Program {
     pub protocol: Protocol,
     path: PathBuf,
     arguments: Vec<OsString>,
-}
-
-pub fn in_repository(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../..")
-        .join(path)
-}
-
-/// Reports the test as skipped if this product of `.ci/tools` is missing.
-pub fn require(path: &Path) -> Option<()> {
-    if !path.exists() {
-        conclave_testkit::skip(&format!("{} (.ci/tools)", path.display()));
-        return None;
-    }
-    Some(())
 }
 
 impl Program {

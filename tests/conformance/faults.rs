@@ -1,15 +1,19 @@
 //! The faults that every client must handle.
 
 use conclave_client::{Access, Client, Resource};
-use conclave_testkit::Link;
+use conclave_harness::{Cluster, QUICK_ELECTIONS};
+use conclave_testkit::{Link, TIMEOUT, within};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::{
     driver::{Driver, Grant},
-    scene::{LONG, MEDIUM, SHORT, Scene, Subject, contenders, jobs},
+    scene::{Scene, Subject, contenders},
 };
-use crate::support::{Cluster, QUICK_ELECTIONS, TIMEOUT, within};
+use crate::support::{
+    client::{LONG, MEDIUM, SHORT},
+    queues::jobs,
+};
 
 const CONTESTS: [&str; 2] = ["lock", "campaign"];
 

@@ -2,13 +2,13 @@
 //! and nginx. Each client is a process that speaks the driver protocol of
 //! `docs/reference/clients.md`.
 
-pub mod driver;
+mod driver;
 mod faults;
 mod owners;
 mod rules;
 mod runtime;
 mod rust_driver;
-pub mod scene;
+mod scene;
 mod silence;
 mod timestamps;
 mod together;

@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use conclave_client::{Client, SlotMember};
+use conclave_testkit::{eventually, soon};
 use tokio::task::JoinSet;
 
 use super::{
     driver::{Call, Driver},
-    scene::{LONG, MEDIUM, Scene, Subject, connected, contenders, counter_above},
+    scene::{Scene, Subject, connected, contenders, counter_above},
 };
-use crate::{
+use crate::support::{
+    client::{LONG, MEDIUM},
+    leaders::{line_is, member, members},
     silencer::Silencer,
-    slots::{member, members},
-    succession::{line_is, soon},
-    support::eventually,
 };
 
 /// Waits until this many calls run for a value.

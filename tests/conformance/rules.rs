@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use conclave_client::{Error, JobOutcome, NewJob, QueueSettings};
-use conclave_testkit::{Link, Proxy};
+use conclave_harness::Cluster;
+use conclave_testkit::{Link, Proxy, eventually, ready};
 use rustix::process::Signal;
 use tokio::{
     task::JoinSet,
@@ -12,16 +13,13 @@ use tokio::{
 
 use super::{
     driver::{Call, Driver},
-    scene::{
-        LONG, MEDIUM, SHORT, Scene, Subject, connected, contenders, count_contenders,
-        counter_above, jobs, takes_above,
-    },
+    scene::{Scene, Subject, connected, contenders, count_contenders, counter_above},
     way::Way,
 };
-use crate::{
-    queue_policies::ok,
+use crate::support::{
+    client::{LONG, MEDIUM, SHORT},
+    queues::{jobs, ok, takes_above},
     silencer::Silencer,
-    support::{Cluster, eventually, ready},
 };
 
 /// More waiters than a session has request IDs, a connection has streams, or a process has files.

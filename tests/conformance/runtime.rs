@@ -1,15 +1,16 @@
 //! What a client must do whatever the habits of its language's runtime are.
 
 use conclave_client::{JobOutcome, NewJob, QueueSettings};
+use conclave_testkit::{TIMEOUT, eventually};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{
     rules::allow_one_attempt,
-    scene::{LONG, Scene, Subject, jobs},
+    scene::{Scene, Subject},
 };
-use crate::{
-    queue_policies::ok,
-    support::{TIMEOUT, eventually},
+use crate::support::{
+    client::LONG,
+    queues::{jobs, ok},
 };
 
 /// An operator can tell which process ran a job and why it failed.

@@ -3,21 +3,15 @@
 use std::time::Duration;
 
 use conclave_client::{Client, Get, JobOutcome, KeyRange, NewJob, Session};
-use conclave_testkit::Proxy;
+use conclave_harness::Cluster;
+use conclave_testkit::{Proxy, TIMEOUT, eventually};
 use tokio::time::timeout;
 
 use super::{
     driver::{Driver, Program},
     way::{Front, Way},
 };
-use crate::support::{Cluster, TIMEOUT, eventually};
-
-/// A TTL for sessions that are meant to expire.
-pub const SHORT: Duration = Duration::from_secs(4);
-/// A TTL that outlasts a failover, and that a scenario can wait for.
-pub const MEDIUM: Duration = Duration::from_secs(12);
-/// A TTL that outlasts the scenario, so that no expiry can hide a leaked lock or job.
-pub const LONG: Duration = Duration::from_secs(600);
+use crate::support::client::LONG;
 
 /// The client under test, and its way to the members.
 pub struct Subject {
@@ -118,24 +112,6 @@ pub async fn contenders(client: &Client, name: &str, count: i64) {
         (count_contenders(client, name).await? == count).then_some(())
     })
     .await;
-}
-
-/// Waits until a queue has these numbers of unclaimed and claimed jobs.
-pub async fn jobs(client: &Client, queue: &str, expected: (u64, u64)) {
-    eventually(&format!("{expected:?} jobs in {queue}"), || async {
-        let it = client.queues().stats(queue).await.ok()?.unwrap_or_default();
-        ((it.ready + it.retrying, it.claimed) == expected).then_some(())
-    })
-    .await;
-}
-
-/// Waits until more than `count` takes wait for a queue, and returns their number.
-pub async fn takes_above(client: &Client, queue: &str, count: u64) -> u64 {
-    eventually(&format!("more than {count} takes of {queue}"), || async {
-        let waiting = client.queues().stats(queue).await.ok()??.waiting;
-        (waiting > count).then_some(waiting)
-    })
-    .await
 }
 
 /// Waits until a counter is above `value`, and returns it.

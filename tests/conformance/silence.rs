@@ -2,16 +2,20 @@
 
 use std::{process::Command, time::Duration};
 
-use conclave_testkit::lacks;
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::{eventually, lacks};
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
     driver::Program,
-    scene::{LONG, MEDIUM, Scene, Subject, contenders, counter_above, jobs},
+    scene::{Scene, Subject, contenders, counter_above},
     way::{Protocol, Way},
 };
-use crate::support::{Cluster, Process, eventually};
+use crate::support::{
+    client::{LONG, MEDIUM},
+    queues::jobs,
+};
 
 const SILENCE: Duration = Duration::from_secs(63);
 

@@ -3,15 +3,19 @@
 use std::{fs, time::Instant};
 
 use conclave_client::{Client, SafePointPin};
-use conclave_testkit::Link;
+use conclave_testkit::{Link, eventually};
 use futures_util::future::join_all;
 use rustix::process::Signal;
 
 use super::{
     driver::Call,
-    scene::{LONG, SHORT, Scene, Subject},
+    scene::{Scene, Subject},
 };
-use crate::{snapshots, support::eventually, tso_command::HOUR};
+use crate::support::{
+    client::{LONG, SHORT},
+    snapshots,
+    timestamps::HOUR,
+};
 
 /// The timestamp at the end of a reply.
 async fn timestamp(call: Call) -> u64 {

@@ -4,12 +4,13 @@
 use std::{cell::Cell, collections::BTreeMap, env, time::Duration};
 
 use conclave_client::{Client, QueuePolicy, QueueSettings, Session};
+use conclave_harness::Cluster;
+use conclave_testkit::{eventually, ready};
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::driver::{Driver, Program};
-use crate::support::{Cluster, eventually, ready};
 
 const TTL: Duration = Duration::from_secs(3);
 /// The jobs that are enqueued at a time, just before a fault.
@@ -157,7 +158,7 @@ async fn all_languages_lose_no_job_and_make_no_stale_write() {
     };
     let jobs =
         env::var("CONCLAVE_TOGETHER_JOBS").map_or(programs.len() * BATCH, |it| it.parse().unwrap());
-    let mut cluster = Cluster::start_with("together", 3, crate::support::QUICK_ELECTIONS);
+    let mut cluster = Cluster::start_with("together", 3, conclave_harness::QUICK_ELECTIONS);
     cluster.leader().await;
     let run = Run {
         client: cluster.client(),

@@ -6,11 +6,9 @@ use std::{
     process::Command,
 };
 
-use conclave_testkit::free_ports;
+use conclave_harness::{Directory, Process};
+use conclave_testkit::{eventually, free_ports, in_repository, require};
 use tokio::net::TcpStream;
-
-use super::driver::{in_repository, require};
-use crate::support::{Directory, Process, eventually};
 
 /// The addresses in the configurations.
 const MEMBERS: [&str; 3] = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"];

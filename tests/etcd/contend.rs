@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
+use conclave_harness::{Cluster, Process};
 use conclave_proto::etcd::{
     etcdserverpb::{
         Compare, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -14,12 +15,10 @@ use conclave_proto::etcd::{
     },
     v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient},
 };
+use conclave_testkit::eventually;
 use tonic::transport::Channel;
 
-use crate::{
-    reference::{installed, serving},
-    support::{Cluster, Process, eventually},
-};
+use crate::reference::{installed, serving};
 
 const NAME: &str = "door";
 const TTL_SECONDS: i64 = 60;

@@ -13,6 +13,7 @@ use conclave_proto::etcd::{
     },
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, lock_client::LockClient},
 };
+use conclave_testkit::TIMEOUT;
 use tokio::task::JoinHandle;
 use tonic::{Response, Status, transport::Channel};
 
@@ -220,7 +221,7 @@ impl Contending {
                     continue;
                 }
             }
-            let end = tokio::time::timeout(crate::support::TIMEOUT, running).await;
+            let end = tokio::time::timeout(TIMEOUT, running).await;
             call.running = None;
             let (number, Ok(end)) = (call.number, end) else {
                 ended.push(format!("call {} does not end", call.number));

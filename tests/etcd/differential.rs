@@ -16,18 +16,20 @@ use std::{
     time::{Duration, Instant},
 };
 
+use conclave_harness::{
+    Cluster,
+    certificates::{certs, secure_with, with_tls},
+};
 use conclave_proto::etcd::etcdserverpb::request_op::Request;
-use conclave_testkit::Etcd;
+use conclave_testkit::{Etcd, TIMEOUT};
 
 use crate::{
-    certificates::{certs, secure_with, with_tls},
     differences::{After, Detection, KnownDifference, for_version},
     generate,
     reference::{installed, serving, version},
     rights::{self, ROOT, USER},
     side::{Reply, Side},
     step::{Step, script},
-    support::{Cluster, TIMEOUT},
 };
 
 /// The number of cases per run, unless `CONCLAVE_ETCD_CASES` is set.

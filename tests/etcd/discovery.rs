@@ -3,13 +3,13 @@
 use std::{fs, path::Path, process::Command};
 
 use conclave_client::{Client, Get, KeyRange, Put};
-use conclave_testkit::{Etcd, free_ports, lacks};
-use rustix::process::Signal;
-
-use crate::{
+use conclave_harness::{
+    Cluster, Directory, Process,
     certificates::{certs, secure, with_tls},
-    support::{Cluster, Directory, Process, conclave, eventually, ready},
+    conclave,
 };
+use conclave_testkit::{Etcd, eventually, free_ports, lacks, ready};
+use rustix::process::Signal;
 
 const PREFIX: &str = "/_etcd/registry/t/";
 const MACHINES: usize = 6;

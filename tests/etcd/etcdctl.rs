@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use conclave_harness::{Cluster, Directory, Process};
 use conclave_testkit::Etcd;
 use rustix::{
     fs::{CWD, Mode, mkfifoat},
@@ -15,10 +16,7 @@ use rustix::{
 };
 use tokio::time::sleep;
 
-use crate::{
-    reference::{installed, serving},
-    support::{Cluster, Directory, Process},
-};
+use crate::reference::{installed, serving};
 
 /// A script line. In arguments, `$1` is the first lease ID printed, and `$urls` is the endpoint
 /// list with schemes, which some commands dial verbatim.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use conclave_harness::Cluster;
 use conclave_proto::{
     DESCRIPTORS,
     etcd::{
@@ -28,7 +29,7 @@ use tonic::{
     transport::Channel,
 };
 
-use crate::{generate::Rng, reference::serving, support::Cluster};
+use crate::{generate::Rng, reference::serving};
 
 /// The number of requests per run, unless `CONCLAVE_ETCD_CASES` is set.
 const REQUESTS: u64 = 3_000;

@@ -2,30 +2,26 @@
 //! print the same output against etcd and Conclave.
 
 use std::{
-    path::Path,
     process::{Command, Stdio},
     time::Duration,
 };
 
-use conclave_testkit::Etcd;
+use conclave_harness::{Cluster, Directory, Process};
+use conclave_testkit::{Etcd, in_repository};
 
 use crate::{
     etcdctl::Variables,
     reference::{installed, serving},
-    support::{Cluster, Directory, Process},
 };
 
 /// Built by `.ci/tools`.
-pub const PROGRAM: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../target/tools/etcd-3.7/go-client"
-);
+pub const PROGRAM: &str = "target/tools/etcd-3.7/go-client";
 
 /// The program detects hangs itself. It makes several hundred writes in sequence, each with a sync.
 const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub fn is_installed() -> bool {
-    let is_installed = Path::new(PROGRAM).exists();
+    let is_installed = in_repository(PROGRAM).exists();
     if !is_installed {
         conclave_testkit::skip("the Go client (.ci/tools builds it)");
     }
@@ -42,7 +38,7 @@ async fn printed(endpoints: &[String]) -> String {
 /// Runs the program against available servers, with credentials in `variables`.
 pub async fn printed_with(endpoints: &[String], variables: &Variables) -> String {
     let directory = Directory::new("go-client");
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(in_repository(PROGRAM));
     command
         .arg(endpoints.join(","))
         .envs(variables.iter().cloned())

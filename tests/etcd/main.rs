@@ -27,18 +27,11 @@ mod step;
 mod tls;
 mod watching;
 
-#[allow(dead_code, reason = "shared with the other tests of the binary")]
-#[path = "../binary/certificates.rs"]
-mod certificates;
-#[allow(dead_code, reason = "shared with the other tests of the binary")]
-#[path = "../binary/support.rs"]
-mod support;
-
 use std::time::{Duration, Instant};
 
 /// Polls `attempt` every millisecond until it returns a value. Returns `None` on timeout.
 async fn soon<T, F: Future<Output = Option<T>>>(mut attempt: impl FnMut() -> F) -> Option<T> {
-    let until = Instant::now() + support::TIMEOUT / 10;
+    let until = Instant::now() + conclave_testkit::TIMEOUT / 10;
     loop {
         let found = attempt().await;
         if found.is_some() || Instant::now() > until {

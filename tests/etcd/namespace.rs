@@ -5,11 +5,10 @@ use std::{fs, process::Command, time::Duration};
 use conclave_client::{
     Bytes, Client, Compare, Error, Get, KeyRange, KeyValue, OpResult, Put, Txn, Watch,
 };
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::in_repository;
 
-use crate::{
-    go_client::{PROGRAM, is_installed},
-    support::{Cluster, Process},
-};
+use crate::go_client::{PROGRAM, is_installed};
 
 /// Keys in the namespace `ns/` and on both sides of it.
 const KEYS: [&[u8]; 10] = [
@@ -81,7 +80,7 @@ async fn a_namespace_selects_the_same_keys_and_locks_as_in_go() {
     let go = async |script: &str| {
         let path = cluster.directory().join("script");
         fs::write(&path, script).unwrap();
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(in_repository(PROGRAM));
         command.args(["namespace", &cluster.endpoints()[0], "ns/"]);
         command.stdin(fs::File::open(path).unwrap());
         let ended = Process::start(cluster.directory(), &mut command)

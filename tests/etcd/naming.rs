@@ -4,13 +4,12 @@
 use std::process::Command;
 
 use conclave_client::NewInstance;
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::in_repository;
 use serde_json::{Value, json};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-use crate::{
-    go_client::{PROGRAM, is_installed},
-    support::{Cluster, Process},
-};
+use crate::go_client::{PROGRAM, is_installed};
 
 #[tokio::test]
 async fn go_and_rust_find_and_call_each_others_instances() {
@@ -30,7 +29,7 @@ async fn go_and_rust_find_and_call_each_others_instances() {
     let _registration = ours.register(instance).await.unwrap();
     let channel = theirs.channel().await.unwrap();
 
-    let mut go = Command::new(PROGRAM);
+    let mut go = Command::new(in_repository(PROGRAM));
     go.args(["naming", &address, "s/rust", "s/go", &address]);
     let ended = Process::start(cluster.directory(), &mut go).ended().await;
     let expected = format!("listed s/rust/{address} {address} map[zone:a]\ncalled {address}\n");

@@ -7,19 +7,19 @@ use std::{
     time::Duration,
 };
 
-use conclave_testkit::Etcd;
+use conclave_harness::{Cluster, Directory, Process};
+use conclave_testkit::{Etcd, in_repository};
 
 use crate::{
     etcdctl::Variables,
     reference::{installed, serving},
-    support::{Cluster, Directory, Process},
 };
 
 /// A script makes hundreds of calls, while the other tests share the CPUs.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Package {
-    /// The interpreter.
+    /// The interpreter: a program of the system, or one that `.ci/tools` has put into `target/`.
     runs: &'static str,
     /// Interpreter arguments that succeed if the package can be imported.
     import: [&'static str; 2],
@@ -31,45 +31,40 @@ pub struct Package {
 pub const ETCD3: Package = Package {
     runs: "/usr/bin/python3",
     import: ["-c", "import etcd3"],
-    script: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/python_etcd3.py"),
+    script: "tests/etcd/python_etcd3.py",
     source: "Debian: python3-etcd3",
 };
 
 /// Only Patroni's etcd layer is tested, so PostgreSQL is not needed.
 pub const PATRONI: Package = Package {
-    runs: concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../target/tools/patroni/bin/python3"
-    ),
+    runs: "target/tools/patroni/bin/python3",
     import: ["-c", "import patroni.dcs.etcd3"],
-    script: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/python_patroni.py"),
+    script: "tests/etcd/python_patroni.py",
     source: "a venv in target/tools/patroni, with patroni[etcd3]",
 };
 
 pub const GRPCIO: Package = Package {
-    runs: concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../target/tools/grpcio/bin/python3"
-    ),
+    runs: "target/tools/grpcio/bin/python3",
     import: ["-c", "import grpc"],
-    script: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/python_grpcio.py"),
+    script: "tests/etcd/python_grpcio.py",
     source: "a venv in target/tools/grpcio, with grpcio",
 };
 
 pub const NODE: Package = Package {
     runs: "node",
     import: ["-e", "require('etcd3')"],
-    script: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/node_etcd3.js"),
+    script: "tests/etcd/node_etcd3.js",
     source: "npm: etcd3, in target/tools/node",
 };
 
 impl Package {
     fn command(&self) -> Command {
-        let mut command = Command::new(self.runs);
-        let node = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../target/tools/node/node_modules"
-        );
+        let mut command = if self.runs.starts_with("target/") {
+            Command::new(in_repository(self.runs))
+        } else {
+            Command::new(self.runs)
+        };
+        let node = in_repository("target/tools/node/node_modules");
         command.env("NODE_PATH", node).stdin(Stdio::null());
         command
     }
@@ -95,7 +90,7 @@ impl Package {
         let mut command = self.command();
         command
             .envs(variables.iter().cloned())
-            .arg(self.script)
+            .arg(in_repository(self.script))
             .arg(endpoints.join(","))
             .arg(directory.join("saved"));
         let ended = Process::start(directory, &mut command)

@@ -3,9 +3,8 @@
 use std::process::{Command, Stdio};
 
 use conclave_proto::etcd::etcdserverpb::{RangeRequest, kv_client::KvClient};
+use conclave_testkit::eventually;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::support::eventually;
 
 /// The versions for which the known differences are valid.
 const VERSIONS: [&str; 3] = ["3.4.", "3.5.", "3.7."];

@@ -9,21 +9,19 @@ mod upgrades;
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use conclave_client::{Access, Client, Delete, Get, KeyRange, KeyValue, Put, Resource, Txn};
-use conclave_testkit::{free_ports, has_program, lacks};
+use conclave_harness::{Directory, Process, conclave_at};
+use conclave_testkit::{eventually, free_ports, has_program, http_get, lacks};
 use rustix::process::Signal;
 
-use crate::{
-    reference,
-    support::{Directory, Process, conclave_at, eventually, http_get},
-};
+use crate::reference;
 
 const PAGES: [&str; 4] = [
-    include_str!("../../../../docs/operating/members.md"),
-    include_str!("../../../../docs/operating/backup.md"),
-    include_str!("../../../../docs/operating/disasters.md"),
-    include_str!("../../../../docs/operating/upgrades.md"),
+    include_str!("../../docs/operating/members.md"),
+    include_str!("../../docs/operating/backup.md"),
+    include_str!("../../docs/operating/disasters.md"),
+    include_str!("../../docs/operating/upgrades.md"),
 ];
-const UNIT: &str = include_str!("../../../../contrib/systemd/conclave.service");
+const UNIT: &str = include_str!("../../contrib/systemd/conclave.service");
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const MEMBERS: &str = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
 const LISTEN: &str =

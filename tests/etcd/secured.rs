@@ -2,15 +2,17 @@
 
 use std::{path::Path, process::Command};
 
-use conclave_testkit::Etcd;
+use conclave_harness::{
+    Cluster, Directory,
+    certificates::{certs, secure, with_tls},
+};
+use conclave_testkit::{Etcd, eventually};
 
 use crate::{
-    certificates::{certs, secure, with_tls},
     etcdctl::{Line, SCRIPTS, Shell, Variables, compare},
     go_client,
     packages::{ETCD3, GRPCIO, NODE, PATRONI, Package},
     reference::version,
-    support::{Cluster, Directory, eventually},
 };
 
 /// Returns `etcdctl` options as environment variables. The other client scripts read them too.

@@ -2,13 +2,12 @@
 
 use std::process::{Command, Stdio};
 
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::TIMEOUT;
 use rustix::process::Signal;
 use tokio::time::timeout;
 
-use crate::{
-    reference::installed,
-    support::{Cluster, Process, TIMEOUT},
-};
+use crate::reference::installed;
 
 #[tokio::test]
 async fn etcdctl_waits_for_all_shared_holders_and_excludes_later_ones() {

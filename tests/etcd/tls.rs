@@ -3,15 +3,13 @@
 
 use std::{fs, path::Path, process::Command};
 
-use conclave_testkit::{free_ports, lacks};
+use conclave_harness::{Directory, Process, conclave, conclave_at};
+use conclave_testkit::{ServerFlags, free_ports, in_repository, lacks, ready};
 
-use crate::{
-    certificate_shapes::{CA, chains, generate},
-    support::{Directory, Process, conclave, conclave_at, ready},
-};
+use crate::certificate_shapes::{CA, chains, generate};
 
 /// Older etcd versions are built with a Go version that has different certificate rules.
-const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/etcd-3.7");
+const TOOLS: &str = "target/tools/etcd-3.7";
 /// Shapes that Conclave may reject although etcd accepts them, with the advice that it must log.
 const STRICTER: [(&str, &str); 3] = [
     ("key:rsa:1024", "RSA with 2048"),
@@ -41,11 +39,10 @@ impl Server {
             unreachable!()
         };
         let [client, peer] = [client_port, peer_port].map(|it| format!("https://127.0.0.1:{it}"));
+        let data_dir = directory.join(format!("data-{client_port}"));
+        ServerFlags::new("n", data_dir, &client, &peer).add_to(&mut command);
         let line = format!(
-            "--name n --data-dir data-{client_port} --initial-cluster n={peer} \
-             --listen-client-urls {client} --advertise-client-urls {client} \
-             --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} \
-             --listen-metrics-urls http://127.0.0.1:{metrics} --client-cert-auth \
+            "--listen-metrics-urls http://127.0.0.1:{metrics} --client-cert-auth \
              --cert-file own.pem --key-file own.key --trusted-ca-file ca.pem \
              --peer-cert-file own.pem --peer-key-file own.key --peer-trusted-ca-file ca.pem {flags}"
         );
@@ -71,7 +68,7 @@ impl Server {
             let line = format!(
                 "--endpoints https://127.0.0.1:{port} --cacert own-0.pem --cert own.pem --key own.key {line}"
             );
-            let mut command = conclave_at(&Path::new(TOOLS).join("etcdctl"));
+            let mut command = conclave_at(&in_repository(TOOLS).join("etcdctl"));
             command.current_dir(directory).args(line.split(' '));
             let ended = Process::start(directory, &mut command).ended().await;
             assert_eq!(ended.code, 0, "{ended:?}");
@@ -90,8 +87,11 @@ struct Comparison {
 impl Comparison {
     /// `None` if a tool is missing.
     async fn start(shapes: Vec<String>, flags: &str) -> Option<Self> {
-        let etcd = format!("{TOOLS}/etcd");
-        if [&etcd, "openssl", "curl"].into_iter().any(lacks) {
+        let etcd = in_repository(TOOLS).join("etcd");
+        if [etcd.to_str().unwrap(), "openssl", "curl"]
+            .into_iter()
+            .any(lacks)
+        {
             return None;
         }
         let directory = Directory::new("certificate-shapes");
@@ -107,7 +107,7 @@ impl Comparison {
         let mut serve = conclave();
         serve.arg("serve");
         Some(Self {
-            etcd: Server::start(conclave_at(Path::new(&etcd)), path, flags).await,
+            etcd: Server::start(conclave_at(&etcd), path, flags).await,
             conclave: Server::start(serve, path, flags).await,
             shapes,
             directory,

@@ -1,93 +1,154 @@
-//! End-to-end tests of the binary, with real processes, sockets, files and signals.
+//! Tests of the built binary, with real processes, sockets, files and signals.
+//!
+//! Each area is a directory. Areas do not import each other, so that one can be read and changed by
+//! itself; a step that two of them need goes to `support`. They form one crate, because each
+//! further crate would take time to link.
 
 #![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![expect(unreachable_pub, reason = "shared between tests, not an interface")]
 
-mod auth_apply;
-mod backlog;
-mod balancing;
-mod bank;
-mod barrier_command;
-mod cache;
-mod certificates;
-mod check_data;
-mod client_limits;
-mod clocks;
-mod cluster;
-mod commands;
-mod configuration;
-mod conformance;
-mod counter_command;
-mod damage;
-mod dev_command;
-mod disasters;
-mod discovery;
-mod disk;
-mod elect_command;
-mod formation;
-mod garbage;
-mod guides;
-mod history;
-mod history_events;
-mod history_gaps;
-mod install;
-mod io_threads;
-mod kv_command;
-mod kv_usage;
-mod large_requests;
-mod late_resources;
-mod leader_priority;
-mod lock_command;
-mod lock_modes;
-mod lock_sets;
-mod lock_sets_under_load;
-mod machines;
-mod member_remove;
-mod members;
-mod memory;
-mod minimum_hold;
-mod mistakes;
-mod monitoring;
-mod namespaces;
-mod object_storage;
-mod on_call;
-mod overload;
-mod proxy_errors;
-mod queue_claims;
-mod queue_command;
-mod queue_merging;
-mod queue_operations;
-mod queue_ordering;
-mod queue_ordering_recovery;
-mod queue_policies;
-mod queue_tracing;
-mod queue_workers;
-mod readiness;
-mod registry;
-mod released;
-mod restarts;
-mod restrictions;
-mod safe_points;
-mod sequence_command;
-mod serve_command;
-mod service;
-mod service_command;
-mod sick_owners;
-mod silencer;
-mod slots;
-mod slots_command;
-mod snapshot_fuzz;
-mod snapshot_pipes;
-mod snapshots;
-mod streams;
-mod succession;
-mod succession_command;
 mod support;
-mod tasks;
-mod test_helpers;
-mod tls;
-mod tls_peers;
-mod tso_command;
-mod upgrade;
-mod upgrade_hold;
-mod users;
+
+/// The scenarios that all five clients must pass.
+#[path = "../conformance/mod.rs"]
+mod conformance;
+
+/// Locks, semaphores and barriers.
+mod locks {
+    mod barriers;
+    mod command;
+    mod minimum_hold;
+    mod modes;
+    mod sets;
+    mod sets_under_load;
+}
+
+/// Elections and slots.
+mod leaders {
+    mod elect_command;
+    mod sick_owners;
+    mod slots;
+    mod slots_command;
+    mod succession;
+    mod succession_command;
+}
+
+/// Queues, workers and tasks.
+mod jobs {
+    mod backlog;
+    mod claims;
+    mod command;
+    mod merging;
+    mod operations;
+    mod ordering;
+    mod ordering_recovery;
+    mod policies;
+    mod tasks;
+    mod trace_context;
+    mod work_command;
+}
+
+/// The timestamp oracle and safe points.
+mod timestamps {
+    mod bank;
+    mod command;
+    mod safe_points;
+    mod wrong_clocks;
+}
+
+/// Keys, watches and leases, and what is built on them: configuration, counters and sequences.
+mod keys {
+    mod cache;
+    mod command;
+    mod configuration;
+    mod counters;
+    mod large_requests;
+    mod namespaces;
+    mod sequences;
+    mod streams;
+    mod usage;
+}
+
+/// Service discovery.
+mod services {
+    mod balancing;
+    mod command;
+    mod registry;
+}
+
+/// What the Rust client does for all primitives alike.
+mod rust_client {
+    mod proxy_errors;
+    mod test_helpers;
+    mod waits_and_outages;
+}
+
+/// How a cluster forms, changes its members, and survives their failures.
+mod members {
+    mod catching_up;
+    mod changes;
+    mod failover;
+    mod formation;
+    mod leader_priority;
+    mod machines;
+    mod readiness;
+    mod removal;
+    mod restarts;
+    mod srv_records;
+    mod starts_with_wrong_data;
+}
+
+/// Disks that fail, and files that are corrupt.
+mod disks {
+    mod check_data;
+    mod corrupt_files;
+    mod failing_syncs;
+}
+
+/// Snapshots and restores.
+mod backups {
+    mod corrupt_snapshots;
+    mod object_storage;
+    mod pipes;
+    mod snapshots;
+}
+
+/// TLS, users and restrictions.
+mod security {
+    mod auth_apply;
+    mod restrictions;
+    mod tls;
+    mod tls_peers;
+    mod users;
+}
+
+/// Starting, observing and loading a server.
+mod operations {
+    mod dev_command;
+    mod error_messages;
+    mod finding_causes;
+    mod history;
+    mod history_events;
+    mod history_gaps;
+    mod inspection_commands;
+    mod io_threads;
+    mod late_resources;
+    mod malformed_traffic;
+    mod memory;
+    mod monitoring;
+    mod overload;
+    mod serve_command;
+    mod systemd;
+}
+
+/// The data and the servers of releases.
+mod upgrades {
+    mod hold;
+    mod mixed_clusters;
+    mod stored_data;
+}
+
+/// The examples in the guides.
+mod manual {
+    mod guides;
+}

@@ -3,9 +3,10 @@
 use std::{fs, os::unix::fs::symlink, path::Path};
 
 use conclave_client::Put;
+use conclave_harness::releases::{APPLY_VERSION, OLDER_RELEASES, RELEASE_BEFORE_SWITCH, released};
+use conclave_testkit::eventually;
 
 use super::Machines;
-use crate::support::{APPLY_VERSION, OLDER_RELEASES, RELEASE_BEFORE_SWITCH, eventually, released};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 

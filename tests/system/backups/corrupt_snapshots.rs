@@ -3,8 +3,9 @@
 use std::{env, fs, os::unix::fs::FileExt as _};
 
 use conclave_server::snapshot::{Origin, Snapshot};
+use conclave_testkit::in_repository;
 
-use crate::released::{fixtures, unpacked};
+use crate::support::fixtures::{fixtures, unpacked};
 
 /// Reading an unverified file includes a first start on it, so a panic at startup fails this test.
 #[test]
@@ -14,8 +15,8 @@ fn a_corrupt_snapshot_is_rejected_or_loads_completely() {
     let number = |name, default: usize| env::var(name).map_or(default, |it| it.parse().unwrap());
     let step = number("CONCLAVE_FUZZ_STEP", 211);
     let first = number("PROPTEST_RNG_SEED", 0) % step;
-    let of_etcd = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/etcd/fixture");
-    for fixture in fixtures().into_iter().chain([of_etcd.into()]) {
+    let of_etcd = in_repository("tests/etcd/fixture");
+    for fixture in fixtures().into_iter().chain([of_etcd]) {
         let directory = unpacked(&fixture);
         let path = directory.path().join("snapshot");
         let read = || Snapshot::open(&path)?.contents();

@@ -9,21 +9,16 @@ use std::{
     fs::{self, File},
     io::{BufRead as _, BufReader, Write as _},
     net::TcpListener,
-    path::Path,
     process::Command,
     thread,
 };
 
 use conclave_client::Put;
-use conclave_testkit::free_ports;
+use conclave_harness::{Cluster, Directory, Ended, Process, conclave, reported};
+use conclave_testkit::{TIMEOUT, eventually, free_ports, in_repository};
 use rustix::process::Signal;
 
-use crate::support::{Cluster, Directory, Ended, Process, TIMEOUT, conclave, eventually, reported};
-
-const MINIO: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../target/tools/minio/bin/minio"
-);
+const MINIO: &str = "target/tools/minio/bin/minio";
 const KEY: &str = "conclave-test";
 
 /// Always sets keys and an endpoint, or the program would ask a metadata service, and AWS.
@@ -58,7 +53,7 @@ impl Storage {
     }
 
     async fn start(scheme: &str) -> Self {
-        assert!(Path::new(MINIO).exists(), "run .ci/tools minio");
+        assert!(in_repository(MINIO).exists(), "run .ci/tools minio");
         let address = format!("127.0.0.1:{}", free_ports(1)[0]);
         let mut storage = Self::at(format!("{scheme}://{address}"));
         let path = storage.directory.path();
@@ -72,7 +67,7 @@ impl Storage {
                 fs::copy(path.join("certs").join(from), path.join("certs").join(to)).unwrap();
             }
         }
-        let mut minio = Command::new(MINIO);
+        let mut minio = Command::new(in_repository(MINIO));
         minio
             .args(["server", "data", "--certs-dir=certs", "--address", &address])
             .envs([("MINIO_ROOT_USER", KEY), ("MINIO_ROOT_PASSWORD", KEY)])

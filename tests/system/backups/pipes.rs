@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use conclave_client::Put;
-
-use crate::support::{Cluster, Ended, Process, conclave_at};
+use conclave_harness::{Cluster, Ended, Process, conclave_at};
 
 /// A member whose one key is larger than a pipe's buffer.
 async fn with_a_key(name: &str) -> Cluster {

@@ -3,52 +3,17 @@
 use std::{fs, time::Duration};
 
 use conclave_client::{Client, Error, Get, Put, Watch};
+use conclave_harness::{Cluster, Process, certificates::secure_with, conclave_at};
 use conclave_proto::etcd::{
     v3electionpb::{CampaignRequest, election_client::ElectionClient},
     v3lockpb::{LockRequest, lock_client::LockClient},
 };
+use conclave_testkit::{TIMEOUT, eventually, ready};
 use tonic::transport::Channel;
 
-use crate::{
-    certificates::secure_with,
-    support::{Cluster, Process, TIMEOUT, conclave_at, eventually, ready},
-};
+use crate::support::snapshots::{restore, restore_with, save};
 
 const TTL: Duration = Duration::from_secs(600);
-
-pub async fn save(cluster: &Cluster, flags: &str) {
-    let line = format!(
-        "snapshot save saved --endpoints {} {flags}",
-        cluster.endpoints()[0]
-    );
-    let saved = cluster.own_directory().run(&line).await;
-    assert_eq!(saved.code, 0, "{saved:?}");
-}
-
-/// Restores the saved snapshot into a stopped server's data directory.
-pub async fn fill(cluster: &Cluster, node: usize, flags: &str) {
-    fs::remove_dir_all(cluster.data_dir(node)).unwrap();
-    let line = format!("snapshot restore saved --name n{node} {flags}");
-    let restored = cluster.own_directory().run(&line).await;
-    assert_eq!(restored.code, 0, "{restored:?}");
-}
-
-/// Restarts the only member from the saved snapshot.
-pub async fn restore(cluster: &mut Cluster) {
-    restore_with(cluster, "").await;
-}
-
-async fn restore_with(cluster: &mut Cluster, flags: &str) {
-    cluster.kill(0);
-    fill(
-        cluster,
-        0,
-        &format!("--initial-cluster {} {flags}", cluster.initial_cluster()),
-    )
-    .await;
-    cluster.spawn(0);
-    ready(cluster.ports(0).0).await;
-}
 
 /// Gets a new token and timestamp, and asserts that both exceed `before`.
 async fn assert_advances(before: (u64, u64), cluster: &Cluster) -> (u64, u64) {
@@ -327,7 +292,7 @@ async fn the_manual_rehearses_a_restore_beside_the_running_cluster() {
     let cluster = Cluster::ready("rehearsal", 1).await;
     assert_eq!(cluster.run(["queue", "put", "mail", "a"]).await.code, 0);
     save(&cluster, "").await;
-    let manual = include_str!("../../../../docs/operating/backup.md");
+    let manual = include_str!("../../../docs/operating/backup.md");
     let (_, section) = manual.split_once("## Rehearse a restore").unwrap();
     let ports = conclave_testkit::free_ports(2);
     let script = section

@@ -7,7 +7,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use crate::support::{Cluster, Ended, eventually};
+use conclave_harness::{Cluster, Ended};
+use conclave_testkit::eventually;
 
 /// Collects the modification time and contents of every file under `path`.
 fn files(path: &Path, found: &mut BTreeMap<PathBuf, (SystemTime, Vec<u8>)>) {

@@ -14,17 +14,17 @@ use std::{
     time::Duration,
 };
 
+use conclave_harness::{Cluster, Directory};
 use conclave_proto::v1::{
     AcquireRequest, CloseSessionRequest, OpenSessionRequest, lock_client::LockClient,
     session_client::SessionClient,
 };
+use conclave_testkit::{TIMEOUT, eventually};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
 use tonic::transport::{Channel, Endpoint};
-
-use crate::support::{Cluster, Directory, TIMEOUT, eventually};
 
 /// If set, every case runs. Otherwise one case of each kind runs for each log file, and a third of
 /// those for other files. `--nocapture` prints the table of outcomes.

@@ -1,100 +1,22 @@
 //! Tests servers whose disk hangs, is slow, skips syncs, fails or is full, using a shim around `fdatasync`.
 //! The page cache survives `kill -9`, so kills alone cannot show that responses wait for a sync.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
+use std::{fs, time::Duration};
 
 use conclave_client::{Error, LockGuard, Session, SessionOptions};
+use conclave_harness::{Cluster, FAILOVER_TTL};
+use conclave_testkit::{TIMEOUT, eventually, http_get};
 use rustix::process::Signal;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 
-use crate::support::{Cluster, Directory, FAILOVER_TTL, TIMEOUT, eventually, http_get};
+use crate::support::disks::{Shimmed, control};
 
 /// How long syncs are blocked: long enough for thousands of responses.
 const HELD: Duration = Duration::from_secs(2);
 const OFTEN: &[&str] = &["--snapshot-count=50"];
-
-/// A cluster whose servers each preload the shim, which a control file activates.
-pub struct Shimmed {
-    pub cluster: Cluster,
-}
-
-impl Shimmed {
-    /// Starts three servers. Returns `None` if there is no C compiler.
-    fn start(name: &str, mode: &'static str) -> Option<Shimmed> {
-        Self::start_on(name, (mode, ""), 3, &[])
-    }
-
-    /// Starts `size` servers. The fault affects only the paths that contain `part`.
-    pub fn start_on(
-        name: &str,
-        (mode, part): (&'static str, &'static str),
-        size: usize,
-        flags: &'static [&'static str],
-    ) -> Option<Shimmed> {
-        let directory = Directory::new(name);
-        let path = directory.path().to_owned();
-        let shim = compile(&path)?;
-        let environment = move |node: usize, command: &mut Command| {
-            command
-                .env("LD_PRELOAD", &shim)
-                .env("SYNC_CONTROL", control(&path, node))
-                .env("SYNC_MODE", mode)
-                .env("SYNC_PATH", part)
-                .args(flags);
-        };
-        let cluster = Cluster::start_in(directory, size, Box::new(environment));
-        Some(Shimmed { cluster })
-    }
-
-    pub fn disturb(&self, node: usize) {
-        fs::write(control(self.cluster.directory(), node), "").unwrap();
-    }
-
-    /// Waits until a server exits with an error that contains `says`.
-    async fn ended(&mut self, node: usize, says: &str) {
-        assert_eq!(self.cluster.ended(node).await, 1);
-        let log = self.cluster.log(node);
-        let last = log.lines().last().unwrap();
-        assert!(last.starts_with("conclave: "), "{last}");
-        assert!(last.contains(says), "{last}");
-    }
-
-    pub fn restore(&self, node: usize) {
-        fs::remove_file(control(self.cluster.directory(), node)).unwrap();
-    }
-}
-
-fn control(directory: &Path, node: usize) -> PathBuf {
-    directory.join(format!("n{node}.disturbed"))
-}
-
-fn compile(directory: &Path) -> Option<PathBuf> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/hold_sync.c");
-    let shim = directory.join("hold_sync.so");
-    let compiler = Command::new("cc")
-        .args(["-shared", "-fPIC", "-Wall", "-Werror", "-o"])
-        .arg(&shim)
-        .arg(source)
-        .status();
-    match compiler {
-        Ok(status) => {
-            assert!(status.success(), "the shim does not compile");
-            Some(shim)
-        }
-        Err(error) => {
-            conclave_testkit::skip(&format!("a C compiler: {error}"));
-            None
-        }
-    }
-}
 
 /// An operation acknowledged to a client.
 enum Acknowledged {

@@ -1,6 +1,6 @@
 //! Tests queues whose job bodies are on disk.
 
-mod damage;
+mod corrupt_packs;
 mod erasing;
 mod explained;
 mod full_disks;
@@ -15,17 +15,16 @@ mod volumes;
 use std::{fs, ops::Range, path::PathBuf, time::Duration};
 
 use conclave_client::{Claim, Compare, NewJob, Put, Queue, Txn};
+use conclave_harness::{Cluster, Ended};
 use conclave_proto::v1::{
     OpenSessionRequest, RequestNumber, ShowJobsRequest, TakeJobsRequest, queue_client::QueueClient,
     session_client::SessionClient,
 };
+use conclave_testkit::{TIMEOUT, eventually, ready};
 use serde_json::Value;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::{
-    queue_policies::ok,
-    support::{Cluster, Ended, TIMEOUT, eventually, ready},
-};
+use crate::support::queues::ok;
 
 const TTL: Duration = Duration::from_secs(600);
 const BODY_BYTES: u64 = 50_000;

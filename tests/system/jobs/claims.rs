@@ -5,17 +5,15 @@ use std::{convert::Infallible, future, sync::Arc, task::Poll, time::Duration};
 use conclave_client::{
     Claim, ClaimEnd, Client, Error, Leadership, LossReason, NewJob, Queue, Session, stand_by,
 };
-use conclave_testkit::{Link, Proxy};
+use conclave_harness::Cluster;
+use conclave_testkit::{Link, Proxy, eventually, soon};
 use futures_util::FutureExt as _;
 use tokio::sync::{Notify, watch};
 
-use crate::{
-    conformance::scene::{LONG, MEDIUM, jobs, takes_above},
-    queue_policies::ok,
+use crate::support::{
+    client::{LONG, MEDIUM, options},
+    queues::{jobs, ok, takes_above},
     silencer::Silencer,
-    slots::options,
-    succession::soon,
-    support::{Cluster, eventually},
 };
 
 async fn claim(queue: &Queue, job: impl Into<NewJob>) -> Claim {

@@ -3,6 +3,8 @@
 use std::{collections::BTreeSet, future::IntoFuture as _, time::Duration};
 
 use conclave_client::{Client, KeyRange, NewJob, PutJob, Session, SessionOptions};
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::{TIMEOUT, eventually, in_repository};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::{
@@ -10,21 +12,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::support::{Cluster, TIMEOUT, eventually};
+use crate::support::queues::{stats, until};
 
 const TTL: Duration = Duration::from_secs(30);
-
-pub async fn stats(cluster: &Cluster, queue: &str) -> Value {
-    let stats = ["queue", "stats", queue, "-o", "json"];
-    cluster.run(stats).await.json()
-}
-
-pub async fn until(cluster: &Cluster, queue: &str, what: &str, count: u64) {
-    eventually(what, || async {
-        (stats(cluster, queue).await[what] == count).then_some(())
-    })
-    .await;
-}
 
 #[tokio::test]
 async fn queue_commands_put_take_and_finish_jobs() {
@@ -236,11 +226,11 @@ async fn each_job_is_done_once_while_leaders_are_killed() {
 }
 
 #[expect(dead_code, reason = "its `main` is for people")]
-#[path = "../../../rust/examples/pipeline.rs"]
+#[path = "../../../clients/rust/examples/pipeline.rs"]
 mod pipeline;
 
 #[expect(dead_code, reason = "its `main` is for people")]
-#[path = "../../../rust/examples/nightly.rs"]
+#[path = "../../../clients/rust/examples/nightly.rs"]
 mod nightly;
 
 async fn keys(client: &Client, prefix: &'static str) -> Vec<(String, String, i64)> {
@@ -307,12 +297,9 @@ async fn the_nightly_example_runs_its_job_once_each_time() {
 
 #[tokio::test]
 async fn the_python_example_works_with_code_generated_from_the_schemas() {
-    const PYTHON: &str = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../target/tools/grpcio/bin/python3"
-    );
-    const WORKER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/worker.py");
-    let imported = std::process::Command::new(PYTHON)
+    let python = in_repository("target/tools/grpcio/bin/python3");
+    let script = in_repository("clients/python/worker.py");
+    let imported = std::process::Command::new(&python)
         .args(["-c", "import grpc_tools"])
         .output();
     if !imported.is_ok_and(|output| output.status.success()) {
@@ -320,9 +307,11 @@ async fn the_python_example_works_with_code_generated_from_the_schemas() {
         return;
     }
     let cluster = Cluster::ready("example-python", 1).await;
-    let mut command = std::process::Command::new(PYTHON);
-    command.args([WORKER, &cluster.endpoints()[0], "texts", "lengths"]);
-    let worker = crate::support::Process::start(cluster.directory(), &mut command);
+    let mut command = std::process::Command::new(&python);
+    command
+        .arg(&script)
+        .args([&cluster.endpoints()[0], "texts", "lengths"]);
+    let worker = Process::start(cluster.directory(), &mut command);
     assert_eq!(
         cluster.run(["queue", "put", "texts", "hello"]).await.code,
         0
@@ -335,9 +324,11 @@ async fn the_python_example_works_with_code_generated_from_the_schemas() {
     assert_eq!(taken["body"], "5", "{}", worker.stderr());
 
     // The cluster rejects follow-up jobs without a queue, which must not stall the worker.
-    let mut command = std::process::Command::new(PYTHON);
-    command.args([WORKER, &cluster.endpoints()[0], "rejected", ""]);
-    let _worker = crate::support::Process::start(cluster.directory(), &mut command);
+    let mut command = std::process::Command::new(&python);
+    command
+        .arg(&script)
+        .args([&cluster.endpoints()[0], "rejected", ""]);
+    let _worker = Process::start(cluster.directory(), &mut command);
     for line in [
         "queue create rejected --attempts 1",
         "queue put rejected a",

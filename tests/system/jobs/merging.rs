@@ -3,14 +3,12 @@
 use std::{convert::Infallible, future, pin::Pin, task::Poll, time::Duration};
 
 use conclave_client::{Error, NewJob, Queue};
+use conclave_harness::Cluster;
+use conclave_testkit::TIMEOUT;
 use rustix::process::Signal;
 use tokio::{task::JoinSet, time::timeout};
 
-use crate::{
-    queue_command::{stats, until},
-    queue_policies::ok,
-    support::{Cluster, TIMEOUT},
-};
+use crate::support::queues::{ok, stats, until};
 
 async fn start(name: &str) -> (Cluster, Queue) {
     let cluster = Cluster::ready(name, 1).await;

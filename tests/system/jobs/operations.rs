@@ -1,14 +1,12 @@
 //! Tests searches, deletes of many jobs, unordered groups and failed batches on real servers.
 
 use conclave_client::{Error, NewJob, Queue};
+use conclave_harness::Cluster;
+use conclave_testkit::TIMEOUT;
 use serde_json::json;
 
-use crate::{
-    queue_command::{stats, until},
-    queue_ordering::{fails, finish, prints, take, value},
-    queue_policies::{ok, queue},
-    support::{Cluster, TIMEOUT},
-};
+use super::ordering::{fails, finish, prints, take, value};
+use crate::support::queues::{ok, queue, stats, until};
 
 async fn start(name: &str) -> (Cluster, Queue) {
     let cluster = Cluster::ready(name, 1).await;

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use conclave_client::{Error, JobStatus, NewJob};
+use conclave_harness::Cluster;
+use conclave_testkit::{http_get, ready};
 use serde_json::{Value, json};
 
-use crate::{
-    queue_command::{stats, until},
-    queue_merging::calls,
-    queue_policies::{ok, queue},
-    support::{Cluster, http_get, ready},
-};
+use super::merging::calls;
+use crate::support::queues::{ok, queue, stats, until};
 
 const TTL: Duration = Duration::from_secs(30);
 

@@ -1,18 +1,19 @@
 //! Tests that the order of jobs survives restarts, checkpoint transfers, restores and upgrades.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use conclave_client::{
     Client, NewJob, Put, QueueOrdering, QueuePolicy, QueueSettings, SetQueuePolicyRequest,
 };
+use conclave_harness::{Cluster, Directory, binary, releases::released};
+use conclave_testkit::{TIMEOUT, eventually};
 use serde_json::json;
 
-use crate::{
-    lock_sets::reason,
-    queue_policies::{ok, queue},
+use crate::support::{
+    client::reason,
+    members::{UNFINISHED, assert_equal, make_leader, replace},
+    queues::{ok, queue},
     snapshots::{restore, save},
-    support::{Cluster, Directory, TIMEOUT, eventually, released},
-    upgrade::{UNFINISHED, assert_equal, make_leader, replace},
 };
 
 /// Claims a job for an hour, and returns its body, and its number and token.
@@ -191,7 +192,7 @@ async fn assert_rejects_ordering(cluster: &Cluster, node: usize) {
 #[tokio::test]
 #[ignore = ".ci/run older_upgrades"]
 async fn ordering_waits_for_the_last_member_and_then_follows_older_jobs() {
-    let (old, current) = (released("0.1.2"), Path::new(env!("CARGO_BIN_EXE_conclave")));
+    let (old, current) = (released("0.1.2"), binary());
     let directory = Directory::new("order-upgrade");
     let mut cluster = Cluster::start_programs(directory, &[&*old; 3], Box::new(|_, _| ()));
     ok(&cluster, "put older first --group g").await;
@@ -221,7 +222,7 @@ async fn ordering_waits_for_the_last_member_and_then_follows_older_jobs() {
 #[tokio::test]
 #[ignore = ".ci/run older_upgrades"]
 async fn unordered_groups_and_batch_outcomes_wait_for_the_last_member_of_0_1_3() {
-    let (old, current) = (released("0.1.3"), Path::new(env!("CARGO_BIN_EXE_conclave")));
+    let (old, current) = (released("0.1.3"), binary());
     let directory = Directory::new("unordered-upgrade");
     let mut cluster = Cluster::start_programs(directory, &[&*old; 3], Box::new(|_, _| ()));
     let is_ready =

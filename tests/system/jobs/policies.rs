@@ -11,29 +11,14 @@ use std::{
 };
 
 use conclave_client::{ClaimEnd, JobOutcome, NewJob, Next};
+use conclave_harness::{Cluster, Ended};
+use conclave_testkit::{eventually, http_get, running};
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
-use crate::{
-    queue_command::{stats, until},
-    support::{Cluster, Ended, eventually, http_get, running},
-};
+use crate::support::queues::{ok, queue, stats, until};
 
 const TTL: Duration = Duration::from_secs(30);
-
-/// Runs `conclave queue` with the arguments in `line`.
-pub async fn queue(cluster: &Cluster, line: &str) -> Ended {
-    cluster
-        .run(["queue"].into_iter().chain(line.split(' ')))
-        .await
-}
-
-/// Like `queue`, but asserts success and returns stdout.
-pub async fn ok(cluster: &Cluster, line: &str) -> String {
-    let ended = queue(cluster, line).await;
-    assert_eq!(ended.code, 0, "{line}: {ended:?}");
-    ended.stdout.trim().to_owned()
-}
 
 #[tokio::test]
 async fn put_with_wait_prints_the_result_or_says_why_there_is_none() {

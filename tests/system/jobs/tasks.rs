@@ -6,14 +6,12 @@ use conclave_client::{
     Client, NewJob,
     tasks::{ResultError, Router, Task, TaskError},
 };
+use conclave_harness::{Cluster, Process, conclave_at};
+use conclave_testkit::{TIMEOUT, in_repository};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use crate::{
-    conformance::driver::in_repository,
-    history::{named, recording},
-    support::{Cluster, Process, TIMEOUT, conclave_at},
-};
+use crate::support::{client::named, members::recording};
 
 #[derive(Deserialize, Serialize)]
 struct Greeting {

@@ -1,9 +1,8 @@
 //! Tests that a trace context passes from producers to workers and their follow-up jobs.
 
-use crate::{
-    history::{ok, run},
-    support::{Cluster, Process},
-};
+use conclave_harness::{Cluster, Process};
+
+use crate::support::cli::{ok, run};
 
 const PARENT: &str = "00-7d3a91c05be2486f9a10c4e8d2f6b357-52c8e1a09f3d47b6-01";
 

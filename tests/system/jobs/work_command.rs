@@ -3,14 +3,12 @@
 use std::{fs, process::Command, time::Duration};
 
 use conclave_client::{Client, Error, NewJob};
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::eventually;
 use rustix::process::Signal;
 
-use crate::{
-    queue_command::{stats, until},
-    queue_merging::begin,
-    queue_policies::{ok, queue},
-    support::{Cluster, Process, eventually},
-};
+use super::merging::begin;
+use crate::support::queues::{ok, queue, stats, until};
 
 const CONCLAVE: &str = env!("CARGO_BIN_EXE_conclave");
 const TTL: Duration = Duration::from_secs(30);

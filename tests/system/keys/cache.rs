@@ -1,14 +1,13 @@
 //! Tests the client's prefix cache on a real server.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use conclave_client::{Cache, CacheSnapshot, Client, Put, Txn};
+use conclave_harness::Cluster;
+use conclave_testkit::TIMEOUT;
 use tokio::time::timeout;
 
-use crate::{
-    snapshots::{restore, save},
-    support::{Cluster, TIMEOUT},
-};
+use crate::support::snapshots::{recreate, restart_empty, restore, save};
 
 async fn put(client: &Client, key: &'static str, value: &'static str) -> i64 {
     let written = client.kv().put(Put::new(key, value)).await;
@@ -30,18 +29,6 @@ fn contents(snapshot: &CacheSnapshot) -> String {
         .iter()
         .map(|kv| format!("{}={}", text(&kv.key), text(&kv.value)));
     Vec::from_iter(pairs).join(" ")
-}
-
-fn restart_empty(cluster: &mut Cluster) {
-    cluster.kill(0);
-    fs::remove_dir_all(cluster.data_dir(0)).unwrap();
-    cluster.spawn(0);
-}
-
-/// Restarts the only member without its data, and with the same flags.
-pub async fn recreate(cluster: &mut Cluster) {
-    restart_empty(cluster);
-    cluster.leader().await;
 }
 
 #[tokio::test]

@@ -2,11 +2,10 @@
 
 use std::{fs, io::Write as _, path::Path, process::Command};
 
-use conclave_testkit::Etcd;
+use conclave_harness::{Cluster, Directory, Ended, Process, conclave};
+use conclave_testkit::{Etcd, eventually};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::support::{Cluster, Directory, Ended, Process, conclave, eventually};
 
 /// Runs the CLI against a set of endpoints.
 struct Shell<'a> {

@@ -6,10 +6,9 @@ use conclave_client::{
     Bytes, Client, Delete, EventKind, KeyRange, Kv, Put,
     config::{CHANGES_MAX, ConfigError, Entries, HistoryEnd, Import, Rollback},
 };
-use conclave_testkit::Etcd;
+use conclave_harness::{Cluster, Ended};
+use conclave_testkit::{Etcd, eventually};
 use serde_json::json;
-
-use crate::support::{Cluster, Ended, eventually};
 
 /// Runs a scenario in a namespace: on etcd, if it is installed, and on Conclave.
 async fn on_both(name: &str, scenario: impl AsyncFn(Client)) {

@@ -9,12 +9,12 @@ use std::{
 };
 
 use conclave_client::{Client, Error, SessionInfo};
+use conclave_harness::{Cluster, Directory};
+use conclave_testkit::{TIMEOUT, eventually};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-
-use crate::support::{Cluster, Directory, TIMEOUT, eventually};
 
 const TTL: Duration = Duration::from_secs(30);
 

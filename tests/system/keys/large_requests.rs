@@ -1,13 +1,10 @@
 //! Tests `--max-request-bytes` far above its default.
 
-use std::path::Path;
-
 use conclave_client::{Client, Get, Put};
+use conclave_harness::{Cluster, Directory, binary, releases::released};
+use conclave_testkit::{eventually, ready};
 
-use crate::{
-    snapshots::{restore, save},
-    support::{Cluster, Directory, eventually, ready, released},
-};
+use crate::support::snapshots::{restore, save};
 
 /// The election timeout is long because debug builds are slow with such large values.
 const FLAGS: &[&str] = &["--max-request-bytes=33554432", "--election-timeout=3000"];
@@ -54,7 +51,7 @@ async fn a_value_of_32_mib_is_restored_fetched_forwarded_and_replayed() {
 #[ignore = ".ci/run older_upgrades"]
 async fn large_requests_wait_for_the_end_of_an_upgrade() {
     let released = released("0.1.1");
-    let current = Path::new(env!("CARGO_BIN_EXE_conclave"));
+    let current = binary();
     let mut cluster = Cluster::start_programs(
         Directory::new("large-mixed"),
         &[released.as_path(); 2],

@@ -5,8 +5,7 @@ use std::time::Duration;
 use conclave_client::{
     Bytes, Client, Compare, Delete, Error, KeyRange, Op, OpResult, Put, Txn, Watch,
 };
-
-use crate::support::{Cluster, Process};
+use conclave_harness::{Cluster, Process};
 
 const TTL: Duration = Duration::from_secs(60);
 

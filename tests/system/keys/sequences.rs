@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use conclave_client::{Client, Error, Put, SessionOptions};
+use conclave_harness::Cluster;
+use conclave_testkit::eventually;
 use serde_json::Value;
 use tokio::task::JoinSet;
-
-use crate::support::{Cluster, eventually};
 
 const TTL: Duration = Duration::from_secs(30);
 

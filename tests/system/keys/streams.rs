@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use conclave_client::{Error, KeyRange, Put, Watch};
+use conclave_harness::Cluster;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
-
-use crate::support::Cluster;
 
 #[tokio::test]
 async fn a_watch_stream_yields_changes_in_order() {

@@ -1,12 +1,11 @@
 //! Tests `conclave kv usage`.
 
 use conclave_client::{Put, Txn};
+use conclave_harness::Cluster;
+use conclave_testkit::eventually;
 use serde_json::{Value, json};
 
-use crate::{
-    history::{add_users, ok},
-    support::{Cluster, eventually},
-};
+use crate::support::{cli::ok, users::add_users};
 
 async fn put(cluster: &Cluster, keys: impl IntoIterator<Item = Vec<u8>>, value_bytes: usize) {
     let puts = keys

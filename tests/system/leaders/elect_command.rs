@@ -6,10 +6,10 @@ use std::{
     net::TcpStream,
 };
 
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::{TIMEOUT, eventually, runs};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::{Cluster, Process, TIMEOUT, eventually, runs};
 
 /// Starts a candidate that records its terms and leads until `enough` is called.
 fn candidate(cluster: &Cluster, name: &str) -> Process {

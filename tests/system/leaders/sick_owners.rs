@@ -4,20 +4,22 @@
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use conclave_client::{Client, Leadership, Session, SessionOptions};
+use conclave_harness::{Cluster, Process, conclave_at, reported};
 use conclave_proto::FORCED_OUT_VALUE;
+use conclave_testkit::{eventually, in_repository, require, runs, soon};
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use crate::{
-    conformance::driver::{in_repository, require},
-    lock_modes::run,
-    silencer::Silencer,
-    slots::{member, options},
+use super::{
     slots_command::{commands, instance},
-    succession::{line_is, soon},
     succession_command::stubborn,
-    support::{Cluster, Process, conclave_at, eventually, reported, runs},
+};
+use crate::support::{
+    cli::run,
+    client::options,
+    leaders::{line_is, member},
+    silencer::Silencer,
 };
 
 const FAILED: &str = "failed as the leader";

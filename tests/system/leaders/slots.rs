@@ -4,59 +4,25 @@ use std::{
     collections::BTreeMap,
     convert::Infallible,
     future::pending,
-    panic::Location,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use conclave_client::{Client, Error, Put, SessionOptions, Slot, SlotMember, Slots};
-use conclave_testkit::{Link, Proxy};
+use conclave_harness::Cluster;
+use conclave_testkit::{Link, Proxy, TIMEOUT, eventually, soon, within};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinHandle,
 };
 
-use crate::{
-    lock_sets::reason,
-    succession::soon,
-    support::{Cluster, TIMEOUT, eventually, within},
+use crate::support::{
+    client::{options, reason},
+    leaders::members,
 };
-
-pub fn options() -> SessionOptions {
-    SessionOptions {
-        ttl: TIMEOUT * 4,
-        ..SessionOptions::default()
-    }
-}
 
 fn shards(client: &Client, count: u32) -> Slots {
     client.slots("shards", count).session_options(options())
-}
-
-/// Waits until `shards` has this many members.
-pub async fn members(client: &Client, count: usize) {
-    eventually(&format!("{count} members"), || async {
-        let info = client.slots_info("shards").await.ok()?.unwrap_or_default();
-        (info.members.len() == count).then_some(())
-    })
-    .await;
-}
-
-/// Waits until `shards` has a member with this value that meets the condition.
-#[track_caller]
-pub fn member(
-    client: &Client,
-    value: &str,
-    condition: impl Fn(&SlotMember) -> bool,
-) -> impl Future<Output = SlotMember> {
-    let what = format!("the member {value} at {}", Location::caller());
-    async move {
-        eventually(&what, || async {
-            let mut members = client.slots_info("shards").await.ok()??.members.into_iter();
-            members.find(|it| it.value == value && condition(it))
-        })
-        .await
-    }
 }
 
 /// What the work of all instances has seen.

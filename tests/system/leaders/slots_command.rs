@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use conclave_harness::{Cluster, Process, reported};
+use conclave_testkit::{eventually, runs};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::{
-    lock_modes::{fails, run},
-    slots::members,
+use super::succession_command::{IDLE, candidate, stubborn};
+use crate::support::{
+    cli::{fails, run},
+    leaders::{line_is, members},
     snapshots::{restore, save},
-    succession::line_is,
-    succession_command::{IDLE, candidate, stubborn},
-    support::{Cluster, Process, eventually, reported, runs},
 };
 
 /// An instance whose commands make a guarded write, and then print their slot, term and PID.

@@ -3,32 +3,17 @@
 use std::{future::IntoFuture as _, sync::Arc, time::Duration};
 
 use conclave_client::{Campaign, Client, Error, Leadership, LossReason, Put, Session};
-use conclave_testkit::{Link, Proxy};
-use tokio::{sync::mpsc, task::JoinHandle, time::timeout};
+use conclave_harness::Cluster;
+use conclave_testkit::{Link, Proxy, TIMEOUT, eventually, soon};
+use tokio::{sync::mpsc, task::JoinHandle};
 
-use crate::{
-    lock_sets::reason,
-    slots::options,
-    support::{Cluster, TIMEOUT, eventually},
+use crate::support::{
+    client::{options, reason},
+    leaders::line_is,
 };
 
 async fn session(client: &Client) -> Session {
     client.session_when_available(options()).await.unwrap()
-}
-
-pub async fn soon<T>(future: impl IntoFuture<Output = T>) -> T {
-    timeout(TIMEOUT, future).await.unwrap()
-}
-
-/// Waits until the candidates of `db` have these values, in this order.
-pub async fn line_is(client: &Client, values: &[&str]) {
-    eventually(&values.join(", "), || async {
-        let election = client.election_info("db").await.ok()??;
-        let listed = election.candidates.into_iter();
-        let listed = Vec::from_iter(listed.map(|it| it.value.unwrap_or_default()));
-        (listed == values).then_some(())
-    })
-    .await;
 }
 
 async fn campaign(client: &Client, value: &'static str) -> Campaign {

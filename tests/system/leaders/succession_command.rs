@@ -1,17 +1,19 @@
 //! Tests priorities and transfers through `conclave elect`, also with older clients and servers.
 
-use std::{fs, future::pending, path::Path, process::Command};
+use std::{fs, future::pending, process::Command};
 
 use conclave_client::{Get, KeyRange, Session};
-use conclave_testkit::skip;
+use conclave_harness::{
+    Cluster, Directory, Process, binary, conclave_at, releases::released, reported,
+};
+use conclave_testkit::{eventually, in_repository, runs, skip};
 use rustix::process::Signal;
 
-use crate::{
-    lock_modes::{fails, run},
-    slots::options,
-    succession::line_is,
-    support::{Cluster, Directory, Process, conclave_at, eventually, released, reported, runs},
-    upgrade::{make_leader, replace},
+use crate::support::{
+    cli::{fails, run},
+    client::options,
+    leaders::line_is,
+    members::{make_leader, replace},
 };
 
 /// Keeps a shell running for at most five minutes.
@@ -142,7 +144,7 @@ async fn a_command_that_ignores_a_transfer_is_killed_at_the_deadline() {
 #[tokio::test]
 #[ignore = ".ci/run older_upgrades"]
 async fn etcd_clients_released_clients_and_priorities_share_an_election() {
-    let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools");
+    let tools = in_repository("target/tools");
     let etcdctl = tools.join("etcd-3.7/etcdctl");
     if !etcdctl.exists() {
         return skip(&format!("{} (.ci/tools)", etcdctl.display()));
@@ -195,7 +197,7 @@ async fn etcd_clients_released_clients_and_priorities_share_an_election() {
 #[tokio::test]
 #[ignore = ".ci/run older_upgrades"]
 async fn priorities_transfers_and_slots_wait_for_the_last_member() {
-    let (old, current) = (released("0.1.3"), Path::new(env!("CARGO_BIN_EXE_conclave")));
+    let (old, current) = (released("0.1.3"), binary());
     let (directory, flags) = (Directory::new("elect-upgrade"), |_, _: &mut Command| ());
     let mut cluster =
         Cluster::start_programs(directory, &[&old, current, current], Box::new(flags));

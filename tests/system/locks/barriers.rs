@@ -2,12 +2,14 @@
 
 use std::{io::Write as _, net::TcpStream};
 
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::eventually;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::{
-    lock_modes::{fails, revision, run},
-    support::{Cluster, Process, eventually},
+use crate::support::{
+    cli::{fails, run},
+    client::revision,
 };
 
 async fn waiting(cluster: &Cluster, count: u32) {

@@ -7,10 +7,9 @@ use std::{
     process::Command,
 };
 
-use conclave_testkit::{free_ports, lacks};
+use conclave_harness::{Cluster, Directory, Process, conclave};
+use conclave_testkit::{eventually, free_ports, lacks, running, runs};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::{Cluster, Directory, Process, conclave, eventually, running, runs};
 
 /// The head of a shell loop that outlasts any test but ends eventually. It counts without a
 /// subprocess, which a signal to the group could kill.

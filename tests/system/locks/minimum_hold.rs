@@ -2,11 +2,13 @@
 
 use std::{process::Command, time::Duration};
 
-use crate::{
-    lock_modes::{fails, run},
-    lock_sets::reason,
+use conclave_harness::{Cluster, Directory, releases::released};
+use conclave_testkit::TIMEOUT;
+
+use crate::support::{
+    cli::{fails, run},
+    client::reason,
     snapshots,
-    support::{Cluster, Directory, TIMEOUT, released},
 };
 
 #[tokio::test]

@@ -1,25 +1,15 @@
 //! Tests shared locks, semaphores and sets of locks through the commands `lock`, `locks` and
 //! `unlock`.
 
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::{TIMEOUT, eventually};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, Ended, Process, TIMEOUT, eventually};
-
-pub async fn run(cluster: &Cluster, line: &str) -> Ended {
-    cluster.run(line.split(' ')).await
-}
-
-/// Asserts that a command exits with this code, and reports `text`.
-pub async fn fails(cluster: &Cluster, line: &str, code: i32, text: &str) {
-    let ended = run(cluster, line).await;
-    assert_eq!(ended.code, code, "{line}: {ended:?}");
-    assert!(ended.stderr.contains(text), "{line}: {ended:?}");
-}
-
-pub async fn revision(cluster: &Cluster) -> i64 {
-    cluster.client().kv().get("any").await.unwrap().revision
-}
+use crate::support::{
+    cli::{fails, run},
+    client::revision,
+};
 
 /// Starts `conclave lock`, which holds until it is stopped.
 fn ask(cluster: &Cluster, line: &str) -> Process {

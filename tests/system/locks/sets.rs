@@ -1,14 +1,15 @@
 //! Tests shared locks and sets of locks through the Rust client, with real servers.
 
 use conclave_client::{Client, Error, LockGuard, LockSpec, LossReason, Put, Session};
+use conclave_harness::Cluster;
 use conclave_proto::v1::{self, AcquireSetRequest, lock_client::LockClient};
+use conclave_testkit::{TIMEOUT, eventually};
 use tokio::{task::JoinHandle, time::timeout};
 use tonic::transport::Channel;
 
-use crate::{
-    lock_modes::revision,
+use crate::support::{
+    client::{reason, revision},
     snapshots::{restore, save},
-    support::{Cluster, TIMEOUT, eventually},
 };
 
 async fn sessions<const N: usize>(cluster: &Cluster) -> (Client, [Session; N]) {
@@ -25,16 +26,6 @@ async fn in_time<T>(future: impl IntoFuture<Output = T>) -> T {
 
 async fn granted(waiter: JoinHandle<Result<LockGuard, Error>>) -> LockGuard {
     in_time(waiter).await.unwrap().unwrap()
-}
-
-/// The reason of the error with which a call must fail.
-pub fn reason<T: std::fmt::Debug>(result: Result<T, Error>) -> String {
-    match result.unwrap_err() {
-        Error::InvalidArgument { reason, .. } | Error::Server { reason, .. } => reason,
-        Error::LockHeld => "LOCK_HELD".to_owned(),
-        Error::NotHolder { .. } => "NOT_HOLDER".to_owned(),
-        error => panic!("{error:?}"),
-    }
 }
 
 #[tokio::test]

@@ -10,9 +10,9 @@ use std::{
 };
 
 use conclave_client::Session;
+use conclave_harness::Cluster;
+use conclave_testkit::{TIMEOUT, eventually, ready};
 use tokio::{task::JoinSet, time::sleep};
-
-use crate::support::{Cluster, TIMEOUT, eventually, ready};
 
 const CLIENTS: usize = 64;
 const LOCKS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];

@@ -14,15 +14,14 @@ use std::{
 };
 
 use conclave_client::Client;
-use conclave_testkit::lacks;
+use conclave_harness::{Cluster, Process, conclave_at};
+use conclave_testkit::{in_repository, lacks};
 use tokio::time::timeout;
-
-use crate::support::{Cluster, Process, conclave_at};
 
 type Example = fn(Client) -> Pin<Box<dyn Future<Output = Result<(), Box<dyn Error>>>>>;
 
 fn guides() -> Vec<PathBuf> {
-    let entries = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides")).unwrap();
+    let entries = fs::read_dir(in_repository("docs/guides")).unwrap();
     let mut guides: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     guides.sort();
     guides
@@ -79,13 +78,10 @@ fn the_compiled_rust_examples_are_those_of_the_guides() {
         code += &format!("|client| Box::pin(async move {{\n{block}Ok(())\n}}),\n");
     }
     code += "];\n";
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/binary/guides/examples.rs"
-    );
+    let path = in_repository("tests/system/manual/guides/examples.rs");
     if env::var_os("CONCLAVE_GENERATE").is_some() {
-        fs::write(path, &code).unwrap();
+        fs::write(&path, &code).unwrap();
     }
-    let is_current = fs::read_to_string(path).unwrap() == code;
+    let is_current = fs::read_to_string(&path).unwrap() == code;
     assert!(is_current, "run this test with CONCLAVE_GENERATE=1");
 }

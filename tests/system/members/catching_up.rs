@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use conclave_client::{Client, Compare, Put, SessionOptions, Txn};
+use conclave_harness::Cluster;
+use conclave_testkit::eventually;
 use tokio::{sync::Notify, task::JoinSet, time};
-
-use crate::support::{Cluster, eventually};
 
 /// The log is truncated in whole segments of 16 MiB.
 const FLAGS: &[&str] = &[

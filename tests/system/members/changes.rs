@@ -3,14 +3,12 @@
 use std::fs;
 
 use conclave_client::Client;
+use conclave_harness::{Cluster, Directory, Process};
 use conclave_proto::etcd::etcdserverpb::{AuthRoleAddRequest, auth_client::AuthClient};
-use conclave_testkit::free_ports;
+use conclave_testkit::{eventually, free_ports, ready};
 use tonic::transport::Channel;
 
-use crate::{
-    cluster::Load,
-    support::{Cluster, Directory, Process, eventually, ready},
-};
+use crate::support::load::Load;
 
 async fn remove(cluster: &Cluster, node: usize) {
     let removed = cluster.run(["member", "remove", &format!("n{node}")]).await;

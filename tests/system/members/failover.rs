@@ -1,150 +1,22 @@
-//! Kills the processes of a three-server cluster while clients hold locks.
+//! Kills and restarts the processes of a three-server cluster while clients hold locks.
 
 use std::{
-    collections::BTreeMap,
-    fs::{self, OpenOptions},
-    io::Write,
-    path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use conclave_client::{Client, Error, LockGuard, LossReason, SessionOptions, Status};
+use conclave_harness::{Cluster, Process, QUICK_ELECTIONS};
 use conclave_proto::etcd::etcdserverpb::{PutRequest, kv_client::KvClient};
+use conclave_testkit::{eventually, ready};
 use rustix::process::Signal;
 use tokio::{task::JoinSet, time::sleep};
 use tonic::transport::Endpoint;
 
-use crate::support::{Cluster, Process, QUICK_ELECTIONS, eventually, ready};
-
-const LOCKS: [&str; 2] = ["left", "right"];
-const CLIENTS: usize = 6;
-
-/// State shared by the clients of one run.
-struct Workers {
-    directory: PathBuf,
-    stop: AtomicBool,
-    /// The lock and token of each acknowledged release.
-    released: Mutex<Vec<(&'static str, u64)>>,
-}
-
-/// Acquires the locks in rotation, and appends to each lock's file while holding it.
-async fn work(worker: usize, client: Client, workers: Arc<Workers>) {
-    let options = SessionOptions {
-        ttl: Duration::from_secs(5),
-        ..SessionOptions::default()
-    };
-    let mut session = None;
-    for round in worker.. {
-        if workers.stop.load(Ordering::Relaxed) {
-            return;
-        }
-        let lock = LOCKS[round % LOCKS.len()];
-        let current = match session.take() {
-            Some(session) => session,
-            None => match client.session(options.clone()).await {
-                Ok(session) => session,
-                Err(_) => continue,
-            },
-        };
-        // An error means that the session has ended.
-        if let Ok(guard) = current.lock(lock).await {
-            let token = guard.token();
-            if !guard.remaining().is_zero() {
-                append(&workers.directory.join(lock), token, worker);
-            }
-            if guard.release().await.is_ok() {
-                workers.released.lock().unwrap().push((lock, token));
-            }
-            session = Some(current);
-        }
-    }
-}
-
-fn append(file: &Path, token: u64, worker: usize) {
-    let mut file = OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(file)
-        .unwrap();
-    file.write_all(format!("{token} {worker}\n").as_bytes())
-        .unwrap();
-}
-
-fn tokens(file: &Path) -> Vec<u64> {
-    let lines = fs::read_to_string(file).unwrap();
-    lines
-        .lines()
-        .map(|line| line.split(' ').next().unwrap().parse().unwrap())
-        .collect()
-}
-
-/// Clients that acquire and release locks until stopped.
-pub struct Load {
-    workers: Arc<Workers>,
-    tasks: JoinSet<()>,
-}
-
-impl Load {
-    pub fn start(cluster: &Cluster) -> Self {
-        let workers = Arc::new(Workers {
-            directory: cluster.directory().to_owned(),
-            stop: AtomicBool::new(false),
-            released: Mutex::default(),
-        });
-        let mut tasks = JoinSet::new();
-        for worker in 0..CLIENTS {
-            tasks.spawn(work(worker, cluster.client(), Arc::clone(&workers)));
-        }
-        Self { workers, tasks }
-    }
-
-    fn releases(&self) -> usize {
-        self.workers.released.lock().unwrap().len()
-    }
-
-    /// Waits for `more` further acknowledged releases.
-    pub async fn wait_for_progress(&self, more: usize) {
-        let before = self.releases();
-        eventually("releases", || async {
-            (self.releases() > before + more).then_some(())
-        })
-        .await;
-    }
-
-    /// Stops the clients, then asserts that tokens increased and no acknowledged release was lost.
-    pub async fn stop_and_check(mut self, cluster: &Cluster) {
-        self.workers.stop.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended.unwrap();
-        }
-        let client = cluster.client();
-        let session = cluster.session(&client, Duration::from_secs(5)).await;
-        let mut newest = BTreeMap::new();
-        for lock in LOCKS {
-            let tokens = tokens(&self.workers.directory.join(lock));
-            assert!(
-                tokens.is_sorted_by(|one, next| one < next),
-                "tokens of {lock} do not grow"
-            );
-            let guard = session.lock(lock).await.expect("it is served again");
-            assert!(guard.token() > *tokens.last().unwrap());
-            newest.insert(lock, guard.token());
-            guard.release().await.unwrap();
-        }
-        let released = self.workers.released.lock().unwrap().clone();
-        for (lock, token) in released {
-            assert!(token < newest[lock]);
-            assert!(
-                !client.check(lock, token).await.unwrap(),
-                "a release of {lock} was lost"
-            );
-        }
-    }
-}
+use crate::support::load::{CLIENTS, Load};
 
 #[tokio::test]
 async fn killing_servers_loses_no_acknowledged_operation_and_tokens_keep_growing() {
@@ -411,5 +283,50 @@ async fn put_until(port: u16, key: String, stop: Arc<AtomicBool>) {
         if is_last {
             return;
         }
+    }
+}
+
+#[tokio::test]
+async fn a_rolling_restart_causes_no_client_errors() {
+    let mut cluster = Cluster::start("rolling", 3);
+    let client = cluster.client();
+    cluster
+        .session(&client, Duration::from_secs(10))
+        .await
+        .close()
+        .await
+        .unwrap();
+    let (stop, stopped) = tokio::sync::watch::channel(false);
+    let mut workers = JoinSet::new();
+    for worker in 0..4_u64 {
+        let session = cluster
+            .session(&cluster.client(), Duration::from_secs(10))
+            .await;
+        let stopped = stopped.clone();
+        workers.spawn(async move {
+            let mut last = 0;
+            while !*stopped.borrow() {
+                let guard = session
+                    .lock(format!("rolling/{}", worker % 2))
+                    .await
+                    .unwrap();
+                assert!(guard.token() > last);
+                last = guard.token();
+                guard.release().await.unwrap();
+            }
+            last
+        });
+    }
+    for _ in 0..2 {
+        let leader = cluster.leader().await;
+        assert_eq!(cluster.stop(leader).await, 0);
+        let others = [(leader + 1) % 3, (leader + 2) % 3];
+        cluster.leader_of(&others).await;
+        cluster.spawn(leader);
+        cluster.leader().await;
+    }
+    stop.send_replace(true);
+    while let Some(ended) = workers.join_next().await {
+        assert!(ended.unwrap() > 0);
     }
 }

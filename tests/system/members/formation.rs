@@ -6,9 +6,8 @@ mod recovery;
 use std::{fs, net::TcpStream, time::Duration};
 
 use conclave_client::{Client, Get, Put};
-use conclave_testkit::free_ports;
-
-use crate::support::{Cluster, Directory, eventually, http_get, ready, released, within};
+use conclave_harness::{Cluster, Directory, releases::released};
+use conclave_testkit::{eventually, free_ports, http_get, ready, within};
 
 /// Servers that have not started yet.
 fn servers(name: &str, count: usize) -> Cluster {

@@ -1,6 +1,7 @@
 //! Tests `--leader-priority` on real servers.
 
-use crate::support::{Cluster, TIMEOUT, http_get, within};
+use conclave_harness::Cluster;
+use conclave_testkit::{TIMEOUT, http_get, within};
 
 async fn leads(cluster: &Cluster, node: usize) {
     let leads = || async { (cluster.leader().await == node).then_some(()) };

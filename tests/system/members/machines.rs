@@ -15,11 +15,9 @@ use std::{
 };
 
 use conclave_testkit::{
-    Scratch,
+    Scratch, TIMEOUT,
     machines::{Member, Network, OWN_LOOPBACK, Server, becomes_true, list_of, publish},
 };
-
-use crate::support::TIMEOUT;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// The key that tells the real data from an empty cluster.

@@ -2,9 +2,9 @@
 
 use std::net::TcpListener;
 
+use conclave_harness::{Cluster, Directory};
+use conclave_testkit::{eventually, ready};
 use serde_json::json;
-
-use crate::support::{Cluster, Directory, eventually, ready};
 
 #[tokio::test]
 async fn commands_name_the_member_that_a_first_start_waits_for() {

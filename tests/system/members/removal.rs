@@ -2,9 +2,9 @@
 
 use std::net::TcpListener;
 
+use conclave_harness::{Cluster, Directory, Ended};
+use conclave_testkit::{eventually, ready};
 use serde_json::json;
-
-use crate::support::{Cluster, Directory, Ended, eventually, ready};
 
 async fn remove(cluster: &Cluster, line: &str) -> Ended {
     cluster

@@ -3,17 +3,17 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use conclave_client::{Access, KeyRange, Put, Resource};
+use conclave_harness::Cluster;
 use conclave_proto::etcd::etcdserverpb::{
     AuthenticateRequest, HashKvRequest, RangeRequest, SnapshotRequest, StatusRequest,
     WatchCreateRequest, WatchRequest, auth_client::AuthClient, kv_client::KvClient,
     maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
 };
+use conclave_testkit::{TIMEOUT, eventually, ready};
 use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::time::sleep;
 use tonic::{Code, Request, Status, transport::Channel};
-
-use crate::support::{Cluster, TIMEOUT, eventually, ready};
 
 const FLAGS: &[&str] = &["--bcrypt-cost", "4"];
 

@@ -2,9 +2,8 @@
 
 use std::process::Command;
 
-use conclave_testkit::{free_ports, lacks};
-
-use crate::support::{Directory, Process, eventually, ready};
+use conclave_harness::{Directory, Process};
+use conclave_testkit::{eventually, free_ports, lacks, ready};
 
 /// Starts a DNS server with one record per service and port.
 async fn dns(

@@ -3,12 +3,11 @@
 use std::fs;
 
 use conclave_client::{Client, Get, Put};
+use conclave_harness::Cluster;
+use conclave_testkit::{eventually, http_get, ready};
 
-use crate::{
-    members::ends,
-    snapshots::{fill, restore, save},
-    support::{Cluster, eventually, http_get, ready},
-};
+use super::changes::ends;
+use crate::support::snapshots::{fill, restore, save};
 
 const FORCE: &str = "--force-new-cluster";
 const SERVE: &str =

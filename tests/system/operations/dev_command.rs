@@ -2,10 +2,11 @@
 
 use std::{env, fs, net::TcpListener, path::Path};
 
-use conclave_testkit::{free_ports, is_free};
+use conclave_harness::{Directory, Ended, Process, conclave};
+use conclave_testkit::{TIMEOUT, eventually, free_ports, is_free, running};
 use rustix::process::Signal;
 
-use crate::support::{Directory, Ended, Process, conclave, eventually, running};
+use crate::support::disks::on_small_disk;
 
 /// Returns a base port for three servers. The derived ports are free and not given to other tests.
 fn port() -> u16 {
@@ -175,7 +176,7 @@ async fn dev_takes_jobs_in_a_small_tmp() {
     for size in ["64m", "128m"] {
         let directory = Directory::new("dev-small");
         let temporary = directory.path().join("temporary");
-        let wrapper = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/on_small_disk");
+        let wrapper = on_small_disk();
         // Together, the three logs get more than the smaller disk holds.
         let script = "for _ in $(seq 25); do head -c 900000 /dev/zero | conclave queue put q --file /dev/stdin; conclave queue purge q; done";
         let mut command = std::process::Command::new(wrapper);
@@ -194,7 +195,7 @@ async fn dev_takes_jobs_in_a_small_tmp() {
             ("DISK_PROGRAM", env!("CARGO_BIN_EXE_conclave")),
         ]);
         let ended = Process::start(directory.path(), &mut command)
-            .ended_within(4 * crate::support::TIMEOUT)
+            .ended_within(4 * TIMEOUT)
             .await;
         assert_eq!(ended.code, 0, "{size}: {ended:?}");
     }

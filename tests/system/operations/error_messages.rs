@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use conclave_client::{Error, NewJob, Put};
+use conclave_harness::{Cluster, reported};
 use conclave_proto::v1::{self, election_client::ElectionClient, lock_client::LockClient};
-use conclave_testkit::free_ports;
+use conclave_testkit::{eventually, free_ports};
 use tokio::{
     io::{AsyncWriteExt as _, copy, sink},
     net::TcpListener,
 };
 use tonic::transport::Endpoint;
-
-use crate::support::{Cluster, eventually, reported};
 
 const TTL: Duration = Duration::from_secs(60);
 

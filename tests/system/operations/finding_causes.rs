@@ -4,11 +4,15 @@
 use std::time::Duration;
 
 use conclave_client::NewJob;
+use conclave_harness::Cluster;
+use conclave_testkit::{eventually, http_get};
 use serde_json::json;
 
-use crate::{
-    history::{add_users, login, named, ok, recording, run},
-    support::{Cluster, eventually, http_get},
+use crate::support::{
+    cli::{ok, run},
+    client::named,
+    members::recording,
+    users::{add_users, login},
 };
 
 #[tokio::test]

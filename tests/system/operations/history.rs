@@ -1,27 +1,21 @@
 //! Tests the questions of someone on call about the past.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
-use conclave_client::{Client, Put, SessionOptions};
+use conclave_client::Put;
+use conclave_harness::{Cluster, Directory, binary, releases::released};
 use conclave_proto::v1::{HistoryEvent, ListHistoryRequest, history_client::HistoryClient};
+use conclave_testkit::eventually;
 use serde_json::{Value, json};
 use tonic::transport::Endpoint;
 
-use crate::{
+use crate::support::{
+    cli::{ok, run},
+    client::named,
+    members::{assert_equal, make_leader, recording, replace},
     snapshots::{restore, save},
-    support::{Cluster, Directory, Ended, eventually, released},
-    upgrade::{assert_equal, replace},
+    users::{add_users, login},
 };
-
-pub async fn run(cluster: &Cluster, line: &str) -> Ended {
-    cluster.run(line.split(' ')).await
-}
-
-pub async fn ok(cluster: &Cluster, line: &str) -> String {
-    let ended = run(cluster, line).await;
-    assert_eq!(ended.code, 0, "{line}: {ended:?}");
-    ended.stdout
-}
 
 /// These fields of each event, oldest first.
 pub async fn history(cluster: &Cluster, line: &str, fields: &[&str]) -> Value {
@@ -35,49 +29,6 @@ pub async fn history(cluster: &Cluster, line: &str, fields: &[&str]) -> Value {
         .iter()
         .map(pick)
         .collect()
-}
-
-/// Waits for the apply version that has a history.
-pub async fn recording(cluster: Cluster) -> Cluster {
-    let is_recording =
-        || async { (run(&cluster, "queue create probe --fair").await.code == 0).then_some(()) };
-    eventually("the new apply version", is_recording).await;
-    cluster
-}
-
-pub fn named(name: &str) -> SessionOptions {
-    SessionOptions {
-        name: name.to_owned(),
-        ttl: Duration::from_secs(120),
-        ..SessionOptions::default()
-    }
-}
-
-/// Enables authentication. `ann` may use the lock `deploy` and the queue `mail`, and read the
-/// schedule `nightly`. All passwords are `pw`.
-pub async fn add_users(cluster: &Cluster) {
-    let users = cluster.client().users();
-    for name in ["root", "ann"] {
-        users.add(name, Some("pw")).await.unwrap();
-    }
-    users.add_role("mailer").await.unwrap();
-    for line in [
-        "readwrite --lock deploy",
-        "readwrite --queue mail",
-        "read --schedule nightly",
-    ] {
-        ok(cluster, &format!("role grant mailer {line}")).await;
-    }
-    users.grant("ann", "mailer").await.unwrap();
-    users.grant("root", "root").await.unwrap();
-    users.enable().await.unwrap();
-}
-
-pub fn login(cluster: &Cluster, user: &str) -> Client {
-    Client::builder(cluster.endpoints())
-        .user(user, "pw")
-        .connect()
-        .unwrap()
 }
 
 #[tokio::test]
@@ -437,14 +388,14 @@ async fn a_restore_keeps_the_history_and_adds_itself() {
 #[tokio::test]
 #[ignore = ".ci/run older_upgrades"]
 async fn the_history_begins_when_the_last_member_is_upgraded() {
-    let (old, current) = (released("0.1.2"), Path::new(env!("CARGO_BIN_EXE_conclave")));
+    let (old, current) = (released("0.1.2"), binary());
     let directory = Directory::new("history-upgrade");
     let mut cluster = Cluster::start_programs(directory, &[&*old; 3], Box::new(|_, _| ()));
     cluster.leader().await;
     for node in [1, 2] {
         replace(&mut cluster, node, current).await;
     }
-    crate::upgrade::make_leader(&cluster, 1).await;
+    make_leader(&cluster, 1).await;
     incident(&cluster).await;
     assert_eq!(events_at(&cluster, 1).await, []);
     ok(&cluster, "queue resume mail").await;

@@ -4,16 +4,20 @@
 use std::time::Duration;
 
 use conclave_client::Put;
+use conclave_harness::Cluster;
 use conclave_proto::etcd::etcdserverpb::{
     AlarmRequest, AlarmType, alarm_request::AlarmAction, maintenance_client::MaintenanceClient,
 };
-use conclave_testkit::free_ports;
+use conclave_testkit::{eventually, free_ports};
 use serde_json::{Value, json};
 use tonic::transport::Endpoint;
 
-use crate::{
-    history::{add_users, history, login, named, ok, recording, run},
-    support::{Cluster, eventually},
+use super::history::history;
+use crate::support::{
+    cli::{ok, run},
+    client::named,
+    members::recording,
+    users::{add_users, login},
 };
 
 /// Each command, and how the newest call in the history then begins.

@@ -1,18 +1,23 @@
 //! Tests that the history neither claims what it does not know, nor hides what it does.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, time::Duration};
 
 use conclave_client::{HistoryQuery, HistorySubject, Put};
+use conclave_harness::{Cluster, Directory, binary, releases::released};
 use conclave_proto::etcd::etcdserverpb::{
     LeaseGrantRequest, PutRequest, kv_client::KvClient, lease_client::LeaseClient,
 };
+use conclave_testkit::eventually;
 use serde_json::json;
 use tonic::transport::Endpoint;
 
-use crate::{
-    history::{add_users, history, login, named, ok, run},
+use super::history::history;
+use crate::support::{
+    cli::{ok, run},
+    client::named,
+    members::recording,
     snapshots::{restore, save},
-    support::{Cluster, Directory, eventually, released},
+    users::{add_users, login},
 };
 
 /// Waits for apply version 7.
@@ -50,7 +55,7 @@ async fn restore_busy(cluster: &mut Cluster) {
     lock_with_lease(cluster, "leased/7".to_owned()).await;
     save(cluster, "").await;
     session.close().await.unwrap();
-    cluster.install(0, Path::new(env!("CARGO_BIN_EXE_conclave")));
+    cluster.install(0, binary());
     restore(cluster).await;
 }
 
@@ -99,7 +104,7 @@ async fn what_a_restore_has_lost_reads_as_unknown_and_nothing_else_does() {
 async fn the_same_holds_for_a_backup_of_the_first_release_with_a_history() {
     let (old, directory) = (released("0.1.3"), Directory::new("history-old-gap"));
     let cluster = Cluster::start_programs(directory, &[&*old], Box::new(|_, _| ()));
-    let mut cluster = crate::history::recording(cluster).await;
+    let mut cluster = recording(cluster).await;
     restore_busy(&mut cluster).await;
     assert_unknown(&current(cluster).await).await;
 }

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use conclave_harness::{Cluster, Directory, Process, conclave};
 use conclave_proto::v1::{CloseSessionRequest, OpenSessionRequest, session_client::SessionClient};
+use conclave_testkit::eventually;
 use serde_json::Value;
 use tonic::{
     Code,
     transport::{Channel, Endpoint},
 };
-
-use crate::support::{Cluster, Directory, Process, conclave, eventually};
 
 /// Checks the JSON conventions that scripts rely on: snake case, hex IDs, times in milliseconds.
 fn check_conventions(value: &Value) {

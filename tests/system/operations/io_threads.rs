@@ -9,13 +9,11 @@ use std::{
 };
 
 use conclave_client::Put;
-use conclave_testkit::{free_ports, machines::becomes_true};
+use conclave_harness::{Cluster, Directory};
+use conclave_testkit::{TIMEOUT, eventually, free_ports, http_get, machines::becomes_true};
 use rustix::process::Signal;
 
-use crate::{
-    disk::Shimmed,
-    support::{Cluster, Directory, TIMEOUT, eventually, http_get},
-};
+use crate::support::disks::Shimmed;
 
 /// How long a test waits for a response that must not come.
 const SILENCE: Duration = Duration::from_secs(1);

@@ -4,12 +4,8 @@
 use std::{fs, net::TcpListener};
 
 use conclave_client::Put;
-use conclave_testkit::free_ports;
-
-use crate::{
-    certificates::certs,
-    support::{Cluster, Directory, eventually},
-};
+use conclave_harness::{Cluster, Directory, certificates::certs};
+use conclave_testkit::{eventually, free_ports};
 
 const RETRY: i32 = 75;
 

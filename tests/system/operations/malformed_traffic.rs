@@ -1,4 +1,4 @@
-//! Tests garbage input on the ports of a running cluster, and graceful restarts.
+//! Tests garbage input on the ports of a running cluster.
 
 use std::{
     io::{Read as _, Write as _},
@@ -6,10 +6,8 @@ use std::{
     time::Duration,
 };
 
+use conclave_harness::Cluster;
 use rustix::process::Signal;
-use tokio::task::JoinSet;
-
-use crate::support::Cluster;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -121,50 +119,5 @@ async fn garbage_on_client_and_peer_ports_does_not_disturb_the_cluster() {
     for node in 0..3 {
         assert!(cluster.is_running(node));
         assert!(!cluster.log(node).contains("panicked"), "n{node}");
-    }
-}
-
-#[tokio::test]
-async fn a_rolling_restart_causes_no_client_errors() {
-    let mut cluster = Cluster::start("rolling", 3);
-    let client = cluster.client();
-    cluster
-        .session(&client, Duration::from_secs(10))
-        .await
-        .close()
-        .await
-        .unwrap();
-    let (stop, stopped) = tokio::sync::watch::channel(false);
-    let mut workers = JoinSet::new();
-    for worker in 0..4_u64 {
-        let session = cluster
-            .session(&cluster.client(), Duration::from_secs(10))
-            .await;
-        let stopped = stopped.clone();
-        workers.spawn(async move {
-            let mut last = 0;
-            while !*stopped.borrow() {
-                let guard = session
-                    .lock(format!("rolling/{}", worker % 2))
-                    .await
-                    .unwrap();
-                assert!(guard.token() > last);
-                last = guard.token();
-                guard.release().await.unwrap();
-            }
-            last
-        });
-    }
-    for _ in 0..2 {
-        let leader = cluster.leader().await;
-        assert_eq!(cluster.stop(leader).await, 0);
-        let others = [(leader + 1) % 3, (leader + 2) % 3];
-        cluster.leader_of(&others).await;
-        cluster.spawn(leader);
-        cluster.leader().await;
-    }
-    stop.send_replace(true);
-    while let Some(ended) = workers.join_next().await {
-        assert!(ended.unwrap() > 0);
     }
 }

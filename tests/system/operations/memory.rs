@@ -15,10 +15,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use conclave_harness::{Cluster, Directory};
 use conclave_proto::etcd::{
     etcdserverpb::{DefragmentRequest, maintenance_client::MaintenanceClient},
     v3lockpb::{LockRequest, lock_client::LockClient},
 };
+use conclave_testkit::{eventually, http_get, ready};
 use tokio::{
     task,
     time::{self, sleep, sleep_until},
@@ -29,7 +31,6 @@ use self::{
     cap::Cap,
     loads::{CONNECTIONS, Loads, kv, put},
 };
-use crate::support::{Cluster, Directory, eventually, http_get, ready};
 
 const MIB: u64 = 1 << 20;
 const TTL: Duration = Duration::from_secs(30);

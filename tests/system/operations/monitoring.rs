@@ -5,12 +5,11 @@ mod reports;
 
 use std::{fs, process::Command};
 
-use conclave_testkit::{free_ports, lacks};
+use conclave_harness::{Cluster, Directory, Process};
+use conclave_testkit::{eventually, free_ports, http_get, in_repository, lacks};
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, Directory, Process, eventually, http_get};
-
-const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/monitoring");
+const ALERTS: &str = "docs/monitoring/alerts.yaml";
 
 /// Series that etcd dashboards and alerts query.
 const ETCD_QUERIES: [&str; 12] = [
@@ -31,7 +30,7 @@ const ETCD_QUERIES: [&str; 12] = [
 fn prometheus(cluster: &Cluster, port: u16) -> Process {
     let config = json!({
         "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
-        "rule_files": [format!("{DOCS}/alerts.yaml")],
+        "rule_files": [in_repository(ALERTS)],
         "scrape_configs": [{ "job_name": "c", "static_configs": [{ "targets": cluster.endpoints() }] }],
     });
     fs::write(cluster.directory().join("config"), config.to_string()).unwrap();
@@ -80,7 +79,7 @@ async fn every_panel_has_data_and_alerts_notice_a_lost_majority() {
     for what in ["kv", "queue"] {
         assert_eq!(cluster.run([what, "put", "a", "b"]).await.code, 0);
     }
-    let dashboard = fs::read(format!("{DOCS}/dashboard.json")).unwrap();
+    let dashboard = fs::read(in_repository("docs/monitoring/dashboard.json")).unwrap();
     let dashboard: Value = serde_json::from_slice(&dashboard).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter();
     for query in panels

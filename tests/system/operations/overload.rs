@@ -12,21 +12,18 @@ use std::{
 };
 
 use conclave_client::Error;
+use conclave_harness::{Cluster, Directory, Process, conclave_at, reported};
 use conclave_proto::v1::{
     AcquireRequest, OpenSessionRequest, ReleaseRequest, WatchSessionsRequest,
     lock_client::LockClient, session_client::SessionClient,
 };
-use conclave_testkit::free_ports;
+use conclave_testkit::{TIMEOUT, eventually, free_ports, ready, running};
 use rustix::process::Signal;
 use tokio::{io::AsyncReadExt as _, task::JoinSet, time::timeout};
 use tonic::{
     Code,
     codegen::tokio_stream,
     transport::{Channel, Endpoint},
-};
-
-use crate::support::{
-    Cluster, Directory, Process, TIMEOUT, conclave_at, eventually, ready, reported, running,
 };
 
 /// The most concurrent calls.

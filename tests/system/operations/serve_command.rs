@@ -10,11 +10,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use conclave_testkit::free_ports;
+use conclave_harness::{Cluster, Directory, Ended, Process, conclave};
+use conclave_testkit::{eventually, free_ports};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::{Cluster, Directory, Ended, Process, conclave, eventually};
 
 /// Reads all files under a directory.
 fn contents(directory: &Path) -> BTreeMap<String, Vec<u8>> {

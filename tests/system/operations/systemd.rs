@@ -14,12 +14,11 @@ use std::{
     process::Command,
 };
 
+use conclave_harness::{Directory, Process};
+use conclave_testkit::TIMEOUT;
 use rustix::process::{Signal, geteuid};
 
-use crate::{
-    serve_command::{alone, status},
-    support::{Directory, Process, TIMEOUT},
-};
+use super::serve_command::{alone, status};
 
 #[tokio::test]
 async fn systemd_is_notified_when_the_server_is_ready_and_when_it_stops() {

@@ -1,21 +1,14 @@
 //! Tests the Rust client behind an nginx that rejects calls or loses responses.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-    time::Duration,
-};
+use std::{fs, path::PathBuf, process::Command, time::Duration};
 
 use conclave_client::{Client, Error, SessionOptions};
-use conclave_testkit::{free_ports, skip};
+use conclave_harness::{Cluster, Directory, Process};
+use conclave_testkit::{TIMEOUT, eventually, free_ports, in_repository, skip};
 use rustix::process::Signal;
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::{
-    queue_command::{stats, until},
-    support::{Cluster, Directory, Process, TIMEOUT, eventually},
-};
+use crate::support::queues::{stats, until};
 
 const TTL: Duration = Duration::from_secs(60);
 
@@ -28,7 +21,7 @@ struct Nginx {
 impl Nginx {
     /// Reports the test as skipped if nginx is missing.
     fn find() -> Option<Nginx> {
-        let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools");
+        let tools = in_repository("target/tools");
         let program = tools.join("nginx/usr/sbin/nginx");
         if !program.exists() {
             skip(&format!("{} (.ci/tools)", program.display()));

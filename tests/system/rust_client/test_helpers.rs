@@ -2,15 +2,14 @@
 
 mod guide;
 
-use std::{fs, io, path::Path, sync::Mutex, time::Duration};
+use std::{fs, io, sync::Mutex, time::Duration};
 
 use conclave_client::{
     Client, Job, NewJob, Next, Queue, QueueSettings, SessionOptions,
     testing::{Server, drain},
 };
+use conclave_testkit::{eventually, in_repository};
 use tokio::net::TcpStream;
-
-use crate::support::eventually;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_conclave");
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -25,8 +24,8 @@ async fn start() -> (Server, Client, Queue) {
 #[test]
 fn the_manual_shows_the_test_that_runs_here() {
     let code = include_str!("test_helpers/guide.rs").replace("_program(super::BINARY)", "()");
-    for page in ["../../docs/guides/testing.md", "../rust/README.md"] {
-        let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page));
+    for page in ["docs/guides/testing.md", "clients/rust/README.md"] {
+        let text = fs::read_to_string(in_repository(page));
         assert!(text.unwrap().contains(&code), "{page}");
     }
 }

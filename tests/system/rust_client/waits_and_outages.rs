@@ -3,22 +3,17 @@
 use std::{future, time::Duration};
 
 use conclave_client::{Error, Job, JobOutcome, JobStatus, NewJob, Next, Session, SessionOptions};
+use conclave_harness::Cluster;
+use conclave_testkit::{TIMEOUT, eventually, soon};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
     time::timeout,
 };
 
-use crate::{
-    lock_modes::run,
-    support::{Cluster, TIMEOUT, eventually},
-};
+use crate::support::cli::run;
 
 const TTL: Duration = Duration::from_secs(60);
-
-async fn soon<T>(call: impl IntoFuture<Output = T>) -> T {
-    timeout(TIMEOUT, call).await.unwrap()
-}
 
 async fn revoke_sessions(cluster: &Cluster) {
     let client = cluster.client();

@@ -2,12 +2,8 @@
 
 use std::fs::{self, File};
 
+use conclave_harness::{Cluster, Ended, Process, certificates::secure_with, reported};
 use serde_json::json;
-
-use crate::{
-    certificates::secure_with,
-    support::{Cluster, Ended, Process, reported},
-};
 
 const MAIL: &str = "\
 roles:

@@ -2,10 +2,9 @@
 
 use std::{fs, process::Command, time::Duration};
 
-use conclave_testkit::{free_ports, lacks};
+use conclave_harness::{Cluster, Directory};
+use conclave_testkit::{eventually, free_ports, http_get, lacks, ready};
 use serde_json::Value;
-
-use crate::support::{Cluster, Directory, eventually, http_get, ready};
 
 const PUT: &str = r#"/v3/kv/put -d {"key":"aw=="}"#;
 

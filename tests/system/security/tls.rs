@@ -8,14 +8,14 @@ use std::{
 };
 
 use conclave_client::{Client, Error};
-use conclave_testkit::{Proxy, free_ports};
-
-use crate::{
+use conclave_harness::{
+    Cluster, Directory, Ended, Process,
     certificates::{certs, secure, with_certificates},
-    cluster::Load,
-    support::{Cluster, Directory, Ended, Process, conclave, eventually, http_get, ready},
-    upgrade::replace,
+    conclave,
 };
+use conclave_testkit::{Proxy, eventually, free_ports, http_get, ready};
+
+use crate::support::{load::Load, members::replace};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 

@@ -2,17 +2,19 @@
 
 use std::{cell::RefCell, fs, io, path::Path, process::Command, rc::Rc};
 
+use conclave_harness::{
+    Cluster, Directory,
+    certificates::{certs, with_arguments},
+    conclave_at,
+    releases::released,
+};
+use conclave_testkit::eventually;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpSocket, TcpStream},
 };
 
-use crate::{
-    certificates::{certs, with_arguments},
-    cluster::Load,
-    support::{Cluster, Directory, conclave_at, eventually, released},
-    upgrade::replace,
-};
+use crate::support::{load::Load, members::replace};
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 const SERVER: &str = "--peer-cert-file server.pem --peer-key-file server-key.pem";

@@ -1,16 +1,8 @@
 //! Tests commands that authenticate as a user.
 
-use crate::support::{Cluster, reported};
+use conclave_harness::{Cluster, reported};
 
-/// Starts one server with authentication enabled. The password of `root` is `pw`.
-pub async fn with_users(name: &str) -> Cluster {
-    let cluster = Cluster::ready(name, 1).await;
-    let users = cluster.client().users();
-    users.add("root", Some("pw")).await.unwrap();
-    users.grant("root", "root").await.unwrap();
-    users.enable().await.unwrap();
-    cluster
-}
+use crate::support::users::with_users;
 
 #[tokio::test]
 async fn a_login_moves_on_from_a_member_without_a_leader() {

@@ -10,6 +10,8 @@ use std::{
 };
 
 use conclave_client::{Client, NewInstance, Put, Service, ServiceChannel};
+use conclave_harness::{Cluster, Process, certificates::secure, conclave_at};
+use conclave_testkit::{TIMEOUT, eventually};
 use rustix::process::Signal;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -22,16 +24,11 @@ use tonic::{
 };
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-use crate::{
-    cache::recreate,
-    certificates::secure,
-    registry::listed,
-    snapshots::{restore, save},
-    support::{Cluster, Process, TIMEOUT, conclave_at, eventually},
-};
+use super::registry::listed;
+use crate::support::snapshots::{recreate, restore, save};
 
 #[expect(dead_code, reason = "its `main` is for people")]
-#[path = "../../../rust/examples/discovery.rs"]
+#[path = "../../../clients/rust/examples/discovery.rs"]
 mod example;
 
 const NAME: &str = "example";
@@ -58,7 +55,7 @@ async fn server(cluster: &Cluster) -> (Process, String) {
     let mut command = conclave_at(&env::current_exe().unwrap());
     command
         .args([
-            "balancing::server_process",
+            "services::balancing::server_process",
             "--exact",
             "--ignored",
             "--nocapture",

@@ -3,13 +3,12 @@
 use std::fs;
 
 use conclave_client::Put;
+use conclave_harness::{Cluster, Process, reported};
+use conclave_testkit::{eventually, running};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::{
-    registry::listed,
-    support::{Cluster, Process, eventually, reported, running},
-};
+use super::registry::listed;
 
 /// Starts `conclave service register web h:1` in the cluster's directory.
 fn register(cluster: &Cluster, flags: &[&str]) -> Process {

@@ -5,12 +5,11 @@ use std::time::Duration;
 use conclave_client::{
     Instance, NewInstance, Put, Registration, RegistrationStatus, Service, Watch,
 };
+use conclave_harness::Cluster;
+use conclave_testkit::{TIMEOUT, eventually};
 use tokio::time::timeout;
 
-use crate::{
-    cache::recreate,
-    support::{Cluster, TIMEOUT, eventually},
-};
+use crate::support::snapshots::recreate;
 
 pub const TTL: Duration = Duration::from_secs(2);
 

@@ -8,19 +8,18 @@ use std::{
 };
 
 use conclave_client::{Client, Delete, Error::SessionLost, Get, KeyRange};
+use conclave_harness::Cluster;
+use conclave_testkit::eventually;
 use tokio::{
     runtime,
     task::JoinSet,
     time::{sleep, timeout},
 };
 
-use crate::{
-    snapshots,
-    support::{Cluster, eventually},
-};
+use crate::support::snapshots;
 
 #[expect(dead_code, reason = "its `main` is for people")]
-#[path = "../../../rust/examples/bank/main.rs"]
+#[path = "../../../clients/rust/examples/bank/main.rs"]
 mod example;
 
 use example::{Error, Store, TOTAL, open, total, transfer};

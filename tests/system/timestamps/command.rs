@@ -2,14 +2,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use conclave_harness::{Cluster, Ended};
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::support::{Cluster, Ended};
-
-/// The number of bits below a timestamp's wall-clock part.
-const COUNTER_BITS: u32 = 18;
-/// How much timestamps grow in an hour.
-pub const HOUR: u64 = 3_600_000 << COUNTER_BITS;
+use crate::support::timestamps::{COUNTER_BITS, HOUR};
 
 async fn tso(cluster: &Cluster, line: &str, code: i32) -> Ended {
     let ended = cluster.run(format!("tso {line}").split_whitespace()).await;

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use conclave_client::Client;
+use conclave_harness::{Cluster, Directory, releases::released};
+use conclave_testkit::eventually;
 use futures_util::FutureExt as _;
 
-use crate::{
-    conformance::scene::LONG,
-    support::{Cluster, Directory, eventually, released},
-    tso_command::{HOUR, fails, number, ok},
-    users::with_users,
-};
+use super::command::{fails, number, ok};
+use crate::support::{client::LONG, timestamps::HOUR, users::with_users};
 
 const ADVANCE: &str = "safe-point db --advance --keep 0";
 

@@ -9,16 +9,13 @@ use std::{
 };
 
 use conclave_client::Client;
+use conclave_harness::{Cluster, Directory};
+use conclave_testkit::{
+    eventually,
+    shim::{self, Shim},
+};
 use serde_json::Value;
 use tokio::{task::JoinSet, time::sleep};
-
-use crate::support::{Cluster, Directory, eventually};
-
-#[expect(dead_code, reason = "here it only changes dates")]
-#[path = "../../../../jepsen/src/real/shim.rs"]
-mod shim;
-
-use shim::Shim;
 
 const HOUR_MS: i64 = 60 * 60 * 1_000;
 const DAY_MS: i64 = 24 * HOUR_MS;

@@ -1,21 +1,21 @@
 //! Tests that repairs during a held upgrade keep the way back, or say that they end it.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, process::Command};
 
 use conclave_client::{Client, Put};
-
-use crate::{
-    released::unpacked,
-    snapshots::fill,
-    support::{APPLY_VERSION, Cluster, Directory, eventually, ready, released},
-    upgrade::replace,
+use conclave_harness::{
+    Cluster, Directory,
+    releases::{APPLY_VERSION, released},
 };
+use conclave_testkit::{eventually, in_repository, ready};
+
+use crate::support::{fixtures::unpacked, members::replace, snapshots::fill};
 
 const HOLD: &[&str] = &["--hold-upgrade"];
 const SWITCHED: &str = "the cluster has switched to a new apply version";
 
 fn fixture(release: &str) -> Directory {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
+    let fixtures = in_repository("tests/released");
     unpacked(&fixtures.join(release))
 }
 

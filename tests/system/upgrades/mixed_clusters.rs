@@ -13,21 +13,19 @@ use std::{
 };
 
 use conclave_client::{Client, Delete, Get, KeyRange, LockGuard, Op, Put, Txn};
-use conclave_proto::etcd::etcdserverpb::{
-    HashKvRequest, MoveLeaderRequest, maintenance_client::MaintenanceClient,
+use conclave_harness::{
+    Cluster, Directory,
+    releases::{APPLY_VERSION, OLDER_RELEASES, recent_releases, released},
 };
+use conclave_testkit::{TIMEOUT, eventually};
 use serde_json::Value;
 use tokio::task::JoinSet;
-use tonic::transport::Channel;
 
-use crate::{
-    cluster::Load,
-    lock_modes::{fails, revision, run},
-    lock_sets::reason,
-    support::{
-        APPLY_VERSION, Cluster, Directory, OLDER_RELEASES, TIMEOUT, eventually, ready,
-        recent_releases, released,
-    },
+use crate::support::{
+    cli::{fails, run},
+    client::{reason, revision},
+    load::Load,
+    members::{UNFINISHED, assert_equal, make_leader, replace},
 };
 
 const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
@@ -121,69 +119,6 @@ async fn write(writer: usize, client: Client, stop: Arc<AtomicBool>, written: Ar
             written.store(number, Ordering::Relaxed);
         }
     }
-}
-
-fn maintenance(endpoint: &str) -> MaintenanceClient<Channel> {
-    let channel = Channel::from_shared(format!("http://{endpoint}")).unwrap();
-    MaintenanceClient::new(channel.connect_lazy())
-}
-
-pub async fn make_leader(cluster: &Cluster, node: usize) {
-    eventually("another leader", || async {
-        let leader = cluster.leader().await;
-        if leader == node {
-            return Some(());
-        }
-        let endpoints = cluster.endpoints();
-        let status = Client::connect([&endpoints[node]]).unwrap().status().await;
-        let target_id = status[0].status.as_ref().ok()?.header?.member_id;
-        let request = MoveLeaderRequest { target_id };
-        // This is retried if the leader has changed meanwhile.
-        maintenance(&endpoints[leader])
-            .move_leader(request)
-            .await
-            .ok()?;
-        None
-    })
-    .await;
-}
-
-/// Asserts that all servers are running, ready and in the same state.
-pub async fn assert_equal(cluster: &mut Cluster) {
-    let found = cluster.client().kv().get("any").await.unwrap();
-    let mut hashes = Vec::new();
-    for (node, endpoint) in cluster.endpoints().iter().enumerate() {
-        ready(cluster.ports(node).0).await;
-        let hash = eventually("a hash", || async {
-            let revision = found.revision;
-            let request = HashKvRequest { revision };
-            maintenance(endpoint).hash_kv(request).await.ok()
-        });
-        hashes.push(hash.await.into_inner().hash);
-    }
-    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
-    for node in 0..hashes.len() {
-        assert!(cluster.is_running(node), "{}", cluster.log(node));
-        let log = cluster.log(node);
-        let complaints: Vec<_> = log.lines().filter(|line| is_problem(line)).collect();
-        assert!(complaints.is_empty(), "n{node}: {complaints:#?}");
-    }
-}
-
-/// Returns whether a log line reports a server problem.
-fn is_problem(line: &str) -> bool {
-    // A 0.1.0 leader sometimes merges two non-consecutive messages. The follower drops them and
-    // receives the entries again.
-    const BY_0_1_0: &str = "entries out of order";
-    let signs = [
-        "ERROR",
-        "another state",
-        "diverged",
-        "a defect",
-        "bug:",
-        "dropped a",
-    ];
-    signs.iter().any(|sign| line.contains(sign)) && !line.contains(BY_0_1_0)
 }
 
 #[tokio::test]
@@ -380,20 +315,6 @@ async fn check_status((version, apply_version): (&str, u32)) {
     .await;
 }
 
-/// Stops a server and starts another binary on its data.
-pub async fn replace(cluster: &mut Cluster, node: usize, program: &Path) {
-    replace_with(cluster, node, program, &[]).await;
-}
-
-/// Like [`replace`], with further flags for this start.
-pub async fn replace_with(cluster: &mut Cluster, node: usize, program: &Path, flags: &[&str]) {
-    assert_eq!(cluster.stop(node).await, 0);
-    cluster.install(node, program);
-    cluster.spawn_with(node, flags);
-    // The next server may stop only after this one is back.
-    ready(cluster.ports(node).0).await;
-}
-
 #[tokio::test]
 #[ignore = ".ci/run older_upgrades"]
 async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded() {
@@ -441,8 +362,6 @@ async fn a_member_that_never_started_does_not_hold_the_upgrade_back() {
     })
     .await;
 }
-
-pub const UNFINISHED: &str = "UPGRADE_UNFINISHED";
 
 /// Asserts that a server rejects shared locks, sets and barriers. It is made the leader, since
 /// clients move there. Returns its client, and an exclusive lock with this name.

@@ -1,40 +1,13 @@
 //! Starts the current server on data written by released binaries. The fixtures are in
 //! `tests/released`, whose README explains how to create them.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, path::Path};
 
-use conclave_testkit::free_ports;
+use conclave_harness::{Directory, Ended, Process, conclave};
+use conclave_testkit::{ServerFlags, eventually, free_ports};
 use serde_json::Value;
 
-use crate::support::{Directory, Ended, Process, conclave, eventually};
-
-/// One fixture per release.
-pub fn fixtures() -> Vec<PathBuf> {
-    let all = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released");
-    let entries = fs::read_dir(all).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    let fixtures: Vec<_> = paths.filter(|path| path.is_dir()).collect();
-    assert!(!fixtures.is_empty());
-    fixtures
-}
-
-/// Unpacks a fixture into a new directory, which then contains `data` and `snapshot`.
-pub fn unpacked(fixture: &Path) -> Directory {
-    let directory = Directory::new("released");
-    let unpacked = Command::new("tar")
-        .arg("-xzf")
-        .arg(fixture.join("stored.tar.gz"))
-        .arg("-C")
-        .arg(directory.path())
-        .output()
-        .unwrap();
-    assert!(unpacked.status.success(), "{unpacked:?}");
-    directory
-}
+use crate::support::fixtures::{fixtures, unpacked};
 
 /// A server running on a fixture's data.
 struct Server {
@@ -48,17 +21,18 @@ impl Server {
     async fn start(directory: Directory) -> Self {
         let ports = free_ports(2);
         let endpoint = format!("127.0.0.1:{}", ports[0]);
-        let mut command = conclave();
-        command
-            .args(["serve", "--name", "released", "--data-dir"])
-            .arg(directory.path().join("data"))
+        let flags = ServerFlags {
+            name: "released".to_owned(),
+            data_dir: directory.path().join("data"),
+            listen_client_urls: format!("http://{endpoint}"),
+            listen_peer_urls: format!("http://127.0.0.1:{}", ports[1]),
+            advertise_client_urls: None,
+            initial_advertise_peer_urls: None,
             // Must match the fixture, because the member's identity derives from it.
-            .args(["--initial-cluster", "released=http://localhost:2380"])
-            .args(["--listen-client-urls", &format!("http://{endpoint}")])
-            .args([
-                "--listen-peer-urls",
-                &format!("http://127.0.0.1:{}", ports[1]),
-            ]);
+            initial_cluster: Some("released=http://localhost:2380".to_owned()),
+        };
+        let mut command = conclave();
+        flags.add_to(command.arg("serve"));
         let process = Process::start(directory.path(), &mut command);
         let server = Self {
             endpoint,

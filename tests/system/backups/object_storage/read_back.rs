@@ -3,13 +3,14 @@
 use std::{io, sync::OnceLock, thread};
 
 use conclave_client::Put;
+use conclave_harness::Cluster;
+use conclave_testkit::{TIMEOUT, eventually, within};
 
 use super::{
     Storage,
     gateway::{Request, Rule},
     logged, save,
 };
-use crate::support::{Cluster, TIMEOUT, eventually, within};
 
 const OLD: &str = "a-20200101T000000Z.db";
 

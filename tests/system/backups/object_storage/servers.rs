@@ -3,23 +3,22 @@
 use std::{
     fs,
     io::{self, Write as _},
-    path::Path,
     process::Command,
     thread,
     time::Duration,
 };
 
-use conclave_testkit::free_ports;
+use conclave_harness::{Cluster, Process};
+use conclave_testkit::{TIMEOUT, free_ports, in_repository};
 
 use super::{KEY, Storage, fill, gateway::Request, save};
-use crate::support::{Cluster, Process, TIMEOUT};
 
-const MANUAL: &str = include_str!("../../../../../docs/operating/backup.md");
+const MANUAL: &str = include_str!("../../../../docs/operating/backup.md");
 
 impl Storage {
     /// Starts a program of `.ci/tools`.
     async fn serve(mut self, program: &str, line: &str) -> Self {
-        let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools");
+        let tools = in_repository("target/tools");
         assert!(tools.join(program).exists(), "run .ci/tools nginx rclone");
         let (mut command, path) = (Command::new(tools.join(program)), self.directory.path());
         command

@@ -3,18 +3,16 @@
 use std::{fs, ops::Range};
 
 use conclave_client::JobStatus;
+use conclave_harness::Cluster;
 use conclave_proto::v1::TakeJobsRequest;
+use conclave_testkit::{eventually, ready};
 use serde_json::Value;
 
 use super::{
     BODY_BYTES, FLAGS, QUOTA, TTL, body, check_data, checkpoint, disk_status, drain, pack_bytes,
     packed, packs, put, queue, stub,
 };
-use crate::{
-    queue_policies::ok,
-    snapshots::save,
-    support::{Cluster, eventually, ready},
-};
+use crate::support::{queues::ok, snapshots::save};
 
 const JOBS: u64 = 100;
 

@@ -6,15 +6,14 @@ use std::{
 };
 
 use conclave_client::{NewJob, Put};
+use conclave_harness::Cluster;
 use conclave_proto::etcd::etcdserverpb::{
     DefragmentRequest, maintenance_client::MaintenanceClient,
 };
+use conclave_testkit::eventually;
 
 use super::{QUOTA, channel, drain, put, queue};
-use crate::{
-    queue_policies::ok,
-    support::{Cluster, eventually},
-};
+use crate::support::queues::ok;
 
 const SECRET: &str = "personal-data";
 

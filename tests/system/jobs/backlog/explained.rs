@@ -3,10 +3,12 @@
 use std::fs;
 
 use conclave_client::{NewJob, Put};
+use conclave_harness::Cluster;
 use conclave_proto::{
     etcd::etcdserverpb::{PutRequest, kv_client::KvClient},
     v1,
 };
+use conclave_testkit::{TIMEOUT, eventually};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
@@ -17,11 +19,7 @@ use super::{
     space::{MIB, rejection},
     stub,
 };
-use crate::{
-    queue_policies::ok,
-    support::{Cluster, TIMEOUT, eventually},
-    upgrade::make_leader,
-};
+use crate::support::{members::make_leader, queues::ok};
 
 /// The leader has a large disk. The reserve of the others is 64 MiB.
 async fn start() -> Option<Cluster> {

@@ -4,15 +4,17 @@ use std::{
     cell::Cell,
     fs::{self, File},
     io::Write as _,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::Command,
 };
 
 use conclave_client::Put;
+use conclave_harness::{Cluster, Directory, Process};
 use conclave_proto::{
     etcd::etcdserverpb::{DefragmentRequest, maintenance_client::MaintenanceClient},
     v1::{FinishJobsRequest, JobClaim, JobResult},
 };
+use conclave_testkit::{eventually, ready};
 use futures_util::future::join_all;
 
 use super::{
@@ -22,10 +24,7 @@ use super::{
     space::{MIB, assert_a_lock_is_granted, fill, rejection},
     stub, work,
 };
-use crate::{
-    support::{Cluster, Directory, Process, eventually, ready},
-    upgrade::make_leader,
-};
+use crate::support::{disks::on_small_disk, members::make_leader};
 
 /// A member keeps a quarter of such a disk free.
 const DISK_BYTES: u64 = 128 * MIB;
@@ -40,11 +39,6 @@ fn start_with_a_small_disk(size: usize) -> Option<Cluster> {
 /// Starts members with disks of these sizes. `None` if this user cannot mount one.
 pub(super) fn start_on_disks(mib: &[Option<u64>], flags: &'static [&str]) -> Option<Cluster> {
     found_on_disks(mib.len(), mib, flags)
-}
-
-/// The program for a member with a small disk.
-pub(super) fn on_small_disk() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/on_small_disk")
 }
 
 /// Like [`start_on_disks`], but the members after the `founders` are left to be added.

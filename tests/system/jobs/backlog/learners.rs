@@ -2,19 +2,17 @@
 
 use std::fs;
 
+use conclave_harness::Cluster;
 use conclave_proto::v1::{NewJob, PutJobsRequest};
+use conclave_testkit::{eventually, http_get};
 
 use super::{
     QUOTA, body, disk_status,
-    full_disks::{found_on_disks, leave_free, on_small_disk, small_disk},
+    full_disks::{found_on_disks, leave_free, small_disk},
     space::{MIB, rejection},
     stub,
 };
-use crate::{
-    history::ok,
-    support::{Cluster, eventually, http_get},
-    upgrade::make_leader,
-};
+use crate::support::{cli::ok, disks::on_small_disk, members::make_leader};
 
 const LEARNER: usize = 2;
 

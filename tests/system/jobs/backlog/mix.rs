@@ -3,11 +3,13 @@
 use std::{fs::File, io::Read as _, time::Duration};
 
 use conclave_client::Put;
+use conclave_harness::Cluster;
 use conclave_proto::etcd::etcdserverpb::{PutRequest, kv_client::KvClient};
 use conclave_proto::v1::{
     FinishJobsRequest, JobClaim, JobNack, JobResult, NewJob, PutJobsRequest, TakeJobsRequest,
     TakenJob,
 };
+use conclave_testkit::{eventually, ready};
 use futures_util::future::join_all;
 use tokio::time;
 use tonic::{Code, Status};
@@ -18,10 +20,7 @@ use super::{
     space::{assert_a_lock_is_granted, rejection},
     stub,
 };
-use crate::{
-    queue_policies::ok,
-    support::{Cluster, eventually, ready},
-};
+use crate::support::queues::ok;
 
 const STYLES: [&str; 7] = [
     "results", "errors", "replaced", "kept", "batches", "pipeline", "cycle",

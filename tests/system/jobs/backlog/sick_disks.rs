@@ -3,14 +3,12 @@
 use std::fs;
 
 use conclave_client::JobStatus;
+use conclave_harness::{Cluster, FAILOVER_TTL};
 use conclave_proto::v1::{NewJob, PutJobsRequest, TakeJobsRequest};
+use conclave_testkit::{eventually, http_get, ready};
 
 use super::{FLAGS, QUOTA, body, checkpoint, disk_status, drain, packs, put, queue, stub};
-use crate::{
-    disk::Shimmed,
-    queue_policies::ok,
-    support::{Cluster, FAILOVER_TTL, eventually, http_get, ready},
-};
+use crate::support::{disks::Shimmed, queues::ok};
 
 const PACKS: &str = "/payloads/pack-";
 

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use super::{FLAGS, QUOTA, checkpoint, damage::position, drain, packed, put, queue, work};
-use crate::{
-    snapshots::{fill, restore, save},
-    support::{Cluster, eventually, ready},
-};
+use conclave_harness::Cluster;
+use conclave_testkit::{eventually, ready};
+
+use super::{FLAGS, QUOTA, checkpoint, corrupt_packs::position, drain, packed, put, queue, work};
+use crate::support::snapshots::{fill, restore, save};
 
 #[tokio::test]
 #[ignore = ".ci/run disks"]

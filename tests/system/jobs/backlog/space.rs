@@ -1,17 +1,16 @@
 //! The limits on the disk space of job bodies, and its return.
 
 use conclave_client::{Error, Queue};
+use conclave_harness::Cluster;
 use conclave_proto::v1::{NewJob, PutJobsRequest};
+use conclave_testkit::{eventually, ready};
 use tonic::Code;
 
 use super::{
     BODY_BYTES, QUOTA, body, disk_status, drain, job, pack_bytes, packs, put, queue, stub, take,
     work,
 };
-use crate::{
-    queue_policies::ok,
-    support::{Cluster, eventually, ready},
-};
+use crate::support::queues::ok;
 
 pub(super) const MIB: u64 = 1 << 20;
 

@@ -11,6 +11,11 @@ use std::{
 };
 
 use conclave_client::{Put, Queue};
+use conclave_harness::{
+    Cluster, Directory, Process, binary, conclave_at,
+    releases::{recent_releases, released},
+};
+use conclave_testkit::{TIMEOUT, eventually};
 use tokio::{sync::watch, time};
 
 use super::{
@@ -18,13 +23,11 @@ use super::{
     space::{assert_a_lock_is_granted, fill},
     work,
 };
-use crate::{
-    queue_policies::ok,
+use crate::support::{
+    disks::on_small_disk,
+    members::{assert_equal, replace, replace_with},
+    queues::ok,
     snapshots::save,
-    support::{
-        Cluster, Directory, Process, TIMEOUT, conclave_at, eventually, recent_releases, released,
-    },
-    upgrade::{assert_equal, replace, replace_with},
 };
 
 /// The last release that kept all bodies in memory.
@@ -55,10 +58,7 @@ async fn wait_for_progress(done: &mut watch::Receiver<u64>, jobs: u64) {
 #[tokio::test]
 #[ignore = ".ci/run older_upgrades"]
 async fn a_backlog_survives_an_upgrade_under_load_that_is_first_rolled_back() {
-    let (old, new) = (
-        &*released(RELEASE),
-        Path::new(env!("CARGO_BIN_EXE_conclave")),
-    );
+    let (old, new) = (&*released(RELEASE), binary());
     let holds = Arc::new(AtomicBool::new(false));
     let flags = {
         let holds = Arc::clone(&holds);
@@ -113,7 +113,7 @@ async fn packs_survive_an_upgrade_from_a_recent_release_that_is_first_rolled_bac
 }
 
 async fn upgrade_with_packs(old: &Path) {
-    let new = Path::new(env!("CARGO_BIN_EXE_conclave"));
+    let new = binary();
     let flags = Box::new(|_, command: &mut Command| {
         command.args(FLAGS);
     });
@@ -165,7 +165,7 @@ async fn a_full_cluster_of_0_1_4_grants_locks_throughout_its_upgrade() {
                 "{status}"
             );
         }
-        replace(&mut cluster, node, env!("CARGO_BIN_EXE_conclave").as_ref()).await;
+        replace(&mut cluster, node, binary()).await;
         assert_a_lock_is_granted(&cluster).await;
     }
     let kv = cluster.client().kv();
@@ -186,7 +186,7 @@ async fn a_full_cluster_of_0_1_4_grants_locks_throughout_its_upgrade() {
 async fn a_member_warns_before_the_switch_if_its_disk_will_be_too_small_for_the_jobs() {
     let directory = Directory::new("small-upgrade");
     let (path, old) = (directory.path().join("n0.conclave"), released("0.1.4"));
-    let wrapper = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/on_small_disk");
+    let wrapper = on_small_disk();
     let environment = Box::new(move |_, command: &mut Command| {
         command
             .env("DISK_PATH", &path)

@@ -5,13 +5,11 @@ use std::{
     os::unix::fs::{MetadataExt as _, symlink},
 };
 
-use conclave_testkit::skip;
+use conclave_harness::Cluster;
+use conclave_testkit::{ready, skip};
 
 use super::{FLAGS, check_data, checkpoint, drain, packs, put, queue, work};
-use crate::{
-    snapshots::save,
-    support::{Cluster, ready},
-};
+use crate::support::snapshots::save;
 
 #[tokio::test]
 async fn a_forced_start_and_a_restore_leave_the_packs_on_their_volume() {

@@ -3,13 +3,14 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
+use conclave_harness::{Cluster, binary, releases::released};
+use conclave_testkit::{http_get, ready, within};
 use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{
     add_learner, has_key, learner_serves, list, logs, ok, put, servers, start, start_all, wipe,
 };
-use crate::support::{Cluster, http_get, ready, released, within};
 
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-aT").args([from, to]).status();
@@ -264,7 +265,7 @@ async fn servers_of_0_1_5_that_are_split_fail_the_check_and_stop_once_upgraded()
     start_all(&mut cluster, 2, "").await;
     assert_split(&cluster).await;
     cluster.kill(0);
-    cluster.install(0, env!("CARGO_BIN_EXE_conclave").as_ref());
+    cluster.install(0, binary());
     start(&mut cluster, 0, 2, "");
     logs(&cluster, 0, "another cluster with the same ID").await;
 }
@@ -279,7 +280,7 @@ async fn servers_of_0_1_5_and_current_ones_found_and_replace_each_other() {
     for node in [2, 0, 1] {
         wipe(&mut cluster, node);
         if node == 1 {
-            cluster.install(node, env!("CARGO_BIN_EXE_conclave").as_ref());
+            cluster.install(node, binary());
         }
         start(&mut cluster, node, 3, "");
         ready(cluster.ports(node).0).await;

@@ -1,7 +1,8 @@
 //! Servers that come back after a removal, a lost disk or a lost majority, and what they advise.
 
+use conclave_testkit::{TIMEOUT, eventually, ready, within};
+
 use super::{add_learner, has_key, list, logs, ok, put, servers, start, start_all, wipe};
-use crate::support::{TIMEOUT, eventually, ready, within};
 
 const FORCE: &str = "--force-new-cluster";
 

@@ -6,6 +6,8 @@ use std::{
     process::Command,
 };
 
+use conclave_testkit::in_repository;
+
 /// A control group below this process's own. It is removed on drop, once its processes have ended.
 pub struct Cap(PathBuf);
 
@@ -35,7 +37,7 @@ impl Cap {
 
     /// The program to run instead of the server; see [`Cap::apply`].
     pub fn program() -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/binary/in_cgroup")
+        in_repository("tests/system/operations/memory/in_cgroup")
     }
 
     pub fn apply(&self, command: &mut Command, server: &Path) {

@@ -13,11 +13,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use conclave_harness::{Cluster, Process, conclave_at};
+use conclave_testkit::{http_get, in_repository, within};
+
 use super::{MIB, check_peak, server, start, until};
-use crate::{
-    support::{Cluster, Process, conclave_at, http_get, within},
-    upgrade::make_leader,
-};
+use crate::support::members::make_leader;
 
 /// Enqueues and drains the jobs, and checks their order and every byte.
 const DRIVER: &str = "go-client";
@@ -66,7 +66,7 @@ impl Backlog {
         ];
         // The benchmark is measured with the server's default.
         if env::var_os("BENCH_FIGURES").is_some() {
-            flags.push(crate::support::QUICK_ELECTIONS[0].to_owned());
+            flags.push(conclave_harness::QUICK_ELECTIONS[0].to_owned());
         }
         let (cluster, is_capped) = start("large-backlog", 3, CAP, flags);
         record(&format!("has-hard-cap {}", u8::from(is_capped)));
@@ -115,10 +115,18 @@ impl Backlog {
 
     /// Runs a program while other clients time small calls, and records the figures of both.
     async fn timed(&self, label: &str, leader: usize, line: Vec<String>) {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../python/bench/beside.py");
+        let script = in_repository("clients/python/bench/beside.py");
         let endpoints = self.cluster.endpoints();
         let (leader, follower) = (&endpoints[leader], &endpoints[(leader + 1) % 3]);
-        let beside = ["python3", "-B", script, label, leader, follower].map(str::to_owned);
+        let beside = [
+            "python3",
+            "-B",
+            script.to_str().unwrap(),
+            label,
+            leader,
+            follower,
+        ]
+        .map(str::to_owned);
         record(&self.run(&[&beside[..], &line].concat()).await);
     }
 

@@ -1,38 +1,38 @@
 //! Every alert can fire, and none does without a reason.
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
-use conclave_testkit::{free_ports, lacks};
+use conclave_harness::{
+    Cluster, Directory, binary,
+    releases::{APPLY_VERSION, RELEASE_BEFORE_SWITCH, released},
+};
+use conclave_testkit::{eventually, free_ports, http_get, in_repository, lacks};
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{DOCS, has_data, prometheus, query};
-use crate::{
-    history::{add_users, ok, recording},
-    support::{
-        APPLY_VERSION, Cluster, Directory, RELEASE_BEFORE_SWITCH, eventually, http_get, released,
-    },
-    upgrade::replace_with,
+use super::{ALERTS, has_data, prometheus, query};
+use crate::support::{
+    cli::ok,
+    members::{recording, replace_with},
+    users::add_users,
 };
 
-const CASES: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/tests/binary/monitoring/alerts.test.yaml"
-);
+const CASES: &str = "tests/system/operations/monitoring/alerts.test.yaml";
 
 #[test]
 fn every_alert_fires_in_promtool() {
     if lacks("promtool") {
         return;
     }
-    let rules = fs::read_to_string(format!("{DOCS}/alerts.yaml")).unwrap();
-    let cases = fs::read_to_string(CASES).unwrap();
+    let rules = fs::read_to_string(in_repository(ALERTS)).unwrap();
+    let cases = fs::read_to_string(in_repository(CASES)).unwrap();
     for (_, alert) in rules.lines().filter_map(|it| it.split_once("- alert: ")) {
         let fires = format!("alertname: {alert}\n        exp_alerts:\n");
         assert!(cases.contains(&fires), "{alert} fires in no test");
     }
     let output = Command::new("promtool")
-        .args(["test", "rules", CASES])
+        .args(["test", "rules"])
+        .arg(in_repository(CASES))
         .output()
         .unwrap();
     assert!(
@@ -65,7 +65,7 @@ async fn the_series_of_those_tests_are_in_a_real_scrape() {
     cluster.leader().await;
     ok(&cluster, "queue put mail x").await;
     ok(&cluster, "tso safe-point db --advance --keep 1m").await;
-    let cases = fs::read_to_string(CASES).unwrap();
+    let cases = fs::read_to_string(in_repository(CASES)).unwrap();
     // .ci/postgres checks those of the relay.
     let is_of_server = |rest: &&str| !rest.starts_with("conclave_relay_");
     for rest in cases.split("series: '").skip(1).filter(is_of_server) {
@@ -92,7 +92,7 @@ async fn restart_all(cluster: &mut Cluster, flags: &[&str]) {
                 next = at;
             }
         }
-        let program = Path::new(env!("CARGO_BIN_EXE_conclave"));
+        let program = binary();
         replace_with(cluster, left.remove(next), program, flags).await;
         // For Prometheus to see each term.
         sleep(Duration::from_secs(8)).await;

@@ -1,5 +1,5 @@
 # For `promtool test rules`. Other tests check that each alert fires here, and that servers export these series.
-rule_files: [../../../../../docs/monitoring/alerts.yaml]
+rule_files: [../../../../docs/monitoring/alerts.yaml]
 tests:
   - interval: 1m
     input_series:

@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
+use conclave_harness::Cluster;
+use conclave_testkit::eventually;
 use futures_util::future::try_join_all;
 use tokio::{
     io::{self, AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
 };
 
-use crate::{
-    history::{add_users, named, ok, recording, run},
-    support::{Cluster, eventually},
+use crate::support::{
+    cli::{ok, run},
+    client::named,
+    members::recording,
+    users::add_users,
 };
 
 const STUCK: &str = "conclave_unnamed_queue_stuck_timestamp_seconds";
