@@ -9,6 +9,8 @@ use conclave_client::{Client, Get, Put};
 use conclave_harness::{Cluster, Directory, releases::released};
 use conclave_testkit::{eventually, free_ports, http_get, ready, within};
 
+use crate::support::cli::ok;
+
 /// Servers that have not started yet.
 fn servers(name: &str, count: usize) -> Cluster {
     let mut cluster = Cluster::start(name, 0);
@@ -61,12 +63,6 @@ async fn has_key(cluster: &Cluster) -> bool {
         .await
         .kvs
         .is_empty()
-}
-
-async fn ok(cluster: &Cluster, line: &str) -> String {
-    let ended = cluster.run(line.split(' ')).await;
-    assert_eq!(ended.code, 0, "{line}: {ended:?}");
-    ended.stdout
 }
 
 /// Adds and starts n1 as a learner of n0, and returns its peer URL.

@@ -5,6 +5,8 @@ use std::fs::{self, File};
 use conclave_harness::{Cluster, Ended, Process, certificates::secure_with, reported};
 use serde_json::json;
 
+use crate::support::cli::ok;
+
 const MAIL: &str = "\
 roles:
   mail:
@@ -24,12 +26,6 @@ async fn start(name: &str) -> Cluster {
     )
     .await;
     cluster
-}
-
-async fn ok(cluster: &Cluster, line: &str) -> String {
-    let ended = cluster.run(line.split(' ')).await;
-    assert_eq!(ended.code, 0, "{line}: {ended:?}");
-    ended.stdout
 }
 
 /// Starts the command with the existing `users.yaml` on stdin.
