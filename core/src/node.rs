@@ -19,8 +19,8 @@ mod disk_monitor;
 mod handle;
 mod health;
 mod inbox;
+mod log_keeper;
 mod log_reader;
-mod log_writer;
 mod outputs;
 mod packer;
 mod requests;
@@ -47,8 +47,8 @@ use self::{
     checkpoints::Checkpoints,
     disk_monitor::{DiskMonitor, Sources},
     inbox::{Inbox, InboxBatch},
+    log_keeper::LogKeeper,
     log_reader::LogReader,
-    log_writer::LogWriter,
     outputs::Outputs,
     packer::Packer,
     requests::Requests,
@@ -192,7 +192,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         replica: Replica::bounded(config, allowance, evicted, recovered, state, now),
         packer: None,
         disk_monitor: None,
-        log_writer: LogWriter::new(log, now.boot_us),
+        log_keeper: LogKeeper::new(log, now.boot_us),
         log_reader: None,
         requests: Requests::new(allowance),
         checkpoints: Checkpoints::new(checkpoints, schedule, Arc::clone(&shared)),
@@ -202,7 +202,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         is_more_left: false,
         give_up_us: None,
     };
-    node.publish_status();
+    node.publish();
     (handle, node)
 }
 
@@ -212,7 +212,7 @@ pub struct Node<M: Machine, D: Disk> {
     /// Dropped before the log, whose lock keeps other processes out of the data directory.
     packer: Option<Packer>,
     disk_monitor: Option<DiskMonitor>,
-    log_writer: LogWriter<D>,
+    log_keeper: LogKeeper<D>,
     /// `None` if the whole log stays in memory.
     log_reader: Option<LogReader>,
     requests: Requests<M>,
@@ -255,7 +255,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             return Duration::ZERO;
         }
         let save_us = self
-            .log_writer
+            .log_keeper
             .save_by_us(&self.replica)
             .unwrap_or(u64::MAX);
         let next_us = self.replica.next_turn_us().min(save_us);
@@ -284,10 +284,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         }
         let mut inputs =
             self.checkpoints
-                .poll(&mut self.replica, &mut self.log_writer, now.boot_us)?;
+                .poll(&mut self.replica, &mut self.log_keeper, now.boot_us)?;
         // Compact before handing out the log: under load it is rarely back by the next iteration.
         self.checkpoints
-            .compact_log(&mut self.replica, &mut self.log_writer, now.boot_us)?;
+            .compact_log(&mut self.replica, &mut self.log_keeper, now.boot_us)?;
         if let Some(reader) = &mut self.log_reader {
             reader.finish_reads(&mut self.replica, &self.shared, now.boot_us)?;
         }
@@ -299,7 +299,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let begun = self.replica.begin(now, inputs)?;
         let begins_anew = begun.batch.as_ref().is_some_and(Batch::begins_anew);
         if let Some(batch) = begun.batch {
-            self.log_writer.push(batch);
+            self.log_keeper.push(batch);
         }
         self.outputs.persist_new_membership(&self.replica)?;
         self.outputs.send(begun.messages, &mut self.replica);
@@ -307,10 +307,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         if begins_anew {
             // Save at once, since the fetched checkpoint may be adopted only when the batch that
             // restarts the log is durable.
-            self.log_writer.save(&mut self.replica, &self.shared)?;
+            self.log_keeper.save(&mut self.replica, &self.shared)?;
         }
         Ok(self
-            .log_writer
+            .log_keeper
             .start_save_if_due(&self.replica, &self.shared, now.boot_us))
     }
 
@@ -321,7 +321,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     /// Takes back the log after a save.
     pub fn saved(&mut self, saved: Saved<D>) -> Result<(), Fatal> {
-        self.log_writer
+        self.log_keeper
             .saved(saved, &mut self.replica, &self.shared)
     }
 
@@ -339,7 +339,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         let applied_us = boot_us();
         self.outputs.persist_new_membership(&self.replica)?;
         // Publish first, so that a client with a response never sees an older status.
-        self.publish_status();
+        self.publish();
         self.outputs.send(messages, &mut self.replica);
         self.requests.respond(
             responses,
@@ -352,7 +352,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             self.outputs.missed();
             self.checkpoints.installed(at);
         }
-        self.outputs.publish(events);
+        self.outputs.publish_events(events);
         self.outputs.notify(notices);
         if let Some(fetch) = fetch
             && let Some(sink) = self.checkpoints.begin_fetch(self.iteration_us)
@@ -378,7 +378,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             let packer = self.packer.as_ref();
             monitor.report(replica, &mut self.checkpoints, packer, &self.shared);
         }
-        let written_bytes = self.log_writer.written_bytes();
+        let written_bytes = self.log_keeper.written_bytes();
         self.checkpoints
             .drive(replica, written_bytes, self.iteration_us);
         if let Some(packer) = &self.packer {
@@ -429,7 +429,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Starts the reads that the replica needs, unless a save has the log.
     fn start_log_reads(&mut self) {
         if let Some(reader) = &self.log_reader
-            && let Some(log) = self.log_writer.log()
+            && let Some(log) = self.log_keeper.log()
         {
             reader.start_reads(&mut self.replica, log);
         }
@@ -450,7 +450,7 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
             checkpoints,
             packs: directory.clone(),
             store: Arc::clone(&store),
-            segment_bytes: self.log_writer.segment_bytes(),
+            segment_bytes: self.log_keeper.segment_bytes(),
             old_log_bytes: Arc::clone(&self.shared.old_log_bytes),
         };
         self.disk_monitor = Some(DiskMonitor::start(sources, Arc::clone(&self.shared.wake))?);
@@ -476,10 +476,10 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     #[doc(hidden)]
     pub fn scale_checkpoint_interval(&mut self) {
         self.checkpoints
-            .scale_interval(self.log_writer.segment_bytes());
+            .scale_interval(self.log_keeper.segment_bytes());
     }
 
-    fn publish_status(&self) {
+    fn publish(&self) {
         let postpones_writes =
             self.checkpoints.has_failed() || self.packer.as_ref().is_some_and(Packer::lacks_space);
         self.shared.publish(&self.replica, postpones_writes);
@@ -490,7 +490,7 @@ impl<M: Machine, D: Disk> Drop for Node<M, D> {
     fn drop(&mut self) {
         let mut inbox = self.shared.close();
         self.requests.fail_all(inbox.take_requests());
-        self.outputs.responded();
+        self.outputs.answered();
     }
 }
 

@@ -1,9 +1,10 @@
 //! Decides what the checkpoint writer does next, and acts on its results.
 //!
-//! A checkpoint takes many iterations of the event loop, and three tasks compete for the same means.
-//! Writing the member's own checkpoint needs the writer's thread and the state's one frozen view.
-//! Fetching another member's needs that thread too, and ends by replacing the state. A
-//! [copy](copies), such as for a snapshot, needs the frozen view.
+//! A checkpoint takes many iterations of the event loop, and the state changes meanwhile. So it is
+//! written from a frozen view, which shows the state as of one entry. There is one such view and one
+//! writer thread, and three tasks need them. Writing the member's own checkpoint needs both.
+//! Fetching another member's needs the thread, and ends by replacing the state. A [copy](copies),
+//! such as for a snapshot, needs the view.
 //!
 //! For example, a follower is writing its checkpoint at entry 1,000 when it learns that it must fetch
 //! the leader's, at 9,000. If that replaced the state now, the first checkpoint could never be
@@ -20,8 +21,9 @@
 //! - One checkpoint is written or fetched at a time. The [`Schedule`] says when one is due.
 //! - A due checkpoint gets the frozen view before a waiting copy does.
 //! - The state is given up or replaced only when all earlier batches of the log are durable.
-//! - A full disk or a failed read postpones the next checkpoint or fetch by ten seconds. Any other
-//!   error of the writer stops the member.
+//! - A full disk or a failed read during a write or a fetch postpones the next one by ten seconds.
+//! - An invalid fetched checkpoint is discarded, and the replica asks again.
+//! - Any other error that the writer reports stops the member.
 //!
 //! [`compaction`] then deletes the part of the log that the checkpoints have made unnecessary.
 
@@ -36,7 +38,7 @@ use std::{
 use conclave_proto::internal::CheckpointManifest;
 
 use self::{compaction::Compaction, copies::Copies};
-use super::{Shared, log_writer::LogWriter, unpoisoned};
+use super::{Shared, log_keeper::LogKeeper, unpoisoned};
 use crate::{
     checkpoint::{Done, Part, Schedule, Sink, WriteError, Writer},
     disk::Disk,
@@ -147,7 +149,7 @@ impl<M: Machine + Send + 'static> Checkpoints<M> {
     /// Whether the reader of the frozen view can take another part.
     pub(super) fn has_room_for_part(&self) -> bool {
         if self.copies.is_in_progress() {
-            self.copies.has_room()
+            !self.copies.has_unsent_part()
         } else {
             self.writer.has_room()
         }
@@ -191,7 +193,7 @@ impl<M: Machine + Send + 'static> Checkpoints<M> {
     pub(super) fn poll(
         &mut self,
         replica: &mut Replica<M>,
-        log_writer: &mut LogWriter<impl Disk>,
+        log_keeper: &mut LogKeeper<impl Disk>,
         now_us: u64,
     ) -> Result<Vec<Input<M>>, Fatal> {
         let mut inputs = Vec::new();
@@ -205,17 +207,17 @@ impl<M: Machine + Send + 'static> Checkpoints<M> {
                 Err(error) => return Err(Fatal::Storage(error.to_string())),
             }
         }
-        if !log_writer.is_saving()
+        if !log_keeper.is_saving()
             && let Some(manifest) = self.writer.poll_stored()
         {
-            log_writer.save(replica, &self.shared)?;
+            log_keeper.save(replica, &self.shared)?;
             self.load_if_needed(&manifest, replica);
         }
         // Installing may restart the log, so no earlier batch may still be in flight.
-        if !log_writer.is_saving()
+        if !log_keeper.is_saving()
             && let Some(received) = self.received.take()
         {
-            log_writer.save(replica, &self.shared)?;
+            log_keeper.save(replica, &self.shared)?;
             // The schedule learns of the received checkpoint only now, or the node could checkpoint the
             // state that is about to be replaced.
             self.schedule.received();
@@ -281,13 +283,13 @@ impl<M: Machine + Send + 'static> Checkpoints<M> {
     pub(super) fn compact_log(
         &mut self,
         replica: &mut Replica<M>,
-        log_writer: &mut LogWriter<impl Disk>,
+        log_keeper: &mut LogKeeper<impl Disk>,
         now_us: u64,
     ) -> Result<(), Fatal> {
         self.compaction.run(
             &mut self.schedule,
             replica,
-            log_writer,
+            log_keeper,
             &self.shared,
             now_us,
         )
@@ -361,11 +363,10 @@ impl<M: Machine + Send + 'static> Checkpoints<M> {
         let is_overdue =
             !replica.status().is_behind && self.schedule.is_overdue(written_bytes, state_bytes);
         let shared = &self.shared;
-        let was_overdue = shared.health.load().is_checkpoint_overdue;
-        shared
+        let before = shared
             .health
             .update(|health| health.is_checkpoint_overdue = is_overdue);
-        if is_overdue && !was_overdue {
+        if is_overdue && !before.is_checkpoint_overdue {
             tracing::warn!(
                 log_bytes = shared.log_bytes.load(Ordering::Relaxed),
                 "checkpoints are slower than the log; it grows on disk until one completes"

@@ -1,12 +1,12 @@
 //! The member's health: the conditions of its disk that other threads ask the node about.
 //!
-//! They ask most urgently when the node's thread cannot answer. For example, a readiness probe and a
-//! scrape of the metrics arrive while that thread hangs in a write. And every put of jobs asks
-//! whether it should wait, so a read must be cheap as well.
+//! Some readers need several conditions that fit together. For example, a page of metrics shows both
+//! whether the disk is slow and whether writes are postponed. Others need a read to be cheap, since
+//! every put of jobs asks whether it should wait.
 //!
 //! **The whole [`Health`] is therefore stored in one atomic byte.** A read takes no lock, and returns
 //! all conditions as they were published at one moment. Only the node's thread writes the byte, and
-//! only if a condition has changed. While that thread hangs, readers get the last value.
+//! only if a condition has changed. A hang of that thread itself therefore does not show here.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -25,7 +25,7 @@ pub struct Health {
     pub is_disk_slow: bool,
     /// The member has applied none of its committed entries for two election timeouts.
     pub is_stalled: bool,
-    /// The last checkpoint or pack has failed, and awaits another attempt.
+    /// The last checkpoint has failed, or a pack or a merge of packs waits for space.
     pub postpones_writes: bool,
     /// The checkpoint in progress is much slower than the log grows.
     pub is_checkpoint_overdue: bool,
@@ -63,14 +63,16 @@ impl AtomicHealth {
         Health::from_bits(self.0.load(Ordering::Relaxed))
     }
 
-    /// Changes some conditions. Only for the node's thread: a second writer could undo a change.
-    pub(super) fn update(&self, change: impl FnOnce(&mut Health)) {
+    /// Changes some conditions, and returns the health before. Only for the node's thread: a second
+    /// writer could undo a change.
+    pub(super) fn update(&self, change: impl FnOnce(&mut Health)) -> Health {
         let before = self.load();
         let mut health = before;
         change(&mut health);
         if health != before {
             self.0.store(health.to_bits(), Ordering::Relaxed);
         }
+        before
     }
 }
 

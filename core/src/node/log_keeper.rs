@@ -22,7 +22,7 @@ use crate::{
 const MARK_AFTER_US: u64 = 50_000;
 
 /// The log, and the batches that wait for it.
-pub(super) struct LogWriter<D> {
+pub(super) struct LogKeeper<D> {
     /// `None` while a [`Save`] has it.
     log: Option<Log<D>>,
     /// Batches for the next [`Save`].
@@ -34,7 +34,7 @@ pub(super) struct LogWriter<D> {
     last_append_us: u64,
 }
 
-impl<D: Disk> LogWriter<D> {
+impl<D: Disk> LogKeeper<D> {
     pub(super) fn new(log: Log<D>, now_us: u64) -> Self {
         Self {
             written_bytes: log.written_bytes(),

@@ -12,13 +12,13 @@ use crate::{
 
 /// The outlets that only the node's thread calls. None is called with an empty list.
 pub(super) struct Outputs<M: Machine> {
-    responded: Box<dyn FnMut() + Send>,
+    answered: Box<dyn FnMut() + Send>,
     send: Outlet<Addressed, Vec<Addressed>>,
     publish: Outlet<SessionEvent<M::Event>>,
     missed: Box<dyn FnMut() + Send>,
     notify: Outlet<(watch::StreamId, watch::Notice)>,
     fetch: Box<dyn FnMut(Fetch, Sink) + Send>,
-    persist_membership: RosterOutlet,
+    roster: RosterOutlet,
     /// The version of the newest durable cluster configuration.
     persisted_membership_version: u64,
 }
@@ -30,21 +30,21 @@ impl<M: Machine> Outputs<M> {
         persisted_membership_version: u64,
     ) -> (Self, Arc<dyn Fn() + Send + Sync>) {
         let outputs = Self {
-            responded: outlets.answered,
+            answered: outlets.answered,
             send: outlets.send,
             publish: outlets.publish,
             missed: outlets.missed,
             notify: outlets.notify,
             fetch: outlets.fetch,
-            persist_membership: outlets.roster,
+            roster: outlets.roster,
             persisted_membership_version,
         };
         (outputs, outlets.wake.into())
     }
 
     /// See [`Outlets::answered`].
-    pub(super) fn responded(&mut self) {
-        (self.responded)();
+    pub(super) fn answered(&mut self) {
+        (self.answered)();
     }
 
     /// Sends messages to peers, and gives those that will never be sent back to the replica.
@@ -55,7 +55,7 @@ impl<M: Machine> Outputs<M> {
         }
     }
 
-    pub(super) fn publish(&mut self, events: Vec<SessionEvent<M::Event>>) {
+    pub(super) fn publish_events(&mut self, events: Vec<SessionEvent<M::Event>>) {
         if !events.is_empty() {
             (self.publish)(events);
         }
@@ -84,7 +84,7 @@ impl<M: Machine> Outputs<M> {
         {
             return Ok(());
         }
-        let kept = (self.persist_membership)(membership);
+        let kept = (self.roster)(membership);
         kept.map_err(|error| Fatal::Storage(format!("cannot write the member list: {error}")))
     }
 }

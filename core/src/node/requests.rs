@@ -111,7 +111,7 @@ impl<M: Machine> Requests<M> {
                     return Some(self.start(request, replica, now_us));
                 };
                 request.respond.call(response, Timing::default());
-                outputs.responded();
+                outputs.answered();
             }
         }
         None
@@ -152,7 +152,7 @@ impl<M: Machine> Requests<M> {
             self.responders.block(*number);
         }
         if has_responses {
-            outputs.responded();
+            outputs.answered();
         }
     }
 

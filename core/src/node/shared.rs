@@ -43,7 +43,7 @@ pub(super) struct Shared<M: Machine> {
     pub(super) ends_segment: AtomicBool,
     /// The last entry in the newest durable checkpoint.
     pub(super) checkpoint: AtomicU64,
-    /// Another member needs a checkpoint that includes this entry.
+    /// A checkpoint that includes this entry is wanted.
     pub(super) wanted: AtomicU64,
     pub(super) installs: AtomicU64,
     /// The checkpoints that are being sent, with their receivers.

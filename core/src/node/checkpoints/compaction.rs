@@ -12,12 +12,12 @@ use crate::{
     disk::Disk,
     ids::Index,
     machine::Machine,
-    node::{Shared, boot_us, log_writer::LogWriter, storage, unpoisoned},
+    node::{Shared, boot_us, log_keeper::LogKeeper, storage, unpoisoned},
     replica::{Fatal, Replica},
     space::Tightness,
 };
 
-/// The target of this module's log lines. Operators may filter by it, so it does not follow the file.
+/// Each log line shows its target, and operators may search for it. So it does not follow the file.
 const LOG_TARGET: &str = "conclave_core::node::checkpoints";
 
 /// Lets writes pass between the deletions of segments.
@@ -58,15 +58,15 @@ impl Compaction {
         &mut self,
         schedule: &mut Schedule,
         replica: &mut Replica<M>,
-        log_writer: &mut LogWriter<impl Disk>,
+        log_keeper: &mut LogKeeper<impl Disk>,
         shared: &Shared<M>,
         now_us: u64,
     ) -> Result<(), Fatal> {
-        let written_bytes = log_writer.written_bytes();
-        let segment_bytes = log_writer.segment_bytes();
+        let written_bytes = log_keeper.written_bytes();
+        let segment_bytes = log_keeper.segment_bytes();
         let is_due = self.pause.is_over(now_us, written_bytes)
             || replica.disk_tightness().data > Tightness::Ample;
-        let Some(log) = log_writer.log_mut().filter(|_| is_due) else {
+        let Some(log) = log_keeper.log_mut().filter(|_| is_due) else {
             return Ok(());
         };
         let sent = unpoisoned(shared.sent.lock());

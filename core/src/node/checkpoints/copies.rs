@@ -32,11 +32,11 @@ impl Copies {
         self.current.is_some()
     }
 
-    /// Whether a copy is in progress, and its channel had room for the last part.
-    pub(super) fn has_room(&self) -> bool {
+    /// Whether the channel of the copy in progress had no room for the last part.
+    pub(super) fn has_unsent_part(&self) -> bool {
         self.current
             .as_ref()
-            .is_some_and(|copy| copy.unsent.is_none())
+            .is_some_and(|copy| copy.unsent.is_some())
     }
 
     /// Freezes the state for the oldest request, if there is one. The frozen view must be free.
