@@ -139,6 +139,7 @@ mod operations {
     mod overload;
     mod serve_command;
     mod systemd;
+    mod tables;
 }
 
 /// The data and the servers of releases.
