@@ -13,9 +13,8 @@ use std::{
 };
 
 use etcd_client::{Client, GetOptions, LockOptions, ResignOptions, Txn, TxnOp, WatchOptions};
+use etcd_compat::{Access, Arguments, connect};
 use tokio::task::LocalSet;
-
-use crate::{Arguments, access::Access};
 
 type Failure = Box<dyn Error>;
 
@@ -126,7 +125,7 @@ impl Bench {
         };
         let mut clients = Vec::new();
         for _ in 0..self.connections {
-            clients.push(crate::connect(endpoints, &self.access).await?);
+            clients.push(connect(endpoints, &self.access).await?);
         }
         let work = workload(self, name, clients, count, pids);
         LocalSet::new().run_until(work).await

@@ -1,5 +1,4 @@
-//! Compares Conclave with etcd or another Conclave build, using three local members of each and the
-//! same client.
+//! Compares a cluster of Conclave with one of etcd or of another Conclave build, using the same client.
 //!
 //! Against etcd, the systems take turns on each workload, so each is measured alone. Two builds run
 //! concurrently: each gets half of the machine and background load affects both, which makes
@@ -8,95 +7,30 @@
 use std::{
     collections::BTreeMap,
     error::Error,
-    fs::{self, File},
     io::{self, IsTerminal as _},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
     thread,
     time::Duration,
 };
 
+use etcd_compat::{Access, Arguments};
 use tokio::runtime;
 
-use crate::{
-    Arguments,
-    access::Access,
-    bench::{Bench, Measured},
-};
+use crate::bench::{Bench, Measured};
 
 type Failure = Box<dyn Error>;
 
-const MEMBERS: u16 = 3;
-/// The first port; each system uses ten for clients and ten for peers.
-const PORT: u16 = 23_790;
 /// The members that clients connect to.
 const TO: [&str; 2] = ["all", "leader"];
 
-/// Member processes, which are killed on drop.
+/// A running cluster.
 struct Cluster {
     name: &'static str,
     access: Access,
-    members: Vec<Child>,
     endpoints: Vec<String>,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for member in &mut self.members {
-            // It may have exited already.
-            member.kill().ok();
-            member.wait().ok();
-        }
-    }
+    pids: Vec<String>,
 }
 
 impl Cluster {
-    /// Starts a cluster of a binary that accepts etcd's flags.
-    fn start(
-        name: &'static str,
-        binary: &str,
-        verbs: &[&str],
-        port: u16,
-        dir: &Path,
-        access: Access,
-    ) -> Result<Self, Failure> {
-        let scheme = access.scheme();
-        let url = |port: u16| format!("{scheme}://127.0.0.1:{port}");
-        let peer = |member: u16| url(port + 10 + member);
-        let all = (0..MEMBERS).map(|member| format!("m{member}={}", peer(member)));
-        let all = all.collect::<Vec<_>>().join(",");
-        let flags = access.server_flags();
-        let mut cluster = Self {
-            name,
-            access,
-            members: Vec::new(),
-            endpoints: Vec::new(),
-        };
-        for member in 0..MEMBERS {
-            let data = dir.join(format!("{name}-{member}"));
-            let log = File::create(data.with_extension("log"))?;
-            let (client, peer) = (url(port + member), peer(member));
-            let command = Command::new(binary)
-                .args(verbs)
-                .args(["--name", &format!("m{member}"), "--data-dir"])
-                .arg(&data)
-                .args(["--listen-client-urls", &client])
-                .args(["--advertise-client-urls", &client])
-                .args(["--listen-peer-urls", &peer])
-                .args(["--initial-advertise-peer-urls", &peer])
-                .args(["--initial-cluster", &all])
-                .args(&flags)
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn();
-            let command = command.map_err(|error| format!("cannot run {binary}: {error}"))?;
-            cluster.members.push(command);
-            cluster.endpoints.push(client);
-        }
-        Ok(cluster)
-    }
-
     /// The endpoint of the leader, once all members serve.
     async fn leader(&self) -> Result<String, Failure> {
         const TRIES: u32 = 100;
@@ -120,47 +54,32 @@ impl Cluster {
         }
         Ok(leader)
     }
-
-    fn pids(&self) -> Vec<String> {
-        let pids = self.members.iter().map(|member| member.id().to_string());
-        pids.collect()
-    }
-}
-
-/// A temporary directory, removed on drop.
-struct Scratch(PathBuf);
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        fs::remove_dir_all(&self.0).ok();
-    }
 }
 
 /// Runs the named workloads, or all, and prints a table of medians, or every round's figures with
 /// `--print rounds`.
 pub async fn run(arguments: &Arguments) -> Result<(), Failure> {
     let option = |name: &str| arguments.options.get(name).map(String::as_str);
-    let conclave = option("conclave").ok_or("--conclave PATH is required")?;
-    let (rival, binary, verbs) = match (option("etcd"), option("against")) {
-        (Some(etcd), None) => ("etcd", etcd, &[][..]),
-        (None, Some(build)) => ("other", build, &["serve"][..]),
-        _ => return Err("exactly one of --etcd PATH and --against PATH is required".into()),
+    let (rival, rival_endpoints) = match (option("etcd"), option("against")) {
+        (Some(_), None) => ("etcd", arguments.list("etcd")),
+        (None, Some(_)) => ("other", arguments.list("against")),
+        _ => return Err("exactly one of --etcd A,B,C and --against A,B,C is required".into()),
     };
     let bench = Bench::new(arguments);
     let rounds = arguments.number("rounds", 3);
-    let scratch = Scratch(std::env::temp_dir().join(format!("versus-{}", std::process::id())));
-    fs::create_dir_all(&scratch.0)?;
-    let access = bench.access.without_user();
     let mut clusters = [
-        Cluster::start(
-            "conclave",
-            conclave,
-            &["serve"],
-            PORT,
-            &scratch.0,
-            access.clone(),
-        )?,
-        Cluster::start(rival, binary, verbs, PORT + 20, &scratch.0, access)?,
+        Cluster {
+            name: "conclave",
+            access: bench.access.without_user(),
+            endpoints: arguments.list("endpoints"),
+            pids: arguments.list("pids"),
+        },
+        Cluster {
+            name: rival,
+            access: bench.access.without_user(),
+            endpoints: rival_endpoints,
+            pids: arguments.list("peer-pids"),
+        },
     ];
     for cluster in &mut clusters {
         cluster.leader().await?;
@@ -178,7 +97,7 @@ pub async fn run(arguments: &Arguments) -> Result<(), Failure> {
                         "leader" => vec![cluster.leader().await?],
                         _ => cluster.endpoints.clone(),
                     };
-                    runs.push((cluster.name, endpoints, cluster.pids()));
+                    runs.push((cluster.name, endpoints, cluster.pids.clone()));
                 }
                 let come = match rival {
                     "etcd" => in_turn(&bench, name, runs).await?,
@@ -283,7 +202,7 @@ fn print(
     }
 }
 
-/// Prints lines of the form `SYSTEM CASE VALUE`, in the order of the rounds, for .ci/bench-etcd.
+/// Prints lines of the form `SYSTEM CASE VALUE`, in the order of the rounds.
 fn print_rounds(names: &[String], measured: &BTreeMap<(usize, &str, &str), Vec<Measured>>) {
     for ((place, to, system), rounds) in measured {
         let case = format!("{system} {}-at-{to}", names[*place]);

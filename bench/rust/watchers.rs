@@ -7,9 +7,8 @@ use std::{
 };
 
 use etcd_client::{Client, WatchOptions, WatchStream};
+use etcd_compat::{Access, Arguments, connect};
 use tokio::task::LocalSet;
-
-use crate::{Arguments, access::Access};
 
 type Failure = Box<dyn Error>;
 
@@ -24,7 +23,7 @@ pub async fn run(endpoints: &[String], arguments: &Arguments) -> Result<(), Fail
     let connections = arguments.number("connections", 4);
     let mut clients = Vec::new();
     for _ in 0..connections {
-        clients.push(crate::connect(endpoints, &access).await?);
+        clients.push(connect(endpoints, &access).await?);
     }
     let is_idle = arguments.names.iter().any(|name| name == "idle");
     let many = Many {

@@ -1,4 +1,4 @@
-//! TLS and user credentials for clients and servers.
+//! TLS and user credentials for clients.
 
 use std::{fs, path::PathBuf};
 
@@ -33,13 +33,6 @@ impl Access {
         }
     }
 
-    pub fn scheme(&self) -> &'static str {
-        match self.certs {
-            Some(_) => "https",
-            None => "http",
-        }
-    }
-
     pub fn options(&self) -> Result<ConnectOptions, Error> {
         let mut options = ConnectOptions::new();
         if let Some(certs) = &self.certs {
@@ -60,24 +53,6 @@ impl Access {
 
     pub async fn connect<E: AsRef<str>>(&self, endpoints: &[E]) -> Result<Client, Error> {
         Client::connect(endpoints, Some(self.options()?)).await
-    }
-
-    /// The etcd flags for a server that requires client and peer certificates.
-    pub fn server_flags(&self) -> Vec<String> {
-        let Some(certs) = &self.certs else {
-            return Vec::new();
-        };
-        let flag = |flag: &str, file: &str| format!("--{flag}={}", certs.join(file).display());
-        vec![
-            flag("cert-file", "server.pem"),
-            flag("key-file", "server-key.pem"),
-            flag("trusted-ca-file", "ca.pem"),
-            "--client-cert-auth".to_owned(),
-            flag("peer-cert-file", "peer/member.pem"),
-            flag("peer-key-file", "peer/member-key.pem"),
-            flag("peer-trusted-ca-file", "peer/ca.pem"),
-            "--peer-client-cert-auth".to_owned(),
-        ]
     }
 
     /// Creates the user with the root role, and enables authentication.

@@ -1,6 +1,8 @@
 //! Exercises every call of the `etcd-client` crate, in an order that lets each be checked.
+//!
+//! It works with any etcd v3 API server. `--certs` names a directory that `conclave certs` created.
 
-use std::{error::Error, time::Duration};
+use std::{error::Error, process::ExitCode, time::Duration};
 
 use etcd_client::{
     AlarmAction, AlarmType, Client, CompactionOptions, Compare, CompareOp, DeleteOptions,
@@ -9,11 +11,14 @@ use etcd_client::{
     RoleRevokePermissionOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchFilterType,
     WatchOptions, WatchResponse, WatchStream,
 };
+use etcd_compat::{Access, Arguments, connect};
 use tokio::time::timeout;
 
-use crate::access::Access;
-
 type Checked = Result<(), Box<dyn Error>>;
+
+const USAGE: &str =
+    "calls --endpoints A,B,C [--may-refuse NAME,NAME] [--certs DIR] [--user NAME:PASSWORD]";
+const OPTIONS: [&str; 4] = ["certs", "endpoints", "may-refuse", "user"];
 
 /// Only a hung call takes this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -26,10 +31,28 @@ struct Calls {
     rejected: Vec<(&'static str, String)>,
 }
 
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let arguments = Arguments::read(std::env::args().skip(1), &[], &OPTIONS);
+    let Some(arguments) = arguments.filter(|given| !given.list("endpoints").is_empty()) else {
+        eprintln!("{USAGE}");
+        return ExitCode::from(64);
+    };
+    let endpoints = arguments.list("endpoints");
+    let may_reject = arguments.list("may-refuse");
+    match run(&endpoints, Access::new(&arguments), &may_reject).await {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("calls: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
 /// Makes all calls. The server must reject exactly those in `may_reject`.
-pub async fn run(endpoints: &[String], access: Access, may_reject: &[String]) -> Checked {
+async fn run(endpoints: &[String], access: Access, may_reject: &[String]) -> Checked {
     let mut calls = Calls {
-        client: crate::connect(endpoints, &access).await?,
+        client: connect(endpoints, &access).await?,
         access,
         made: Vec::new(),
         rejected: Vec::new(),
