@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"flag"
 	"fmt"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -48,11 +47,11 @@ type backlog struct {
 // panics on a job that is wrong, lost, repeated or out of order. `dead` verifies the dead jobs that
 // a drain with the same options has left in Conclave.
 //
-//	go-client bench-backlog fill|drain|dead conclave|rabbitmq ADDRESS,... OPTION...
+//	go-bench backlog fill|drain|dead conclave|rabbitmq ADDRESS,... OPTION...
 func benchBacklog(arguments []string) {
 	step, system, addresses := arguments[0], arguments[1], strings.Split(arguments[2], ",")
 	var jobs backlog
-	options := flag.NewFlagSet("bench-backlog", flag.ExitOnError)
+	options := flag.NewFlagSet("backlog", flag.ExitOnError)
 	options.IntVar(&jobs.from, "from", 0, "the index of the first job")
 	options.IntVar(&jobs.to, "to", 0, "the index after the last job")
 	options.IntVar(&jobs.deadEvery, "dead-every", 0, "make one job in so many dead")
@@ -73,12 +72,11 @@ func benchBacklog(arguments []string) {
 		jobs.drain(queue, *workers)
 	case "dead":
 		jobs.verifyDead(queue.(conclaveBacklog).deadBodies())
-		os.Exit(0)
+		return
 	default:
 		panic("no step " + step)
 	}
 	fmt.Printf("%s-jobs-s %.0f\n", step, float64(jobs.to-jobs.from)/time.Since(began).Seconds())
-	os.Exit(0)
 }
 
 func (b *backlog) watch() {

@@ -158,7 +158,7 @@ func connectJetStream(address string) jetstream.JetStream {
 func eventually(attempt func() error) {
 	began := time.Now()
 	for err := attempt(); err != nil; err = attempt() {
-		if time.Since(began) > stepTimeout {
+		if time.Since(began) > putTimeout {
 			panic(err)
 		}
 		time.Sleep(200 * time.Millisecond)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"os"
 	"os/signal"
 	"slices"
 	"strconv"
@@ -17,6 +16,9 @@ import (
 	"go.uber.org/zap"
 )
 
+// A put of benchLatency that takes this long counts as failed.
+const putTimeout = 25 * time.Second
+
 func dial(addresses string) *clientv3.Client {
 	client, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(addresses, ","), Logger: zap.NewNop()})
 	must(err)
@@ -25,7 +27,7 @@ func dial(addresses string) *clientv3.Client {
 
 // benchFill writes keys with 1,000 random bytes each, in random order.
 //
-//	go-client bench-fill ADDRESS[,ADDRESS] KEYS
+//	go-bench fill ADDRESS[,ADDRESS] KEYS
 func benchFill(arguments []string) {
 	fill(arguments, func(int) clientv3.Op {
 		value := make([]byte, 1000)
@@ -34,7 +36,7 @@ func benchFill(arguments []string) {
 	})
 }
 
-// fill commits put(0) to put(KEYS-1) in concurrent transactions, and exits. Its arguments are the
+// fill commits put(0) to put(KEYS-1) in concurrent transactions. Its arguments are the
 // addresses and KEYS.
 func fill(arguments []string, put func(int) clientv3.Op) {
 	const writers, batch = 8, 125
@@ -55,13 +57,12 @@ func fill(arguments []string, put func(int) clientv3.Op) {
 		})
 	}
 	running.Wait()
-	os.Exit(0)
 }
 
 // benchLatency has eight clients put keys until SIGTERM, each pausing 5 ms between puts. It prints
 // the p99 and the maximum latency in microseconds, and the number of failed puts.
 //
-//	go-client bench-latency ADDRESS[,ADDRESS]
+//	go-bench latency ADDRESS[,ADDRESS]
 func benchLatency(arguments []string) {
 	stop, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	client := dial(arguments[0])
@@ -74,7 +75,7 @@ func benchLatency(arguments []string) {
 	for at := range 8 {
 		running.Go(func() {
 			for ; stop.Err() == nil; time.Sleep(5 * time.Millisecond) {
-				ctx, cancel := context.WithTimeout(context.Background(), stepTimeout)
+				ctx, cancel := context.WithTimeout(context.Background(), putTimeout)
 				began := time.Now()
 				_, err := client.Put(ctx, "latency/"+strconv.Itoa(at), "value")
 				cancel()
@@ -90,5 +91,4 @@ func benchLatency(arguments []string) {
 	running.Wait()
 	slices.Sort(latencies)
 	fmt.Println(latencies[len(latencies)*99/100], latencies[len(latencies)-1], failures)
-	os.Exit(0)
 }

@@ -1,5 +1,3 @@
-// Bench prints the lock and unlock pairs per second of Conclave's client or of etcd's
-// concurrency.Mutex. .ci/bench-clients starts the servers and compares the two.
 package main
 
 import (
@@ -27,16 +25,21 @@ type pair func() error
 // An opener returns the pair for a lock, in a session of its own.
 type opener func(name string) pair
 
-func main() {
-	system := flag.String("system", "", "conclave or etcd")
-	endpoints := flag.String("endpoints", "", "all members, as HOST:PORT,...")
-	goroutines := flag.Int("goroutines", 64, "the number of contenders")
-	locks := flag.Int("locks", 64, "the number of locks that they are spread over")
-	duration := flag.Duration("duration", 3*time.Second, "the measured time")
-	flag.Parse()
+// benchLocks prints the lock and unlock pairs per second of Conclave's client or of etcd's
+// concurrency.Mutex.
+//
+//	go-bench locks -system conclave|etcd -endpoints ADDRESS,... OPTION...
+func benchLocks(arguments []string) {
+	options := flag.NewFlagSet("locks", flag.ExitOnError)
+	system := options.String("system", "", "conclave or etcd")
+	endpoints := options.String("endpoints", "", "all members, as HOST:PORT,...")
+	goroutines := options.Int("goroutines", 64, "the number of contenders")
+	locks := options.Int("locks", 64, "the number of locks that they are spread over")
+	duration := options.Duration("duration", 3*time.Second, "the measured time")
+	must(options.Parse(arguments))
 	connect := map[string]func(context.Context, []string) opener{"conclave": onConclave, "etcd": onEtcd}[*system]
 	if connect == nil || *endpoints == "" || *goroutines < 1 || *locks < 1 {
-		flag.Usage()
+		options.Usage()
 		log.Fatal("-system and -endpoints are required, and numbers must be positive")
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), *duration+time.Minute)
@@ -57,7 +60,7 @@ func measure(pairs []pair, duration time.Duration) float64 {
 	for _, run := range pairs {
 		go func() {
 			for !stop.Load() {
-				check(run())
+				must(run())
 				count.Add(1)
 			}
 			ended <- struct{}{}
@@ -76,10 +79,10 @@ func measure(pairs []pair, duration time.Duration) float64 {
 
 func onConclave(ctx context.Context, endpoints []string) opener {
 	client, err := conclave.Connect(conclave.Config{Endpoints: endpoints})
-	check(err)
+	must(err)
 	return func(name string) pair {
 		session, err := client.NewSession(ctx, conclave.SessionOptions{})
-		check(err)
+		must(err)
 		return func() error {
 			lock, err := session.Lock(ctx, name)
 			if err != nil {
@@ -92,16 +95,16 @@ func onConclave(ctx context.Context, endpoints []string) opener {
 
 func onEtcd(ctx context.Context, endpoints []string) opener {
 	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Context: ctx})
-	check(err)
+	must(err)
 	// By default the client spreads calls over all members, which forward them to the leader.
 	leader, err := etcdLeader(ctx, client)
-	check(err)
-	check(client.Close())
+	must(err)
+	must(client.Close())
 	client, err = clientv3.New(clientv3.Config{Endpoints: []string{leader}, Context: ctx})
-	check(err)
+	must(err)
 	return func(name string) pair {
 		session, err := concurrency.NewSession(client)
-		check(err)
+		must(err)
 		mutex := concurrency.NewMutex(session, name)
 		return func() error {
 			if err := mutex.Lock(ctx); err != nil {
@@ -123,10 +126,4 @@ func etcdLeader(ctx context.Context, client *clientv3.Client) (string, error) {
 		}
 	}
 	return "", errors.New("none of the endpoints is the leader")
-}
-
-func check(err error) {
-	if err != nil {
-		log.Fatal(err)
-	}
 }

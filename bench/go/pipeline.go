@@ -22,7 +22,7 @@ type pipeline interface {
 // benchPipeline prints how many jobs per second separate workers complete, while each producer puts
 // one job per call.
 //
-//	go-client bench-queue jetstream-workers|rabbitmq-workers ADDRESS,... PRODUCERS SECONDS WORKERS
+//	go-bench queue jetstream-workers|rabbitmq-workers ADDRESS,... PRODUCERS SECONDS WORKERS
 func benchPipeline(system string, addresses, arguments []string) {
 	workers, err := strconv.Atoi(arguments[2])
 	must(err)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -23,18 +22,18 @@ const clientsPerConnection = 8
 // benchQueue prints the throughput, in jobs per second, of etcd's queue recipe, beanstalkd or NATS
 // JetStream. Each client enqueues, claims and acknowledges a job in a loop; see also benchPipeline.
 //
-//	go-client bench-queue etcd|beanstalkd ADDRESS[,ADDRESS] CLIENTS SECONDS
-//	go-client bench-queue jetstream ADDRESS,ADDRESS,ADDRESS CLIENTS SECONDS [-connections N] [-next] [-spread]
+//	go-bench queue etcd|beanstalkd ADDRESS[,ADDRESS] CLIENTS SECONDS
+//	go-bench queue jetstream ADDRESS,ADDRESS,ADDRESS CLIENTS SECONDS [-connections N] [-next] [-spread]
 func benchQueue(arguments []string) {
 	system, addresses := arguments[0], strings.Split(arguments[1], ",")
 	if system == "jetstream-workers" || system == "rabbitmq-workers" {
 		benchPipeline(system, addresses, arguments[2:])
-		os.Exit(0)
+		return
 	}
 	if system == "jetstream" {
 		jobs := benchJetStream(addresses, arguments[2], arguments[3], arguments[4:])
 		fmt.Printf("%s: %.0f jobs a second\n", system, jobs)
-		os.Exit(0)
+		return
 	}
 	var queue *recipe.Queue
 	jobs := rate(arguments[2], arguments[3], func(at int) func() bool {
@@ -55,12 +54,11 @@ func benchQueue(arguments []string) {
 		}
 	})
 	fmt.Printf("%s: %.0f jobs a second\n", system, jobs)
-	os.Exit(0)
 }
 
 // benchShared prints how many read locks per second the clients acquire and release on one RWMutex.
 //
-//	go-client bench-shared ADDRESS[,ADDRESS] CLIENTS SECONDS
+//	go-bench shared ADDRESS[,ADDRESS] CLIENTS SECONDS
 func benchShared(arguments []string) {
 	var client *clientv3.Client
 	pairs := rate(arguments[1], arguments[2], func(at int) func() bool {
@@ -79,7 +77,6 @@ func benchShared(arguments []string) {
 		}
 	})
 	fmt.Printf("%.0f read locks per second\n", pairs)
-	os.Exit(0)
 }
 
 // rate runs the function that prepare returns for each client in a loop, and returns the number

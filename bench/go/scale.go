@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,7 +15,7 @@ const listedPrefix = "listed/"
 
 // benchKeys writes consecutive keys with 100 bytes each, in one directory.
 //
-//	go-client bench-keys ADDRESS[,ADDRESS] KEYS
+//	go-bench keys ADDRESS[,ADDRESS] KEYS
 func benchKeys(arguments []string) {
 	fill(arguments, func(at int) clientv3.Op {
 		return clientv3.OpPut(fmt.Sprintf("%s%08d", listedPrefix, at), strings.Repeat("v", 100))
@@ -27,7 +26,7 @@ func benchKeys(arguments []string) {
 // page, it creates or deletes a key at the end of the list. With `pinned`, it reads all pages at the
 // revision of the first, as Kubernetes does. It panics at a wrong count.
 //
-//	go-client bench-pages ADDRESS[,ADDRESS] pinned|latest LISTS
+//	go-bench pages ADDRESS[,ADDRESS] pinned|latest LISTS
 func benchPages(arguments []string) {
 	client, pages := dial(arguments[0]), 0
 	lists, err := strconv.Atoi(arguments[2])
@@ -36,7 +35,6 @@ func benchPages(arguments []string) {
 		pages += list(client, arguments[1] == "pinned")
 	}
 	fmt.Println(pages)
-	os.Exit(0)
 }
 
 func list(client *clientv3.Client, isPinned bool) (pages int) {
@@ -73,7 +71,7 @@ func list(client *clientv3.Client, isPinned bool) (pages int) {
 // over all members, with one connection to each. It pauses 10 ms between puts, and prints the median
 // latency in microseconds.
 //
-//	go-client bench-watchers LEADER ADDRESS,ADDRESS,ADDRESS SECONDS
+//	go-bench watchers LEADER ADDRESS,ADDRESS,ADDRESS SECONDS
 func benchWatchers(arguments []string) {
 	const watchers, key = 64, "watched"
 	ctx, leader := context.Background(), dial(arguments[0])
@@ -103,5 +101,4 @@ func benchWatchers(arguments []string) {
 	}
 	slices.Sort(latencies)
 	fmt.Println(latencies[len(latencies)/2])
-	os.Exit(0)
 }

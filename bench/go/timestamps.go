@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 
@@ -15,7 +14,7 @@ const key = "timestamp"
 // benchTimestamps prints how many unique numbers per second etcd clients get from one key, either
 // by incrementing it with compare-and-swap, or by writing it and using the revision.
 //
-//	go-client bench-timestamps swap|put ADDRESS[,ADDRESS] CLIENTS SECONDS
+//	go-bench timestamps swap|put ADDRESS[,ADDRESS] CLIENTS SECONDS
 func benchTimestamps(arguments []string) {
 	how, addresses := arguments[0], strings.Split(arguments[1], ",")
 	var client *clientv3.Client
@@ -37,7 +36,6 @@ func benchTimestamps(arguments []string) {
 		return func() bool { return raise(own, &value, &revision) }
 	})
 	fmt.Printf("etcd, %s: %.0f timestamps a second\n", how, timestamps)
-	os.Exit(0)
 }
 
 // raise attempts one increment of the last value seen. On a conflict, the same request returns

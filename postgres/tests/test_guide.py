@@ -97,7 +97,7 @@ def test_the_first_job(postgres: Postgres, cluster: Cluster, tmp_path: Path) -> 
 
 def test_go(shop: Database, tmp_path: Path) -> None:
     (tmp_path / "main.go").write_text(GO.replace("EXAMPLE", example("func signUp")))
-    run("go", "run", tmp_path / "main.go", shop.url("owner"), cwd=ROOT / "postgres/bench")
+    run("go", "run", tmp_path / "main.go", shop.url("owner"), cwd=ROOT / "bench/go")
 
 
 def test_spring(shop: Database, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-// Command postgres-bench takes one measurement for compare.py, and prints it.
+// Command postgres-bench takes one measurement for bench/python/river.py, and prints it.
 //
 //	postgres-bench conclave|river URL fill JOBS | drain JOBS | commits SECONDS | latency RATE
 package main
@@ -31,7 +31,7 @@ type bench struct {
 
 func main() {
 	if len(os.Args) != 5 {
-		log.Fatal("run .ci/postgres bench")
+		log.Fatal("use bench/run postgres")
 	}
 	connect := func() *pgxpool.Pool {
 		return must(pgxpool.New(ctx, os.Args[2]+"&pool_max_conns="+strconv.Itoa(writers)))

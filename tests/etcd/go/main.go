@@ -29,21 +29,9 @@ type run struct {
 }
 
 func main() {
-	// Each of these exits by itself.
-	commands := map[string]func([]string){
-		"bench-queue":      benchQueue,
-		"bench-backlog":    benchBacklog,
-		"bench-fill":       benchFill,
-		"bench-keys":       benchKeys,
-		"bench-pages":      benchPages,
-		"bench-watchers":   benchWatchers,
-		"bench-latency":    benchLatency,
-		"bench-shared":     benchShared,
-		"bench-timestamps": benchTimestamps,
-		"namespace":        inNamespace,
-	}
-	if command, ok := commands[os.Args[1]]; ok {
-		command(os.Args[2:])
+	if os.Args[1] == "namespace" {
+		inNamespace(os.Args[2:])
+		return
 	}
 	debug.SetTraceback("all")
 	watchdog := time.AfterFunc(stepTimeout, func() { panic("it hangs") })

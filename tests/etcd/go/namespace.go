@@ -27,7 +27,6 @@ func inNamespace(args []string) {
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		fmt.Println(strings.Join(r.namespaced(lines.Text()), " "))
 	}
-	os.Exit(0)
 }
 
 // namespaced runs a line of the form "VERB,KEY,END,NUMBER".
