@@ -13,8 +13,8 @@ import org.apache.curator.retry.ExponentialBackoffRetry;
 
 /**
  * Prints the lock and unlock pairs per second of Conclave's client and of Curator, as lines of the
- * form {@code SIDE CASE RATE}, for .ci/bench-clients. All rounds share the JVM and the servers, so
- * that one long warm-up serves them all.
+ * form {@code SIDE CASE RATE}, for {@code bench/run clients}. All rounds share the JVM and the
+ * servers, so that one long warm-up serves them all.
  *
  * <p>Arguments: Conclave's HOST:PORT, ZooKeeper's, and the seconds for each measurement.
  */

@@ -4,7 +4,7 @@
   <groupId>conclave</groupId>
   <artifactId>conclave-bench</artifactId>
   <version>0</version>
-  <description>The peers for .ci/bench-clients, which adds the client to the class path</description>
+  <description>The peers for `bench/run clients`, which adds the client to the class path</description>
 
   <dependencies>
     <dependency>

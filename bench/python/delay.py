@@ -1,4 +1,4 @@
-"""A TCP proxy on loopback that adds a constant delay, for .ci/bench-network.
+"""A TCP proxy on loopback that adds a constant delay, for `bench/run network`.
 
 Usage: delay.py ROUND_TRIP_MS LISTEN_PORT:TARGET_PORT...
 

@@ -1,4 +1,4 @@
-"""Times small calls while producers saturate the leader's link, for .ci/bench-isolation.
+"""Times small calls while producers saturate the leader's link, for `bench/run isolation`.
 
 Usage: isolation.py conclave|etcd LABEL LEADER FOLLOWER
 

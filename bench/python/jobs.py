@@ -1,4 +1,4 @@
-"""Prints the jobs per second of Conclave or Celery, for .ci/bench-clients.
+"""Prints the jobs per second of Conclave or Celery, for `bench/run clients`.
 
 Producers first fill a queue, which workers then drain. Finally, both run together.
 """

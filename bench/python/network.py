@@ -1,4 +1,4 @@
-"""Measures the latency of single calls, for .ci/bench-network.
+"""Measures the latency of single calls, for `bench/run network`.
 
 Usage: network.py proxy RTT_MS | network.py conclave|etcd RTT_MS ENDPOINTS | network.py report
 

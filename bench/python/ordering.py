@@ -1,4 +1,4 @@
-"""Measures ordered queues at scale, for .ci/bench-queue. Needs the endpoints of a new cluster.
+"""Measures ordered queues at scale, for `bench/run queue`. Needs the endpoints of a new cluster.
 
 It uses plain HTTP, so that each probe stays at its member.
 """

@@ -1,8 +1,12 @@
-"""Compares the relay with River on one PostgreSQL, in turns. `.ci/postgres bench` runs it."""
+"""Compares the relay with River on one PostgreSQL, in turns. `bench/run postgres` runs it.
+
+It imports the helpers in postgres/tests, and runs in the environment of those tests.
+"""
 
 import os
 import re
 import signal
+import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -11,7 +15,26 @@ from statistics import median
 from tempfile import TemporaryDirectory
 
 from manual import install
-from servers import ROOT, TOOLS, Cluster, Postgres, Relay, run
+from servers import ROOT, TOOLS, Postgres, Relay, run
+
+# Each trial needs a new cluster, while PostgreSQL keeps running.
+CLUSTER = """
+source bench/common
+cluster "${SERVER_BINARY:-$conclave}" serve
+echo "$endpoints"
+cat
+"""
+
+
+@contextmanager
+def cluster() -> Iterator[str]:
+    """Yields the endpoints of a new cluster, which stops when its shell's input is closed."""
+    command, pipe = ["bash", "-euc", CLUSTER], subprocess.PIPE
+    with subprocess.Popen(command, cwd=ROOT, stdin=pipe, stdout=pipe, text=True) as shell:
+        endpoints = shell.stdout and shell.stdout.readline().strip()
+        if not endpoints:
+            raise RuntimeError("the cluster did not start")
+        yield endpoints
 
 
 class Trial:
@@ -22,9 +45,7 @@ class Trial:
         stack.callback(self.db.drop)
         self.directory = Path(stack.enter_context(TemporaryDirectory(dir=postgres.directory)))
         if system == "conclave":
-            cluster = Cluster(self.directory, 3)
-            stack.callback(cluster.stop)
-            os.environ["CONCLAVE_ENDPOINTS"] = cluster.endpoints
+            os.environ["CONCLAVE_ENDPOINTS"] = stack.enter_context(cluster())
 
     def drive(self, what: str, size: int) -> str:
         url = self.db.url("owner") + "?sslmode=disable"

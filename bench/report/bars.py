@@ -7,7 +7,7 @@ from .ratio import Ratio
 from .results import InputError
 from .tables import TABLES
 
-# The label, the part of .ci/bench, and the case.
+# The label, the part of `bench/run tables`, and the case.
 BARS = [
     ("Puts, against etcd", "etcd:plaintext", "plaintext-put-at-all"),
     ("Linearizable reads, against etcd", "etcd:plaintext", "plaintext-get-at-all"),

@@ -1,6 +1,6 @@
 """Draws the chart from the tables of the page.
 
-Usage: python3 -m benchmarks.chart PAGE SVG
+Usage: python3 -m bench.report.chart PAGE SVG
 """
 
 import sys

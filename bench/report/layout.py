@@ -13,7 +13,7 @@ Cell = str | Measured
 
 @dataclass(frozen=True)
 class Row:
-    # The part of .ci/bench that measures it.
+    # The part of `bench/run tables` that measures it.
     part: str
     cells: list[Cell]
 

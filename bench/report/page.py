@@ -1,6 +1,6 @@
-"""Replaces the rows of the page that some parts of .ci/bench have measured.
+"""Replaces the rows of the page that some parts of `bench/run tables` have measured.
 
-Usage: python3 -m benchmarks.page PAGE RESULTS...; each file of results is named after its part.
+Usage: python3 -m bench.report.page PAGE RESULTS...; each file of results is named after its part.
 """
 
 import re
@@ -12,7 +12,7 @@ from .layout import Table
 from .results import InputError, Results, read_text
 from .tables import TABLES
 
-BEGIN = "<!-- table {}, written by .ci/bench -->\n"
+BEGIN = "<!-- table {}, written by bench/run tables -->\n"
 END = "<!-- end of table {} -->"
 
 

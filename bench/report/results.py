@@ -1,4 +1,4 @@
-"""Reads what a part of .ci/bench has measured.
+"""Reads what a part of `bench/run tables` has measured.
 
 Each line is `SYSTEM CASE VALUE`, where the system is `conclave` or `peer`. A case has one line for
 each system and round, in the order of the rounds. A line `# SETUP` names the build and the machine.

@@ -1,6 +1,6 @@
 """Prints the medians of every case in a file of results, and their ratio with its spread.
 
-Usage: python3 -m benchmarks.summary RESULTS
+Usage: python3 -m bench.report.summary RESULTS
 """
 
 import sys

@@ -13,7 +13,7 @@ from .results import InputError, Results, System
 from .summary import summary
 from .tables import CLIENTS, ISOLATION, QUEUES, TABLES, disruptions
 
-PAGE = (Path(__file__).parents[1] / "reference/benchmarks.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/reference/benchmarks.md").read_text(encoding="utf-8")
 WORKERS = """\
 # build B
 conclave jetstream-no-sync 25549

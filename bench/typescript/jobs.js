@@ -1,4 +1,4 @@
-// Prints the jobs per second, end to end, of Conclave or BullMQ, for .ci/bench-clients.
+// Prints the jobs per second, end to end, of Conclave or BullMQ, for `bench/run clients`.
 // Usage: node jobs.js conclave|bullmq HOST:PORT SECONDS
 // This process is the worker, and a child process has the producers.
 
@@ -8,7 +8,7 @@ import { once } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { Queue, Worker } from "bullmq";
-import { connect } from "../dist/index.js";
+import { connect } from "../../clients/typescript/dist/index.js";
 
 const QUEUE = "bench";
 const PRODUCERS = 64;

@@ -1,5 +1,5 @@
 // Measures how fast pages open with a small and a large state, and how much an open console slows
-// `conclave bench lock`. Run it with an optimized CONCLAVE_BINARY.
+// `conclave bench lock`. `bench/run console` passes it the endpoints of two empty clusters.
 
 import { execFile } from "node:child_process";
 import { promisify } from "node:util";
@@ -67,7 +67,7 @@ async function lockRate(cluster) {
   return JSON.parse(stdout.trim().split("\n").at(-1)).ops_s;
 }
 
-const [small, large] = [await Cluster.start(3), await Cluster.start(3)];
+const [small, large] = process.argv.slice(2).map(Cluster.at);
 const browser = await chromium.launch(config.use.launchOptions);
 try {
   await fill(small, 1000, 1000);
@@ -93,5 +93,5 @@ try {
     );
   }
 } finally {
-  await Promise.all([browser.close(), small.stop(), large.stop()]);
+  await browser.close();
 }

@@ -29,7 +29,6 @@ export async function freePort() {
 }
 
 export class Cluster {
-  directory = mkdtempSync(join(tmpdir(), "conclave-console-"));
   members = [];
   /** For this object's own calls. */
   token = "";
@@ -37,6 +36,7 @@ export class Cluster {
 
   static async start(size = 1, flags = []) {
     const cluster = new Cluster();
+    cluster.directory = mkdtempSync(join(tmpdir(), "conclave-console-"));
     cluster.flags = flags;
     for (let n = 0; n < size; n++) {
       const [url, peer] = [await freePort(), await freePort()].map((port) => `http://127.0.0.1:${port}`);
@@ -44,6 +44,13 @@ export class Cluster {
     }
     for (let n = 0; n < size; n++) cluster.spawn(n);
     await cluster.ready();
+    return cluster;
+  }
+
+  /** For calls to members that are already running at `HOST:PORT,...`. */
+  static at(endpoints) {
+    const cluster = new Cluster();
+    cluster.members = endpoints.split(",").map((endpoint) => ({ url: `http://${endpoint}` }));
     return cluster;
   }
 
