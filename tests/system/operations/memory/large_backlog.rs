@@ -2,7 +2,7 @@
 //!
 //! The test fails if a job is wrong, lost or out of order, a member dies or exceeds its memory, too
 //! much is written or fetched, or the space does not return. Rates and times are only recorded, for
-//! `.ci/bench-backlog`.
+//! `bench/run backlog`.
 
 use std::{
     env,
@@ -20,7 +20,7 @@ use super::{MIB, check_peak, server, start, until};
 use crate::support::members::make_leader;
 
 /// Enqueues and drains the jobs, and checks their order and every byte.
-const DRIVER: &str = "go-client";
+const DRIVER: &str = "go-bench";
 const JOB_BYTES: u64 = 50_000;
 const DEAD_EVERY: u64 = 1_000;
 const CAP: u64 = 1_024 * MIB;
@@ -109,13 +109,13 @@ impl Backlog {
     /// The driver's command line for a step through this member.
     fn step(&self, node: usize, step: &str, options: &str) -> Vec<String> {
         let endpoint = &self.cluster.endpoints()[node];
-        let line = format!("{DRIVER} bench-backlog {step} conclave {endpoint} {options}");
+        let line = format!("{DRIVER} backlog {step} conclave {endpoint} {options}");
         line.split(' ').map(str::to_owned).collect()
     }
 
     /// Runs a program while other clients time small calls, and records the figures of both.
     async fn timed(&self, label: &str, leader: usize, line: Vec<String>) {
-        let script = in_repository("clients/python/bench/beside.py");
+        let script = in_repository("bench/python/beside.py");
         let endpoints = self.cluster.endpoints();
         let (leader, follower) = (&endpoints[leader], &endpoints[(leader + 1) % 3]);
         let beside = [
