@@ -39,10 +39,10 @@ mod jobs {
     mod claims;
     mod command;
     mod merging;
-    mod operations;
     mod ordering;
     mod ordering_recovery;
     mod policies;
+    mod search_and_delete;
     mod tasks;
     mod trace_context;
     mod work_command;
@@ -124,9 +124,11 @@ mod security {
 
 /// Starting, observing and loading a server.
 mod operations {
+    mod bench_command;
     mod dev_command;
     mod error_messages;
     mod finding_causes;
+    mod help;
     mod history;
     mod history_events;
     mod history_gaps;
@@ -137,12 +139,14 @@ mod operations {
     mod memory;
     mod monitoring;
     mod overload;
+    mod quota;
     mod serve_command;
     mod systemd;
     mod tables;
 }
 
-/// The data and the servers of releases.
+/// The data and the servers of releases. Tests of how one feature behaves during an upgrade are in
+/// its own area, such as `jobs::backlog::upgrade`.
 mod upgrades {
     mod hold;
     mod mixed_clusters;
