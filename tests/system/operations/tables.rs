@@ -1,7 +1,7 @@
 //! Compares the tables of `status`, `queue list` and `locks` with the files in `tables/`.
 //!
 //! Scripts read these tables by the position of a column, so a new or moved column breaks them. After
-//! a deliberate change, run the tests with `CONCLAVE_GENERATE=1`, and review the difference.
+//! a deliberate change, run the tests with `UPDATE_TABLES=1`, and review the difference.
 
 use std::{env, fs};
 
@@ -46,7 +46,7 @@ fn mask(table: &str, varying: &[&str]) -> String {
 async fn assert_table(cluster: &Cluster, line: &str, varying: &[&str], file: &str) {
     let table = mask(&ok(cluster, line).await, varying);
     let path = in_repository("tests/system/operations/tables").join(file);
-    if env::var_os("CONCLAVE_GENERATE").is_some() {
+    if env::var_os("UPDATE_TABLES").is_some() {
         fs::write(&path, &table).unwrap();
     }
     let expected = fs::read_to_string(&path).unwrap();
