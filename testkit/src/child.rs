@@ -81,6 +81,13 @@ impl Child {
     }
 }
 
+/// For a process whose pipes the test has taken.
+impl From<process::Child> for Child {
+    fn from(child: process::Child) -> Self {
+        Self(child)
+    }
+}
+
 impl Drop for Child {
     fn drop(&mut self) {
         self.0.kill().ok();

@@ -24,7 +24,7 @@ pub use etcd::Etcd;
 pub use proxy::{Link, Proxy};
 pub use server::{ServerFlags, http_get, ready};
 use tempfile::TempDir;
-pub use wait::{TIMEOUT, eventually, soon, within};
+pub use wait::{TIMEOUT, becomes_true, eventually, soon, within};
 
 /// The election timeout of servers in tests, so that a busy machine changes no leader and times out
 /// no request. A leader that exits or is killed is still replaced at once; one that hangs is not.

@@ -26,11 +26,6 @@ mod network;
 mod process;
 mod server;
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
-
 pub use api::{Api, Member};
 pub use disks::Disks;
 pub use hosts::{Hosts, OWN_LOOPBACK};
@@ -38,16 +33,4 @@ pub use machine::Machine;
 pub use network::Network;
 pub use server::{Server, list_of, publish};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Polls a condition, and returns whether it became true before the timeout.
-pub fn becomes_true(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
-    let until = Instant::now() + timeout;
-    while !condition() {
-        if Instant::now() > until {
-            return false;
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
-    true
-}
+pub use crate::becomes_true;

@@ -1,21 +1,20 @@
 //! Starts a client's driver, and sends it commands.
 
 use std::{
-    cell::RefCell,
     collections::HashMap,
     env,
     ffi::OsString,
     io::{BufRead as _, BufReader, Write as _},
     path::PathBuf,
-    process::{Child, Stdio},
+    process::{ChildStdin, Stdio},
     sync::{Arc, Mutex},
     thread,
     time::Duration,
 };
 
 use conclave_harness::conclave_at;
-use conclave_testkit::{TIMEOUT, eventually, in_repository, require};
-use rustix::process::{Pid, Signal, kill_process};
+use conclave_testkit::{Child, TIMEOUT, in_repository, require};
+use rustix::process::Signal;
 use tokio::{sync::oneshot, time::timeout};
 
 use super::way::Protocol;
@@ -157,7 +156,8 @@ impl Program {
             }
         });
         Driver {
-            child,
+            input: child.stdin.take().unwrap(),
+            child: child.into(),
             pending,
             last_id: 0,
         }
@@ -175,6 +175,7 @@ fn parse(line: &str) -> Option<(u64, Reply)> {
 /// A running driver, which is killed on drop.
 pub struct Driver {
     child: Child,
+    input: ChildStdin,
     pending: Arc<Mutex<HashMap<u64, oneshot::Sender<Reply>>>>,
     last_id: u64,
 }
@@ -197,8 +198,7 @@ impl Driver {
         self.last_id += 1;
         let (id, command, (sender, reply)) = (self.last_id, command.into(), oneshot::channel());
         self.pending.lock().unwrap().insert(id, sender);
-        let input = self.child.stdin.as_mut().unwrap();
-        input
+        self.input
             .write_all(format!("{id} {command}\n").as_bytes())
             .unwrap();
         Call { id, command, reply }
@@ -218,20 +218,12 @@ impl Driver {
     }
 
     pub async fn exited(&mut self) {
-        let child = RefCell::new(&mut self.child);
-        let status = || async { child.borrow_mut().try_wait().unwrap() };
-        eventually("the driver's exit", status).await;
+        let code = self.child.exit_code_within(TIMEOUT).await;
+        code.expect("gave up waiting for the driver's exit");
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
-    }
-}
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
+        self.child.signal(signal).unwrap();
     }
 }
 

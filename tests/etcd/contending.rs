@@ -19,8 +19,8 @@ use tonic::{Response, Status, transport::Channel};
 
 use crate::{
     names::Names,
+    poll_briefly,
     side::{Reply, Side, error_reply, to_reply},
-    soon,
     step::Step,
 };
 
@@ -181,7 +181,7 @@ impl Contending {
         let before = Side::contenders(&self.root, &contest.0).await;
         let running = tokio::spawn(call);
         let own = (contest.1 != 0).then(|| names.contender(&contest.0, contest.1));
-        let key = soon(|| async {
+        let key = poll_briefly(|| async {
             let ended = running.is_finished();
             let now = Side::contenders(&self.root, &contest.0).await;
             let placed = match &own {

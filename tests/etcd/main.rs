@@ -30,7 +30,9 @@ mod watching;
 use std::time::{Duration, Instant};
 
 /// Polls `attempt` every millisecond until it returns a value. Returns `None` on timeout.
-async fn soon<T, F: Future<Output = Option<T>>>(mut attempt: impl FnMut() -> F) -> Option<T> {
+async fn poll_briefly<T, F: Future<Output = Option<T>>>(
+    mut attempt: impl FnMut() -> F,
+) -> Option<T> {
     let until = Instant::now() + conclave_testkit::TIMEOUT / 10;
     loop {
         let found = attempt().await;

@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 
 use crate::{
     names::{Names, Normalize as _},
-    soon,
+    poll_briefly,
     step::terse,
 };
 
@@ -106,7 +106,7 @@ impl Watching {
     async fn round_trip(&self, union: RequestUnion) -> Option<WatchResponse> {
         let before = self.with(|arrived| arrived.controls.len());
         self.send(union).await;
-        soon(|| async {
+        poll_briefly(|| async {
             self.with(|arrived| match arrived.controls.get(before) {
                 None if arrived.ended => Some(None),
                 response => response.cloned().map(Some),
@@ -150,7 +150,7 @@ impl Watching {
 
     /// Waits for the fence event at `revision`, or until a timeout.
     pub async fn fenced(&self, revision: i64) {
-        soon(|| async {
+        poll_briefly(|| async {
             self.with(|arrived| (arrived.ended || arrived.fenced >= revision).then_some(()))
         })
         .await;

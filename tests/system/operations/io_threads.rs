@@ -10,7 +10,7 @@ use std::{
 
 use conclave_client::Put;
 use conclave_harness::{Cluster, Directory};
-use conclave_testkit::{TIMEOUT, eventually, free_ports, http_get, machines::becomes_true};
+use conclave_testkit::{TIMEOUT, becomes_true, eventually, free_ports, http_get};
 use rustix::process::Signal;
 
 use crate::support::disks::Shimmed;

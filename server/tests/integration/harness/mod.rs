@@ -15,7 +15,7 @@ use conclave_proto::v1::{
     queue_client::QueueClient, session_client::SessionClient,
 };
 use conclave_server::{Options, Server, ServerError, Shutdown, Stopper, server::Addresses};
-use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, free_ports, machines::becomes_true};
+use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, becomes_true, free_ports};
 use tonic::{Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
