@@ -16,6 +16,7 @@ use conclave_proto::{
 };
 use conclave_testkit::{eventually, ready};
 use futures_util::future::join_all;
+use rustix::process::Signal;
 
 use super::{
     BODY_BYTES, FLAGS, body, channel, checkpoint, disk_status, drain, log_until,
@@ -348,9 +349,17 @@ async fn a_member_gives_up_its_older_checkpoint_if_the_next_would_not_fit() {
             maintenance.defragment(DefragmentRequest {}).await.unwrap();
         }
     }
-    // Without an entry after the checkpoint, it cannot write another while the disk fills.
-    leave_free(&cluster, 0, 20 * MIB);
-    let is_dropped = async || cluster.log(0).find("too full to keep an older checkpoint");
+    // Without an entry after the checkpoint, it cannot write another while the disk fills. But it may
+    // still be deleting log segments, so the disk is filled again until the member has reacted.
+    let is_dropped = async || {
+        cluster.signal(0, Signal::STOP);
+        let warning = cluster.log(0).find("too full to keep an older checkpoint");
+        if warning.is_none() {
+            leave_free(&cluster, 0, 20 * MIB);
+        }
+        cluster.signal(0, Signal::CONT);
+        warning
+    };
     eventually("a warning", is_dropped).await;
     let checkpoints = small_disk(&cluster, 0).join("checkpoints");
     let has_one = async || (fs::read_dir(&checkpoints).unwrap().count() == 1).then_some(());
