@@ -163,13 +163,22 @@ export class Engine {
   }
 
   close(): Promise<void> {
-    this.#closing ??= this.busy(async () => {
-      this.#closed.abort(new ConclaveError("the client is closed", "CLIENT_CLOSED", true));
-      await this.closeSession();
-      await this.#renewer?.close();
-      this.transport.move(0);
-    }).finally(() => this.#keepAlive.close());
+    if (!this.#closing) {
+      // The promise is stored before closing begins, since a listener of the abort may call this again.
+      let settle: (closed: Promise<void>) => void = () => {};
+      this.#closing = new Promise((resolve) => {
+        settle = resolve;
+      });
+      settle(this.busy(() => this.#close()).finally(() => this.#keepAlive.close()));
+    }
     return this.#closing;
+  }
+
+  async #close(): Promise<void> {
+    this.#closed.abort(new ConclaveError("the client is closed", "CLIENT_CLOSED", true));
+    await this.closeSession();
+    await this.#renewer?.close();
+    this.transport.move(0);
   }
 
   async #giveUp(session: Session): Promise<void> {

@@ -158,3 +158,14 @@ test("a release in a listener joins the release that has called it", limit, asyn
     assert.equal(grant.lost?.reason, "released");
   }
 });
+
+test("a close in a listener joins the close that has called it", limit, async (t) => {
+  const client = cluster.connect(t);
+  const closes: Promise<void>[] = [];
+  await client.election("joined-close").lead(({ signal }) => {
+    signal.addEventListener("abort", () => closes.push(client.close()));
+    closes.push(client.close());
+  });
+  await Promise.all(closes);
+  assert.deepEqual([closes.length, new Set(closes).size], [2, 1]);
+});
