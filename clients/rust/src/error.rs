@@ -1,7 +1,8 @@
 //! The client's error type, and conversions from server and connection errors.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, panic::resume_unwind};
 
+use tokio::task::JoinError;
 use tonic::{Code, Status, metadata::MetadataValue};
 use tonic_types::StatusExt as _;
 
@@ -524,6 +525,19 @@ pub(crate) fn describe(status: &Status) -> String {
 
 fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(std::error::Error::source(status), |cause| cause.source())
+}
+
+/// Why a background task of the client has ended without a result.
+pub(crate) const RUNTIME_STOPPED: &str = "the client's runtime has shut down";
+
+/// The result of a call that a background task made. A shutdown of the runtime cancels such tasks.
+pub(crate) fn joined<T>(ended: Result<Result<T, Error>, JoinError>) -> Result<T, Error> {
+    ended.unwrap_or_else(|error| match error.try_into_panic() {
+        Ok(panic) => resume_unwind(panic),
+        Err(_) => Err(Error::OutcomeUnknown {
+            message: RUNTIME_STOPPED.to_owned(),
+        }),
+    })
 }
 
 /// The error for a response that lacks a required field.

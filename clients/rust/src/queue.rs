@@ -25,7 +25,7 @@ use self::{
     work::Worker,
 };
 use crate::{
-    error::Error,
+    error::{Error, joined},
     session::{
         Core, Session,
         idempotent::{self, execute, execute_now, long_poll, retry, retry_until_response, wait_ms},
@@ -437,10 +437,7 @@ impl Finish {
             note(&finished);
             finished
         });
-        async {
-            sent.await
-                .expect("the task does not panic and is not aborted")
-        }
+        async { joined(sent.await) }
     }
 
     async fn send_with_fallback(mut self, core: &Core) -> Result<v1::FinishJobsResponse, Error> {

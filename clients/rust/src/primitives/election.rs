@@ -18,7 +18,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::{
     clock,
-    error::Error,
+    error::{Error, joined},
     primitives::{
         contention::{CampaignOptions, Claim, Contended, Held, contend},
         lock::LockRequest,
@@ -247,9 +247,7 @@ impl Leadership {
             drop(guard);
             proclaimed
         });
-        proclaimed
-            .await
-            .expect("the task does not panic and is not aborted")
+        joined(proclaimed.await)
     }
 
     /// Notes that the leader's work has failed. When it then resigns, or is dropped, the cluster

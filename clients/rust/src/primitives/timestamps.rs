@@ -14,7 +14,7 @@ use tokio::{sync::oneshot, time};
 
 use crate::{
     client::Client,
-    error::Error,
+    error::{Error, RUNTIME_STOPPED},
     transport::{
         ATTEMPT_TIMEOUT, CALL_TIMEOUT, Transport, impl_with_header, multiplexer::named_calls,
     },
@@ -225,6 +225,6 @@ impl Timestamps {
 
 fn stopped() -> Error {
     Error::Unreachable {
-        message: "the client's runtime has shut down".to_owned(),
+        message: RUNTIME_STOPPED.to_owned(),
     }
 }

@@ -16,7 +16,10 @@ use conclave_proto::v1::{JobClaim, NewJob};
 use tokio::sync::oneshot;
 
 pub(super) use self::{acks::ack, puts::put};
-use crate::{error::Error, queue::PutJob};
+use crate::{
+    error::{Error, RUNTIME_STOPPED},
+    queue::PutJob,
+};
 
 /// The lanes of one session.
 #[derive(Default)]
@@ -67,7 +70,7 @@ impl<I, R> Entry<I, R> {
 
 async fn received<R>(result: oneshot::Receiver<Result<R, Error>>) -> Result<R, Error> {
     result.await.unwrap_or_else(|_| {
-        let message = "the client's runtime has shut down".to_owned();
+        let message = RUNTIME_STOPPED.to_owned();
         Err(Error::OutcomeUnknown { message })
     })
 }
