@@ -12,6 +12,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
+use tracing::Instrument as _;
 
 use super::{
     Slot, Slots,
@@ -146,7 +147,7 @@ impl Member {
     fn start(&mut self, slot: Slot) {
         let turn = Arc::clone(self.turns.entry(slot.index).or_default());
         let call = call::run(Arc::clone(&self.work), slot, turn, self.grace);
-        self.calls.spawn(call);
+        self.calls.spawn(call.in_current_span());
     }
 
     fn resign(&mut self, slot: Slot) {

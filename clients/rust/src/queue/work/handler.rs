@@ -8,6 +8,7 @@ use std::{
 };
 
 use tokio::task::JoinHandle;
+use tracing::{Instrument as _, Span};
 
 use super::Next;
 use crate::queue::{failure, job::Job, trace::Attempt};
@@ -23,12 +24,14 @@ impl Handler {
         E: fmt::Display + 'static,
     {
         let attempt = Attempt::begin(&job);
+        let span = span_of(&job);
         // The handler may panic before it returns its future.
-        let work = catch_unwind(AssertUnwindSafe(|| call(job))).map_err(panicked);
-        Handler(tokio::spawn(attempt.run(async move {
+        let work = span.in_scope(|| catch_unwind(AssertUnwindSafe(|| call(job))).map_err(panicked));
+        let run = attempt.run(async move {
             let next = work?.await.map_err(|error| failure::describe(&error))?;
             Ok(next.into().traced())
-        })))
+        });
+        Handler(tokio::spawn(run.instrument(span)))
     }
 
     /// Drops the handler at its next `await`.
@@ -50,6 +53,18 @@ impl Drop for Handler {
     fn drop(&mut self) {
         self.abort();
     }
+}
+
+/// A span for the handler's log lines, inside the worker's. It has the highest level, so that a
+/// filter for warnings keeps it. If a filter leaves out this crate, the worker's span remains.
+fn span_of(job: &Job) -> Span {
+    let span = tracing::error_span!(
+        "job",
+        queue = job.queue(),
+        number = job.number(),
+        attempt = job.attempt()
+    );
+    span.or_current()
 }
 
 fn panicked(payload: Box<dyn Any + Send>) -> String {

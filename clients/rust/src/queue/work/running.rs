@@ -4,6 +4,7 @@ use std::pin::Pin;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::task::{JoinSet, yield_now};
+use tracing::Instrument as _;
 
 use super::ignore_panic;
 use crate::error::Error;
@@ -30,7 +31,7 @@ impl Running {
         &mut self,
         job: impl Future<Output = Result<Option<Ack>, Error>> + Send + 'static,
     ) {
-        self.jobs.spawn(job);
+        self.jobs.spawn(job.in_current_span());
     }
 
     pub(super) fn is_empty(&self) -> bool {
