@@ -78,7 +78,10 @@ mod services {
 
 /// What the Rust client does for all primitives alike.
 mod rust_client {
+    mod log_spans;
     mod proxy_errors;
+    mod shared_session;
+    mod stopping;
     mod test_helpers;
     mod waits_and_outages;
 }

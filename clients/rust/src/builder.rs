@@ -7,6 +7,7 @@ use conclave_tls::{Connector, Pair, Protocol, Servers, Trust};
 use crate::{
     client::Client,
     error::Error,
+    session::SessionOptions,
     transport::{
         TIMEOUT_MAX, Transport,
         connections::{Security, Timeouts},
@@ -37,6 +38,7 @@ pub struct ClientBuilder {
     trusts_any: bool,
     login: Option<Arc<Login>>,
     timeouts: Timeouts,
+    session_options: SessionOptions,
 }
 
 impl ClientBuilder {
@@ -49,6 +51,7 @@ impl ClientBuilder {
             trusts_any: false,
             login: None,
             timeouts: Timeouts::default(),
+            session_options: SessionOptions::default(),
         }
     }
 
@@ -133,6 +136,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets the options, such as the TTL, of the sessions that [`Client::lock`] and [`Client::queue`]
+    /// use.
+    pub fn session_options(mut self, options: SessionOptions) -> Self {
+        self.session_options = options;
+        self
+    }
+
     /// Creates the client, which connects on the first call. Endpoints without a scheme use TLS if
     /// any TLS option was set.
     ///
@@ -150,13 +160,13 @@ impl ClientBuilder {
             .collect::<Result<_, _>>()?;
         let has_tls = addresses.iter().any(|it| it.starts_with(routes::TLS));
         let timeouts = self.timeouts;
+        let session_options = self.session_options.clone();
         let security = Security {
             login: self.login.clone(),
             tls: has_tls.then(|| self.connector()).transpose()?,
         };
-        Ok(Client::with_transport(Transport::new(
-            addresses, security, timeouts,
-        )?))
+        let transport = Transport::new(addresses, security, timeouts)?;
+        Ok(Client::with_transport(transport, session_options))
     }
 
     fn connector(self) -> Result<Arc<Connector>, Error> {

@@ -21,28 +21,29 @@ use crate::{
         watch::{Watch, WatchStream},
     },
     namespace::Namespace,
-    primitives::{observe::Observer, timestamps::Timestamps},
-    queue::admin::QueueAdmin,
+    primitives::{lock::LockRequest, observe::Observer, timestamps::Timestamps},
+    queue::{Queue, admin::QueueAdmin},
     session::{
         Session, SessionOptions,
         credentials::Credentials,
         events::Events,
         resume::{Resumed, resume},
+        shared::{SessionSource, SharedSession},
     },
     transport::{
         ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, Transport, pages,
     },
 };
 
-/// A client for one cluster. Cheap to clone: clones share their connections.
+/// A client for one cluster. Cheap to clone: clones share their connections, and the session of
+/// [`Client::lock`] and [`Client::queue`].
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), conclave_client::Error> {
-/// use conclave_client::{Client, SessionOptions};
+/// use conclave_client::Client;
 ///
 /// let client = Client::connect(["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"])?;
-/// let session = client.session(SessionOptions::default()).await?;
-/// let guard = session.lock("nightly-report").await?;
+/// let guard = client.lock("nightly-report").await?;
 /// println!("fencing token {}", guard.token());
 /// guard.release().await?;
 /// # Ok(()) }
@@ -53,6 +54,7 @@ pub struct Client {
     pub(crate) events: Arc<Events>,
     pub(crate) timestamps: Arc<Timestamps>,
     pub(crate) namespace: Namespace,
+    pub(crate) shared: Arc<SharedSession>,
 }
 
 /// One server's view of itself and the cluster.
@@ -83,12 +85,13 @@ impl Client {
         ClientBuilder::new(endpoints)
     }
 
-    pub(crate) fn with_transport(transport: Transport) -> Client {
+    pub(crate) fn with_transport(transport: Transport, options: SessionOptions) -> Client {
         Client {
             transport: Arc::new(transport),
             events: Arc::default(),
             timestamps: Arc::default(),
             namespace: Namespace::default(),
+            shared: SharedSession::new(options),
         }
     }
 
@@ -104,6 +107,8 @@ impl Client {
     /// - Job queues have no namespace: their calls fail with [`Error::InvalidArgument`].
     /// - Revisions, compaction, lease and session IDs, timestamps, members, snapshots, users and
     ///   permissions remain cluster-wide.
+    /// - The new client has a shared session of its own, so keep it rather than calling this for
+    ///   each lock.
     ///
     /// A namespace is not access control. To confine a user, grant permissions.
     ///
@@ -120,8 +125,26 @@ impl Client {
     pub fn namespace(&self, prefix: &str) -> Client {
         Client {
             namespace: self.namespace.nested(prefix),
+            shared: SharedSession::new(self.shared.options.clone()),
             ..self.clone()
         }
+    }
+
+    /// Requests the lock with this name (1 to 1,024 bytes), once it is awaited or
+    /// [run](LockRequest::run). Each request is a contender of its own, so tasks wait for each other
+    /// as separate programs do.
+    ///
+    /// It uses the [shared session](Client::shared_session). If that is lost, its guards are lost and
+    /// its waiting requests fail with [`Error::SessionLost`]. Later requests get a new session.
+    pub fn lock(&self, name: impl Into<String>) -> LockRequest {
+        LockRequest::new(SessionSource::Shared(self.clone()), name)
+    }
+
+    /// Returns the job queue with this name (1 to 1,024 bytes). Sends no request. The handle outlasts
+    /// outages, since each call uses the current [shared session](Client::shared_session). Its calls
+    /// fail in a [namespace](Client::namespace).
+    pub fn queue(&self, name: impl Into<String>) -> Queue {
+        Queue::new(SessionSource::Shared(self.clone()), name.into())
     }
 
     /// Opens a session, which renews itself until it is closed or dropped.

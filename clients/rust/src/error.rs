@@ -72,8 +72,12 @@ pub enum Error {
         /// How the place was lost.
         message: String,
     },
-    /// This owner in this session already holds or is waiting for the lock or leadership.
-    #[error("this owner in this session already holds or is waiting for the lock or leadership")]
+    /// This owner in this session already holds or is waiting for the lock or leadership. Tasks that
+    /// should wait for each other need [`Client::lock`](crate::Client::lock), or different owners.
+    #[error(
+        "this owner in this session already holds or is waiting for the lock or leadership; tasks that \
+         should wait for each other need `Client::lock`, or different owners"
+    )]
     AlreadyContending,
     /// The grant with this token is not, or is no longer, held.
     #[error("not held with this token: {message}")]

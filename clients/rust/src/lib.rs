@@ -1,21 +1,48 @@
-//! The Rust client for Conclave: self-renewing sessions, locks and elections with fencing tokens,
-//! counters, job queues, a key-value store, watches that resume after a disconnect, and leases.
+//! The Rust client for Conclave: locks, elections, job queues and timestamps for programs on many
+//! machines. Keep one [`Client`] and clone it. It fails over between the members, and the calls below
+//! work again by themselves after an outage.
 //!
 //! ```no_run
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), conclave_client::Error> {
-//! use conclave_client::{Client, SessionOptions};
+//! use conclave_client::{Client, Job, Session, SessionOptions};
 //!
 //! let client = Client::connect(["127.0.0.1:2379"])?;
-//! let session = client.session(SessionOptions::default()).await?;
-//! let guard = session.lock("deploy").await?;
-//! tokio::select! {
-//!     reason = guard.lost() => eprintln!("stop, the lock is lost: {reason}"),
-//!     () = work(guard.token()) => guard.release().await?,
+//!
+//! // A lock: one holder at a time, among all tasks and machines.
+//! client.lock("deploy").run(async |guard| deploy(guard.token()).await).await?;
+//!
+//! // A job queue: a job whose handler fails is retried.
+//! client.queue("mail").put("to ann").await?;
+//! async fn send(job: Job) -> std::io::Result<()> {
+//!     println!("sending {:?}", job.body());
+//!     Ok(())
 //! }
+//! tokio::spawn(client.queue("mail").worker().run(send));
+//!
+//! // A timestamp: unique, and higher than every earlier one.
+//! println!("{}", client.timestamp().await?);
+//!
+//! // An election: the function runs in one process at a time.
+//! let campaign = |session: &Session| session.campaign("primary");
+//! client.lead(SessionOptions::default(), campaign, |leadership| async move {
+//!     println!("primary in term {}", leadership.term());
+//!     leadership.stepping_down().await;
+//! }).await?;
 //! # Ok(()) }
-//! # async fn work(_token: u64) {}
+//! # async fn deploy(_token: u64) {}
 //! ```
+//!
+//! | to | begin with |
+//! |---|---|
+//! | exclude others, or limit how many run | [`Client::lock`], [`LockRequest`] |
+//! | have one leader, or spread slots over instances | [`Client::lead`], [`Client::slots`], [`Observer`] |
+//! | enqueue and run jobs | [`Client::queue`], [`NewJob`], [`Worker`]; [`QueueAdmin`] for operators; the cargo feature `tasks` for typed jobs |
+//! | order events | [`Client::timestamp`], [`SafePoint`] |
+//! | count, or wait for others | [`Counter`], [`Barrier`], [`Sequence`] |
+//! | keep keys and configuration | [`Client::kv`], [`Client::watch`], [`Cache`], [`config`] |
+//! | end several locks together, or resume them after a restart | [`Client::session`], [`Client::resume`] |
+//! | test your program | [`testing`] |
 //!
 //! Keys, watches and leases use the etcd v3 API: etcd clients see the same keys, and this part of
 //! the client also works with an etcd server.
@@ -39,40 +66,29 @@
 //! # Ok(()) }
 //! ```
 //!
-//! The modules, in reading order:
-//!
-//! - `client`: [`Client`], the calls that need no session; `builder`: [`ClientBuilder`];
-//! - `session`: [`Session`], with its renewals, events and idempotent requests, and [`Resumed`], a
-//!   session resumed after a process restart;
-//! - `primitives`: [`LockGuard`], [`Leadership`], [`Observer`], [`Transfer`], [`Slots`],
-//!   [`Counter`], [`Barrier`], [`Sequence`], timestamps and [`SafePoint`];
-//! - `queue`: [`Queue`], [`Claim`] and [`Worker`], and [`QueueAdmin`] for operators;
-//! - `tasks` (a cargo feature): typed jobs that are routed by name;
-//! - [`testing`]: a local server for your tests, and a way to run a queue's jobs at once;
-//! - `throttle`: warnings that would otherwise repeat;
-//! - `outage`: deadlines, and the worker and leader loop that replace a lost session;
-//! - `kv`: [`Kv`], [`WatchStream`] and [`Lease`];
-//! - [`config`]: history, rollback, import and export of keys;
-//! - `namespace`: the prefix of [`Client::namespace`];
-//! - `cache`: [`Cache`]; `discovery` (a cargo feature): the service registry and its channel;
-//! - `admin`: [`Members`], [`Users`], [`Snapshot`] and [`Readiness`];
-//! - `transport`: connections, authentication, retries and failover; `error`: [`Error`];
-//! - [`session_state`], [`requests`] and [`watch_state`]: state machines without a clock or I/O,
-//!   so that the simulator runs the same code.
-//!
-//! Invariants:
+//! # Guarantees
 //!
 //! - The client abandons a session or lease before the cluster can expire it, and never revives
 //!   one.
 //! - A request with a request ID is retried until its outcome is known or the session has ended.
 //! - A write without a request ID is retried only if the previous attempt definitely had no effect.
-//! - A dropped guard, claim or pending request leaks nothing: the client releases or cancels it in
-//!   the background.
+//! - A dropped guard, claim or pending request is released or cancelled in the background. A program
+//!   that exits first leaves it until the session expires, so prefer [`LockRequest::run`] in `main`.
 //!
 //! A lock alone does not protect data: its holder may be paused, lose the lock, and write again
 //! before it detects the loss. The fencing token does protect data, provided the storage behind the
 //! lock rejects every token lower than the highest it has seen.
 
+// The modules, in reading order:
+//
+// - `client` and `builder`: the calls that need no session, and those on the shared one;
+// - `session`: renewals, events, idempotent requests, and resuming after a restart;
+// - `primitives`, `queue`, `tasks`, `kv`, `cache`, `config`, `discovery` and `admin`: the features;
+// - `outage`: deadlines, and the loops that replace a lost session;
+// - `namespace`, `throttle`, `transport` and `error`: prefixes, warnings that would repeat,
+//   connections with retries and failover, and errors;
+// - `session_state`, `requests` and `watch_state`: state machines without a clock or I/O, so that
+//   the simulator runs the same code.
 mod admin;
 mod builder;
 mod cache;

@@ -1,8 +1,16 @@
 //! Calls for when the cluster may be down: deadlines, and loops that replace a lost session.
 
-use std::{future::IntoFuture, sync::Arc, time::Duration};
+use std::{
+    future::IntoFuture,
+    pin::pin,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use crate::{
     client::Client,
@@ -79,7 +87,7 @@ impl Client {
     /// Creates a [`Worker`] for this queue that outlasts outages. It opens a session with these
     /// options, and a new one whenever that is lost.
     pub fn worker(&self, queue: impl Into<String>, options: SessionOptions) -> Worker {
-        Worker::with_own_sessions(self.clone(), queue.into(), options)
+        Worker::with_own_sessions(self.clone(), self.queue(queue), options)
     }
 
     /// Like [`stand_by`], but outlasts outages. It opens a session with these options, and a new
@@ -116,7 +124,7 @@ impl Client {
 
     /// Like [`Client::lead`], but returns `None` once `stop` resolves. It then drops the function as
     /// at a loss, and closes the session, so that no successor waits for the TTL of a process that
-    /// has exited.
+    /// has exited. [`Client::lead_until_with_timeout`] lets the function finish first.
     pub async fn lead_until<T, F>(
         &self,
         options: SessionOptions,
@@ -127,11 +135,79 @@ impl Client {
     where
         F: Future<Output = T>,
     {
+        let stop = async {
+            stop.await;
+            Duration::ZERO
+        };
+        self.lead_until_with_timeout(options, stop, campaign, active)
+            .await
+    }
+
+    /// Like [`Client::lead_until`], but `stop` returns how long a leader may take to finish its work.
+    /// It is [asked to step down](Leadership::stepping_down), and still leads until its function
+    /// returns or that time has elapsed. As after a transfer, the function's result is discarded.
+    ///
+    /// ```no_run
+    /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+    /// use std::time::Duration;
+    ///
+    /// use conclave_client::{Session, SessionOptions};
+    ///
+    /// let stop = async {
+    ///     tokio::signal::ctrl_c().await.unwrap_or_default();
+    ///     Duration::from_secs(20)
+    /// };
+    /// let campaign = |session: &Session| session.campaign("scheduler");
+    /// client
+    ///     .lead_until_with_timeout(SessionOptions::default(), stop, campaign, |leadership| async move {
+    ///         while !leadership.is_stepping_down() {
+    ///             schedule_one_round(leadership.term()).await;
+    ///         }
+    ///     })
+    ///     .await?;
+    /// # Ok(()) }
+    /// # async fn schedule_one_round(_term: u64) {}
+    /// ```
+    pub async fn lead_until_with_timeout<T, F>(
+        &self,
+        options: SessionOptions,
+        stop: impl Future<Output = Duration>,
+        campaign: impl Fn(&Session) -> Campaign,
+        mut active: impl FnMut(Arc<Leadership>) -> F,
+    ) -> Result<Option<T>, Error>
+    where
+        F: Future<Output = T>,
+    {
+        // The latest leadership. It has a receiver for as long as the function runs.
+        let running = watch::Sender::new(Weak::new());
+        let tracked = |leadership: Arc<Leadership>| {
+            running.send_replace(Arc::downgrade(&leadership));
+            let receiver = running.subscribe();
+            let work = active(leadership);
+            async move {
+                let _running = receiver;
+                work.await
+            }
+        };
         let mut latest = None;
-        tokio::select! {
-            biased;
-            () = stop => {}
-            done = self.lead_in(&mut latest, options, campaign, active) => return done.map(Some),
+        {
+            let mut leading = pin!(self.lead_in(&mut latest, options, campaign, tracked));
+            let limit = tokio::select! {
+                biased;
+                limit = stop => limit,
+                done = &mut leading => return done.map(Some),
+            };
+            if !limit.is_zero() {
+                if let Some(leadership) = running.borrow().upgrade() {
+                    leadership.ask_to_step_down(limit);
+                }
+                tokio::select! {
+                    biased;
+                    () = running.closed() => {}
+                    () = sleep(limit) => tracing::warn!("the stop timeout has elapsed; dropping the leader's work"),
+                    done = leading => return done.map(Some),
+                }
+            }
         }
         if let Some(session) = latest {
             timeout(CLOSE_TIMEOUT, session.close()).await.ok();
@@ -139,7 +215,7 @@ impl Client {
         Ok(None)
     }
 
-    /// The loop of both. It keeps its current session in `latest`.
+    /// The loop of these three. It keeps its current session in `latest`.
     async fn lead_in<T, F>(
         &self,
         latest: &mut Option<Session>,

@@ -1,4 +1,4 @@
-//! Job queues used through a session: enqueuing and claiming jobs.
+//! Enqueuing and claiming jobs, which need a session.
 
 pub(crate) mod admin;
 pub(crate) mod failure;
@@ -9,7 +9,13 @@ pub(crate) mod outcome;
 pub(crate) mod trace;
 pub(crate) mod work;
 
-use std::{collections::HashMap, future::IntoFuture, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    future::IntoFuture,
+    pin::Pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use conclave_proto::v1::{
     self, FinishJobsRequest, Guard, JobClaim, PutJobsRequest, RequestNumber, TakeJobsRequest,
@@ -30,6 +36,7 @@ use crate::{
         Core, Session,
         idempotent::{self, execute, execute_now, long_poll, retry, retry_until_response, wait_ms},
         renewals::Renewable as _,
+        shared::SessionSource,
     },
     transport::{
         Failed, impl_with_header,
@@ -57,15 +64,16 @@ const JOBS_BYTES_MAX: usize = 5 << 18;
 /// The timeout for a call of the maximum size.
 const LONG_CALL: Duration = Duration::from_secs(5);
 
-/// A session's handle to a job queue. Created by [`Session::queue`]. The queue exists as soon as it
-/// has a job.
+/// A handle to a job queue. The queue exists as soon as it has a job. A handle from
+/// [`Client::queue`](crate::Client::queue) outlasts outages, and one from [`Session::queue`] ends with
+/// its session.
 ///
 /// Each call takes effect exactly once, even if responses are lost or servers fail. If a call fails
 /// with [`Error::SessionLost`], it may or may not have taken effect.
 ///
 /// ```no_run
-/// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
-/// let queue = session.queue("thumbnails");
+/// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+/// let queue = client.queue("thumbnails");
 /// queue.put("cat.jpg").await?;
 /// for claim in queue.take().await? {
 ///     println!("{:?}", claim.body());
@@ -75,6 +83,14 @@ const LONG_CALL: Duration = Duration::from_secs(5);
 /// ```
 #[derive(Clone, Debug)]
 pub struct Queue {
+    source: SessionSource,
+    name: String,
+    guard: Option<Guard>,
+}
+
+/// A queue in one session. Claims stay with it.
+#[derive(Clone, Debug)]
+pub(crate) struct BoundQueue {
     pub(crate) session: Session,
     pub(crate) name: String,
     pub(crate) guard: Option<Guard>,
@@ -107,24 +123,38 @@ impl PutJob {
 }
 
 impl Queue {
-    pub(crate) fn new(session: Session, name: String) -> Queue {
+    pub(crate) fn new(source: SessionSource, name: String) -> Queue {
         Queue {
-            session,
+            source,
             name,
             guard: None,
+        }
+    }
+
+    /// Looks up the session for one call.
+    async fn bind(&self) -> Result<BoundQueue, Error> {
+        self.source.namespace().allow_queues()?;
+        Ok(self.bound_to(self.source.session().await?))
+    }
+
+    fn bound_to(&self, session: Session) -> BoundQueue {
+        BoundQueue {
+            session,
+            name: self.name.clone(),
+            guard: self.guard.clone(),
         }
     }
 
     /// Enqueues jobs only while this token holds the named lock or election. Once it is lost, calls
     /// fail with [`Error::NotHolder`] and enqueue nothing.
     pub fn guarded(mut self, name: impl Into<String>, token: u64) -> Queue {
-        self.guard = Some(self.session.core().namespace.guard(name, token));
+        self.guard = Some(self.source.namespace().guard(name, token));
         self
     }
 
     /// Like [`Queue::guarded`], but also accepts a shared holder or a semaphore's.
     pub fn guarded_shared(mut self, name: impl Into<String>, token: u64) -> Queue {
-        self.guard = Some(self.session.core().namespace.shared_guard(name, token));
+        self.guard = Some(self.source.namespace().shared_guard(name, token));
         self
     }
 
@@ -137,9 +167,8 @@ impl Queue {
     /// # Errors
     /// As [`Queue::put_all`].
     pub async fn put(&self, job: impl Into<NewJob>) -> Result<PutJob, Error> {
-        self.session.core().namespace.allow_queues()?;
         let mut jobs = in_queues(std::iter::once(job.into()), &self.name)?;
-        merge::put(self, jobs.remove(0)).await
+        merge::put(&self.bind().await?, jobs.remove(0)).await
     }
 
     /// Atomically enqueues up to 1,000 jobs, 1.25 MiB in total. Returns a result for each job, in
@@ -152,18 +181,8 @@ impl Queue {
         &self,
         jobs: impl IntoIterator<Item = J>,
     ) -> Result<Vec<PutJob>, Error> {
-        let core = self.session.core();
-        core.namespace.allow_queues()?;
         let jobs = in_queues(jobs.into_iter().map(Into::into), &self.name)?;
-        self.send(&jobs).await
-    }
-
-    /// Enqueues jobs that name their queues, in a call of their own.
-    async fn send(&self, jobs: &[v1::NewJob]) -> Result<Vec<PutJob>, Error> {
-        let core = self.session.core();
-        let attempt = |number| attempt_put(core, number, jobs.to_vec(), self.guard.clone());
-        let put = execute(core, attempt).await?;
-        Ok(PutJob::all(put.numbers, &put.known))
+        self.bind().await?.send(&jobs).await
     }
 
     /// Once awaited, claims a job, waiting for one as long as the session lives.
@@ -182,16 +201,28 @@ impl Queue {
         &self,
         claims: impl IntoIterator<Item = Claim>,
     ) -> Result<Vec<u64>, Error> {
-        let acks: Vec<JobClaim> = claims.into_iter().map(Claim::end).collect();
-        let calls = acks.chunks(JOBS_MAX).map(|acks| {
-            let finish = Finish {
-                acks: acks.to_vec(),
-                ..Finish::default()
+        let mut by_session: BTreeMap<i64, (Session, Vec<JobClaim>)> = BTreeMap::new();
+        for claim in claims {
+            let session = match &self.source {
+                SessionSource::Fixed(session) => session,
+                SessionSource::Shared(_) => claim.session(),
             };
-            finish.send(&self.session)
+            let entry = by_session.entry(session.id());
+            let (_, acks) = entry.or_insert_with(|| (session.clone(), Vec::new()));
+            acks.push(claim.end());
+        }
+        let calls = by_session.values().flat_map(|(session, acks)| {
+            acks.chunks(JOBS_MAX).map(|acks| {
+                let finish = Finish {
+                    acks: acks.to_vec(),
+                    ..Finish::default()
+                };
+                finish.send(session)
+            })
         });
+        let calls = Vec::from_iter(calls);
         let mut stale = Vec::new();
-        for call in calls.collect::<Vec<_>>() {
+        for call in calls {
             stale.extend(call.await?.stale.iter().map(|claim| claim.number));
         }
         Ok(stale)
@@ -200,12 +231,41 @@ impl Queue {
     /// Resolves when this session's dropped requests for jobs are cancelled and the jobs they
     /// claimed are released. Times out after five seconds.
     pub async fn withdrawn(&self) {
-        self.session.core().takes_withdrawn().await;
+        if let Some(session) = self.source.current() {
+            session.core().takes_withdrawn().await;
+        }
     }
 
-    /// Creates a [`Worker`], which claims jobs and runs a handler for each.
+    /// Creates a [`Worker`], which claims jobs and runs a handler for each. With a handle from
+    /// the client, it outlasts outages in sessions of its own, which have the shared session's options.
     pub fn worker(&self) -> Worker {
-        Worker::new(self.clone())
+        match &self.source {
+            SessionSource::Fixed(session) => Worker::new(self.bound_to(session.clone())),
+            SessionSource::Shared(client) => {
+                let options = client.shared.options.clone();
+                Worker::with_own_sessions(client.clone(), self.clone(), options)
+            }
+        }
+    }
+}
+
+impl BoundQueue {
+    /// Enqueues jobs that name their queues, in a call of their own.
+    async fn send(&self, jobs: &[v1::NewJob]) -> Result<Vec<PutJob>, Error> {
+        let core = self.session.core();
+        let attempt = |number| attempt_put(core, number, jobs.to_vec(), self.guard.clone());
+        let put = execute(core, attempt).await?;
+        Ok(PutJob::all(put.numbers, &put.known))
+    }
+
+    /// Claims up to `max` jobs, waiting for one as long as the session lives.
+    fn take(&self, max: u32) -> Take {
+        let queue = Queue {
+            source: SessionSource::Fixed(self.session.clone()),
+            name: self.name.clone(),
+            guard: self.guard.clone(),
+        };
+        queue.take().max(max)
     }
 }
 
@@ -279,10 +339,10 @@ impl Take {
     }
 
     async fn run(self) -> Result<Vec<Claim>, Error> {
-        let core = self.queue.session.core();
-        core.namespace.allow_queues()?;
+        let queue = self.queue.bind().await?;
+        let core = queue.session.core();
         let line = || format!("queue {}", self.queue.name);
-        let request = |wait| self.request(wait);
+        let request = |wait| self.request(&queue, wait);
         let started = Instant::now();
         let mut left = self.wait;
         loop {
@@ -299,8 +359,12 @@ impl Take {
     }
 
     /// Fails with [`Error::WaitTimedOut`] if there are no jobs.
-    async fn request(&self, wait: Option<Duration>) -> Result<Vec<Claim>, Error> {
-        let core = self.queue.session.core();
+    async fn request(
+        &self,
+        queue: &BoundQueue,
+        wait: Option<Duration>,
+    ) -> Result<Vec<Claim>, Error> {
+        let core = queue.session.core();
         let mut pending = PendingTake {
             request: core.begin_request()?,
             call: TakeJobsRequest {
@@ -311,7 +375,7 @@ impl Take {
                 timeout_ms: self.timeout.map_or(0, |timeout| ms(timeout).max(1)),
                 ..TakeJobsRequest::default()
             },
-            queue: self.queue.clone(),
+            queue: queue.clone(),
             is_over: false,
         };
         let started = Instant::now();
@@ -326,7 +390,7 @@ impl Take {
         match core.lost_now() {
             Some(reason) => Err(Error::SessionLost(reason)),
             None if taken.jobs.is_empty() => Err(Error::WaitTimedOut),
-            None => Ok(claims(&self.queue, taken)),
+            None => Ok(claims(queue, taken)),
         }
     }
 }
@@ -342,7 +406,7 @@ impl IntoFuture for Take {
 
 /// A pending request for jobs. Dropping it withdraws it in the background.
 struct PendingTake {
-    queue: Queue,
+    queue: BoundQueue,
     request: u64,
     call: TakeJobsRequest,
     is_over: bool,
@@ -409,7 +473,7 @@ async fn withdraw(take: &PendingTake) -> Result<(), Error> {
     }
 }
 
-fn claims(queue: &Queue, taken: v1::TakeJobsResponse) -> Vec<Claim> {
+fn claims(queue: &BoundQueue, taken: v1::TakeJobsResponse) -> Vec<Claim> {
     let jobs = taken.jobs.into_iter();
     jobs.map(|job| Claim::new(queue.clone(), job)).collect()
 }

@@ -12,6 +12,7 @@ pub(crate) mod pins;
 pub(crate) mod renewals;
 pub mod requests;
 pub(crate) mod resume;
+pub(crate) mod shared;
 pub mod state;
 pub(crate) mod window;
 
@@ -39,6 +40,7 @@ use self::{
     pins::Pins,
     renewals::{Renewable, keep_alive},
     requests::Requests,
+    shared::SessionSource,
     window::Window,
 };
 use crate::{
@@ -306,9 +308,11 @@ impl Session {
         self.core().lost().await
     }
 
-    /// Requests the lock with this name (1 to 1,024 bytes), once awaited.
+    /// Requests the lock with this name (1 to 1,024 bytes), once awaited. A session's requests have
+    /// one [owner](LockRequest::owner) by default, so tasks that share it do not wait for each other.
+    /// With [`Client::lock`], they do.
     pub fn lock(&self, name: impl Into<String>) -> LockRequest {
-        LockRequest::new(self.clone(), self.core().namespace.name(name))
+        LockRequest::new(SessionSource::Fixed(self.clone()), name)
     }
 
     /// Campaigns in the election with this name (1 to 1,024 bytes), once awaited.
@@ -328,9 +332,10 @@ impl Session {
     }
 
     /// Returns the job queue with this name (1 to 1,024 bytes). Sends no request. Its calls fail
-    /// in a [namespace](Client::namespace).
+    /// in a [namespace](Client::namespace), and for good once this session is lost. A long-running
+    /// program needs [`Client::queue`] instead.
     pub fn queue(&self, name: impl Into<String>) -> Queue {
-        Queue::new(self.clone(), name.into())
+        Queue::new(SessionSource::Fixed(self.clone()), name.into())
     }
 
     /// Returns the key sequence with this name (1 to 1,024 bytes). Sends no request.

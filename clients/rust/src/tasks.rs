@@ -14,11 +14,10 @@
 //! const SEND: Task<Mail, String> = Task::new("send");
 //!
 //! let router = Router::new().route(SEND, async |mail, _job| Ok(format!("sent to {}", mail.to)));
-//! tokio::spawn(client.worker("mail", Default::default()).run_tasks(router));
+//! tokio::spawn(client.queue("mail").worker().run_tasks(router));
 //!
-//! let session = client.session(Default::default()).await?;
 //! let job = SEND.job(&Mail { to: "ann".into() })?.priority(5);
-//! let put = session.queue("mail").put(job).await?;
+//! let put = client.queue("mail").put(job).await?;
 //! println!("{}", SEND.result(&client, put.number).await?);
 //! # Ok(()) }
 //! ```

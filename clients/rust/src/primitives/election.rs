@@ -215,6 +215,14 @@ impl Leadership {
         Some(Duration::from_micros(deadline.saturating_sub(clock::now())))
     }
 
+    /// Asks this leader to step down within `limit`, without telling the cluster.
+    pub(crate) fn ask_to_step_down(&self, limit: Duration) {
+        let limit = Micros::try_from(limit.as_micros()).unwrap_or(Micros::MAX);
+        let deadline = clock::now().saturating_add(limit);
+        let core = self.session().core();
+        core.with_grants(|grants| grants.step_down(self.term(), deadline));
+    }
+
     fn is_asked(&self) -> bool {
         self.step_down.borrow().is_some()
     }

@@ -1,6 +1,11 @@
 //! Locks: [`LockRequest`], which waits for a lock, and [`LockGuard`], which holds it.
 
-use std::{future::IntoFuture, pin::Pin, time::Duration};
+use std::{
+    future::IntoFuture,
+    pin::Pin,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use conclave_proto::v1::{self, Deadlock, lock_client::LockClient};
@@ -9,7 +14,7 @@ use crate::{
     client::Client,
     error::Error,
     primitives::contention::{Claim, Contended, Held, LockOptions, contend},
-    session::Session,
+    session::{Session, shared::SessionSource},
     session_state::LossReason,
     transport::{CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header},
 };
@@ -20,33 +25,34 @@ impl_with_header! {
 
 const AT_LEAST_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 
-/// A lock request. Await it to acquire the lock. Created by [`Session::lock`].
+/// A lock request. Await it to acquire the lock, or [run](LockRequest::run) a function under it.
+/// Created by [`Client::lock`] or [`Session::lock`].
 ///
 /// Dropping the request cancels it in the background, and releases the lock if it was already
 /// granted.
 ///
 /// ```no_run
-/// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
+/// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
 /// use std::time::Duration;
 ///
 /// // Waits as long as the session lives.
-/// let patient = session.lock("a").await?;
+/// let patient = client.lock("a").await?;
 /// // Waits for five seconds; fails with `Error::WaitTimedOut`.
-/// let brief = session.lock("b").wait(Duration::from_secs(5)).await?;
+/// let brief = client.lock("b").wait(Duration::from_secs(5)).await?;
 /// // Does not wait; fails with `Error::LockHeld`.
-/// let now = session.lock("c").try_now().await?;
+/// let now = client.lock("c").try_now().await?;
 /// // Excludes only exclusive holders.
-/// let reader = session.lock("d").shared().await?;
+/// let reader = client.lock("d").shared().await?;
 /// // Takes one of four permits.
-/// let slot = session.lock("e").limit(4).await?;
+/// let slot = client.lock("e").limit(4).await?;
 /// // Takes both locks or neither.
-/// let both = session.lock("f").with("g").await?;
+/// let both = client.lock("f").with("g").await?;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing unless awaited"]
 pub struct LockRequest {
-    session: Session,
+    source: SessionSource,
     lock: v1::LockSpec,
     others: Vec<v1::LockSpec>,
     owner: String,
@@ -103,16 +109,17 @@ impl<S: Into<String>> From<S> for LockSpec {
 }
 
 /// A held lock. Dropping the guard releases the lock in the background and ignores errors;
-/// [`LockGuard::release`] reports them.
+/// [`LockGuard::release`] reports them. If the program exits before that, as after a `?` in `main`,
+/// the lock stays held until the session expires. [`LockRequest::run`] avoids this.
 #[derive(Debug)]
 #[must_use = "dropping it releases the lock"]
 pub struct LockGuard(pub(crate) Held);
 
 impl LockRequest {
-    pub(crate) fn new(session: Session, name: String) -> LockRequest {
+    pub(crate) fn new(source: SessionSource, name: impl Into<String>) -> LockRequest {
         LockRequest {
-            session,
-            lock: LockSpec::exclusive(name).0,
+            lock: LockSpec::exclusive(source.namespace().name(name)).0,
+            source,
             others: Vec::new(),
             owner: String::new(),
             party: String::new(),
@@ -132,7 +139,8 @@ impl LockRequest {
     }
 
     /// Sets the owner of the request: different owners are mutually exclusive, even within one
-    /// session. At most 256 bytes.
+    /// session. At most 256 bytes. By default, each request from [`Client::lock`] has a new owner, and
+    /// those from [`Session::lock`] all have the empty one.
     pub fn owner(mut self, owner: impl Into<String>) -> LockRequest {
         self.owner = owner.into();
         self
@@ -167,7 +175,7 @@ impl LockRequest {
     /// dropped.
     pub fn with(mut self, lock: impl Into<LockSpec>) -> LockRequest {
         let LockSpec(mut lock) = lock.into();
-        lock.name = self.session.core().namespace.name(lock.name);
+        lock.name = self.source.namespace().name(lock.name);
         self.others.push(lock);
         self
     }
@@ -211,21 +219,59 @@ impl LockRequest {
     /// lock is held, they are granted immediately with the same token; the lock is free once all
     /// their guards are released. At most 64 requests can share a lock. A request fails with
     /// [`Error::AlreadyContending`] while the first is still waiting, or if their modes differ.
+    ///
+    /// **Reentrant requests do not exclude each other**, even if different tasks make them. To let
+    /// tasks wait for each other, use [`Client::lock`] without an owner. The holder can then take its
+    /// lock again with `guard.lock(name).reentrant()`, if the first request was reentrant too.
     pub fn reentrant(mut self) -> LockRequest {
         self.terms.is_reentrant = true;
         self
     }
 
+    /// Acquires the lock, runs `work`, and waits for the release. Returns the result of `work`, which
+    /// may itself be an error. If the lock is lost, `work` is dropped at its next `await`; tasks that
+    /// it has spawned must stop by themselves.
+    ///
+    /// ```no_run
+    /// # async fn example(client: conclave_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// // The first `?` is for the lock, and the second for `deploy`.
+    /// client.lock("deploy").run(async |guard| deploy(guard.token()).await).await??;
+    /// # Ok(()) }
+    /// # async fn deploy(_token: u64) -> std::io::Result<()> { Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of the request, in which case `work` has not run. [`Error::NotHolder`] if the lock was
+    /// lost between its grant and the release, even if `work` has finished.
+    pub async fn run<T>(self, work: impl AsyncFnOnce(&LockGuard) -> T) -> Result<T, Error> {
+        let guard = self.await?;
+        let done = tokio::select! {
+            biased;
+            reason = guard.lost() => Err(reason),
+            done = async { work(&guard).await } => Ok(done),
+        };
+        // Also after a loss, since the other locks of a set stay blocked until then.
+        match (done, guard.release().await) {
+            (Err(reason), _) | (Ok(_), Err(Error::SessionLost(reason))) => Err(Error::NotHolder {
+                message: format!("the lock was lost: {reason}"),
+            }),
+            (Ok(done), released) => released.map(|()| done),
+        }
+    }
+
     async fn acquire(self) -> Result<LockGuard, Error> {
         let LockRequest {
-            session,
+            source,
             lock,
             others,
-            owner,
+            mut owner,
             party,
             wait,
             terms,
         } = self;
+        if owner.is_empty() && matches!(source, SessionSource::Shared(_)) {
+            owner = new_owner();
+        }
         let has_mode = lock.shared || lock.limit.or(lock.permits).is_some();
         let contended = Contended {
             is_shared: has_mode,
@@ -241,9 +287,15 @@ impl LockRequest {
             Claim::Lock(terms)
         };
         let wait = effective_wait(&claim, terms.at_least_ms, wait)?;
-        let held = contend(session, contended, claim, wait).await?;
+        let held = contend(source.session().await?, contended, claim, wait).await?;
         Ok(LockGuard(held))
     }
+}
+
+/// An owner that no other request of this process has.
+fn new_owner() -> String {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    format!("rust-{}", LAST.fetch_add(1, Ordering::Relaxed) + 1)
 }
 
 /// Checks a minimum hold, which makes the request a try.

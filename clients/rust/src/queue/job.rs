@@ -21,10 +21,10 @@ use conclave_proto::v1::{
 use crate::{
     error::Error,
     queue::{
-        Headers, NewJob, PutJob, Queue, add_trace, in_queues, merge, ms, outcome::ClaimEnd,
+        BoundQueue, Headers, NewJob, PutJob, add_trace, in_queues, merge, ms, outcome::ClaimEnd,
         trace::TraceContext,
     },
-    session::{Core, claims::Tracked, renewals::Renewable as _},
+    session::{Core, Session, claims::Tracked, renewals::Renewable as _},
     session_state::LossReason,
 };
 
@@ -85,7 +85,7 @@ pub struct Claim {
 /// that are under way, since they outlive it and may yet be rejected.
 #[derive(Debug)]
 struct Hold {
-    queue: Queue,
+    queue: BoundQueue,
     claim: JobClaim,
     is_over: AtomicBool,
 }
@@ -184,7 +184,7 @@ impl Deref for Claim {
 }
 
 impl Claim {
-    pub(crate) fn new(queue: Queue, taken: v1::TakenJob) -> Claim {
+    pub(crate) fn new(queue: BoundQueue, taken: v1::TakenJob) -> Claim {
         let core = queue.session.core();
         let number = taken.number;
         let token = taken.token;
@@ -389,8 +389,8 @@ impl Claim {
         nack(self.job.claim(), error)
     }
 
-    pub(crate) fn session(&self) -> Arc<Core> {
-        Arc::clone(&self.job.session)
+    pub(crate) fn session(&self) -> &Session {
+        &self.hold.queue.session
     }
 
     /// Hands the claim to the caller to report on, so that dropping `self` reports nothing.

@@ -3,7 +3,7 @@
 mod handler;
 mod running;
 
-use std::{fmt, future, pin::Pin, time::Duration};
+use std::{fmt, future, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -23,7 +23,7 @@ use crate::{
     error::{Error, UPGRADE_UNFINISHED},
     outage::CLOSE_TIMEOUT,
     queue::{
-        NewJob, Queue,
+        BoundQueue, NewJob, Queue,
         job::{Claim, Job},
         outcome::ClaimEnd,
     },
@@ -44,8 +44,9 @@ const TRANSIENT_REASONS: [&str; 4] = [
     UPGRADE_UNFINISHED,
 ];
 
-/// Claims jobs from a queue and runs a handler for each. Created by [`Client::worker`], which
-/// outlasts outages, or by [`Queue::worker`], which ends with its session.
+/// Claims jobs from a queue and runs a handler for each. Created by [`Queue::worker`] or
+/// [`Client::worker`]. It outlasts outages, unless its queue is from
+/// [`Session::queue`](crate::Session::queue).
 ///
 /// A claim lasts as long as the session, unless the job is cancelled or its attempt times out. Then
 /// [`Job::cancelled`] resolves, and the handler is dropped after a [grace period](Worker::grace).
@@ -56,23 +57,39 @@ const TRANSIENT_REASONS: [&str; 4] = [
 /// The cluster limits how many jobs a session gets at once that may have crashed their previous
 /// worker, so they cost the others few attempts. That needs all members to run 0.1.5 or later.
 ///
+/// What a handler logs with `tracing` is inside a span `job`, with the queue, the job's number and
+/// the attempt.
+///
+/// Each job's future runs in a task of its own, so it cannot borrow from the handler. A handler
+/// without state can be an `async fn`, or `async |job| …`. One with state clones it for each job:
+///
 /// ```no_run
-/// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
+/// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
+/// use std::sync::Arc;
+///
 /// use conclave_client::NewJob;
 ///
-/// session
+/// let resizer = Arc::new(Resizer::default());
+/// client
 ///     .queue("resize")
 ///     .worker()
 ///     .concurrency(8)
 ///     .until(async { tokio::signal::ctrl_c().await.unwrap_or_default() })
-///     .run(async |job| {
-///         let small = resize(job.body()).await?;
-/// // One step ends this job and puts the next one.
-///         Ok::<_, std::io::Error>(NewJob::new(small).queue("upload"))
+///     .run(move |job| {
+///         let resizer = Arc::clone(&resizer);
+///         async move {
+///             let small = resizer.resize(job.body()).await?;
+///             // One step ends this job and puts the next one.
+///             Ok::<_, std::io::Error>(NewJob::new(small).queue("upload"))
+///         }
 ///     })
 ///     .await?;
 /// # Ok(()) }
-/// # async fn resize(_image: &[u8]) -> std::io::Result<Vec<u8>> { Ok(Vec::new()) }
+/// # #[derive(Default)]
+/// # struct Resizer;
+/// # impl Resizer {
+/// #     async fn resize(&self, _image: &[u8]) -> std::io::Result<Vec<u8>> { Ok(Vec::new()) }
+/// # }
 /// ```
 #[must_use = "a worker claims no jobs until it is run"]
 pub struct Worker {
@@ -89,9 +106,9 @@ pub struct Worker {
 /// Where a worker claims jobs.
 #[derive(Clone, Debug)]
 enum Source {
-    Queue(Queue),
-    /// The queue with this name, in sessions that the worker opens.
-    OwnSessions(Client, String, SessionOptions),
+    Queue(BoundQueue),
+    /// The queue in sessions that the worker opens.
+    OwnSessions(Client, Queue, SessionOptions),
 }
 
 /// How far a worker is from returning.
@@ -191,13 +208,13 @@ impl From<Vec<NewJob>> for Next {
 }
 
 impl Worker {
-    pub(crate) fn new(queue: Queue) -> Worker {
+    pub(crate) fn new(queue: BoundQueue) -> Worker {
         Worker::of(Source::Queue(queue))
     }
 
     pub(crate) fn with_own_sessions(
         client: Client,
-        queue: String,
+        queue: Queue,
         options: SessionOptions,
     ) -> Worker {
         Worker::of(Source::OwnSessions(client, queue, options))
@@ -261,7 +278,7 @@ impl Worker {
     /// `Box<dyn Error + Send + Sync>`, [`std::io::Error`], or that of `anyhow` or `eyre`.
     ///
     /// # Errors
-    /// [`Error::SessionLost`] for a worker from [`Queue::worker`], and non-retryable errors such as
+    /// [`Error::SessionLost`] for a worker that ends with its session, and non-retryable errors such as
     /// an invalid queue name or a missing permission. For the latter, running jobs finish first.
     pub async fn run<F, W, N, E>(mut self, work: F) -> Result<(), Error>
     where
@@ -271,9 +288,9 @@ impl Worker {
         E: fmt::Display + Send + 'static,
     {
         let mut start = move |job| Handler::start(job, &work);
-        let (client, name, options) = match self.source.clone() {
+        let (client, queue, options) = match self.source.clone() {
             Source::Queue(queue) => return self.serve(&queue, &mut start).await,
-            Source::OwnSessions(client, name, options) => (client, name, options),
+            Source::OwnSessions(client, queue, options) => (client, queue, options),
         };
         loop {
             let session = tokio::select! {
@@ -281,10 +298,13 @@ impl Worker {
                 _ = &mut self.stop => return Ok(()),
                 opened = client.session_when_available(options.clone()) => opened?,
             };
-            match self.serve(&session.queue(&name), &mut start).await {
+            match self
+                .serve(&queue.bound_to(session.clone()), &mut start)
+                .await
+            {
                 Err(Error::SessionLost(_)) if self.is_stopped => return Ok(()),
                 Err(error @ Error::SessionLost(_)) => {
-                    tracing::warn!(%error, queue = name, "continuing in a new session");
+                    tracing::warn!(%error, queue = queue.name, "continuing in a new session");
                 }
                 // Their claims keep the session open, and the last one closes it.
                 served if self.has_left_jobs => return served,
@@ -299,7 +319,7 @@ impl Worker {
     /// Runs jobs in one session.
     async fn serve(
         &mut self,
-        queue: &Queue,
+        queue: &BoundQueue,
         start: &mut impl FnMut(Job) -> Handler,
     ) -> Result<(), Error> {
         let mut running = Running::new(self.jobs);
@@ -338,7 +358,7 @@ impl Worker {
     /// Lets the running jobs finish. `result` is the stop timeout, or the error that ended the takes.
     async fn wind_down(
         &mut self,
-        queue: &Queue,
+        queue: &BoundQueue,
         mut running: Running,
         phase: watch::Sender<Phase>,
         result: Result<Duration, Error>,
@@ -381,20 +401,20 @@ where
 }
 
 /// Waits until all jobs are reported.
-async fn drain(queue: &Queue, running: &mut Running) -> Result<(), Error> {
+async fn drain(queue: &BoundQueue, running: &mut Running) -> Result<(), Error> {
     while let Some(progress) = running.next().await {
         progress?;
     }
     // The process may exit now, which must not cost unstarted jobs an attempt.
-    queue.withdrawn().await;
+    queue.session.core().takes_withdrawn().await;
     Ok(())
 }
 
 /// Claims up to `free` jobs, retrying on transient errors.
-async fn take(queue: Queue, free: usize) -> Result<Vec<Claim>, Error> {
+async fn take(queue: BoundQueue, free: usize) -> Result<Vec<Claim>, Error> {
     let max = u32::try_from(free).unwrap_or(u32::MAX);
     loop {
-        match queue.take().max(max).await {
+        match queue.take(max).await {
             Err(error) if is_transient(&error) => {
                 tracing::warn!(%error, "failed to claim jobs; retrying");
                 sleep(PAUSE).await;
@@ -498,7 +518,7 @@ async fn outlived(
         return Err(Error::SessionLost(reason));
     }
     let job = claim.number();
-    let session = claim.session();
+    let session = Arc::clone(claim.session().core());
     tracing::warn!(job, %end, "stopped the job");
     claim.end();
     tokio::select! {

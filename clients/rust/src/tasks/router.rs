@@ -54,6 +54,16 @@ impl TaskError {
     }
 }
 
+/// It cannot also be an [`Error`](error::Error), since every such type converts into it.
+impl fmt::Display for TaskError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Kind::Failed(error) | Kind::Permanent(error) => f.write_str(error),
+            Kind::Snoozed(delay) => write!(f, "snoozed for {delay:?}"),
+        }
+    }
+}
+
 impl<E: Into<Box<dyn error::Error>>> From<E> for TaskError {
     #[track_caller]
     fn from(error: E) -> TaskError {
@@ -69,7 +79,8 @@ impl Router {
     }
 
     /// Adds a task's handler. What it returns becomes the job's result. One that cannot be encoded
-    /// is dropped with a warning, and the job still completes.
+    /// is dropped with a warning, and the job still completes. A handler with shared state clones
+    /// that for each job, as the example of [`Worker`] does.
     ///
     /// # Panics
     /// If a task with this name has a handler.

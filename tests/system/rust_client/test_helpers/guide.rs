@@ -1,6 +1,6 @@
 use std::{error::Error, time::Duration};
 
-use conclave_client::{Job, NewJob, SessionOptions, testing};
+use conclave_client::{Job, NewJob, testing};
 
 async fn remind(job: Job) -> Result<(), &'static str> {
     match job.attempt() {
@@ -13,9 +13,8 @@ async fn remind(job: Job) -> Result<(), &'static str> {
 async fn a_reminder_is_retried() -> Result<(), Box<dyn Error>> {
     let server = testing::Server::start_program(super::BINARY)?;
     let client = server.client();
-    let session = client.session(SessionOptions::default()).await?;
     let tomorrow = NewJob::new("ann").delay(Duration::from_secs(86_400));
-    session.queue("reminders").put(tomorrow).await?;
+    client.queue("reminders").put(tomorrow).await?;
 
     let drained = testing::drain(&client, "reminders", remind).await?;
     assert_eq!(drained.errors, ["the mail server is down"]);

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use super::{Entry, received};
 use crate::{
     error::Error,
-    queue::{JOBS_MAX, Queue, job::Finish},
+    queue::{BoundQueue, JOBS_MAX, job::Finish},
     session::{Core, renewals::Renewable as _},
 };
 
@@ -16,7 +16,7 @@ type Ack = Entry<JobClaim, bool>;
 /// Acknowledges a job, and returns the response that a call of its own would get. The ack is sent
 /// even if the returned future is dropped.
 pub(crate) fn ack(
-    queue: &Queue,
+    queue: &BoundQueue,
     claim: JobClaim,
 ) -> impl Future<Output = Result<FinishJobsResponse, Error>> + use<> {
     let (caller, result) = oneshot::channel();
@@ -42,7 +42,7 @@ pub(crate) fn ack(
 }
 
 /// Sends rounds until the lane is idle. `queue` keeps the session open meanwhile.
-async fn serve(queue: Queue) {
+async fn serve(queue: BoundQueue) {
     let core = queue.session.core();
     while let Some(round) = core.merger.acks.next_round(&queue.name) {
         let calls = round.chunks(JOBS_MAX).map(|acks| send(core, acks));

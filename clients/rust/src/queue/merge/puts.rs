@@ -16,7 +16,7 @@ use tokio::{sync::oneshot, task::yield_now};
 use super::{Entry, received};
 use crate::{
     error::{Error, Failure, TOO_LARGE, incomplete},
-    queue::{JOBS_MAX, PutJob, Queue, attempt_put},
+    queue::{BoundQueue, JOBS_MAX, PutJob, attempt_put},
     session::{Core, idempotent::execute_now, renewals::Renewable as _},
 };
 
@@ -30,7 +30,7 @@ const FRAMING_BYTES: usize = 3;
 type Put = Entry<NewJob, PutJob>;
 
 /// Enqueues a job that names its queue. Dropping the future drops the job if it is still unsent.
-pub(crate) async fn put(queue: &Queue, job: NewJob) -> Result<PutJob, Error> {
+pub(crate) async fn put(queue: &BoundQueue, job: NewJob) -> Result<PutJob, Error> {
     let core = queue.session.core();
     if queue.guard.is_some() || !may_merge(&job) {
         return alone(queue, &job).await;
@@ -48,7 +48,7 @@ fn may_merge(job: &NewJob) -> bool {
     !is_keyed && !is_ordered && job.encoded_len() <= JOB_BYTES_MAX
 }
 
-async fn alone(queue: &Queue, job: &NewJob) -> Result<PutJob, Error> {
+async fn alone(queue: &BoundQueue, job: &NewJob) -> Result<PutJob, Error> {
     let put = queue.send(slice::from_ref(job)).await?;
     put.first().copied().ok_or_else(|| incomplete("numbers"))
 }

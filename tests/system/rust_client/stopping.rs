@@ -1,0 +1,96 @@
+//! Tests how leaders and reports end when their program stops.
+
+use std::{future, time::Duration};
+
+use conclave_client::{Error, Session};
+use conclave_harness::Cluster;
+use conclave_testkit::soon;
+use tokio::sync::Notify;
+
+use crate::support::client::{LONG, options};
+
+fn campaign(session: &Session) -> conclave_client::Campaign {
+    session.campaign("db")
+}
+
+#[tokio::test]
+async fn a_stopped_leader_finishes_its_work_before_it_resigns() {
+    let cluster = Cluster::ready("wind-down", 1).await;
+    let client = &cluster.client();
+    let leads = &Notify::new();
+    let stop = async {
+        leads.notified().await;
+        LONG
+    };
+    let led = client.lead_until_with_timeout(options(), stop, campaign, |leadership| async move {
+        leads.notify_one();
+        leadership.stepping_down().await;
+        assert!(leadership.step_down_within().unwrap() > LONG / 2);
+        let last = leadership
+            .session()
+            .queue("last")
+            .guarded("db", leadership.term());
+        last.put("word").await.unwrap();
+    });
+    assert_eq!(soon(led).await.unwrap(), None);
+    assert_eq!(
+        client.queues().stats("last").await.unwrap().unwrap().ready,
+        1
+    );
+    assert!(client.sessions().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_stop_waits_neither_for_a_leader_beyond_its_timeout_nor_for_a_standby() {
+    let cluster = Cluster::ready("wind-down-late", 1).await;
+    let client = &cluster.client();
+    let leads = &Notify::new();
+    let standby_stop = async {
+        while client
+            .election_info("db")
+            .await
+            .unwrap()
+            .unwrap()
+            .candidates
+            .len()
+            < 2
+        {}
+        LONG
+    };
+    let hang = |_| async {
+        leads.notify_one();
+        future::pending::<()>().await;
+    };
+    let leader_stop = async {
+        leads.notified().await;
+        let standby = client.lead_until_with_timeout(options(), standby_stop, campaign, hang);
+        assert_eq!(standby.await.unwrap(), None);
+        Duration::from_millis(50)
+    };
+    let leader = client.lead_until_with_timeout(options(), leader_stop, campaign, hang);
+    assert_eq!(soon(Box::pin(leader)).await.unwrap(), None);
+    assert!(client.sessions().await.unwrap().is_empty());
+}
+
+#[test]
+fn reports_fail_without_a_panic_once_the_runtime_has_shut_down() {
+    let runtime = || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        builder.enable_all().build().unwrap()
+    };
+    let (_cluster, claim, leadership) = runtime().block_on(async {
+        let cluster = Cluster::ready("shutdown", 1).await;
+        let session = cluster.session(&cluster.client(), LONG).await;
+        session.queue("q").put("job").await.unwrap();
+        let claim = session.queue("q").take().await.unwrap().remove(0);
+        (cluster, claim, session.campaign("db").await.unwrap())
+    });
+    runtime().block_on(async {
+        for report in [claim.nack("late").await, leadership.proclaim("late").await] {
+            assert!(
+                matches!(report, Err(Error::OutcomeUnknown { .. })),
+                "{report:?}"
+            );
+        }
+    });
+}
