@@ -80,6 +80,7 @@ mod services {
 mod rust_client {
     mod log_spans;
     mod proxy_errors;
+    mod runtimes;
     mod shared_session;
     mod stopping;
     mod test_helpers;

@@ -2,7 +2,7 @@
 //!
 //! With `conclave dev` running: `cargo run -p conclave-client --example nightly`
 
-use conclave_client::{Client, Error, NewJob, Put, Rule, SessionOptions};
+use conclave_client::{Client, Error, NewJob, Put, Rule};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main(flavor = "current_thread")]
@@ -22,7 +22,8 @@ pub async fn run(
     let report = NewJob::new("all").queue("reports").key("nightly");
     client.queues().schedule("nightly", when, report).await?;
     client
-        .worker("reports", SessionOptions::default())
+        .queue("reports")
+        .worker()
         .until(stop)
         .run(|job| {
             let kv = client.kv();

@@ -4,16 +4,14 @@
 
 use std::str::{self, Utf8Error};
 
-use conclave_client::{Client, Error, NewJob, Put, SessionOptions};
+use conclave_client::{Client, Error, NewJob, Put};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let client = Client::connect(["127.0.0.1:2379"])?;
-    let session = client.session(SessionOptions::default()).await?;
-    let texts = session.queue("texts");
+    let texts = client.queue("texts");
     texts.put_all(["one", "one two", "one two three"]).await?;
-    session.close().await?;
     // To see the results: conclave kv get --prefix words/
     run(&client, terminated).await
 }
@@ -24,11 +22,7 @@ pub async fn run<S>(client: &Client, stop: impl Fn() -> S) -> Result<(), Error>
 where
     S: Future<Output = ()> + Send + 'static,
 {
-    let worker = |queue| {
-        client
-            .worker(queue, SessionOptions::default())
-            .until(stop())
-    };
+    let worker = |queue| client.queue(queue).worker().until(stop());
     let count = worker("texts").concurrency(4).run(async |job| {
         let text = str::from_utf8(job.body())?;
         let words = text.split_whitespace().count();

@@ -3,6 +3,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use conclave_tls::{Connector, Pair, Protocol, Servers, Trust};
+use tokio::runtime::Handle;
 
 use crate::{
     client::Client,
@@ -39,6 +40,7 @@ pub struct ClientBuilder {
     login: Option<Arc<Login>>,
     timeouts: Timeouts,
     session_options: SessionOptions,
+    runtime: Option<Handle>,
 }
 
 impl ClientBuilder {
@@ -52,6 +54,7 @@ impl ClientBuilder {
             login: None,
             timeouts: Timeouts::default(),
             session_options: SessionOptions::default(),
+            runtime: None,
         }
     }
 
@@ -143,6 +146,33 @@ impl ClientBuilder {
         self
     }
 
+    /// Runs the client's connections and all its renewals on this runtime, which must have I/O and
+    /// timers enabled. The client starts no thread then, and loses its sessions if the runtime is blocked
+    /// for their TTL. Handlers and the work of leaders still run where their loop is awaited.
+    ///
+    /// By default, the client uses the runtime in which it is created, and a thread of this crate
+    /// renews its sessions while that is blocked. Pass [`Handle::current`] if a program that hangs should
+    /// lose its locks. Pass a runtime that lasts if the client is to outlive the current one, as in a
+    /// `static` that several tests share:
+    ///
+    /// ```
+    /// use std::sync::LazyLock;
+    ///
+    /// use conclave_client::Client;
+    /// use tokio::runtime::Runtime;
+    ///
+    /// static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
+    /// static CLIENT: LazyLock<Client> = LazyLock::new(|| {
+    ///     let builder = Client::builder(["127.0.0.1:2379"]).runtime(RUNTIME.handle().clone());
+    ///     builder.connect().unwrap()
+    /// });
+    /// # LazyLock::force(&CLIENT);
+    /// ```
+    pub fn runtime(mut self, runtime: Handle) -> Self {
+        self.runtime = Some(runtime);
+        self
+    }
+
     /// Creates the client, which connects on the first call. Endpoints without a scheme use TLS if
     /// any TLS option was set.
     ///
@@ -151,7 +181,7 @@ impl ClientBuilder {
     /// a file cannot be used.
     ///
     /// # Panics
-    /// If called outside a tokio runtime.
+    /// If called outside a tokio runtime, unless [one was given](ClientBuilder::runtime).
     pub fn connect(self) -> Result<Client, Error> {
         let prefers_tls = self.authorities.is_some() || self.pair.is_some() || self.trusts_any;
         let addresses = self.endpoints.iter();
@@ -161,11 +191,12 @@ impl ClientBuilder {
         let has_tls = addresses.iter().any(|it| it.starts_with(routes::TLS));
         let timeouts = self.timeouts;
         let session_options = self.session_options.clone();
+        let runtime = self.runtime.clone();
         let security = Security {
             login: self.login.clone(),
             tls: has_tls.then(|| self.connector()).transpose()?,
         };
-        let transport = Transport::new(addresses, security, timeouts)?;
+        let transport = Transport::new(addresses, security, timeouts, runtime)?;
         Ok(Client::with_transport(transport, session_options))
     }
 

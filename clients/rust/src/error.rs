@@ -154,6 +154,14 @@ pub enum Error {
         /// How the last attempt failed.
         message: String,
     },
+    /// The runtime of the client has shut down, so no call can succeed any more. That happens to a
+    /// client in a `static` when the first `#[tokio::test]` ends. A call that was under way may have
+    /// taken effect.
+    #[error(
+        "the tokio runtime in which this client was created has shut down; create a client in each \
+         runtime, or give it a lasting one with `ClientBuilder::runtime`"
+    )]
+    RuntimeStopped,
     /// Any other server error.
     #[error("{reason}: {message}")]
     Server {
@@ -203,6 +211,7 @@ impl Error {
             | Error::SessionLost(_)
             | Error::LeaseNotFound
             | Error::Compacted { .. }
+            | Error::RuntimeStopped
             | Error::Server { .. } => false,
         }
     }
@@ -211,7 +220,10 @@ impl Error {
     /// [`Error::SessionLost`], locks and leaderships are lost with their session, but jobs,
     /// counters and keys may have changed.
     pub fn may_have_applied(&self) -> bool {
-        matches!(self, Error::OutcomeUnknown { .. } | Error::SessionLost(_))
+        matches!(
+            self,
+            Error::OutcomeUnknown { .. } | Error::SessionLost(_) | Error::RuntimeStopped
+        )
     }
 
     /// For methods newer than the first release: maps `Unimplemented` to an outdated server.
@@ -531,16 +543,11 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'st
     std::iter::successors(std::error::Error::source(status), |cause| cause.source())
 }
 
-/// Why a background task of the client has ended without a result.
-pub(crate) const RUNTIME_STOPPED: &str = "the client's runtime has shut down";
-
 /// The result of a call that a background task made. A shutdown of the runtime cancels such tasks.
 pub(crate) fn joined<T>(ended: Result<Result<T, Error>, JoinError>) -> Result<T, Error> {
     ended.unwrap_or_else(|error| match error.try_into_panic() {
         Ok(panic) => resume_unwind(panic),
-        Err(_) => Err(Error::OutcomeUnknown {
-            message: RUNTIME_STOPPED.to_owned(),
-        }),
+        Err(_) => Err(Error::RuntimeStopped),
     })
 }
 

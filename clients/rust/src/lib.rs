@@ -70,6 +70,8 @@
 //!
 //! - The client abandons a session or lease before the cluster can expire it, and never revives
 //!   one.
+//! - Sessions and leases are renewed even while the runtime is blocked, so a program that hangs keeps
+//!   its locks. [`ClientBuilder::runtime`] changes that.
 //! - A request with a request ID is retried until its outcome is known or the session has ended.
 //! - A write without a request ID is retried only if the previous attempt definitely had no effect.
 //! - A dropped guard, claim or pending request is released or cancelled in the background. A program

@@ -5,6 +5,7 @@
 pub(crate) mod claims;
 pub(crate) mod credentials;
 pub(crate) mod events;
+pub(crate) mod fallback;
 pub(crate) mod grants;
 pub(crate) mod idempotent;
 mod name;
@@ -579,12 +580,17 @@ impl Renewable for Core {
         &self.changed
     }
 
-    async fn renew(&self, server: usize, limit: Duration) -> Result<(), Failed> {
+    async fn renew(
+        &self,
+        transport: &Arc<Transport>,
+        server: usize,
+        limit: Duration,
+    ) -> Result<(), Failed> {
         let request = RenewSessionRequest {
             session_id: self.id,
             attachment: self.attachment,
         };
-        let renewed = self.transport.call_at(server, limit, request).await?;
+        let renewed = transport.call_at(server, limit, request).await?;
         // Before the renewal counts, or it would extend a grant that is lost.
         if let (Some(attached), Some(header)) = (renewed.attached, renewed.header) {
             events::deliver_list(self, attached, header.revision);

@@ -4,6 +4,7 @@
 mod backoff;
 pub(crate) mod connections;
 pub(crate) mod contact;
+pub(crate) mod fallback;
 pub(crate) mod idle_timeout;
 pub(crate) mod link;
 pub(crate) mod login;
@@ -13,6 +14,7 @@ pub(crate) mod polled;
 mod proxy;
 mod resolver;
 pub(crate) mod routes;
+pub(crate) mod shutdown;
 mod unary;
 
 use std::{
@@ -38,11 +40,13 @@ use tonic::{Response, Status};
 pub(crate) use self::backoff::Backoff;
 use self::{
     connections::{Api, Connections, Security, Timeouts},
+    fallback::Fallback,
     idle_timeout::Line,
     link::{Connection, Suspicion},
     login::Channel,
     multiplexer::{Call, Calls, MOVED},
     routes::Routes,
+    shutdown::Shutdown,
 };
 use crate::{
     clock,
@@ -74,6 +78,9 @@ pub(crate) struct Transport {
     /// The current server, for tasks that wait for it to change.
     current: watch::Sender<usize>,
     runtime: Handle,
+    shutdown: Shutdown,
+    /// `None` if all renewals stay on `runtime`.
+    fallback: Option<Arc<Fallback>>,
 }
 
 #[derive(Debug)]
@@ -211,12 +218,13 @@ impl_with_header!(
 );
 
 impl Transport {
-    /// Prepares lazy connections to addresses from [`crate::transport::routes::normalize`]. Must be
-    /// called in a tokio runtime.
+    /// Prepares lazy connections to addresses from [`crate::transport::routes::normalize`]. Without
+    /// `runtime`, it uses the current one, and a fallback for renewals.
     pub(crate) fn new(
         addresses: Vec<String>,
         security: Security,
         timeouts: Timeouts,
+        runtime: Option<Handle>,
     ) -> Result<Transport, Error> {
         if addresses.is_empty() {
             return Err(Error::InvalidEndpoint {
@@ -224,7 +232,25 @@ impl Transport {
                 problem: "at least one endpoint is required",
             });
         }
-        let routes = Routes::new(addresses);
+        Ok(Transport {
+            fallback: runtime.is_none().then(Arc::default),
+            ..Transport::on(
+                runtime.unwrap_or_else(Handle::current),
+                Routes::new(addresses),
+                security,
+                timeouts,
+            )
+        })
+    }
+
+    /// Prepares other connections to the same servers, with the same login.
+    fn copy_for(&self, runtime: Handle) -> Transport {
+        let servers = self.servers();
+        let routes = servers.routes.clone();
+        Transport::on(runtime, routes, servers.security.clone(), servers.timeouts)
+    }
+
+    fn on(runtime: Handle, routes: Routes, security: Security, timeouts: Timeouts) -> Transport {
         let mut servers = Servers {
             routes,
             connections: Vec::new(),
@@ -233,17 +259,27 @@ impl Transport {
             searched: None,
             failure: None,
         };
-        let runtime = Handle::current();
         servers.connect_new(&runtime);
-        Ok(Transport {
+        Transport {
             current: watch::Sender::new(servers.routes.current()),
             servers: Mutex::new(servers),
+            shutdown: Shutdown::watch(&runtime),
             runtime,
-        })
+            fallback: None,
+        }
     }
 
     pub(crate) fn runtime(&self) -> &Handle {
         &self.runtime
+    }
+
+    pub(crate) fn fallback(&self) -> Option<&Arc<Fallback>> {
+        self.fallback.as_ref()
+    }
+
+    /// The index of the server that calls go to.
+    pub(crate) fn current(&self) -> usize {
+        self.servers().routes.current()
     }
 
     /// The current server's index, and a channel for one long-lived stream of this API. Keep the
@@ -290,7 +326,7 @@ impl Transport {
     }
 
     pub(crate) fn is_current(&self, index: usize) -> bool {
-        self.servers().routes.current() == index
+        self.current() == index
     }
 
     /// Resolves when `index` is no longer the current server.
@@ -315,8 +351,7 @@ impl Transport {
         limit: Duration,
         request: C,
     ) -> Result<C::Response, Failed> {
-        let index = self.servers().routes.current();
-        self.call_at(index, limit, request).await
+        self.call_at(self.current(), limit, request).await
     }
 
     /// Like [`Transport::call`], on the server with this index.
@@ -355,8 +390,7 @@ impl Transport {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let index = self.servers().routes.current();
-        self.attempt_at(index, limit, call).await
+        self.attempt_at(self.current(), limit, call).await
     }
 
     /// Like [`Transport::attempt`], on the server with this index.
@@ -569,11 +603,19 @@ impl Transport {
                 moved: true,
             }),
             Err(status) => {
-                let failure = Failure::from(status);
+                let failure = self.failure_of(status);
                 let moved = self.note_failure(index, &failure);
                 Err(Failed { failure, moved })
             }
         }
+    }
+
+    /// Classifies the error of a call. Once the runtime has shut down, no retry can help.
+    pub(crate) fn failure_of(&self, status: Status) -> Failure {
+        if self.shutdown.has_happened() {
+            return Failure::Rejected(Error::RuntimeStopped);
+        }
+        Failure::from(status)
     }
 
     /// Queries the servers in turn and switches to the leader. Returns whether it was found.

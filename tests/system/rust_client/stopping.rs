@@ -1,8 +1,8 @@
-//! Tests how leaders and reports end when their program stops.
+//! Tests how a leader ends when its program stops.
 
 use std::{future, time::Duration};
 
-use conclave_client::{Error, Session};
+use conclave_client::Session;
 use conclave_harness::Cluster;
 use conclave_testkit::soon;
 use tokio::sync::Notify;
@@ -70,27 +70,4 @@ async fn a_stop_waits_neither_for_a_leader_beyond_its_timeout_nor_for_a_standby(
     let leader = client.lead_until_with_timeout(options(), leader_stop, campaign, hang);
     assert_eq!(soon(Box::pin(leader)).await.unwrap(), None);
     assert!(client.sessions().await.unwrap().is_empty());
-}
-
-#[test]
-fn reports_fail_without_a_panic_once_the_runtime_has_shut_down() {
-    let runtime = || {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        builder.enable_all().build().unwrap()
-    };
-    let (_cluster, claim, leadership) = runtime().block_on(async {
-        let cluster = Cluster::ready("shutdown", 1).await;
-        let session = cluster.session(&cluster.client(), LONG).await;
-        session.queue("q").put("job").await.unwrap();
-        let claim = session.queue("q").take().await.unwrap().remove(0);
-        (cluster, claim, session.campaign("db").await.unwrap())
-    });
-    runtime().block_on(async {
-        for report in [claim.nack("late").await, leadership.proclaim("late").await] {
-            assert!(
-                matches!(report, Err(Error::OutcomeUnknown { .. })),
-                "{report:?}"
-            );
-        }
-    });
 }

@@ -8,6 +8,7 @@ use crate::common::{
 };
 use conclave_client::{Client, ClientBuilder, Error, Session, SessionOptions};
 use std::{ffi::OsString, sync::OnceLock, time::Duration};
+use tokio::runtime::Handle;
 
 /// The least time for opening a session: enough to pass over one hung server.
 const OPEN_TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -35,7 +36,8 @@ pub(crate) fn endpoints(global: &Global) -> Result<Vec<String>, Failure> {
 
 /// Returns a client builder with the endpoints and TLS settings, but no user credentials.
 pub(crate) fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
-    let mut client = Client::builder(endpoints(global)?);
+    // A command that hangs should lose its locks, and needs no second thread.
+    let mut client = Client::builder(endpoints(global)?).runtime(Handle::current());
     let file = |given: &Option<OsString>| given.clone().filter(|file| !file.is_empty());
     let access = &global.access;
     if let Some(authorities) = file(&access.cacert) {

@@ -351,9 +351,14 @@ impl Renewable for Core {
         &self.changed
     }
 
-    async fn renew(&self, server: usize, limit: Duration) -> Result<(), Failed> {
+    async fn renew(
+        &self,
+        transport: &Arc<Transport>,
+        server: usize,
+        limit: Duration,
+    ) -> Result<(), Failed> {
         let call = |line| renew_once(line, self.id);
-        let renewed = self.transport.attempt_at(server, limit, call).await?;
+        let renewed = transport.attempt_at(server, limit, call).await?;
         match renewed.ttl {
             ..=0 => Err(Failed {
                 failure: Failure::Rejected(Error::SessionLost(LossReason::LeaseGone)),

@@ -352,7 +352,7 @@ impl Watcher {
             }
             Err((index, status)) => {
                 self.stream = None;
-                let failure = Failure::from(status);
+                let failure = self.transport.failure_of(status);
                 let moved = self.transport.note_failure(index, &failure);
                 if let Failure::Rejected(error) = failure {
                     return Err(self.end(error));

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use tonic::{Status, Streaming};
 
 use crate::{
-    error::{Error, Failure},
+    error::Error,
     namespace::Namespace,
     transport::{
         ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, RESPONSE_BYTES_MAX, Transport,
@@ -135,7 +135,7 @@ impl Source for ObserverState {
                 continue;
             };
             let until = *deadline.get_or_insert_with(|| Instant::now() + CALL_TIMEOUT);
-            let failure = Failure::from(status);
+            let failure = self.transport.failure_of(status);
             let moved = self.transport.note_failure(index, &failure);
             match failure.into_error(false) {
                 Error::Server { reason, .. } if reason == "REVISION_COMPACTED" => {

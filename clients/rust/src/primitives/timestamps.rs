@@ -14,9 +14,10 @@ use tokio::{sync::oneshot, time};
 
 use crate::{
     client::Client,
-    error::{Error, RUNTIME_STOPPED},
+    error::Error,
     transport::{
         ATTEMPT_TIMEOUT, CALL_TIMEOUT, Transport, impl_with_header, multiplexer::named_calls,
+        shutdown::spawn_or_release,
     },
 };
 
@@ -121,7 +122,10 @@ impl Timestamps {
 
     /// Returns a timestamp from a request that is sent after this call began.
     pub(crate) async fn one(self: &Arc<Self>, transport: &Arc<Transport>) -> Result<u64, Error> {
-        let response = self.enqueue(transport).await.map_err(|_| stopped())?;
+        let response = self
+            .enqueue(transport)
+            .await
+            .map_err(|_| Error::RuntimeStopped)?;
         response.map_err(|error| *error)
     }
 
@@ -133,31 +137,36 @@ impl Timestamps {
         let is_next = state.in_flight == 0
             || (state.in_flight < FULL_BATCHES_MAX && state.waiting.len() >= BATCH_THRESHOLD);
         if is_next {
-            self.start(&mut state, transport);
+            self.start(state, transport);
         }
         receiver
     }
 
     /// Sends a batch for the waiting tasks.
-    fn start(self: &Arc<Self>, state: &mut State, transport: &Arc<Transport>) {
+    fn start(self: &Arc<Self>, mut state: MutexGuard<'_, State>, transport: &Arc<Transport>) {
         state.in_flight += 1;
+        let waiters = state.next();
+        drop(state);
         let timestamps = Arc::clone(self);
         let shared = Arc::clone(transport);
-        let waiters = state.next();
-        transport
-            .runtime()
-            .spawn(async move { timestamps.serve(&shared, waiters).await });
+        let batches = async move { timestamps.serve(&shared, waiters).await };
+        let dropped = Arc::clone(self);
+        spawn_or_release(transport.runtime(), batches, move || {
+            let mut state = dropped.state();
+            state.in_flight -= 1;
+            state.waiting.clear();
+        });
     }
 
     /// Sends further batches for tasks that have waited too long. Never returns.
     async fn overtake(self: &Arc<Self>, transport: &Arc<Transport>) -> Infallible {
         loop {
             time::sleep(WAIT_MAX).await;
-            let mut state = self.state();
+            let state = self.state();
             if state.in_flight >= IN_FLIGHT_MAX {
                 break;
             } else if !state.waiting.is_empty() {
-                self.start(&mut state, transport);
+                self.start(state, transport);
             }
         }
         future::pending().await
@@ -220,11 +229,5 @@ impl Timestamps {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn stopped() -> Error {
-    Error::Unreachable {
-        message: RUNTIME_STOPPED.to_owned(),
     }
 }

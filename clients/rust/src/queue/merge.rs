@@ -16,10 +16,7 @@ use conclave_proto::v1::{JobClaim, NewJob};
 use tokio::sync::oneshot;
 
 pub(super) use self::{acks::ack, puts::put};
-use crate::{
-    error::{Error, RUNTIME_STOPPED},
-    queue::PutJob,
-};
+use crate::{error::Error, queue::PutJob};
 
 /// The lanes of one session.
 #[derive(Default)]
@@ -56,6 +53,11 @@ impl<I, R> Lanes<I, R> {
         Some(round)
     }
 
+    /// Drops all rounds, which fails their callers.
+    fn clear(&self) {
+        self.lock().clear();
+    }
+
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Vec<Entry<I, R>>>> {
         self.0.lock().expect("the mutex is not poisoned")
     }
@@ -69,8 +71,5 @@ impl<I, R> Entry<I, R> {
 }
 
 async fn received<R>(result: oneshot::Receiver<Result<R, Error>>) -> Result<R, Error> {
-    result.await.unwrap_or_else(|_| {
-        let message = RUNTIME_STOPPED.to_owned();
-        Err(Error::OutcomeUnknown { message })
-    })
+    result.await.unwrap_or(Err(Error::RuntimeStopped))
 }

@@ -51,8 +51,9 @@ const TRANSIENT_REASONS: [&str; 4] = [
 /// A claim lasts as long as the session, unless the job is cancelled or its attempt times out. Then
 /// [`Job::cancelled`] resolves, and the handler is dropped after a [grace period](Worker::grace).
 /// If the session is lost, the jobs are reassigned, so the worker drops all running handlers at
-/// their next `await`. A handler that blocks its thread cannot be dropped; the worker replaces it
-/// for as long as the runtime has other threads.
+/// their next `await`. A handler that blocks its thread cannot be dropped. It keeps its
+/// job, since the session is [renewed all the same](crate::ClientBuilder::runtime), but it can hold up
+/// every other task of its runtime. So move long computations to `spawn_blocking`.
 ///
 /// The cluster limits how many jobs a session gets at once that may have crashed their previous
 /// worker, so they cost the others few attempts. That needs all members to run 0.1.5 or later.

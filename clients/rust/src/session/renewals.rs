@@ -9,6 +9,7 @@ use tokio::{
     time::sleep,
 };
 
+use super::fallback;
 use crate::{
     clock,
     error::{Error, Failure},
@@ -34,6 +35,7 @@ pub(crate) trait Renewable: Send + Sync + 'static {
     /// Renews once through this server. [`Error::SessionLost`] means the session or lease ended.
     fn renew(
         &self,
+        transport: &Arc<Transport>,
         server: usize,
         limit: Duration,
     ) -> impl Future<Output = Result<(), Failed>> + Send;
@@ -109,7 +111,9 @@ impl InFlight {
     }
 }
 
+/// Renews until the session or lease is lost. If its runtime shuts down, the fallback ends with it.
 pub(crate) async fn keep_alive<R: Renewable>(kept: &Arc<R>) {
+    let _fallback = fallback::start(kept);
     let mut renewals = JoinSet::new();
     let mut in_flight = InFlight::default();
     loop {
@@ -117,10 +121,10 @@ pub(crate) async fn keep_alive<R: Renewable>(kept: &Arc<R>) {
         kept.publish();
         if let Some(attempt) = poll.renew {
             let server = in_flight.begin(attempt, kept.transport(), R::API);
-            let limit = kept.with_state(|state| state.answer_timeout());
+            let limit = Duration::from_micros(kept.with_state(|state| state.answer_timeout()));
             let kept = Arc::clone(kept);
             renewals.spawn(async move {
-                let renewed = kept.renew(server, Duration::from_micros(limit)).await;
+                let renewed = kept.renew(kept.transport(), server, limit).await;
                 (attempt, renewed)
             });
         }

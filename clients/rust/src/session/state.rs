@@ -159,6 +159,20 @@ impl SessionState {
         }
     }
 
+    /// Handles the acknowledgement of a renewal that [`SessionState::poll`] did not ask for.
+    pub(crate) fn confirm(&mut self, now: Micros, sent: Micros) {
+        self.advance(now);
+        if self.lost.is_none() {
+            self.confirmed = self.confirmed.max(sent);
+        }
+    }
+
+    /// Time until half of the TTL has passed without a confirmed renewal; `None` if the session is lost.
+    pub(crate) fn until_overdue(&self, now: Micros) -> Option<Duration> {
+        let wait = Duration::from_micros((self.confirmed + self.ttl / 2).saturating_sub(now));
+        self.lost_at(now).is_none().then_some(wait)
+    }
+
     /// Handles a renewal that failed without a response about the session. Schedules another soon,
     /// even if later renewals are in flight: this failure may come from a follower that has lost
     /// its leader, while the later ones wait on a hung leader.
@@ -230,7 +244,7 @@ impl SessionState {
         self.confirmed + self.ttl / 3 * 2
     }
 
-    fn retry_pause(&self) -> Micros {
+    pub(crate) fn retry_pause(&self) -> Micros {
         (self.ttl / 60).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX)
     }
 

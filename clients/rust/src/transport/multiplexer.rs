@@ -30,7 +30,9 @@ use crate::{
         RESPONSE_BYTES_MAX,
         link::{Connection, Link, Suspicion},
         login::{Channel, Token},
-        proxy, unary,
+        proxy,
+        shutdown::spawn_or_release,
+        unary,
     },
 };
 
@@ -289,7 +291,9 @@ impl Calls {
         });
         let tag = line.state().begin(request, sender);
         let running = Arc::clone(&line).run(connection, ChannelClient::new(channel));
-        self.runtime.spawn(running);
+        let dropped = Arc::clone(&line);
+        let release = move || dropped.fail(&Status::unavailable("the call stream ended"));
+        spawn_or_release(&self.runtime, running, release);
         *current = Some(Arc::clone(&line));
         Caller { line, tag }
     }
@@ -347,6 +351,10 @@ impl CallStream {
             }
             Err(status) => status,
         };
+        self.fail(&status);
+    }
+
+    fn fail(&self, status: &Status) {
         let waiting = {
             let mut state = self.state();
             state.end();

@@ -18,7 +18,7 @@ const HOST_BYTES_MAX: usize = 253;
 const DEFAULT_PORT: u16 = 2379;
 
 /// The known servers, and the current one.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Routes {
     servers: Vec<Server>,
     current: usize,
@@ -26,7 +26,7 @@ pub(crate) struct Routes {
     members: BTreeMap<u64, usize>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Server {
     address: String,
     /// Consecutive failures. Those while the server is distrusted count as one.

@@ -39,11 +39,10 @@ print!("{}", Format::Json.write(&kv.export("shop/", None).await?.entries)?);
 Ok(())
 }),
 |client| Box::pin(async move {
-use conclave_client::{Put, SessionOptions};
+use conclave_client::Put;
 
 let staging = client.namespace("staging/");
-let session = staging.session(SessionOptions::default()).await?;
-let lock = session.lock("deploy").await?;
+let lock = staging.lock("deploy").await?;
 staging.kv().guarded(lock.name(), lock.token()).put(Put::new("color", "green")).await?;
 
 assert!(client.check("staging/deploy", lock.token()).await?);
@@ -123,11 +122,10 @@ println!("{:?}", snapshot.get("config/color"));
 Ok(())
 }),
 |client| Box::pin(async move {
-use conclave_client::{Put, SessionOptions, stand_by};
+use conclave_client::{Put, Session, SessionOptions};
 
-let session = client.session(SessionOptions::default()).await?;
-let campaign = session.campaign("primary").value("10.0.0.7:5432");
-let written = stand_by(campaign, |leadership| {
+let campaign = |session: &Session| session.campaign("primary").value("10.0.0.7:5432");
+let written = client.lead(SessionOptions::default(), campaign, |leadership| {
     let kv = client.kv().guarded(leadership.name(), leadership.term());
     async move { kv.put(Put::new("primary-state", "ready")).await }
 })
@@ -196,25 +194,17 @@ lease.revoke().await?;
 Ok(())
 }),
 |client| Box::pin(async move {
-use conclave_client::SessionOptions;
-
 async fn deploy(token: u64) {
     println!("deploying with token {token}");
 }
 
-let session = client.session(SessionOptions::default()).await?;
-let lock = session.lock("deploy").await?;
-tokio::select! {
-    reason = lock.lost() => eprintln!("stopped, the lock is lost: {reason}"),
-    () = deploy(lock.token()) => lock.release().await?,
-}
+client.lock("deploy").run(async |lock| deploy(lock.token()).await).await?;
 Ok(())
 }),
 |client| Box::pin(async move {
-use conclave_client::{Error, Put, SessionOptions};
+use conclave_client::{Error, Put};
 
-let session = client.session(SessionOptions::default()).await?;
-let lock = session.lock("deploy").await?;
+let lock = client.lock("deploy").await?;
 let kv = client.kv().guarded(lock.name(), lock.token());
 kv.put(Put::new("shop/version", "2")).await?;
 
@@ -226,7 +216,7 @@ Ok(())
 |client| Box::pin(async move {
 use std::time::Duration;
 
-use conclave_client::{JobOutcome, NewJob, Next, QueueSettings, SessionOptions};
+use conclave_client::{JobOutcome, NewJob, Next, QueueSettings};
 
 let queues = client.queues();
 let retries = QueueSettings {
@@ -236,8 +226,7 @@ let retries = QueueSettings {
 };
 queues.configure("mail", retries).await?;
 
-let session = client.session(SessionOptions::default()).await?;
-let queue = session.queue("mail");
+let queue = client.queue("mail");
 let mail = NewJob::new("ann@example.com").keep_result(Duration::from_secs(60));
 let number = queue.put(mail).await?.number;
 
@@ -268,23 +257,18 @@ client.queues().schedule("nightly", rule, report).await?;
 Ok(())
 }),
 |client| Box::pin(async move {
-use conclave_client::SessionOptions;
-
-let session = client.session(SessionOptions::default()).await?;
-let writer = session.lock("db").await?;
+let writer = client.lock("db").await?;
 writer.downgrade().await?;
 assert!(writer.is_shared());
 
-// Tasks that share a session need different owners.
-let reader = session.lock("db").shared().owner("report").await?;
+let reader = client.lock("db").shared().await?;
 assert!(reader.token() > writer.token());
 Ok(())
 }),
 |client| Box::pin(async move {
-use conclave_client::{LockSpec, SessionOptions};
+use conclave_client::LockSpec;
 
-let session = client.session(SessionOptions::default()).await?;
-let request = session.lock("accounts/ann").with("accounts/bob");
+let request = client.lock("accounts/ann").with("accounts/bob");
 let locks = request.with(LockSpec::semaphore("transfers", 1, 10)).await?;
 assert!(client.check("accounts/bob", locks.token()).await?);
 locks.release().await?;
@@ -300,11 +284,10 @@ struct Mail {
 const SEND: Task<Mail, String> = Task::new("send");
 
 let router = Router::new().route(SEND, async |mail, _job| Ok(format!("sent to {}", mail.to)));
-tokio::spawn(client.worker("mail", Default::default()).run_tasks(router));
+tokio::spawn(client.queue("mail").worker().run_tasks(router));
 
-let session = client.session(Default::default()).await?;
 let job = SEND.job(&Mail { to: "ann".into() })?.priority(5); // or schedule it
-let put = session.queue("mail").put(job).await?;
+let put = client.queue("mail").put(job).await?;
 println!("{}", SEND.result(&client, put.number).await?);
 Ok(())
 }),

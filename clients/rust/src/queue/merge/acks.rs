@@ -1,5 +1,7 @@
 //! Merges plain acks. They share no lane and no request window with other calls.
 
+use std::sync::Arc;
+
 use conclave_proto::v1::{FinishJobsResponse, JobClaim};
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
@@ -9,6 +11,7 @@ use crate::{
     error::Error,
     queue::{BoundQueue, JOBS_MAX, job::Finish},
     session::{Core, renewals::Renewable as _},
+    transport::shutdown::spawn_or_release,
 };
 
 type Ack = Entry<JobClaim, bool>;
@@ -31,7 +34,9 @@ pub(crate) fn ack(
     } else {
         lanes.insert(queue.name.clone(), vec![entry]);
         drop(lanes);
-        core.transport().runtime().spawn(serve(queue.clone()));
+        let dropped = Arc::clone(core);
+        let release = move || dropped.merger.acks.clear();
+        spawn_or_release(core.transport().runtime(), serve(queue.clone()), release);
     }
     async move {
         Ok(FinishJobsResponse {

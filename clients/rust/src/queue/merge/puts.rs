@@ -18,6 +18,7 @@ use crate::{
     error::{Error, Failure, TOO_LARGE, incomplete},
     queue::{BoundQueue, JOBS_MAX, PutJob, attempt_put},
     session::{Core, idempotent::execute_now, renewals::Renewable as _},
+    transport::shutdown::spawn_or_release,
 };
 
 /// A larger job gets a call of its own.
@@ -61,9 +62,10 @@ fn join(core: &Arc<Core>, put: Put) {
         let queue = put.item.queue.clone();
         lanes.insert(queue.clone(), vec![put]);
         drop(lanes);
-        core.transport()
-            .runtime()
-            .spawn(serve(Arc::clone(core), queue));
+        let rounds = serve(Arc::clone(core), queue);
+        let dropped = Arc::clone(core);
+        let release = move || dropped.merger.puts.clear();
+        spawn_or_release(core.transport().runtime(), rounds, release);
         return;
     };
     // During an outage, callers with deadlines must not pile up jobs.
