@@ -21,6 +21,7 @@ use crate::{
         pages::read_pages,
         watch::{Watch, WatchStream},
     },
+    transport::shutdown::spawn_or_release,
 };
 
 /// The pause after a failed read.
@@ -74,8 +75,9 @@ impl Cache {
     pub(crate) async fn open(client: &Client, range: KeyRange) -> Result<Cache, Error> {
         let (follower, snapshot) = Follower::start(client, &range).await?;
         let (sender, snapshots) = watch::channel(snapshot);
-        let updates = Box::pin(update(client.clone(), range, follower, sender));
-        let updates = client.transport.runtime().spawn(updates);
+        let updates = Box::pin(update(client.clone(), range, follower, sender.clone()));
+        let release = move || sender.send_modify(|it| it.stale = Some(Error::RuntimeStopped));
+        let updates = spawn_or_release(client.transport.runtime(), updates, release);
         Ok(Cache {
             snapshots,
             _updates: Arc::new(AbortOnDropHandle::new(updates)),
@@ -93,7 +95,7 @@ impl Cache {
     /// safe.
     pub async fn changed(&mut self) -> CacheSnapshot {
         if self.snapshots.changed().await.is_err() {
-            // The client's runtime has shut down.
+            // The client's runtime has shut down, which the last state has reported.
             return std::future::pending().await;
         }
         self.snapshots.borrow_and_update().clone()

@@ -136,6 +136,10 @@ impl Client {
     ///
     /// It uses the [shared session](Client::shared_session). If that is lost, its guards are lost and
     /// its waiting requests fail with [`Error::SessionLost`]. Later requests get a new session.
+    /// Opening one takes up to five seconds, whatever the request's [wait](LockRequest::wait), and
+    /// fails with [`Error::Unreachable`] during an outage.
+    ///
+    /// A dropped guard is released in the background, so a `try_now` just after it may still fail.
     pub fn lock(&self, name: impl Into<String>) -> LockRequest {
         LockRequest::new(SessionSource::Shared(self.clone()), name)
     }

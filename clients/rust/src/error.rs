@@ -162,6 +162,14 @@ pub enum Error {
          runtime, or give it a lasting one with `ClientBuilder::runtime`"
     )]
     RuntimeStopped,
+    /// [`LockRequest::run`](crate::LockRequest::run) had the lock, but lost it before the release. Its
+    /// function may have run in part or in full.
+    #[error("the lock was lost while its function ran: {message}")]
+    #[non_exhaustive]
+    LockLost {
+        /// How the lock was lost.
+        message: String,
+    },
     /// Any other server error.
     #[error("{reason}: {message}")]
     Server {
@@ -212,6 +220,7 @@ impl Error {
             | Error::LeaseNotFound
             | Error::Compacted { .. }
             | Error::RuntimeStopped
+            | Error::LockLost { .. }
             | Error::Server { .. } => false,
         }
     }
@@ -222,8 +231,20 @@ impl Error {
     pub fn may_have_applied(&self) -> bool {
         matches!(
             self,
-            Error::OutcomeUnknown { .. } | Error::SessionLost(_) | Error::RuntimeStopped
+            Error::OutcomeUnknown { .. }
+                | Error::SessionLost(_)
+                | Error::RuntimeStopped
+                | Error::LockLost { .. }
         )
+    }
+
+    /// Whether the cluster rejected the password or the token, and so has not looked at the request.
+    pub(crate) fn is_login_rejection(&self) -> bool {
+        match self {
+            Error::InvalidArgument { message, .. } => message.contains("authentication failed"),
+            Error::Server { reason, .. } => matches!(&reason[..], "LOGIN_OVER" | "Unauthenticated"),
+            _ => false,
+        }
     }
 
     /// For methods newer than the first release: maps `Unimplemented` to an outdated server.

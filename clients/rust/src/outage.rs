@@ -2,11 +2,13 @@
 
 use std::{
     future::IntoFuture,
-    pin::pin,
+    mem,
+    panic::{AssertUnwindSafe, resume_unwind},
     sync::{Arc, Weak},
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -64,7 +66,7 @@ impl Client {
     }
 
     /// Like [`Client::session`], but retries for as long as the cluster is unavailable or has no
-    /// space for a session, and logs that once.
+    /// space for a session, and logs the start and the end of that.
     ///
     /// # Errors
     /// Those that a retry cannot change, such as an invalid option or a wrong password.
@@ -75,9 +77,13 @@ impl Client {
                 Err(error) if error.is_no_space() => (error, REJECTED_PAUSE),
                 Err(error) if error.is_retryable() => (error, PAUSE),
                 Err(error @ Error::SessionLost(_)) => (error, PAUSE),
+                Ok(session) if is_logged => {
+                    tracing::warn!("the cluster is available, and the session is open");
+                    return Ok(session);
+                }
                 opened => return opened,
             };
-            if !std::mem::replace(&mut is_logged, true) {
+            if !mem::replace(&mut is_logged, true) {
                 tracing::warn!(%error, "failed to open a session; retrying");
             }
             sleep(pause).await;
@@ -185,13 +191,17 @@ impl Client {
             let receiver = running.subscribe();
             let work = active(leadership);
             async move {
-                let _running = receiver;
-                work.await
+                let ended = AssertUnwindSafe(work).catch_unwind().await;
+                ended.unwrap_or_else(|panic| {
+                    // A stop must wait for the loop, which resigns and then resumes the panic.
+                    mem::forget(receiver);
+                    resume_unwind(panic)
+                })
             }
         };
         let mut latest = None;
         {
-            let mut leading = pin!(self.lead_in(&mut latest, options, campaign, tracked));
+            let mut leading = Box::pin(self.lead_in(&mut latest, options, campaign, tracked));
             let limit = tokio::select! {
                 biased;
                 limit = stop => limit,

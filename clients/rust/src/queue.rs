@@ -34,7 +34,10 @@ use crate::{
     error::{Error, joined},
     session::{
         Core, Session,
-        idempotent::{self, execute, execute_now, long_poll, retry, retry_until_response, wait_ms},
+        idempotent::{
+            self, despite_rejected_login, execute, execute_now, long_poll, retry,
+            retry_until_response, retry_wait, wait_ms,
+        },
         renewals::Renewable as _,
         shared::SessionSource,
     },
@@ -383,8 +386,8 @@ impl Take {
             let left = wait.map(|wait| wait.saturating_sub(started.elapsed()));
             pending.attempt(wait, left)
         };
-        let taken = retry_until_response(core, pending.request, attempt).await;
-        pending.is_over = true;
+        let (taken, is_over) = retry_wait(core, pending.request, attempt).await;
+        pending.is_over = is_over;
         let taken = taken?;
         // After a suspend, the response may contain jobs that have since been reassigned.
         match core.lost_now() {
@@ -458,7 +461,7 @@ impl Drop for PendingTake {
 async fn withdraw(take: &PendingTake) -> Result<(), Error> {
     let core = take.queue.session.core();
     retry(core, || idempotent::withdraw(core, take.request)).await?;
-    let again = || take.attempt(Some(Duration::ZERO), Some(Duration::ZERO));
+    let again = || despite_rejected_login(take.attempt(Some(Duration::ZERO), Some(Duration::ZERO)));
     match retry_until_response(core, take.request, again).await {
         Ok(taken) => {
             let claims = claims(&take.queue, taken);
@@ -537,7 +540,12 @@ impl Finish {
                 snoozes: self.snoozes.clone(),
             };
             let call = Renamed(method, call);
-            long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call)
+            despite_rejected_login(long_poll(
+                core.transport(),
+                Some(LONG_CALL),
+                Some(LONG_CALL),
+                call,
+            ))
         };
         core.claims.reporting(self.ends().map(|(claim, _)| claim));
         let finished = execute_now(core, attempt).await;

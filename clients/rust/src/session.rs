@@ -263,8 +263,9 @@ impl Session {
         // Add the session first: the task below removes it on loss, possibly immediately.
         core.events.add(&core.transport, &core);
         let kept = Arc::clone(&core);
+        let renewals = keep_alive(Arc::clone(&core));
         core.transport.runtime().spawn(async move {
-            keep_alive(&kept).await;
+            renewals.await;
             kept.events.remove(&kept);
         });
         Session {

@@ -102,6 +102,10 @@ impl<A, R> Task<A, R> {
     }
 
     /// Waits for the result of the job with this number, also through its retries. Cancel safe.
+    ///
+    /// # Errors
+    /// [`ResultError::Client`] as for [`QueueAdmin::wait`](crate::QueueAdmin::wait), and the other
+    /// variants if the job has no result.
     pub async fn result(&self, client: &Client, number: u64) -> Result<R, ResultError>
     where
         R: DeserializeOwned,

@@ -19,6 +19,7 @@ mod unary;
 
 use std::{
     mem,
+    pin::pin,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
@@ -41,7 +42,7 @@ pub(crate) use self::backoff::Backoff;
 use self::{
     connections::{Api, Connections, Security, Timeouts},
     fallback::Fallback,
-    idle_timeout::Line,
+    idle_timeout::{Line, timeout_unless_stalled},
     link::{Connection, Suspicion},
     login::Channel,
     multiplexer::{Call, Calls, MOVED},
@@ -363,7 +364,7 @@ impl Transport {
     ) -> Result<C::Response, Failed> {
         let calls = self.servers().connections[index].calls::<C>();
         let sent = clock::now();
-        let result = timeout(limit, calls.call(request)).await;
+        let result = timeout_unless_stalled(limit, pin!(calls.call(request))).await;
         let silent = |_| Err(Status::deadline_exceeded("no response"));
         let settled = self.settle(index, result.unwrap_or_else(silent));
         settled.inspect_err(|failed| failed.suspect(sent, |it| calls.suspect(it)))

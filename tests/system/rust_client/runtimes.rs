@@ -80,19 +80,33 @@ async fn a_blocked_runtime_keeps_its_locks_and_leases_unless_the_client_was_give
 }
 
 #[tokio::test]
-async fn a_runtime_that_is_mostly_blocked_keeps_its_session() {
-    let cluster = Cluster::ready("busy-runtime", 1).await;
+async fn a_session_is_renewed_even_if_the_runtime_blocks_before_its_first_task() {
+    let cluster = Cluster::ready("blocked-at-once", 1).await;
     let session = cluster.session(&cluster.client(), SHORT).await;
-    for _ in 0..16 {
-        thread::sleep(SHORT / 8);
-        tokio::task::yield_now().await;
-    }
-    soon(session.lock("a"))
+    thread::sleep(SHORT);
+    assert!(!session.remaining().is_zero());
+}
+
+#[tokio::test]
+async fn a_response_that_arrives_while_the_runtime_is_blocked_is_no_timeout() {
+    let cluster = Cluster::ready("blocked-call", 1).await;
+    let client = cluster.client();
+    let job = NewJob::new("x").keep_result(LONG);
+    let number = client.queue("q").put(job).await.unwrap().number;
+    client
+        .queue("q")
+        .take()
         .await
         .unwrap()
-        .release()
+        .remove(0)
+        .ack()
         .await
         .unwrap();
+    let queues = client.queues();
+    let mut waiting = pin!(queues.wait(number));
+    assert!((&mut waiting).now_or_never().is_none());
+    thread::sleep(2 * SHORT);
+    soon(waiting).await.unwrap();
 }
 
 #[tokio::test]
@@ -113,16 +127,21 @@ async fn a_blocked_runtime_keeps_its_session_when_its_server_dies() {
 #[test]
 fn a_client_that_outlives_its_runtime_says_so_and_stops_renewing() {
     let first = runtime();
-    let (cluster, client, session, claims, leadership, mut watch) = first.block_on(async {
-        let cluster = Cluster::ready("stopped-runtime", 1).await;
-        let client = cluster.client();
-        let session = cluster.session(&client, SHORT).await;
-        session.queue("q").put_all(["a", "b", "c"]).await.unwrap();
-        let claims = session.queue("q").take().max(3).await.unwrap();
-        let leadership = session.campaign("db").await.unwrap();
-        let watch = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
-        (cluster, client, session, claims, leadership, watch)
-    });
+    let (cluster, client, session, claims, leadership, mut watch, mut cache, lease) = first
+        .block_on(async {
+            let cluster = Cluster::ready("stopped-runtime", 1).await;
+            let client = cluster.client();
+            let session = cluster.session(&client, SHORT).await;
+            session.queue("q").put_all(["a", "b", "c"]).await.unwrap();
+            let claims = session.queue("q").take().max(3).await.unwrap();
+            let leadership = session.campaign("db").await.unwrap();
+            let watch = client.watch(Watch::new(KeyRange::key("k"))).await.unwrap();
+            let cache = client.cache("k").await.unwrap();
+            let lease = client.lease(SHORT).await.unwrap();
+            (
+                cluster, client, session, claims, leadership, watch, cache, lease,
+            )
+        });
     runtime().block_on(async {
         let stopped = |result: Result<(), Error>| {
             assert!(matches!(result, Err(Error::RuntimeStopped)), "{result:?}");
@@ -149,12 +168,15 @@ fn a_client_that_outlives_its_runtime_says_so_and_stops_renewing() {
             }
         }
         stopped(soon(leadership.proclaim("late")).await);
+        stopped(soon(session.safe_point("gc").pin()).await.map(drop));
+        stopped(Err(soon(cache.changed()).await.stale().unwrap().clone()));
         stopped(soon(watch.next()).await.map(drop));
         stopped(soon(client.observe("db").next()).await.map(drop));
         stopped(soon(client.kv().get(KeyRange::key("k"))).await.map(drop));
         stopped(soon(client.lock("b")).await.map(drop));
         stopped(soon(client.queue("q").worker().run(async |_| Ok::<_, Error>(()))).await);
 
+        soon(lease.lost()).await;
         let observer = cluster.client();
         eventually("the session's expiry", || async {
             observer.sessions().await.ok()?.is_empty().then_some(())

@@ -15,7 +15,10 @@ use conclave_testkit::{Link, Proxy, eventually, soon};
 use futures_util::future::join_all;
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::support::client::{LONG, SHORT};
+use crate::support::{
+    client::{LONG, SHORT},
+    users::{login, with_users},
+};
 
 /// A client whose sessions outlast the test, so that no expiry can hide a leaked lock.
 fn lasting_client(cluster: &Cluster) -> Client {
@@ -146,7 +149,7 @@ async fn run_releases_before_it_returns_and_stops_its_function_at_a_loss() {
         future::pending::<()>().await;
     });
     let error = soon(both).await.unwrap_err();
-    assert!(matches!(error, Error::NotHolder { .. }), "{error:?}");
+    assert!(matches!(error, Error::LockLost { .. }), "{error:?}");
     assert!(error.to_string().contains("stuck"), "{error}");
     assert!(client.lock_info("b").await.unwrap().is_none());
 
@@ -157,7 +160,66 @@ async fn run_releases_before_it_returns_and_stops_its_function_at_a_loss() {
         assert!(status.success());
     });
     let error = soon(unnoticed).await.unwrap_err();
-    assert!(matches!(error, Error::NotHolder { .. }), "{error:?}");
+    assert!(matches!(error, Error::LockLost { .. }), "{error:?}");
+    assert!(error.may_have_applied());
+}
+
+#[tokio::test]
+async fn what_is_given_up_while_logins_are_rejected_is_freed_afterwards() {
+    let cluster = with_users("shared-logins").await;
+    let root = login(&cluster, "root");
+    root.users().add("ann", Some("pw")).await.unwrap();
+    root.users().grant("ann", "root").await.unwrap();
+    let options = SessionOptions {
+        ttl: LONG,
+        ..SessionOptions::default()
+    };
+    let builder = Client::builder(cluster.endpoints()).session_options(options);
+    let client = builder.user("ann", "pw").connect().unwrap();
+    let dropped = client.lock("dropped").await.unwrap();
+    let released = client.lock("released").await.unwrap();
+    client.queue("mail").put("job").await.unwrap();
+    let claim = client.queue("mail").take().await.unwrap().remove(0);
+    let blocker = root.lock("awaited").await.unwrap();
+    let waiter = tokio::spawn(client.lock("awaited").into_future());
+    eventually("the waiter", || async {
+        root.lock_info("awaited")
+            .await
+            .ok()?
+            .filter(|it| !it.waiters.is_empty())
+    })
+    .await;
+
+    root.users().change_password("ann", "other").await.unwrap();
+    waiter.abort();
+    drop(dropped);
+    let reports = tokio::spawn(async { tokio::try_join!(released.release(), claim.ack()) });
+    for _ in 0..3 {
+        let rejected = client.lock("new").await.unwrap_err();
+        assert!(
+            rejected.to_string().contains("authentication failed"),
+            "{rejected}"
+        );
+    }
+    root.users().change_password("ann", "pw").await.unwrap();
+
+    soon(reports).await.unwrap().unwrap();
+    blocker.release().await.unwrap();
+    for name in ["dropped", "released", "awaited", "new"] {
+        soon(root.lock(name).run(async |_| ())).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn close_frees_the_locks_and_opens_no_session() {
+    let cluster = Cluster::ready("shared-close", 1).await;
+    let client = lasting_client(&cluster);
+    let _guard = client.lock("a").await.unwrap();
+    for _ in 0..2 {
+        client.close().await.unwrap();
+        assert!(client.sessions().await.unwrap().is_empty());
+    }
+    drop(client.lock("a").try_now().await.unwrap());
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! Tests how a leader ends when its program stops.
 
-use std::{future, time::Duration};
+use std::{future, sync::Arc, time::Duration};
 
-use conclave_client::Session;
+use conclave_client::{Leadership, Session};
 use conclave_harness::Cluster;
 use conclave_testkit::soon;
 use tokio::sync::Notify;
@@ -70,4 +70,24 @@ async fn a_stop_waits_neither_for_a_leader_beyond_its_timeout_nor_for_a_standby(
     let leader = client.lead_until_with_timeout(options(), leader_stop, campaign, hang);
     assert_eq!(soon(Box::pin(leader)).await.unwrap(), None);
     assert!(client.sessions().await.unwrap().is_empty());
+}
+
+#[tokio::test]
+#[should_panic = "the last round has failed"]
+async fn a_panic_of_a_stopped_leader_reaches_the_caller() {
+    let cluster = Cluster::ready("wind-down-panic", 1).await;
+    let leads = &Notify::new();
+    let stop = async {
+        leads.notified().await;
+        LONG
+    };
+    let work = |leadership: Arc<Leadership>| async move {
+        leads.notify_one();
+        leadership.stepping_down().await;
+        panic!("the last round has failed");
+    };
+    let client = cluster.client();
+    soon(client.lead_until_with_timeout(options(), stop, campaign, work))
+        .await
+        .ok();
 }

@@ -232,9 +232,8 @@ impl Lease {
             status: watch::Sender::new(Status::Active),
             changed: Notify::new(),
         });
-        let kept = Arc::clone(&core);
-        let runtime = core.transport.runtime();
-        runtime.spawn(async move { keep_alive(&kept).await });
+        let renewals = keep_alive(Arc::clone(&core));
+        core.transport.runtime().spawn(renewals);
         Lease {
             core,
             ends_with_this,
@@ -274,8 +273,10 @@ impl Lease {
             if let Some(reason) = self.core.lost_now() {
                 return reason;
             }
-            let changed = changes.changed().await;
-            changed.expect("the sender is in `self`");
+            // Poll the clock, since nothing is published while the client's runtime does not run.
+            tokio::time::timeout(clock::POLL_INTERVAL, changes.changed())
+                .await
+                .ok();
         }
     }
 

@@ -24,7 +24,9 @@ use crate::{
     primitives::obstacle,
     session::{
         Core, Session,
-        idempotent::{execute_now, long_poll, retry_until_response, split, wait_ms},
+        idempotent::{
+            despite_rejected_login, execute_now, long_poll, retry_until_response, split, wait_ms,
+        },
         renewals::Renewable as _,
         requests::{Acquire, Granted, Next},
         window::log_if_lasting,
@@ -243,6 +245,8 @@ impl Pending {
             let (outcome, moved) = split(attempted);
             match self.acquire.acquire_ended(outcome) {
                 Next::Done(Ok(granted)) => return Ok(self.granted(session, granted)),
+                // An earlier attempt may still be waiting, so dropping `self` cancels it.
+                Next::Done(Err(error)) if error.is_login_rejection() => return Err(error),
                 Next::Done(Err(error)) => return Err(self.rejected(error)),
                 Next::Repeat => {}
             }
@@ -376,7 +380,7 @@ async fn cancel(core: &Core, contended: &Contended, acquire: &Acquire) {
             request: acquire.request(),
             attachment: core.attachment(),
         };
-        let call = core.transport().call(ATTEMPT_TIMEOUT, request);
+        let call = despite_rejected_login(core.transport().call(ATTEMPT_TIMEOUT, request));
         let (outcome, moved) = tokio::select! {
             biased;
             attempted = call => split(attempted.map(|_| ())),
@@ -512,7 +516,7 @@ impl Held {
                 number: Some(number),
                 failed: self.has_failed.load(Ordering::Relaxed),
             };
-            core.transport().call(ATTEMPT_TIMEOUT, request)
+            despite_rejected_login(core.transport().call(ATTEMPT_TIMEOUT, request))
         };
         execute_now(core, attempt).await.map(drop)
     }
@@ -577,7 +581,8 @@ struct Release {
 
 impl Release {
     async fn run(&self, core: &Core) -> Result<(), Error> {
-        if retry_until_response(core, self.request, || self.attempt(core)).await? {
+        let attempt = || despite_rejected_login(self.attempt(core));
+        if retry_until_response(core, self.request, attempt).await? {
             Err(Error::NotHolder {
                 message: "one of the locks was lost; the others are now released".to_owned(),
             })

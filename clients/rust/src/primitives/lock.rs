@@ -110,7 +110,8 @@ impl<S: Into<String>> From<S> for LockSpec {
 
 /// A held lock. Dropping the guard releases the lock in the background and ignores errors;
 /// [`LockGuard::release`] reports them. If the program exits before that, as after a `?` in `main`,
-/// the lock stays held until the session expires. [`LockRequest::run`] avoids this.
+/// the lock stays held until the session expires. If the client's runtime is idle, as between two calls
+/// of `block_on`, it stays held until that runs again. [`LockRequest::run`] avoids both.
 #[derive(Debug)]
 #[must_use = "dropping it releases the lock"]
 pub struct LockGuard(pub(crate) Held);
@@ -230,7 +231,8 @@ impl LockRequest {
 
     /// Acquires the lock, runs `work`, and waits for the release. Returns the result of `work`, which
     /// may itself be an error. If the lock is lost, `work` is dropped at its next `await`; tasks that
-    /// it has spawned must stop by themselves.
+    /// it has spawned must stop by themselves. Since `work` borrows the guard, write it as
+    /// `async |guard| …`, and not as `|guard| async { … }`.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -241,7 +243,7 @@ impl LockRequest {
     /// ```
     ///
     /// # Errors
-    /// Those of the request, in which case `work` has not run. [`Error::NotHolder`] if the lock was
+    /// Those of the request, in which case `work` has not run. [`Error::LockLost`] if the lock was
     /// lost between its grant and the release, even if `work` has finished.
     pub async fn run<T>(self, work: impl AsyncFnOnce(&LockGuard) -> T) -> Result<T, Error> {
         let guard = self.await?;
@@ -251,12 +253,12 @@ impl LockRequest {
             done = async { work(&guard).await } => Ok(done),
         };
         // Also after a loss, since the other locks of a set stay blocked until then.
-        match (done, guard.release().await) {
-            (Err(reason), _) | (Ok(_), Err(Error::SessionLost(reason))) => Err(Error::NotHolder {
-                message: format!("the lock was lost: {reason}"),
-            }),
-            (Ok(done), released) => released.map(|()| done),
-        }
+        let message = match (done, Box::pin(guard.release()).await) {
+            (Ok(done), Ok(())) => return Ok(done),
+            (Ok(_), Err(error)) => error.to_string(),
+            (Err(reason), _) => reason.to_string(),
+        };
+        Err(Error::LockLost { message })
     }
 
     async fn acquire(self) -> Result<LockGuard, Error> {

@@ -237,7 +237,7 @@ impl Claim {
     /// Atomically acknowledges the job and enqueues its follow-up jobs.
     ///
     /// # Errors
-    /// As [`Claim::ack`], and as [`Queue::put_all`]. If the new jobs are rejected, the claim stays.
+    /// As [`Claim::ack`], and as [`Queue::put_all`](crate::Queue::put_all). If the new jobs are rejected, the claim stays.
     pub async fn ack_and_put<J: Into<NewJob>>(
         &mut self,
         jobs: impl IntoIterator<Item = J>,

@@ -288,7 +288,14 @@ impl Worker {
         N: Into<Next> + Send + 'static,
         E: fmt::Display + Send + 'static,
     {
-        let mut start = move |job| Handler::start(job, &work);
+        let served = self
+            .serve_sessions(move |job| Handler::start(job, &work))
+            .await;
+        // A worker is often spawned, and nobody then reads its result.
+        served.inspect_err(|error| tracing::error!(%error, "the worker has ended"))
+    }
+
+    async fn serve_sessions(&mut self, mut start: impl FnMut(Job) -> Handler) -> Result<(), Error> {
         let (client, queue, options) = match self.source.clone() {
             Source::Queue(queue) => return self.serve(&queue, &mut start).await,
             Source::OwnSessions(client, queue, options) => (client, queue, options),
@@ -303,7 +310,10 @@ impl Worker {
                 .serve(&queue.bound_to(session.clone()), &mut start)
                 .await
             {
-                Err(Error::SessionLost(_)) if self.is_stopped => return Ok(()),
+                Err(error @ Error::SessionLost(_)) if self.is_stopped => {
+                    tracing::warn!(%error, queue = queue.name, "stopped; unreported jobs will run again");
+                    return Ok(());
+                }
                 Err(error @ Error::SessionLost(_)) => {
                     tracing::warn!(%error, queue = queue.name, "continuing in a new session");
                 }

@@ -11,7 +11,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::sleep;
+use tokio::{task::spawn_blocking, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::renewals::Renewable;
@@ -28,37 +28,53 @@ pub(super) fn start<R: Renewable>(kept: &Arc<R>) -> Option<AbortOnDropHandle<()>
     let runtime = fallback.runtime().inspect_err(|error| {
         tracing::warn!(%error, "failed to start a thread; blocking the runtime will end the session");
     });
-    let renewals = renew_when_overdue(Arc::clone(kept), Arc::clone(fallback));
+    let renewals = stand_in(Arc::clone(kept), Arc::clone(fallback));
     Some(AbortOnDropHandle::new(runtime.ok()?.spawn(renewals)))
 }
 
-/// Logs nothing, since a log that cannot be written may be what blocks the application.
-async fn renew_when_overdue<R: Renewable>(kept: Arc<R>, fallback: Arc<Fallback>) {
-    let mut transport = None;
+async fn stand_in<R: Renewable>(kept: Arc<R>, fallback: Arc<Fallback>) {
     while let Some(wait) = until_overdue(&*kept) {
-        let pause = if wait.is_zero() {
-            let transport = transport.get_or_insert_with(|| fallback.transport(kept.transport()));
-            renew(&*kept, transport).await
+        if wait.is_zero() {
+            renew_while_overdue(&*kept, &fallback.transport(kept.transport())).await;
         } else {
-            transport = None;
-            wait
-        };
-        sleep(pause).await;
+            sleep(wait).await;
+        }
     }
 }
 
-/// Makes one attempt, and returns the time until the next one.
-async fn renew(kept: &impl Renewable, transport: &Arc<Transport>) -> Duration {
+/// Returns once an ordinary renewal has succeeded, or the session is lost.
+async fn renew_while_overdue(kept: &impl Renewable, transport: &Arc<Transport>) {
     let limit = Duration::from_micros(kept.with_state(|state| state.attempt_timeout()));
-    let sent = clock::now();
-    let renewed = kept.renew(transport, transport.current(), limit).await;
-    match renewed.map_err(|failed| failed.failure) {
-        Ok(()) => kept.with_state(|state| state.confirm(clock::now(), sent)),
-        Err(Failure::Rejected(Error::SessionLost(reason))) => kept.ended(reason),
-        Err(_) => return Duration::from_micros(kept.with_state(|state| state.retry_pause())),
+    let retry_pause = Duration::from_micros(kept.with_state(|state| state.retry_pause()));
+    let mut successes = 0_u64;
+    while until_overdue(kept) == Some(Duration::ZERO) {
+        let sent = clock::now();
+        let renewed = kept.renew(transport, transport.current(), limit).await;
+        match renewed.map_err(|failed| failed.failure) {
+            Ok(()) => {
+                kept.with_state(|state| state.confirm(clock::now(), sent));
+                kept.publish();
+                successes += 1;
+                // The first may just have been the first to succeed after an outage.
+                if successes == 2 {
+                    warn_of_blocked_runtime();
+                }
+                sleep(until_overdue(kept).unwrap_or_default()).await;
+            }
+            Err(Failure::Rejected(Error::SessionLost(reason))) => kept.ended(reason),
+            Err(_) => sleep(retry_pause).await,
+        }
     }
-    kept.publish();
-    until_overdue(kept).unwrap_or_default()
+}
+
+/// On another thread, since a log that cannot be written may be what blocks the application.
+fn warn_of_blocked_runtime() {
+    spawn_blocking(|| {
+        tracing::warn!(
+            "the client's runtime seems to be blocked; a thread keeps its session or lease alive, \
+             with all its locks, leaderships and jobs"
+        );
+    });
 }
 
 fn until_overdue(kept: &impl Renewable) -> Option<Duration> {

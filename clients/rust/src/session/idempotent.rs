@@ -4,6 +4,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use conclave_proto::v1::{RequestNumber, WithdrawRequest, WithdrawResponse};
+use futures_util::TryFutureExt as _;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
@@ -25,6 +26,8 @@ use crate::{
 const FAILOVER_LINGER: Duration = Duration::from_secs(1);
 /// The grace period after a wait's timeout, before the server counts as unresponsive.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after a rejected login, each of which costs a server a password check.
+const LOGIN_PAUSE: Duration = Duration::from_millis(500);
 
 named_calls! {
     "Session/Withdraw": WithdrawRequest => WithdrawResponse,
@@ -36,7 +39,45 @@ pub(crate) async fn withdraw(core: &Core, request: u64) -> Result<WithdrawRespon
         session_id: core.id(),
         number: Some(core.number(request)),
     };
-    core.transport().call(ATTEMPT_TIMEOUT, withdraw).await
+    despite_rejected_login(core.transport().call(ATTEMPT_TIMEOUT, withdraw)).await
+}
+
+/// Makes a rejected login a reason to retry, for an attempt that gives something up. If logins work
+/// again before the session is lost, nothing else would free what the session still holds.
+pub(crate) fn despite_rejected_login<T>(
+    attempt: impl Future<Output = Result<T, Failed>>,
+) -> impl Future<Output = Result<T, Failed>> {
+    attempt.or_else(async |mut failed| {
+        if let Failure::Rejected(error) = &failed.failure
+            && error.is_login_rejection()
+        {
+            failed.failure = Failure::NotApplied {
+                message: error.to_string(),
+                is_reached: true,
+                leader: None,
+            };
+            sleep(LOGIN_PAUSE).await;
+        }
+        Err(failed)
+    })
+}
+
+/// Retries a wait like [`retry_until_response`], and also returns whether it is over. After a rejected
+/// login, an earlier attempt may still be waiting, so the caller must withdraw the request.
+pub(crate) async fn retry_wait<T, F>(
+    core: &Core,
+    request: u64,
+    attempt: impl Fn() -> F,
+) -> (Result<T, Error>, bool)
+where
+    F: Future<Output = Result<T, Failed>>,
+{
+    let result = retry(core, attempt).await;
+    let is_over = !result.as_ref().is_err_and(Error::is_login_rejection);
+    if is_over {
+        core.end_request(request);
+    }
+    (result, is_over)
 }
 
 /// Sends a request with a new ID, retrying until the cluster responds or the session ends. If the
@@ -99,8 +140,8 @@ pub(crate) async fn execute_and_wait<C: Call<Response: WithHeader>>(
         let call = call(core.number(request), wait_ms(wait, left));
         long_poll(core.transport(), wait, left, call)
     };
-    let waited = retry_until_response(core, request, attempt).await;
-    waiting.is_over = true;
+    let (waited, is_over) = retry_wait(core, request, attempt).await;
+    waiting.is_over = is_over;
     waited
 }
 

@@ -14,7 +14,9 @@ use tokio::{sync::watch, time::sleep};
 use super::{Core, idempotent::retry};
 use crate::{
     error::Error,
-    transport::{ATTEMPT_TIMEOUT, impl_with_header, multiplexer::named_calls},
+    transport::{
+        ATTEMPT_TIMEOUT, impl_with_header, multiplexer::named_calls, shutdown::spawn_or_release,
+    },
 };
 
 named_calls! {
@@ -76,7 +78,9 @@ impl SharedPin {
         }
         let pin = Arc::clone(pins.entry(name.to_owned()).or_default());
         let task = Arc::clone(&pin).maintain(Arc::clone(core), name.to_owned());
-        core.transport.runtime().spawn(task);
+        let created = pin.created.clone();
+        let release = move || drop(created.send_replace(Some(Err(Error::RuntimeStopped))));
+        spawn_or_release(core.transport.runtime(), task, release);
         pin
     }
 

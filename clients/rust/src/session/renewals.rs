@@ -111,9 +111,17 @@ impl InFlight {
     }
 }
 
-/// Renews until the session or lease is lost. If its runtime shuts down, the fallback ends with it.
-pub(crate) async fn keep_alive<R: Renewable>(kept: &Arc<R>) {
-    let _fallback = fallback::start(kept);
+/// Returns the task that renews until the session or lease is lost. The fallback starts at once, since
+/// the caller may block before the task runs, and ends when the task is dropped.
+pub(crate) fn keep_alive<R: Renewable>(kept: Arc<R>) -> impl Future<Output = ()> {
+    let fallback = fallback::start(&kept);
+    async move {
+        renew_until_lost(&kept).await;
+        drop(fallback);
+    }
+}
+
+async fn renew_until_lost<R: Renewable>(kept: &Arc<R>) {
     let mut renewals = JoinSet::new();
     let mut in_flight = InFlight::default();
     loop {

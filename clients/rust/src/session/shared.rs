@@ -99,6 +99,22 @@ impl Client {
         opening.await
     }
 
+    /// Closes the shared session, if it is open, which frees its locks and claims at once. Call this
+    /// before the program exits, or the session lasts until it expires. A later call opens a new one.
+    ///
+    /// # Errors
+    /// As [`Session::close`].
+    pub async fn close(&self) -> Result<(), Error> {
+        let Some(opening) = self.shared.latest().take() else {
+            return Ok(());
+        };
+        self.shared.was_open.store(false, Ordering::Relaxed);
+        match opening.await {
+            Ok(session) if session.core().lost_now().is_none() => session.close().await,
+            _ => Ok(()),
+        }
+    }
+
     /// In a task, since the callers that wait for it may all be dropped.
     fn open_shared(&self) -> Opening {
         let opened = self.transport.runtime().spawn(open(self.clone()));
@@ -123,7 +139,7 @@ fn is_spent(opening: &Opening) -> bool {
 async fn open(client: Client) -> Result<Session, Error> {
     let session = client.session(client.shared.options.clone()).await?;
     if client.shared.was_open.swap(true, Ordering::Relaxed) {
-        tracing::info!("the cluster is available, and the client has a new shared session");
+        tracing::warn!("the cluster is available, and the client has a new shared session");
     }
     tokio::spawn(log_loss(Arc::clone(session.core())));
     Ok(session)

@@ -31,7 +31,8 @@ pub struct Router {
 }
 
 /// Why a task's handler did not complete its job. `?` converts any error into one that is retried,
-/// and records its causes and the place of the `?`.
+/// and records its causes and the place of the `?`. A `Box<dyn Error + Send + Sync>` first needs
+/// `.map_err(|error| error as Box<dyn Error>)`.
 #[derive(Debug)]
 pub struct TaskError(Kind);
 

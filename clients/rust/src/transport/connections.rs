@@ -105,11 +105,11 @@ impl Connections {
             let address = address.to_owned();
             let tls = security.tls.clone();
             let contact = Contact::new(&address);
-            let runtime = runtime.clone();
+            let handle = runtime.clone();
             let shared = contact.clone();
             let resolver = Resolver::default();
             let dial = move || {
-                let _within = runtime.enter();
+                let _within = handle.enter();
                 connect(
                     &address,
                     tls.as_ref(),
@@ -118,7 +118,12 @@ impl Connections {
                     resolver.clone(),
                 )
             };
-            Arc::new(Link::new(dial, contact, security.login.clone()))
+            Arc::new(Link::new(
+                dial,
+                contact,
+                security.login.clone(),
+                runtime.clone(),
+            ))
         };
         let native = link(timeouts.ping_interval);
         Connections {

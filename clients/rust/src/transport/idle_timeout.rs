@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use tokio::time::{Instant, error::Elapsed, timeout, timeout_at};
 use tonic::{
     Response, Status,
     body::Body,
@@ -24,6 +24,8 @@ use crate::{clock, error::Failure, transport::login::Channel};
 
 /// The timeout for a liveness probe.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A timer that fires this much too late shows that the program was blocked or paused.
+const STALL: Duration = Duration::from_millis(250);
 
 /// The connection of one call, with activity tracking.
 #[derive(Clone, Debug)]
@@ -70,7 +72,7 @@ impl LastActivity {
         let mut call = std::pin::pin!(call);
         loop {
             let left = limit.saturating_sub(self.silence());
-            match timeout(left, &mut call).await {
+            match timeout_unless_stalled(left, call.as_mut()).await {
                 Ok(result) => return result,
                 Err(_) if self.silence() < limit => {}
                 Err(_) => return Err(Status::deadline_exceeded("no response")),
@@ -80,6 +82,21 @@ impl LastActivity {
 
     fn note(&self) {
         self.0.store(clock::now(), Ordering::Relaxed);
+    }
+}
+
+/// Like [`timeout`], but starts once more if the program itself has not run in the meantime. The
+/// response may then be waiting in a socket that the runtime has yet to read.
+pub(crate) async fn timeout_unless_stalled<F: Future>(
+    limit: Duration,
+    mut call: Pin<&mut F>,
+) -> Result<F::Output, Elapsed> {
+    let Some(deadline) = Instant::now().checked_add(limit) else {
+        return Ok(call.await);
+    };
+    match timeout_at(deadline, &mut call).await {
+        Err(_) if deadline.elapsed() > STALL => timeout(limit, call).await,
+        result => result,
     }
 }
 

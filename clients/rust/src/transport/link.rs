@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use tokio::sync::Semaphore;
+use tokio::{runtime::Handle, sync::Semaphore};
 use tokio_util::sync::CancellationToken;
 use tonic::transport;
 
@@ -61,8 +61,9 @@ impl Link {
         dial: impl Fn() -> transport::Channel + Send + Sync + 'static,
         contact: Contact,
         login: Option<Arc<Login>>,
+        runtime: Handle,
     ) -> Link {
-        let channel = Channel::new(dial(), contact, login);
+        let channel = Channel::new(dial(), contact, login, runtime);
         Link {
             dial: Box::new(dial),
             current: Mutex::new(Connection::new(channel, CancellationToken::new())),

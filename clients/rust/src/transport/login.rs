@@ -16,6 +16,7 @@ use std::{
 use conclave_proto::etcd::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
 use futures_util::future::Either;
 use tokio::{
+    runtime::Handle,
     sync::{Mutex, OwnedSemaphorePermit, watch},
     time::{sleep, timeout},
 };
@@ -114,7 +115,9 @@ impl Login {
         let mut rejection = self.rejection.subscribe();
         let login = Arc::clone(&self);
         let since = rejection.clone();
-        let login = tokio::spawn(async move { login.log_in(server, since).await });
+        // Not on the caller's runtime, where a blocked login would hold up those of the renewals.
+        let runtime = server.runtime.clone();
+        let login = runtime.spawn(async move { login.log_in(server, since).await });
         let ended = tokio::select! {
             _ = token.wait_for(|token| *token != Token::Unknown) => return Ok(self.known()),
             ended = login => ended.unwrap_or_else(|_| failed("the process is shutting down")),
@@ -211,6 +214,7 @@ struct Server {
     contact: Contact,
     /// Held during a login, so that each server handles one at a time.
     login_lock: Arc<Mutex<()>>,
+    runtime: Handle,
 }
 
 impl Server {
@@ -260,6 +264,7 @@ impl Channel {
         channel: transport::Channel,
         contact: Contact,
         login: Option<Arc<Login>>,
+        runtime: Handle,
     ) -> Channel {
         let login_lock = Arc::default();
         Channel {
@@ -267,6 +272,7 @@ impl Channel {
                 channel,
                 contact,
                 login_lock,
+                runtime,
             },
             login,
             _room: None,

@@ -4,18 +4,21 @@
 //! connections and tasks are gone then, so a caller in another runtime would wait for ever, or blame
 //! the cluster. **Such calls fail with [`Error::RuntimeStopped`](crate::Error::RuntimeStopped).**
 
-use futures_util::FutureExt as _;
-use tokio::{runtime::Handle, sync::oneshot};
+use std::panic::AssertUnwindSafe;
 
-/// Watches a runtime through a task that ends only with it, or with this value.
+use futures_util::FutureExt as _;
+use tokio::{runtime::Handle, sync::oneshot, task::JoinHandle};
+
+/// Watches a runtime through a task that ends only with it, or with this value. The wrapper keeps the
+/// client's public types `UnwindSafe`.
 #[derive(Debug)]
-pub(super) struct Shutdown(oneshot::Sender<()>);
+pub(super) struct Shutdown(AssertUnwindSafe<oneshot::Sender<()>>);
 
 impl Shutdown {
     pub(super) fn watch(runtime: &Handle) -> Shutdown {
         let (sender, receiver) = oneshot::channel();
         runtime.spawn(receiver);
-        Shutdown(sender)
+        Shutdown(AssertUnwindSafe(sender))
     }
 
     pub(super) fn has_happened(&self) -> bool {
@@ -29,9 +32,9 @@ pub(crate) fn spawn_or_release(
     runtime: &Handle,
     task: impl Future<Output = ()> + Send + 'static,
     release: impl FnOnce() + Send + 'static,
-) {
+) -> JoinHandle<()> {
     let unfinished = OnDrop(Some(release));
-    runtime.spawn(task.map(move |()| unfinished.disarm()));
+    runtime.spawn(task.map(move |()| unfinished.disarm()))
 }
 
 struct OnDrop<F: FnOnce()>(Option<F>);
