@@ -81,6 +81,7 @@ mod rust_client {
     mod log_spans;
     mod proxy_errors;
     mod runtimes;
+    mod service;
     mod shared_session;
     mod stopping;
     mod test_helpers;
