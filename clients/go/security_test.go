@@ -95,7 +95,9 @@ func TestUsers(t *testing.T) {
 	var token atomic.Value
 	issueToken := func() {
 		login := &etcdserverpb.AuthenticateRequest{Name: "ann", Password: "pw"}
-		token.Store(must(etcdserverpb.NewAuthClient(cluster.Client(t).Conn()).Authenticate(ctx, login))(t).Token)
+		issued := &etcdserverpb.AuthenticateResponse{}
+		ok(t, cluster.Client(t).Conn().Invoke(ctx, "/etcdserverpb.Auth/Authenticate", login, issued))
+		token.Store(issued.Token)
 	}
 	issueToken()
 	bearer := cluster.Client(t)

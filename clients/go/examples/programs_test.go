@@ -121,8 +121,8 @@ func (p *process) loseSession() {
 	ok(p.t, err)
 	for _, session := range listed.Sessions {
 		if strings.HasSuffix(session.Name, fmt.Sprint("/", p.command.Process.Pid)) {
-			_, err := etcdserverpb.NewLeaseClient(conn).LeaseRevoke(p.t.Context(), &etcdserverpb.LeaseRevokeRequest{ID: session.SessionId})
-			ok(p.t, err)
+			request := &etcdserverpb.LeaseRevokeRequest{ID: session.SessionId}
+			ok(p.t, conn.Invoke(p.t.Context(), "/etcdserverpb.Lease/LeaseRevoke", request, &etcdserverpb.LeaseRevokeResponse{}))
 			return
 		}
 	}

@@ -1,4 +1,5 @@
 // Package withetcd shows that another module can link Conclave's client and etcd's in one program.
+// It is tested with the newest etcd client, in go.mod, and with the oldest, in oldest.mod.
 package withetcd
 
 import (
