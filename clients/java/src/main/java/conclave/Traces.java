@@ -2,13 +2,17 @@ package conclave;
 
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.function.Function;
 
 /** Passes trace context from a job to the jobs that it causes, and tells a {@link Tracing}. */
 final class Traces {
-  /** That of the job whose handler runs on this thread. It applies to puts of any client. */
-  private static final ThreadLocal<TraceContext> INHERITED =
-      ThreadLocal.withInitial(() -> TraceContext.NONE);
+  /**
+   * That of the job whose handler runs on this thread. It applies to puts of any client. Other
+   * threads have null, since any object of ours would keep the class loader for as long as they
+   * live.
+   */
+  private static final ThreadLocal<TraceContext> INHERITED = new ThreadLocal<>();
 
   /** Null if no spans are recorded. */
   private final Tracing tracing;
@@ -21,7 +25,8 @@ final class Traces {
       throws InterruptedException {
     Tracing.Span span = call(tracing, it -> it.send(jobs.stream().map(Traces::outgoing).toList()));
     try {
-      List<Long> numbers = contextOf(span, INHERITED.get()).send(jobs, sender);
+      TraceContext inherited = Objects.requireNonNullElse(INHERITED.get(), TraceContext.NONE);
+      List<Long> numbers = contextOf(span, inherited).send(jobs, sender);
       end(span, List.copyOf(numbers), null);
       return numbers;
     } catch (InterruptedException | RuntimeException | Error e) {

@@ -4,14 +4,20 @@ import static conclave.Checks.*;
 import static org.junit.jupiter.api.Assertions.*;
 
 import conclave.junit.ConclaveExtension;
+import conclave.junit.TestCluster;
+import java.io.File;
+import java.lang.ref.WeakReference;
 import java.net.URL;
 import java.net.URLClassLoader;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.ExecutorService;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
@@ -103,6 +109,45 @@ class ThreadsTest {
           .get();
       assertEquals(Collections.nCopies(10, application), List.copyOf(seen));
     }
+  }
+
+  /** As in a servlet container, the thread that made the calls outlives the application. */
+  @Test
+  void aPutDoesNotKeepTheClassLoader(TestCluster cluster) throws Exception {
+    try (var jackson = loaderOf("jackson", ClassLoader.getPlatformClassLoader())) {
+      WeakReference<ClassLoader> application = putAndUndeploy(cluster, jackson);
+      eventually(
+          () -> {
+            System.gc();
+            return application.refersTo(null);
+          });
+    }
+  }
+
+  private static WeakReference<ClassLoader> putAndUndeploy(TestCluster cluster, ClassLoader parent)
+      throws Exception {
+    try (var loader = loaderOf("conclave", parent)) {
+      Class<?> type = loader.loadClass("conclave.Settings");
+      Object settings = type.getConstructor(Map.class).newInstance(cluster.environment());
+      try (var client = (AutoCloseable) type.getMethod("connect").invoke(settings)) {
+        Object queue =
+            client.getClass().getMethod("queue", String.class).invoke(client, "unloaded");
+        queue.getClass().getMethod("put", String.class).invoke(queue, "");
+      }
+      // Its idle threads would end only after a minute.
+      var threads = loader.loadClass("conclave.Background").getDeclaredField("THREADS");
+      threads.setAccessible(true);
+      ((ExecutorService) threads.get(null)).shutdown();
+      return new WeakReference<>(loader);
+    }
+  }
+
+  private static URLClassLoader loaderOf(String jars, ClassLoader parent) throws Exception {
+    var urls = new ArrayList<URL>();
+    for (String jar : Pages.jars(jars).split(File.pathSeparator)) {
+      urls.add(new File(jar).toURI().toURL());
+    }
+    return new URLClassLoader(urls.toArray(URL[]::new), parent);
   }
 
   private static CompletableFuture<Void> async(Background.Action work) {
