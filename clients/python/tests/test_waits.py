@@ -102,6 +102,25 @@ def test_waits_without_a_slot_time_out(cluster: Cluster, name: str) -> None:
     with_all_slots_taken(cluster, name, test)
 
 
+def test_idle_workers_keep_no_lock_from_its_turn(cluster: Cluster, name: str) -> None:
+    async def main() -> None:
+        async with aio.connect(cluster.endpoints, max_waits=2) as client, asyncio.timeout(WAIT):
+            held = await client.lock(name).acquire()
+            queues = [client.queue(f"{name}-{n}") for n in range(3)]
+            takes = [asyncio.create_task(it.take()) for it in queues]
+            # The last take has no slot, and gets its job nevertheless.
+            await queues[-1].put("x")
+            assert await takes[-1]
+            waiting = asyncio.create_task(client.lock(name).acquire())
+            await asyncio.to_thread(until, lambda: contenders(cluster, name) == 2)
+            await held.release()
+            await waiting
+            for take in takes:
+                take.cancel()
+
+    asyncio.run(main())
+
+
 def test_a_wait_that_gets_no_turn_to_try_keeps_its_deadline(cluster: Cluster, name: str) -> None:
     async def main(proxy: Proxy) -> None:
         async with aio.connect(proxy.endpoint, max_waits=1, timeout=600) as client:

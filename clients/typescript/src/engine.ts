@@ -12,7 +12,7 @@ import { type ConnectOptions, type Logger, resolve } from "./settings.js";
 import { abortable, isTimeout, scoped, settles } from "./signals.js";
 import type { Spans } from "./tracing.js";
 import { Transport } from "./transport.js";
-import { Waits } from "./waits.js";
+import { OTHERS_MAX, TAKES_MAX, Waits } from "./waits.js";
 
 export interface CallOptions {
   /**
@@ -39,7 +39,8 @@ process.on("beforeExit", () => {
 /** What the parts of one client share: its connections, and its current session. */
 export class Engine {
   readonly transport: Transport;
-  readonly waits = new Waits();
+  readonly waits = new Waits(OTHERS_MAX);
+  readonly takes = new Waits(TAKES_MAX);
   readonly oracle: Oracle = new Oracle(this);
   readonly logger: Logger;
   readonly obstacles: Obstacles;

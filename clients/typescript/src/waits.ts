@@ -3,7 +3,10 @@ import { WaitTimeout } from "./errors.js";
 import { Semaphore } from "./semaphore.js";
 import { pause, scoped } from "./signals.js";
 
-const SLOTS = 128;
+/** Enough for a worker per tenant, and only a quarter of a session's request IDs. */
+export const TAKES_MAX = 1024;
+/** A program may begin any number of other waits at once. */
+export const OTHERS_MAX = 128;
 const SLOTS_PER_LINE = 32;
 // Half of the client's ordinary calls, so that tries do not block the others.
 const TRIES = 32;
@@ -18,14 +21,23 @@ export type Call<T> = (waitMs: number) => Promise<T>;
 /** `obstacle` is the sentence with which the server names a key that blocks the lock. */
 type Refusal = { obstacle?: string };
 
-/** Limits the calls that wait in the cluster, since each needs a connection and a request ID. */
+/**
+ * Limits the calls that wait in the cluster, since each needs a connection and a request ID.
+ *
+ * An idle worker never gives its slot back. With a worker for each of 130 tenants, no lock would get a place in the
+ * cluster's line. So a client has one instance for takes, and one for the rest.
+ */
 export class Waits {
-  readonly #slots = new Semaphore(SLOTS);
+  readonly #slots: Semaphore;
   readonly #tries = new Semaphore(TRIES);
   readonly #spacing = new Semaphore(1);
   readonly #lines = new Map<string, Semaphore>();
   /** The waits that are between two tries. A free slot wakes the first. */
   readonly #resting = new Set<AbortController>();
+
+  constructor(limit: number) {
+    this.#slots = new Semaphore(limit);
+  }
 
   /** The cluster serves the calls of one `line` in order, so only its first few need a slot. */
   async run<T>(call: Call<T>, waitMs: number, line: string, signal: AbortSignal): Promise<T> {

@@ -159,7 +159,9 @@ export class Worker implements AsyncDisposable {
   async #fill(free: number): Promise<void> {
     const [engine, { signal }] = [this.#engine, this.#stopping];
     try {
-      await engine.wait(signal, Infinity, `queue ${this.#queue}`, (ms, it) => this.#take(free, ms, it));
+      await engine.run(signal, Infinity, (it) =>
+        engine.takes.run((ms) => this.#take(free, ms, it), Infinity, `queue ${this.#queue}`, it),
+      );
     } catch (error) {
       if (signal.aborted) return;
       if (!engine.isTransient(error)) throw error;

@@ -45,6 +45,18 @@ test("a limited wait ends although it still queues in the client", async (t) => 
   await cluster.contenders("line", 1);
 });
 
+test("idle workers keep no lock from its turn", async (t) => {
+  const client = cluster.connect(t);
+  const held = await client.lock("ledger");
+  const workers = Array.from({ length: 130 }, (_, index) => client.queue(`tenant-${index}`).work(() => {}));
+  await client.timestamp();
+  const waiting = client.lock("ledger");
+  await cluster.contenders("ledger", 2);
+  await held.release();
+  await waiting;
+  await Promise.all(workers.map((it) => it.stop()));
+});
+
 test("a deadline on a healthy server is not reported as an outage", async (t) => {
   await cluster.connect(t).lock("healthy");
   const waiting = cluster.connect(t).lock("healthy", { signal: AbortSignal.timeout(200) });

@@ -65,6 +65,7 @@ class Engine:
     transport: Transport
     timestamps: Timestamps
     waits: Waits
+    takes: Waits
     obstacles: Obstacles
 
     def __init__(self, settings: Settings) -> None:
@@ -241,6 +242,8 @@ class Engine:
         self.transport = Transport(self.settings)
         self.timestamps = Timestamps(self.transport)
         self.waits = Waits(self.transport)
+        # An idle worker never gives its slot back, so it must not have one that a lock needs.
+        self.takes = Waits(self.transport)
         self.obstacles = Obstacles(self.transport)
         await self._closing.wait()
         if self.before_close:

@@ -160,7 +160,7 @@ class Queue(Remote):
 
         path = "/v1/queue/take"
         try:
-            response = await self._engine.waits.run(
+            response = await self._engine.takes.run(
                 call, seconds(wait, "take: wait"), line=f"queue {self.name}"
             )
         except WaitTimeout:

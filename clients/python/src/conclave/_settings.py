@@ -27,9 +27,10 @@ class Options(TypedDict, total=False):
     timeout: Seconds
     """How long a call without a session is retried, or a limited wait is overdue; 15 by default."""
     max_waits: int
-    """How many calls wait in the cluster at a time, up to 1,024. Others queue in the client.
+    """How many takes of jobs, and how many other calls, wait in the cluster at a time; up to 1,024.
 
-    By default 128, or a quarter of the process's limit of open files if that is less.
+    Further ones queue in the client. By default 128, or a quarter of the process's limit of open
+    files if that is less.
     """
     user: str
     password: str

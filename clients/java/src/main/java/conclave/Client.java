@@ -22,7 +22,7 @@ public final class Client implements AutoCloseable {
   }
 
   final Transport transport;
-  final Waits waits;
+  final Waits waits, takes;
   final Obstacles obstacles;
   final Map<LockView.Holder, LockView.Hold> holds = new ConcurrentHashMap<>();
   final Traces traces;
@@ -42,7 +42,8 @@ public final class Client implements AutoCloseable {
 
   Client(Settings settings) {
     transport = new Transport(settings);
-    waits = new Waits(transport);
+    waits = new Waits(transport, Waits.OTHERS_MAX);
+    takes = new Waits(transport, Waits.TAKES_MAX);
     obstacles = new Obstacles(transport);
     timestamps = new Timestamps(transport);
     traces = new Traces(settings.tracing);

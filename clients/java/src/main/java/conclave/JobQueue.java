@@ -197,7 +197,7 @@ public final class JobQueue {
   List<Job> take(int count, long limit) throws InterruptedException {
     var body = Wire.object("queue", name, "max", count);
     Optional<List<Job>> taken =
-        client.waits.run(
+        client.takes.run(
             name,
             limit,
             wait -> {

@@ -5,9 +5,20 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.Semaphore;
 
-/** Limits the calls that wait in the cluster, since each needs a connection and a request ID. */
+/**
+ * Limits the calls that wait in the cluster, since each needs a connection and a request ID.
+ *
+ * <p>An idle worker never gives its slot back. With a worker for each of 130 tenants, no lock would
+ * get a place in the cluster's line. So a client has one instance for takes, and one for the rest.
+ */
 final class Waits {
-  private static final int SLOTS = 128, SLOTS_PER_LINE = 32, POLLS = 32;
+  /** Enough for a worker per tenant, and only a quarter of a session's request IDs. */
+  static final int TAKES_MAX = 1024;
+
+  /** Each comes from a thread of the application, of which there may be any number. */
+  static final int OTHERS_MAX = 128;
+
+  private static final int SLOTS_PER_LINE = 32, POLLS = 32;
 
   /** How long after its end a queued wait may still get its turn to poll. */
   private static final long POLL_GRACE = 500;
@@ -23,12 +34,13 @@ final class Waits {
   }
 
   private final Transport transport;
-  private final Semaphore slots = new Semaphore(SLOTS, true);
+  private final Semaphore slots;
   private final Semaphore polls = new Semaphore(POLLS, true);
   private final Map<Object, Line> lines = new HashMap<>();
 
-  Waits(Transport transport) {
+  Waits(Transport transport, int limit) {
     this.transport = transport;
+    slots = new Semaphore(limit, true);
   }
 
   /** The cluster serves the calls with equal keys in order, so only the first few need a slot. */

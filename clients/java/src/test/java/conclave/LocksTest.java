@@ -85,6 +85,24 @@ class LocksTest {
   }
 
   @Test
+  void idleWorkersKeepNoLockFromItsTurn(Client other, TestCluster cluster) throws Exception {
+    try (Client client = cluster.settings().connect()) {
+      for (int i = 0; i < 130; i++) {
+        run(client.queue("tenant-" + i).worker(1, job -> {})::run);
+      }
+      for (int i = 0; i < 130; i++) {
+        // Its worker is idle again after this.
+        other.queue("tenant-" + i).result(other.queue("tenant-" + i).put(kept("")));
+      }
+      Grant held = other.lock("ledger");
+      var waiting = call(() -> client.lock("ledger"));
+      contenders(other, "ledger", 2);
+      held.close();
+      waiting.get().close();
+    }
+  }
+
+  @Test
   void anInterruptAtAnyMomentLeaksNoGrant(Client client) throws Exception {
     Grant witness = client.lock("witness");
     for (int round = 0; round < 200; round++) {
