@@ -37,8 +37,10 @@ type Client struct {
 	isInOutage atomic.Bool
 	// wasServed: some attempt has succeeded, so the configuration has been right.
 	wasServed atomic.Bool
-	notices   sync.Map // the subjects of waits that were logged
-	obstacles *obstacles
+	// hasLostSession: a session was lost, and none has been opened since.
+	hasLostSession atomic.Bool
+	notices        sync.Map // the subjects of waits that were logged
+	obstacles      *obstacles
 
 	middleware atomic.Pointer[middleware]
 
@@ -166,6 +168,7 @@ func (c *Client) track(s *Session) bool {
 	c.sessions[s] = struct{}{}
 	context.AfterFunc(s.life, func() {
 		_ = s.Close(context.Background()) // Waits for a close in progress, which needs the connections.
+		s.reportLoss()
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		delete(c.sessions, s)

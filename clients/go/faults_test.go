@@ -168,6 +168,25 @@ func TestWorkerAndLeaderLoopOutlastAnOutage(t *testing.T) {
 	must(q.Result(ctx, put(t, ctx, q, "")))(t)
 }
 
+func TestLossOfASessionAndTheRecoveryAreLogged(t *testing.T) {
+	ctx, name := begin(t)
+	p := startProxy(t)
+	p.config.Session.TTL = 3 * time.Second
+	client, log := logging(t, p.config)
+	ok(t, must(client.NewSession(ctx, conclave.SessionOptions{}))(t).Close(ctx))
+	must(client.Lock(ctx, name))(t)
+	p.disconnect()
+	eventually(t, func() bool { return log.count("no renewal of the session was confirmed") > 0 })
+	equal(t, log.count("the cluster is available"), 0)
+	p.isDown.Store(false)
+	must(client.Session(ctx))(t)
+	must(client.NewSession(ctx, conclave.SessionOptions{}))(t)
+	eventually(t, func() bool { return log.count("the cluster is available") > 0 })
+	ok(t, client.Close())
+	equal(t, log.count("the session was lost"), 1)
+	equal(t, log.count("the cluster is available"), 1)
+}
+
 func TestWorkerTakesAgainIfAClaimEndsBeforeItsResponseIsRepeated(t *testing.T) {
 	ctx, name := begin(t)
 	p, q := startProxy(t), shared.Client(t).Queue(name)

@@ -61,3 +61,20 @@ func (c *Client) askOnce(method string, request, response any) bool {
 	defer l.release()
 	return c.reading().send(ctx, l, method, request, response) == nil
 }
+
+// reportLoss logs the end of a session, unless the program has closed it. Call it after [Session.Close].
+func (s *Session) reportLoss() {
+	if s.wasLost {
+		s.client.hasLostSession.Store(true)
+		s.client.config.Logger.Warn("conclave: the session was lost, with its locks and jobs",
+			"session", fmt.Sprintf("%x", s.id), "error", context.Cause(s.life))
+	}
+}
+
+// reportRecovery logs the first session after a loss, at the level of the loss. Calls wait for the
+// opening, and a log handler may make one, so it logs in the background.
+func (s *Session) reportRecovery() {
+	if s.client.hasLostSession.Swap(false) {
+		go s.client.config.Logger.Warn("conclave: the cluster is available; a new session is open", "session", fmt.Sprintf("%x", s.id))
+	}
+}

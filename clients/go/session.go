@@ -62,6 +62,8 @@ type Session struct {
 
 	closing sync.Once
 	closed  func(context.Context) error
+	// wasLost: it had ended before the first Close, which sets this.
+	wasLost bool
 }
 
 // NewSession opens a session of its own. ctx bounds only the opening.
@@ -96,6 +98,7 @@ func (c *Client) newSession(ctx context.Context, conn caller, options SessionOpt
 	}
 	go s.keepAlive(sent)
 	go s.watch()
+	s.reportRecovery()
 	return s, nil
 }
 
@@ -146,7 +149,8 @@ func (s *Session) Context() context.Context { return s.life }
 func (s *Session) Close(ctx context.Context) error {
 	s.closing.Do(func() {
 		s.closed = func(context.Context) error { return nil }
-		if s.life.Err() == nil {
+		s.wasLost = s.life.Err() != nil
+		if !s.wasLost {
 			s.retire(newError(ErrSessionClosed, "the session was closed"))
 			s.closed = s.client.background(s.shutDown)
 		}

@@ -195,3 +195,17 @@ with conclave.connect() as client:
 
 def test_a_callback_runs_under_gevent(cluster: Cluster, name: str) -> None:
     assert run(cluster, GEVENT, name) == "forced False"
+
+
+def test_a_lost_session_and_the_next_are_logged(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    with cluster.connect() as client:
+        lost = client.session()
+        post(cluster.endpoints[0], "/v3/lease/revoke", ID=lost.id)
+        until(lambda: caplog.messages)
+        opened = client.session()
+    assert caplog.messages == [
+        f"session {lost.id:x} was lost: revoked",
+        f"the cluster is available; the new session {opened.id:x} is open",
+    ]

@@ -205,9 +205,11 @@ export class Engine {
     if (!this.#renewer || this.#renewer.hasFailed) this.#renewer = new Renewer(this.transport);
     await this.#renewer.ready;
     const { timeoutMs } = this.transport.settings;
+    const loss = this.#session?.check();
     this.#session = await scoped([this.closed], timeoutMs, (it) => Session.open(this.transport, this.logger, it));
     this.#renewer.renew(this.#session);
     withSession.add(this);
+    if (loss && loss.reason !== "session_closed") this.logger.warn("the cluster is available; a new session is open");
     return this.#session;
   }
 }

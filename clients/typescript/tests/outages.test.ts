@@ -15,6 +15,20 @@ test("a call fails over to the next endpoint", async (t) => {
   assert.ok(await cluster.connect(t, { endpoints: [dead.endpoint, cluster.endpoint] }).lock("failover"));
 });
 
+test("a lost session and the next are logged", async (t) => {
+  const client = cluster.connect(t, { name: "logged" });
+  const lock = await client.lock("logged");
+  await cluster.revoke("logged");
+  await aborted(lock.signal);
+  await eventually("the loss", () => client.log.length > 0);
+  await client.lock("logged");
+  await client.close();
+  assert.deepEqual(client.log, [
+    "conclave: the session was lost: revoked",
+    "conclave: the cluster is available; a new session is open",
+  ]);
+});
+
 test("deadlines, stops and closing hold without a server", async (t) => {
   const relay = await Relay.start(t, cluster.endpoint);
   const client = cluster.connect(t, { endpoints: relay.endpoint });

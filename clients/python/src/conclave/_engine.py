@@ -28,7 +28,7 @@ from ._loop import Loop
 from ._obstacles import Obstacles
 from ._session import Session
 from ._settings import Settings
-from ._tasks import SIGNAL_POLL, STOP_POLL, Tasks, log
+from ._tasks import SIGNAL_POLL, STOP_POLL, Tasks, log, warn_soon
 from ._threads import NativeThread, from_any_thread
 from ._timestamps import Timestamps
 from ._transport import Transport
@@ -83,7 +83,7 @@ class Engine:
         # The pin of each open transaction, by safe point and start. Its session may be lost.
         self.pinned: dict[tuple[str, int], Pin] = {}
         self._session: asyncio.Task[Session] | None = None
-        self._has_opened = False
+        self._has_opened = self._is_recovering = False
         self._closing = asyncio.Event()
         self.direct = Direct(self)
         self.combiners = Combiners(self)
@@ -101,7 +101,9 @@ class Engine:
         """The client's session. Opens one at first use, and after a loss."""
         if self._closing.is_set():
             raise _closed()
-        if self._session is None or ((session := self.opened_session()) and session.loss):
+        if (previous := self.opened_session()) and previous.loss:
+            self._session, self._is_recovering = None, not previous.was_closed_here
+        if self._session is None:
             self._session = self.background.spawn(self._open())
         session = await asyncio.shield(self._session)
         session.has_ephemerals |= for_ephemeral
@@ -218,6 +220,8 @@ class Engine:
             self._session = None
             raise
         self._has_opened = True
+        if self._is_recovering:
+            warn_soon("the cluster is available; the new session %x is open", session.id)
         return session
 
     def _run(self) -> None:

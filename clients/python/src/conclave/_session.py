@@ -16,7 +16,7 @@ from ._holdings import Holding, Holdings, loss_of
 from ._losses import LossCallbacks
 from ._pools import Pool
 from ._requests import Request, Requests
-from ._tasks import STOP_POLL, Interrupted, Scopes, Tasks, log, wait_for
+from ._tasks import STOP_POLL, Interrupted, Scopes, Tasks, log, wait_for, warn_soon
 from ._transport import RENEW, Transport
 from ._wire import SESSION_ENDS, Json, encode, is_unknown_field, millis, present, revision_of
 from .errors import Error, Loss, PermissionDenied, SessionLost, Unauthenticated, Unavailable
@@ -99,6 +99,8 @@ class Session:
     def end(self, loss: Loss) -> None:
         """Stops renewing, and fails its calls, grants and claims. The first reason wins."""
         self._loss = self.loss or loss
+        if not self.ended.is_set() and not self.was_closed_here:
+            warn_soon("session %x was lost: %s", self.id, self._describe_loss())
         self.ended.set()
         for holding in self.holdings:
             holding.lose(self._loss)
@@ -234,8 +236,12 @@ class Session:
     def error(self, may_have_applied: bool) -> SessionLost:
         assert self.loss is not None
         reason = "SESSION_" + self.loss.reason.removeprefix("session_").upper()
-        cause = f" ({self._transport.cause})" if self.loss.reason == "session_expired" else ""
-        return SessionLost(f"the session was lost: {self.loss}{cause}", reason, may_have_applied)
+        message = f"the session was lost: {self._describe_loss()}"
+        return SessionLost(message, reason, may_have_applied)
+
+    def _describe_loss(self) -> str:
+        is_expired = self.loss is not None and self.loss.reason == "session_expired"
+        return f"{self.loss} ({self._transport.cause})" if is_expired else str(self.loss)
 
     def _number(self, request: Request) -> int:
         if not request.number:
@@ -268,11 +274,10 @@ class Session:
                 await sleep(min(due, 1))
             else:
                 await self._renew()
-        log.warning("session %x was lost: %s (%s)", self.id, self.loss, self._transport.cause)
         self.end(self.loss)
 
     def _on_renewals_ended(self, _: object) -> None:
-        """Holders must learn of it whatever the cause, even a log handler's exception."""
+        """Holders must learn of it whatever the cause."""
         if not self.ended.is_set():
             self.end(Loss("abandoned", "its renewals have stopped"))
 

@@ -139,3 +139,8 @@ async def acquire(semaphore: asyncio.Semaphore, timeout: float) -> bool:
         async with asyncio.timeout(timeout):
             return await semaphore.acquire()
     return False
+
+
+def warn_soon(message: str, *arguments: object) -> None:
+    """Logs in the loop's next turn, so that a log handler's exception cannot reach the caller."""
+    asyncio.get_running_loop().call_soon(log.warning, message, *arguments)

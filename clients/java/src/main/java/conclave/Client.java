@@ -36,6 +36,7 @@ public final class Client implements AutoCloseable {
   private final String name;
   private CompletableFuture<Session> opening;
   private CompletableFuture<Void> closing;
+  private boolean hasLostSession;
 
   /** The cleanups for which a stop has waited in vain. */
   private CompletableFuture<Void> givenUp = CompletableFuture.completedFuture(null);
@@ -227,11 +228,18 @@ public final class Client implements AutoCloseable {
       throw Transport.closedError();
     }
     if (opening == null || opening.isDone() && (opened() == null || opened().loss() != null)) {
+      hasLostSession |= opened() != null;
       opening =
           Background.call(
               () ->
                   Session.open(
                       transport, timestamps, ttl, name.isEmpty() ? ProcessName.get() : name));
+      if (hasLostSession) {
+        // A logger may block, or call this client.
+        opening.thenAcceptAsync(
+            it -> Log.warn("the cluster is available; the new " + it + " is open"),
+            Background.THREADS);
+      }
     }
     return opening;
   }

@@ -178,6 +178,11 @@ final class Session {
     }
   }
 
+  @Override
+  public String toString() {
+    return "session " + Long.toHexString(Long.parseLong(id));
+  }
+
   private void sendClose() throws InterruptedException {
     Time.within(
         Math.min(transport.timeout, ttl),
@@ -227,7 +232,7 @@ final class Session {
       end(new Loss(Loss.Reason.ABANDONED, "the renewals failed"));
     }
     if (loss() != CLOSED) {
-      Log.warn("session %x was lost: %s".formatted(Long.parseLong(id), describeLoss()));
+      Log.warn(this + " was lost: " + describeLoss());
     }
   }
 

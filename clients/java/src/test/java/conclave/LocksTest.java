@@ -234,4 +234,18 @@ class LocksTest {
     assertEquals(Loss.Reason.REVOKED, old.onLoss().get().reason());
     assertTrue(next.get().token() > old.token());
   }
+
+  @Test
+  void aLostSessionAndTheNextAreLogged(Client other, TestCluster cluster) throws Exception {
+    try (Client client = cluster.settings().connect()) {
+      logOf(
+          logged -> {
+            Grant lost = client.lock("logged");
+            revoke(other, lost);
+            eventually(() -> logged.contains(lost.session + " was lost: REVOKED"));
+            String back = "the cluster is available; the new " + client.session() + " is open";
+            eventually(() -> logged.contains(back));
+          });
+    }
+  }
 }
