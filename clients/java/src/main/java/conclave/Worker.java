@@ -237,11 +237,16 @@ public final class Worker {
   }
 
   private void process(Job job) {
-    Throwable failure = queue.client.traces.attempt(job, handler);
-    running.remove(job);
-    job.session.claims.remove(job);
-    // The handler may have left an interrupt, or something that sends one later.
-    Time.uninterruptibly(() -> reportSafely(job, failure));
+    try {
+      LogContext.enter(job);
+      Throwable failure = queue.client.traces.attempt(job, handler);
+      running.remove(job);
+      job.session.claims.remove(job);
+      // The handler may have left an interrupt, or something that sends one later.
+      Time.uninterruptibly(() -> reportSafely(job, failure));
+    } finally {
+      LogContext.leave();
+    }
   }
 
   private Void reportSafely(Job job, Throwable failure) throws InterruptedException {

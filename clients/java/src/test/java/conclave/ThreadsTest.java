@@ -25,6 +25,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.slf4j.MDC;
 
 /** The client on the application's threads, and the application on the client's. */
 @ExtendWith(ConclaveExtension.class)
@@ -109,6 +110,24 @@ class ThreadsTest {
           .get();
       assertEquals(Collections.nCopies(10, application), List.copyOf(seen));
     }
+  }
+
+  @Test
+  void aHandlersLogLinesNameItsJob(Client client) throws Exception {
+    JobQueue queue = client.queue("named");
+    var expected = new ArrayList<Map<String, String>>();
+    for (long number : queue.putAll(Collections.nCopies(4, NewJob.of("")))) {
+      expected.add(
+          Map.of("conclave.queue", "named", "conclave.job", "" + number, "conclave.attempt", "1"));
+    }
+    var seen = new ArrayList<Map<String, String>>();
+    Testing.drain(
+        queue,
+        job -> {
+          seen.add(MDC.getCopyOfContextMap());
+          MDC.put("customer", "ann");
+        });
+    assertEquals(expected, seen);
   }
 
   /** As in a servlet container, the thread that made the calls outlives the application. */
