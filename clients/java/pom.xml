@@ -94,6 +94,12 @@
       <scope>test</scope>
     </dependency>
     <dependency>
+      <groupId>org.apache.tomcat.embed</groupId>
+      <artifactId>tomcat-embed-core</artifactId>
+      <version>11.0.27</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
       <groupId>net.javacrumbs.shedlock</groupId>
       <artifactId>shedlock-spring</artifactId>
       <version>7.12.0</version>
@@ -223,6 +229,25 @@
                   <groupId>com.fasterxml.jackson.core</groupId>
                   <artifactId>jackson-databind</artifactId>
                   <version>2.14.3</version>
+                </artifactItem>
+                <!-- For SpringTest. As dependencies, they would give the other tests' applications a web server. -->
+                <artifactItem>
+                  <groupId>org.springframework.boot</groupId>
+                  <artifactId>spring-boot-tomcat</artifactId>
+                  <version>4.2.0</version>
+                  <outputDirectory>${project.build.directory}/web</outputDirectory>
+                </artifactItem>
+                <artifactItem>
+                  <groupId>org.springframework.boot</groupId>
+                  <artifactId>spring-boot-web-server</artifactId>
+                  <version>4.2.0</version>
+                  <outputDirectory>${project.build.directory}/web</outputDirectory>
+                </artifactItem>
+                <artifactItem>
+                  <groupId>org.springframework</groupId>
+                  <artifactId>spring-web</artifactId>
+                  <version>7.1.0</version>
+                  <outputDirectory>${project.build.directory}/web</outputDirectory>
                 </artifactItem>
               </artifactItems>
             </configuration>

@@ -16,6 +16,12 @@ import org.springframework.context.SmartLifecycle;
 public final class ConclaveLifecycle implements SmartLifecycle {
   private static final System.Logger LOG = System.getLogger("conclave");
 
+  /**
+   * A request may wait for a job's result. Spring Boot drains its web server 1,024 below the
+   * default phase and stops it 2,048 below, so workers stop between the two.
+   */
+  private static final int WORKER_PHASE = DEFAULT_PHASE - 1536;
+
   private interface Step {
     void run() throws Exception;
   }
@@ -23,9 +29,11 @@ public final class ConclaveLifecycle implements SmartLifecycle {
   private record Loop(String name, Step run, Step stop) {}
 
   private final Supplier<Loop> loops;
+  private final int phase;
   private volatile Loop running;
 
-  private ConclaveLifecycle(Supplier<Loop> loops) {
+  private ConclaveLifecycle(int phase, Supplier<Loop> loops) {
+    this.phase = phase;
     this.loops = loops;
   }
 
@@ -33,6 +41,7 @@ public final class ConclaveLifecycle implements SmartLifecycle {
   public static ConclaveLifecycle worker(Duration stopTimeout, Supplier<Worker> workers) {
     check(stopTimeout, workers);
     return new ConclaveLifecycle(
+        WORKER_PHASE,
         () -> {
           Worker worker = workers.get();
           return new Loop(worker.toString(), worker::run, () -> worker.stop(stopTimeout));
@@ -43,6 +52,7 @@ public final class ConclaveLifecycle implements SmartLifecycle {
   public static ConclaveLifecycle leader(Duration stopTimeout, Supplier<LeaderLoop> loops) {
     check(stopTimeout, loops);
     return new ConclaveLifecycle(
+        DEFAULT_PHASE,
         () -> {
           LeaderLoop loop = loops.get();
           return new Loop(loop.toString(), loop::run, () -> loop.stop(stopTimeout));
@@ -53,6 +63,7 @@ public final class ConclaveLifecycle implements SmartLifecycle {
   public static ConclaveLifecycle slots(Duration stopTimeout, Supplier<SlotLoop> loops) {
     check(stopTimeout, loops);
     return new ConclaveLifecycle(
+        DEFAULT_PHASE,
         () -> {
           SlotLoop loop = loops.get();
           return new Loop(loop.toString(), loop::run, () -> loop.stop(stopTimeout));
@@ -92,10 +103,10 @@ public final class ConclaveLifecycle implements SmartLifecycle {
     return running != null;
   }
 
-  /** It starts after the application's other beans, and stops before them. */
+  /** Leaders and slots stop first. Workers stop once the web server has finished its requests. */
   @Override
   public int getPhase() {
-    return DEFAULT_PHASE;
+    return phase;
   }
 
   private void perform(Step step, Loop loop) {

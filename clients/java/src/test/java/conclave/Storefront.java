@@ -1,0 +1,63 @@
+package conclave;
+
+import conclave.spring.ConclaveLifecycle;
+import jakarta.servlet.http.HttpServlet;
+import jakarta.servlet.http.HttpServletRequest;
+import jakarta.servlet.http.HttpServletResponse;
+import java.io.IOException;
+import java.time.Duration;
+import org.springframework.boot.SpringApplication;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.context.annotation.Bean;
+
+/** The Spring Boot application of {@link SpringTest}. It prints its port once it has started. */
+@EnableAutoConfiguration
+class Storefront {
+  private static final Duration STOP_TIMEOUT = Duration.ofSeconds(20);
+
+  public static void main(String[] args) {
+    var context = SpringApplication.run(Storefront.class, args);
+    System.out.println(context.getEnvironment().getProperty("local.server.port"));
+  }
+
+  @Bean
+  Client conclave() {
+    return new Settings().ttl(Duration.ofSeconds(6)).connect();
+  }
+
+  @Bean
+  ConclaveLifecycle orders(Client client) {
+    return ConclaveLifecycle.worker(
+        STOP_TIMEOUT, () -> client.queue("orders").worker(1, job -> {}));
+  }
+
+  @Bean
+  ConclaveLifecycle pricing(Client client) {
+    Election.Service service =
+        leadership -> {
+          leadership.proclaim("active");
+          leadership.awaitSteppingDown();
+        };
+    return ConclaveLifecycle.leader(
+        STOP_TIMEOUT, () -> client.election("pricing").leaderLoop("elected", service));
+  }
+
+  /** A request waits for the lock {@code checkout}, and then for the result of a job. */
+  @Bean
+  HttpServlet checkout(Client client) {
+    return new HttpServlet() {
+      @Override
+      protected void doGet(HttpServletRequest request, HttpServletResponse response)
+          throws IOException {
+        try {
+          client.lock("checkout").close();
+          JobQueue orders = client.queue("orders");
+          long number = orders.put(NewJob.of("").keepResult(Duration.ofHours(1)));
+          orders.result(number, STOP_TIMEOUT);
+        } catch (InterruptedException e) {
+          throw new IOException(e);
+        }
+      }
+    };
+  }
+}
