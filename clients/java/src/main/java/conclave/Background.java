@@ -25,6 +25,9 @@ final class Background {
     TIMER.allowCoreThreadTimeOut(true);
   }
 
+  /** In milliseconds. Each try while the heap is full costs a full collection. */
+  private static final long MEMORY_PAUSE = 200;
+
   interface Action {
     void run() throws Exception;
   }
@@ -40,8 +43,9 @@ final class Background {
               try {
                 result.complete(work.call());
               } catch (Throwable e) {
-                result.completeExceptionally(e);
+                fail(result, e);
               }
+              return null;
             });
     result.exceptionally(
         e -> {
@@ -61,6 +65,18 @@ final class Background {
         });
   }
 
+  /** Repeats work that must not be left undone, for as long as it finds the heap full. */
+  static void insist(Action work) throws Exception {
+    while (true) {
+      try {
+        work.run();
+        return;
+      } catch (OutOfMemoryError e) {
+        Thread.sleep(MEMORY_PAUSE);
+      }
+    }
+  }
+
   /** Completes the future after so many milliseconds. What depends on it must not block. */
   static CompletableFuture<Void> completeAfter(long millis, CompletableFuture<Void> future) {
     if (millis < Time.FOREVER / 2) {
@@ -75,7 +91,15 @@ final class Background {
    * never the timer's next task, so setting one wakes no thread.
    */
   static void eachSecond(Runnable work, CompletableFuture<?> end) {
-    Future<?> timer = TIMER.scheduleWithFixedDelay(work, 1, 1, TimeUnit.SECONDS);
+    Runnable tick =
+        () -> {
+          try {
+            work.run();
+          } catch (OutOfMemoryError e) {
+            // The timer would never run it again.
+          }
+        };
+    Future<?> timer = TIMER.scheduleWithFixedDelay(tick, 1, 1, TimeUnit.SECONDS);
     end.whenComplete((value, e) -> timer.cancel(false));
   }
 
@@ -95,6 +119,19 @@ final class Background {
       throw e;
     }
     return done.join();
+  }
+
+  /** Like {@link #insist}, for which there may be no memory. Others may wait without a limit. */
+  private static void fail(CompletableFuture<?> result, Throwable failure)
+      throws InterruptedException {
+    while (true) {
+      try {
+        result.completeExceptionally(failure);
+        return;
+      } catch (OutOfMemoryError e) {
+        Thread.sleep(MEMORY_PAUSE);
+      }
+    }
   }
 
   /** It inherits nothing from the thread that happens to need it first. */

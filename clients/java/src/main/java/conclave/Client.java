@@ -1,5 +1,6 @@
 package conclave;
 
+import java.lang.invoke.MethodHandles;
 import java.time.Duration;
 import java.util.Map;
 import java.util.Objects;
@@ -14,6 +15,14 @@ import java.util.concurrent.ConcurrentHashMap;
  */
 public final class Client implements AutoCloseable {
   static final long RETRY_PAUSE = 1_000;
+
+  // A class whose static initializer finds the heap full stays unusable until the JVM restarts.
+  // These have one, and may first be needed much later, or only when something fails.
+  static {
+    initialize(
+        ConclaveException.class, Diagnosis.class, Failure.class, Log.class, Loss.Reason.class);
+    initialize(Callbacks.class, Grant.class, LogContext.class, TraceContext.class);
+  }
 
   /** Code that calls a client. */
   @FunctionalInterface
@@ -183,9 +192,27 @@ public final class Client implements AutoCloseable {
     }
   }
 
+  /** Call it with whatever has ended a worker or a loop; see {@link Session#abandonIfBroken}. */
+  void abandonIfBroken(Throwable failure) {
+    Session session = opened();
+    if (session != null) {
+      session.abandonIfBroken(failure);
+    }
+  }
+
   /** Whether a worker or a leader loop tries again after this error. */
   boolean outlasts(ConclaveException error) {
     return !Time.isOverdue() && (error.isTransient() || transport.credentials.mayBeLate(error));
+  }
+
+  private static void initialize(Class<?>... classes) {
+    try {
+      for (Class<?> it : classes) {
+        MethodHandles.lookup().ensureInitialized(it);
+      }
+    } catch (IllegalAccessException e) {
+      throw new AssertionError("they are in this package", e);
+    }
   }
 
   private synchronized CompletableFuture<Void> beginClosing() {

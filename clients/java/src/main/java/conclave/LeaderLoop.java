@@ -50,6 +50,7 @@ public final class LeaderLoop {
       throw new IllegalStateException("the leader loop has run before");
     }
     Throwable failure = stopping.run(this::lead);
+    client.abandonIfBroken(failure);
     client.cleanedUp().whenComplete((value, e) -> withdrawn.complete(null));
     if (failure instanceof InterruptedException || stopping.isRequested()) {
       // The program may exit next, and would then remain a candidate for the TTL.

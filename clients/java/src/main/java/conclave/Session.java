@@ -16,6 +16,9 @@ final class Session {
   /** The loss of a session that its own client has closed. Compared by identity. */
   static final Loss CLOSED = new Loss(Loss.Reason.SESSION_CLOSED);
 
+  /** Exists in advance, since it is needed when the heap is full. */
+  private static final Loss BROKEN = new Loss(Loss.Reason.ABANDONED, "an Error in the client");
+
   /** How long something that ends waits for cleanups, if it has no timeout of its own. */
   static final long CLEANUP_WAIT = 2_000;
 
@@ -153,6 +156,9 @@ final class Session {
                 abandon(e);
               } catch (Exception e) {
                 throw new CompletionException(e);
+              } catch (Error e) {
+                abandonIfBroken(e);
+                throw e;
               }
             },
             threads);
@@ -175,6 +181,17 @@ final class Session {
   void abandon(Throwable rejection) {
     if (loss() == null) {
       end(new Loss(Loss.Reason.ABANDONED, String.valueOf(rejection.getMessage())));
+    }
+  }
+
+  /**
+   * An {@code Error} can strike the client's own code anywhere, as between the grant of a term and
+   * the start of its service. Renewals would then keep for ever what nobody knows of, so the
+   * session is left to expire. This needs no memory; the renewals tell the holders within a second.
+   */
+  synchronized void abandonIfBroken(Throwable failure) {
+    if (failure instanceof Error && loss == null) {
+      loss = BROKEN;
     }
   }
 
@@ -213,7 +230,22 @@ final class Session {
     }
   }
 
-  private void keepAlive() throws InterruptedException {
+  private void keepAlive() throws Exception {
+    Background.Action announceEnd =
+        () -> {
+          end(new Loss(Loss.Reason.ABANDONED, "the renewals failed"));
+          if (loss() != CLOSED) {
+            Log.warn(this + " was lost: " + describeLoss());
+          }
+        };
+    try {
+      renewUntilLost();
+    } finally {
+      Background.insist(announceEnd);
+    }
+  }
+
+  private void renewUntilLost() throws InterruptedException {
     // With a short TTL, renew earlier so that an election fits before the deadline.
     long interval = Math.min(Math.max((long) (ttl * 0.55) - 1250, ttl / 6), ttl / 3);
     Transport.Route route = transport.newRoute(0);
@@ -229,10 +261,6 @@ final class Session {
       }
     } finally {
       route.connections().retire();
-      end(new Loss(Loss.Reason.ABANDONED, "the renewals failed"));
-    }
-    if (loss() != CLOSED) {
-      Log.warn(this + " was lost: " + describeLoss());
     }
   }
 

@@ -54,6 +54,7 @@ public final class SlotLoop {
       throw new IllegalStateException("the slot loop has run before");
     }
     Throwable failure = stopping.run(this::serve);
+    client.abandonIfBroken(failure);
     boolean isStopped = stopping.isRequested();
     if (!isStopped) {
       overdue.complete(null);

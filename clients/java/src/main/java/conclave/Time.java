@@ -20,6 +20,12 @@ final class Time {
   /** As a duration or as a time. The sum of a few does not overflow. */
   static final long FOREVER = Long.MAX_VALUE / 8;
 
+  /**
+   * A future that completes while the heap is full may fail to wake its waiters, so they look again
+   * after so many milliseconds. Thousands of idle threads hardly notice that.
+   */
+  private static final long RECHECK = 5_000;
+
   private static final long START = System.nanoTime();
   private static final ThreadLocal<Long> DEADLINE = ThreadLocal.withInitial(() -> FOREVER);
 
@@ -60,7 +66,11 @@ final class Time {
       // Once `over` is done, nothing stays attached to the future, which may be long-lived.
       CompletableFuture.anyOf(future, over).whenComplete((value, e) -> done.countDown());
       try {
-        block(() -> done.await(limit(millis), TimeUnit.MILLISECONDS));
+        // In this order, so that it is never before the deadline that it stands for.
+        long end = limit(millis) + now();
+        do {
+          block(() -> done.await(Math.min(end - now(), RECHECK), TimeUnit.MILLISECONDS));
+        } while (!future.isDone() && now() < end);
       } finally {
         over.complete(null);
       }

@@ -77,7 +77,7 @@ final class Transport {
       turns.put(kind, new Semaphore(kind.limit, true));
     }
     route.set(newRoute(0));
-    Background.run(this::probeWhileWaiting);
+    Background.run(() -> Background.insist(this::probeWhileWaiting));
     Background.eachSecond(() -> route().connections.prune(), closed);
   }
 

@@ -52,6 +52,9 @@ public final class Worker {
   private volatile ContextLoader loader;
   private volatile boolean isAborted;
 
+  /** The failure that ended the work, if any. */
+  private volatile Throwable ending;
+
   Worker(JobQueue queue, int concurrency, Handler handler) {
     if (concurrency < 1 || concurrency > 1000) {
       throw new IllegalArgumentException("the concurrency must be between 1 and 1,000");
@@ -76,20 +79,20 @@ public final class Worker {
     chooseLoader();
     queue.client.workers.add(this);
     returned.thenRun(() -> queue.client.workers.remove(this));
-    CompletableFuture<Throwable> working = begin();
+    begin();
     try {
-      Time.await(working, Time.FOREVER);
+      Time.await(returned, Time.FOREVER);
     } finally {
-      if (!working.isDone()) {
+      if (!returned.isDone()) {
         requestStop(0);
       }
-      Time.outwait(working);
+      Time.outwait(returned);
     }
     if (isAborted) {
       throw Transport.closedError();
-    } else if (working.join() instanceof RuntimeException e) {
+    } else if (ending instanceof RuntimeException e) {
       throw e;
-    } else if (working.join() instanceof Error e) {
+    } else if (ending instanceof Error e) {
       throw e;
     }
   }
@@ -142,22 +145,29 @@ public final class Worker {
         ContextLoader.current().or(creator).or(queue.client.loader).or(ContextLoader.of(handler));
   }
 
-  /** The result has the failure that ended the work, if any. */
-  private CompletableFuture<Throwable> begin() {
+  private void begin() {
     try {
-      return Background.call(
-          () -> {
-            try {
-              Throwable failure = claiming.run(this::claim);
-              finish();
-              return failure;
-            } finally {
-              returned.complete(null);
-            }
-          });
+      Background.run(this::work);
     } catch (OutOfMemoryError noThread) {
       returned.complete(null);
       throw noThread;
+    }
+  }
+
+  /** Reporting its end needs no memory. */
+  private void work() throws InterruptedException {
+    try {
+      ending = claiming.run(this::claim);
+      queue.client.abandonIfBroken(ending);
+      if (ending instanceof Error) {
+        // The jobs end with the session, and a slot may never be given back.
+        overdue.complete(null);
+      }
+      finish();
+    } catch (RuntimeException | Error e) {
+      ending = e;
+    } finally {
+      returned.complete(null);
     }
   }
 
@@ -215,7 +225,11 @@ public final class Worker {
     var done = Background.run(() -> loader.run(() -> callbacks.run(() -> process(job))));
     var vacated = new CompletableFuture<Void>();
     vacated.thenRun(slots::release);
-    done.whenComplete((value, e) -> vacated.complete(null));
+    done.whenComplete(
+        (value, e) -> {
+          job.session.abandonIfBroken(e);
+          vacated.complete(null);
+        });
     // A renewal may bring the end of many claims, and must not wait for a thread for each.
     var late = new CompletableFuture<Void>();
     job.lost.thenRun(() -> Background.completeAfter(GRACE, late));

@@ -49,6 +49,45 @@ class SpringTest {
     process.waitFor();
   }
 
+  @Test
+  void itWorksAgainAfterAJobHasExhaustedTheMemory(TestCluster cluster, Client client)
+      throws Exception {
+    launch(cluster, Map.of());
+    long term = awaitService(client, 0);
+    client.queue("reports").put(NewJob.of("").attempts(1));
+    assertEquals("", process.inputReader().readLine());
+    // The other worker gets a job, and the session expires, while there is no memory for either.
+    JobQueue orders = client.queue("orders");
+    long number = orders.put(kept(""));
+    eventually(() -> client.transport.call("session/list", Map.of()).path("sessions").size() == 1);
+    process.getOutputStream().write('\n');
+    process.getOutputStream().flush();
+    orders.result(number);
+    awaitService(client, term);
+    JobQueue reports = client.queue("reports");
+    reports.put(NewJob.of("").attempts(1));
+    assertEquals("", process.inputReader().readLine());
+  }
+
+  /** To reject them for a minute, as after a restore, pass {@code -DrejectedSeconds=60}. */
+  @Test
+  void itWorksAgainAfterItsLoginsWereRejected(TestCluster cluster) throws Exception {
+    try (Client root = cluster.settings().user("root", "pw").connect()) {
+      enableUsers(root);
+      var login = Wire.object("name", "shop", "password", "right");
+      etcd(root, "auth/user/add", login);
+      etcd(root, "auth/user/grant", Wire.object("user", "shop", "role", "root"));
+      launch(cluster, Map.of("CONCLAVE_USER", "shop", "CONCLAVE_PASSWORD", "right"));
+      long term = awaitService(root, 0);
+      etcd(root, "auth/user/changepw", Wire.with(login, "password", "other"));
+      eventually(() -> log().contains("the worker of orders has failed"));
+      eventually(() -> log().contains("the leader loop of pricing has failed"));
+      Thread.sleep(1000L * Integer.getInteger("rejectedSeconds", 0));
+      etcd(root, "auth/user/changepw", login);
+      awaitService(root, term);
+    }
+  }
+
   /** Waits until it runs a job, and its service runs in a later term. Returns that term. */
   private static long awaitService(Client client, long earlier) throws Exception {
     JobQueue orders = client.queue("orders");

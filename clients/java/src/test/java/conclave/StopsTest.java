@@ -242,4 +242,34 @@ class StopsTest {
       assertFalse(lifecycle.isRunning());
     }
   }
+
+  @Test
+  void springOutlastsItsSupplierButNotAStopOrItsClient() throws Exception {
+    var calls = new Semaphore(0);
+    JobQueue queue = client.queue("supplied");
+    Worker spent = queue.worker(1, job -> {});
+    spent.stop(LONG);
+    spent.run();
+    var failing =
+        ConclaveLifecycle.worker(
+            LONG,
+            () -> {
+              calls.release();
+              if (calls.availablePermits() > 1) {
+                throw new AssertionError("broken");
+              }
+              // Running it again fails.
+              return spent;
+            });
+    failing.start();
+    eventually(() -> calls.availablePermits() == 3);
+    assertTrue(failing.isRunning());
+    failing.stop();
+    assertFalse(failing.isRunning());
+
+    var working = ConclaveLifecycle.worker(LONG, () -> queue.worker(1, job -> {}));
+    working.start();
+    client.close();
+    eventually(() -> !working.isRunning());
+  }
 }

@@ -32,6 +32,12 @@ class Storefront {
   }
 
   @Bean
+  ConclaveLifecycle reports(Client client) {
+    return ConclaveLifecycle.worker(
+        STOP_TIMEOUT, () -> client.queue("reports").worker(1, job -> exhaustMemory()));
+  }
+
+  @Bean
   ConclaveLifecycle pricing(Client client) {
     Election.Service service =
         leadership -> {
@@ -59,5 +65,29 @@ class Storefront {
         }
       }
     };
+  }
+
+  /** Prints an empty line once the heap is full, and keeps it full until it gets input. */
+  private static void exhaustMemory() throws IOException {
+    // The first use of a class needs memory.
+    System.in.available();
+    System.out.flush();
+    Object[] kept = null;
+    // Large pieces come first, since small ones alone take many collections.
+    for (int size = 1 << 16; ; size /= 16) {
+      try {
+        while (true) {
+          var piece = new Object[Math.max(size, 1)];
+          piece[0] = kept;
+          kept = piece;
+        }
+      } catch (OutOfMemoryError e) {
+        if (size == 1) {
+          System.out.write('\n');
+        } else if (size == 0 && System.in.available() > 0) {
+          throw e;
+        }
+      }
+    }
   }
 }

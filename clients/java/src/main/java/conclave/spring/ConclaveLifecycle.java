@@ -1,5 +1,6 @@
 package conclave.spring;
 
+import conclave.ConclaveException;
 import conclave.LeaderLoop;
 import conclave.SlotLoop;
 import conclave.Worker;
@@ -12,6 +13,11 @@ import org.springframework.context.SmartLifecycle;
  * A bean that runs a worker, a leader loop or a slot loop while its application context is running,
  * on a thread that keeps the JVM alive. Spring stops it before it destroys any bean, such as the
  * client.
+ *
+ * <p>A loop can fail for a reason that passes: another job has filled the heap, or logins are
+ * rejected while a restored cluster gets its passwords back. Nothing else would start it again. So
+ * whatever a loop throws is logged, and after a pause of 1 to 15 seconds, the bean takes a new one
+ * from its supplier. Only a stop, a closed client or a loop that returns ends that.
  */
 public final class ConclaveLifecycle implements SmartLifecycle {
   private static final System.Logger LOG = System.getLogger("conclave");
@@ -22,6 +28,15 @@ public final class ConclaveLifecycle implements SmartLifecycle {
    */
   private static final int WORKER_PHASE = DEFAULT_PHASE - 1536;
 
+  /**
+   * In milliseconds. The pause doubles while failures follow each other, since each try may cost
+   * the cluster a password check. Its limit is how long a service may lag behind a repair.
+   */
+  private static final long PAUSE_MIN = 1_000, PAUSE_MAX = 15_000;
+
+  /** How many milliseconds a new loop must last to count as working. A rejection comes sooner. */
+  private static final long SETTLING = 5_000;
+
   private interface Step {
     void run() throws Exception;
   }
@@ -30,7 +45,7 @@ public final class ConclaveLifecycle implements SmartLifecycle {
 
   private final Supplier<Loop> loops;
   private final int phase;
-  private volatile Loop running;
+  private volatile Supervisor running;
 
   private ConclaveLifecycle(int phase, Supplier<Loop> loops) {
     this.phase = phase;
@@ -73,17 +88,17 @@ public final class ConclaveLifecycle implements SmartLifecycle {
   @Override
   public synchronized void start() {
     if (running == null) {
-      Loop loop = loops.get();
-      running = loop;
-      spawn(() -> perform(loop.run, loop));
+      var supervisor = new Supervisor(loops.get());
+      spawn(supervisor);
+      running = supervisor;
     }
   }
 
   @Override
   public void stop() {
-    Loop loop = running;
-    if (loop != null) {
-      perform(loop.stop, loop);
+    Supervisor supervisor = running;
+    if (supervisor != null) {
+      supervisor.stop();
     }
   }
 
@@ -97,7 +112,7 @@ public final class ConclaveLifecycle implements SmartLifecycle {
         });
   }
 
-  /** False also after a failure that ended the loop, which is logged. */
+  /** True also during the pause after a failure. False once the loop has returned by itself. */
   @Override
   public boolean isRunning() {
     return running != null;
@@ -109,20 +124,110 @@ public final class ConclaveLifecycle implements SmartLifecycle {
     return phase;
   }
 
-  private void perform(Step step, Loop loop) {
-    try {
-      step.run();
-    } catch (InterruptedException e) {
-      Thread.currentThread().interrupt();
-    } catch (Exception e) {
-      LOG.log(System.Logger.Level.ERROR, loop.name + " has failed", e);
-    } finally {
-      forget(loop);
+  /** Runs one loop after another, from a start until its stop. */
+  private final class Supervisor implements Runnable {
+    private final String name;
+
+    /** Null from a failure until the next loop. */
+    private volatile Loop current;
+
+    private volatile Throwable failure;
+
+    /** The {@link System#nanoTime} from which the failure is over, unless another follows. */
+    private volatile long settledAt;
+
+    private boolean isStopped;
+
+    Supervisor(Loop first) {
+      name = first.name;
+      current = first;
+    }
+
+    @Override
+    public void run() {
+      long pause = PAUSE_MIN;
+      while (true) {
+        try {
+          if (current != null || replaceAfter(pause)) {
+            current.run.run();
+          }
+          break;
+        } catch (Throwable e) {
+          // The heap may be full, so this must not allocate.
+          pause = isFailing() ? Math.min(2 * pause, PAUSE_MAX) : PAUSE_MIN;
+          settledAt = System.nanoTime() + (pause + SETTLING) * 1_000_000;
+          failure = e;
+          current = null;
+        }
+      }
+      forget(this);
+    }
+
+    boolean isFailing() {
+      return failure != null && System.nanoTime() - settledAt < 0;
+    }
+
+    void stop() {
+      Loop loop;
+      synchronized (this) {
+        isStopped = true;
+        notifyAll();
+        loop = current;
+      }
+      try {
+        if (loop != null) {
+          loop.stop.run();
+        }
+      } catch (InterruptedException e) {
+        Thread.currentThread().interrupt();
+      } catch (Exception e) {
+        LOG.log(System.Logger.Level.ERROR, name + " has failed to stop", e);
+      } finally {
+        forget(this);
+      }
+    }
+
+    /** Returns false if no loop follows the one that has failed. */
+    private boolean replaceAfter(long pause) throws InterruptedException {
+      boolean isClosed =
+          failure instanceof ConclaveException e && e.reason().equals("CLIENT_CLOSED");
+      report(isClosed);
+      if (isClosed || !sleep(pause)) {
+        return false;
+      }
+      Loop next = loops.get();
+      synchronized (this) {
+        current = isStopped ? null : next;
+        return !isStopped;
+      }
+    }
+
+    /** Waits while there is no memory for that. A broken logger does not prevent the restart. */
+    private void report(boolean isFinal) throws InterruptedException {
+      do {
+        try {
+          String sequel = isFinal ? "" : "; starting anew after a pause";
+          LOG.log(System.Logger.Level.ERROR, name + " has failed" + sequel, failure);
+          return;
+        } catch (OutOfMemoryError e) {
+          continue;
+        } catch (Throwable e) {
+          return;
+        }
+      } while (sleep(PAUSE_MIN));
+    }
+
+    /** Returns false at a stop. */
+    private synchronized boolean sleep(long millis) throws InterruptedException {
+      if (!isStopped) {
+        wait(millis);
+      }
+      return !isStopped;
     }
   }
 
-  private synchronized void forget(Loop loop) {
-    if (running == loop) {
+  private synchronized void forget(Supervisor supervisor) {
+    if (running == supervisor) {
       running = null;
     }
   }
