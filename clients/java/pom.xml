@@ -34,6 +34,12 @@
       <optional>true</optional>
     </dependency>
     <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-health</artifactId>
+      <version>4.2.0</version>
+      <optional>true</optional>
+    </dependency>
+    <dependency>
       <groupId>org.junit.jupiter</groupId>
       <artifactId>junit-jupiter</artifactId>
       <version>6.1.3</version>
@@ -174,6 +180,8 @@
           <systemPropertyVariables>
             <junit.jupiter.execution.timeout.default>2m</junit.jupiter.execution.timeout.default>
           </systemPropertyVariables>
+          <!-- The documented applications must work without it. SpringTest gets a copy. -->
+          <classpathDependencyExcludes>org.springframework.boot:spring-boot-health</classpathDependencyExcludes>
           <redirectTestOutputToFile>true</redirectTestOutputToFile>
           <failIfNoTests>true</failIfNoTests>
           <forkedProcessTimeoutInSeconds>500</forkedProcessTimeoutInSeconds>
@@ -247,6 +255,11 @@
                   <groupId>org.springframework</groupId>
                   <artifactId>spring-web</artifactId>
                   <version>7.1.0</version>
+                  <outputDirectory>${project.build.directory}/web</outputDirectory>
+                </artifactItem>
+                <artifactItem>
+                  <groupId>org.springframework.boot</groupId>
+                  <artifactId>spring-boot-health</artifactId>
                   <outputDirectory>${project.build.directory}/web</outputDirectory>
                 </artifactItem>
               </artifactItems>

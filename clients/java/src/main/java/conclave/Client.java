@@ -47,6 +47,9 @@ public final class Client implements AutoCloseable {
   private CompletableFuture<Void> closing;
   private boolean hasLostSession;
 
+  /** What became of the session, or the try to open one, that came before {@link #opening}. */
+  private String setback;
+
   /** The cleanups for which a stop has waited in vain. */
   private CompletableFuture<Void> givenUp = CompletableFuture.completedFuture(null);
 
@@ -145,6 +148,24 @@ public final class Client implements AutoCloseable {
       throw new IllegalArgumentException("the count must be positive");
     }
     return timestamps.get(count);
+  }
+
+  /**
+   * Why the client has no working session, as text for a health check. It is empty if the session
+   * works, or none has been needed. This does not wait, and starts to replace a lost session, so
+   * that an idle client recovers too.
+   */
+  public synchronized Optional<String> problem() {
+    if (closing != null) {
+      return Optional.of(Transport.closedError().getMessage());
+    } else if (opening == null) {
+      return Optional.empty();
+    }
+    currentSession();
+    if (transport.isFailing()) {
+      return Optional.of("the cluster is unavailable: " + transport.cause());
+    }
+    return opened() == null ? Optional.ofNullable(setback) : Optional.empty();
   }
 
   /**
@@ -255,7 +276,12 @@ public final class Client implements AutoCloseable {
       throw Transport.closedError();
     }
     if (opening == null || opening.isDone() && (opened() == null || opened().loss() != null)) {
-      hasLostSession |= opened() != null;
+      if (opened() != null) {
+        hasLostSession = true;
+        setback = opened().lost(false).getMessage();
+      } else if (opening != null) {
+        setback = "failed to open a session: " + opening.handle((value, e) -> e).join();
+      }
       opening =
           Background.call(
               () ->

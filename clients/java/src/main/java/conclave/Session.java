@@ -208,7 +208,7 @@ final class Session {
                 "session/close", this::identity, Transport.Kind.RELEASE, transport.closed));
   }
 
-  private SessionLostException lost(boolean mayHaveApplied) {
+  SessionLostException lost(boolean mayHaveApplied) {
     String reason = "SESSION_" + loss().reason().name().replace("SESSION_", "");
     var error = new SessionLostException(reason, "the session was lost: " + describeLoss());
     error.mayHaveApplied = mayHaveApplied;

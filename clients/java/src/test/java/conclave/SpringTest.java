@@ -12,6 +12,7 @@ import java.net.Socket;
 import java.net.URI;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.Map;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -39,7 +40,7 @@ class SpringTest {
     launch(cluster, Map.of());
     awaitService(client, 0);
     Grant gate = client.lock("checkout");
-    var request = call(() -> get("/checkout").getResponseCode());
+    var request = call(() -> get("/checkout/").getResponseCode());
     contenders(client, "checkout", 2);
     process.toHandle().destroy();
     eventually(this::isDraining);
@@ -82,10 +83,34 @@ class SpringTest {
       etcd(root, "auth/user/changepw", Wire.with(login, "password", "other"));
       eventually(() -> log().contains("the worker of orders has failed"));
       eventually(() -> log().contains("the leader loop of pricing has failed"));
+      eventually(() -> health().matches("DEGRADED .*session=failed.*orders=the worker.*"));
+      assertEquals(200, get("/health/").getResponseCode());
       Thread.sleep(1000L * Integer.getInteger("rejectedSeconds", 0));
       etcd(root, "auth/user/changepw", login);
       awaitService(root, term);
+      String loops = "{orders=running, pricing=running, reports=running}";
+      eventually(() -> health().equals("UP {session=ok, loops=" + loops + "}"));
     }
+  }
+
+  @Test
+  void anIdleClientReportsAnOutageAndItsEnd(TestCluster cluster) throws Exception {
+    try (var relay = new Relay(cluster);
+        Client client = relay.settings().ttl(Duration.ofSeconds(3)).connect()) {
+      assertTrue(client.problem().isEmpty());
+      Grant lock = client.lock("idle");
+      relay.inject(Relay.Fault.HANG, "session/open");
+      relay.inject(Relay.Fault.HANG, "session/renew");
+      lock.onLoss().get();
+      assertTrue(client.problem().isPresent());
+      relay.heal("session/open");
+      relay.heal("session/renew");
+      eventually(() -> client.problem().isEmpty());
+    }
+  }
+
+  private String health() throws IOException {
+    return get("/health/").getHeaderField("Health");
   }
 
   /** Waits until it runs a job, and its service runs in a later term. Returns that term. */

@@ -1,13 +1,19 @@
 package conclave;
 
+import conclave.spring.ConclaveHealthIndicator;
 import conclave.spring.ConclaveLifecycle;
 import jakarta.servlet.http.HttpServlet;
 import jakarta.servlet.http.HttpServletRequest;
 import jakarta.servlet.http.HttpServletResponse;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.Map;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.health.actuate.endpoint.HttpCodeStatusMapper;
+import org.springframework.boot.health.contributor.Health;
+import org.springframework.boot.health.contributor.HealthIndicator;
+import org.springframework.boot.health.registry.HealthContributorRegistry;
 import org.springframework.context.annotation.Bean;
 
 /** The Spring Boot application of {@link SpringTest}. It prints its port once it has started. */
@@ -46,6 +52,24 @@ class Storefront {
         };
     return ConclaveLifecycle.leader(
         STOP_TIMEOUT, () -> client.election("pricing").leaderLoop("elected", service));
+  }
+
+  @Bean
+  HealthIndicator conclaveHealthIndicator(Client client, Map<String, ConclaveLifecycle> loops) {
+    return new ConclaveHealthIndicator(client, loops);
+  }
+
+  @Bean
+  HttpServlet health(HealthContributorRegistry registry) {
+    var indicator = (HealthIndicator) registry.getContributor("conclave");
+    return new HttpServlet() {
+      @Override
+      protected void doGet(HttpServletRequest request, HttpServletResponse response) {
+        Health health = indicator.health();
+        response.setStatus(HttpCodeStatusMapper.getDefault().getStatusCode(health.getStatus()));
+        response.setHeader("Health", health.toString());
+      }
+    };
   }
 
   /** A request waits for the lock {@code checkout}, and then for the result of a job. */

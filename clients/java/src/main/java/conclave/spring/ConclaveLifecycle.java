@@ -6,6 +6,7 @@ import conclave.SlotLoop;
 import conclave.Worker;
 import java.time.Duration;
 import java.util.Objects;
+import java.util.Optional;
 import java.util.function.Supplier;
 import org.springframework.context.SmartLifecycle;
 
@@ -116,6 +117,16 @@ public final class ConclaveLifecycle implements SmartLifecycle {
   @Override
   public boolean isRunning() {
     return running != null;
+  }
+
+  /**
+   * The last failure as text for people, until a new loop has run for five seconds. An outage is no
+   * failure, since the loop outlasts it; see {@link conclave.Client#problem}.
+   */
+  public Optional<String> problem() {
+    return Optional.ofNullable(running)
+        .filter(Supervisor::isFailing)
+        .map(it -> it.name + " has failed: " + it.failure);
   }
 
   /** Leaders and slots stop first. Workers stop once the web server has finished its requests. */
