@@ -84,3 +84,12 @@ def test_the_later_registration_owns_an_address(client: Client, name: str) -> No
     until(lambda: service.instances() == [Instance("web.example:80", 2)])
     second.deregister()
     assert service.instances() == []
+
+
+def test_deregistering_logs_no_loss(
+    cluster: Cluster, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with cluster.connect() as client:
+        client.service(name).register("first.example:80").deregister()
+        client.service(name).register("second.example:80")
+    assert caplog.messages == []

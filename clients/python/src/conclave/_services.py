@@ -98,6 +98,7 @@ class Registration(Resource):
             self._repairs.cancel()
         if self._session:
             # The lease is left to expire: by it, clients tell a deregistration from an expiry.
+            self._session.was_closed_here = True
             self._session.end(Loss("session_closed"))
             key = {"key": encode(self._key)}
             is_own = key | {"target": "LEASE", "result": "EQUAL", "lease": self._session.id}
