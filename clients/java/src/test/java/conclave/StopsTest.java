@@ -16,11 +16,14 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
+import java.util.function.Supplier;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.springframework.context.SmartLifecycle;
+import org.springframework.context.support.GenericApplicationContext;
 
 /** Whoever stops or closes something may exit as soon as that returns. */
 @ExtendWith(ConclaveExtension.class)
@@ -241,6 +244,52 @@ class StopsTest {
       lifecycle.stop();
       assertFalse(lifecycle.isRunning());
     }
+  }
+
+  @Test
+  void springWaitsForAWorkerThatDependsOnABeanOfAnEarlierPhase(Client other) throws Exception {
+    var started = new CountDownLatch(1);
+    var stopping = new CountDownLatch(1);
+    Worker.Handler handler =
+        job -> {
+          started.countDown();
+          stopping.await();
+          // Time for a shutdown that does not wait to close the client.
+          Thread.sleep(500);
+        };
+    var earlier =
+        new SmartLifecycle() {
+          @Override
+          public void start() {}
+
+          @Override
+          public void stop() {
+            stopping.countDown();
+          }
+
+          @Override
+          public boolean isRunning() {
+            return true;
+          }
+        };
+    JobQueue queue = client.queue("dependent");
+    queue.put(NewJob.of(""));
+    try (var context = new GenericApplicationContext()) {
+      context.registerBean("client", Client.class, () -> client);
+      context.registerBean("earlier", SmartLifecycle.class, () -> earlier);
+      context.registerBean("service", Object.class, it -> it.setDependsOn("earlier"));
+      Supplier<ConclaveLifecycle> workers =
+          () -> ConclaveLifecycle.worker(LONG, () -> queue.worker(1, handler));
+      for (String used : List.of("earlier", "service")) {
+        context.registerBean(
+            used + "User", ConclaveLifecycle.class, workers, it -> it.setDependsOn("client", used));
+      }
+      context.refresh();
+      assertEquals(
+          earlier.getPhase(), context.getBean("serviceUser", SmartLifecycle.class).getPhase());
+      started.await();
+    }
+    assertEquals(0, other.queue("dependent").stats().ready());
   }
 
   @Test

@@ -5,9 +5,15 @@ import conclave.LeaderLoop;
 import conclave.SlotLoop;
 import conclave.Worker;
 import java.time.Duration;
+import java.util.HashSet;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 import java.util.function.Supplier;
+import org.springframework.beans.factory.BeanFactory;
+import org.springframework.beans.factory.BeanFactoryAware;
+import org.springframework.beans.factory.BeanNameAware;
+import org.springframework.beans.factory.config.ConfigurableBeanFactory;
 import org.springframework.context.SmartLifecycle;
 
 /**
@@ -20,7 +26,7 @@ import org.springframework.context.SmartLifecycle;
  * whatever a loop throws is logged, and after a pause of 1 to 15 seconds, the bean takes a new one
  * from its supplier. Only a stop, a closed client or a loop that returns ends that.
  */
-public final class ConclaveLifecycle implements SmartLifecycle {
+public final class ConclaveLifecycle implements SmartLifecycle, BeanNameAware, BeanFactoryAware {
   private static final System.Logger LOG = System.getLogger("conclave");
 
   /**
@@ -47,6 +53,11 @@ public final class ConclaveLifecycle implements SmartLifecycle {
   private final Supplier<Loop> loops;
   private final int phase;
   private volatile Supervisor running;
+
+  /** Null unless it is a bean. */
+  private ConfigurableBeanFactory beans;
+
+  private String beanName;
 
   private ConclaveLifecycle(int phase, Supplier<Loop> loops) {
     this.phase = phase;
@@ -129,10 +140,42 @@ public final class ConclaveLifecycle implements SmartLifecycle {
         .map(it -> it.name + " has failed: " + it.failure);
   }
 
-  /** Leaders and slots stop first. Workers stop once the web server has finished its requests. */
+  /**
+   * Leaders and slots stop first. Workers stop once the web server has finished its requests. But a
+   * worker that depends on a bean which stops earlier, even indirectly, stops with that bean.
+   */
   @Override
   public int getPhase() {
-    return phase;
+    return beans == null ? phase : highestPhase(beanName, new HashSet<>());
+  }
+
+  @Override
+  public void setBeanName(String name) {
+    beanName = name;
+  }
+
+  @Override
+  public void setBeanFactory(BeanFactory factory) {
+    beans = factory instanceof ConfigurableBeanFactory it ? it : null;
+  }
+
+  /**
+   * Handlers must not outlast the beans that they use. Spring stops a bean's direct dependents with
+   * it, but does not wait for those of another phase, so the client would close under their jobs.
+   */
+  private int highestPhase(String name, Set<String> seen) {
+    int highest = phase;
+    for (String dependency : beans.getDependenciesForBean(name)) {
+      if (seen.add(dependency)) {
+        if (beans.getSingleton(dependency) instanceof SmartLifecycle bean) {
+          // Two of ours may depend on each other.
+          int own = bean instanceof ConclaveLifecycle ours ? ours.phase : bean.getPhase();
+          highest = Math.max(highest, own);
+        }
+        highest = Math.max(highest, highestPhase(dependency, seen));
+      }
+    }
+    return highest;
   }
 
   /** Runs one loop after another, from a start until its stop. */
