@@ -6,6 +6,7 @@ import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -34,11 +35,11 @@ final class Background {
 
   private Background() {}
 
-  /** Cancelling the result interrupts the work. */
+  /** Cancelling the result interrupts the work. If this throws, the work does not run. */
   static <T> CompletableFuture<T> call(Callable<T> work) {
     var result = new CompletableFuture<T>();
-    Future<?> running =
-        THREADS.submit(
+    var running =
+        new FutureTask<Void>(
             () -> {
               try {
                 result.complete(work.call());
@@ -54,6 +55,7 @@ final class Background {
           }
           return null;
         });
+    THREADS.execute(running);
     return result;
   }
 

@@ -5,6 +5,7 @@ import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicReference;
 
 /** Campaigns in an election, and runs a service in each term that it wins. */
 public final class LeaderLoop {
@@ -133,7 +134,7 @@ public final class LeaderLoop {
   private Throwable serve(Leadership leadership) throws InterruptedException {
     var interruption = new Interruption();
     leadership.ended.thenRun(interruption::request);
-    var served = new CompletableFuture<Throwable>();
+    var failure = new AtomicReference<Throwable>();
     Background.Action term =
         () -> {
           leadership.thread = Thread.currentThread();
@@ -141,7 +142,9 @@ public final class LeaderLoop {
         };
     ContextLoader loader =
         ContextLoader.current().or(creator).or(client.loader).or(ContextLoader.of(service));
-    loader.execute(() -> callbacks.run(() -> served.complete(interruption.run(term))));
+    var served =
+        Background.run(
+            () -> loader.run(() -> callbacks.run(() -> failure.set(interruption.run(term)))));
     try {
       if (!Time.await(served, Time.FOREVER)) {
         throw client.transport.overdue(true);
@@ -154,6 +157,8 @@ public final class LeaderLoop {
       interruption.request();
       Time.outwait(served);
     }
-    return served.join();
+    // Throws if the thread has failed outside of the service.
+    served.join();
+    return failure.get();
   }
 }

@@ -22,15 +22,19 @@ final class SlotCall {
     slot.ended.thenRun(interruption::request);
   }
 
-  /** Runs a step of the call on another thread, or ends the call if there is none. */
+  /** Runs a step of the call on another thread, or ends the call if that fails. */
   void launch(Executor threads, Runnable step) {
     try {
-      threads.execute(step);
+      threads.execute(
+          () -> {
+            try {
+              step.run();
+            } catch (Error e) {
+              giveUp(e);
+            }
+          });
     } catch (OutOfMemoryError noThread) {
-      // The slot must not stay owned with nobody serving it.
-      slot.session.abandon(noThread);
-      returned.complete(null);
-      resigned.complete(null);
+      giveUp(noThread);
     }
   }
 
@@ -38,8 +42,12 @@ final class SlotCall {
   void run(Slots.Work work, Semaphore turn) {
     try {
       if (Time.uninterruptibly(() -> Time.acquire(turn, GRACE))) {
-        Throwable failure = slot.isSteppingDown() ? null : interruption.run(() -> work.serve(slot));
-        turn.release();
+        Throwable failure;
+        try {
+          failure = slot.isSteppingDown() ? null : interruption.run(() -> work.serve(slot));
+        } finally {
+          turn.release();
+        }
         afterWork(failure);
       } else {
         Log.warn("giving up " + slot.name() + ", since its earlier call is still running");
@@ -48,6 +56,13 @@ final class SlotCall {
       returned.complete(null);
       resign();
     }
+  }
+
+  /** The slot must not stay owned with nobody serving it. This needs no memory. */
+  private void giveUp(Error failure) {
+    slot.session.abandonIfBroken(failure);
+    returned.complete(null);
+    resigned.complete(null);
   }
 
   private void afterWork(Throwable failure) {

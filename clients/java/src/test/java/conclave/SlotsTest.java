@@ -320,6 +320,21 @@ class SlotsTest {
     assertTrue(assertInstanceOf(ConclaveException.class, serving.failure()).is("CLIENT_CLOSED"));
   }
 
+  @Test
+  void anErrorAroundTheWorkGivesUpTheSession() throws Exception {
+    run(client.slots("unserved", 1).loop("", this::finishAtTheGate)::run);
+    Slot slot = started.take();
+    var call = new SlotCall(slot);
+    call.launch(
+        Background.THREADS,
+        () -> {
+          throw new OutOfMemoryError();
+        });
+    call.returned.get();
+    assertEquals(Loss.Reason.ABANDONED, slot.onLoss().get().reason());
+    gate.release();
+  }
+
   private void finishAtTheGate(Slot slot) throws InterruptedException {
     started.add(slot);
     slot.awaitSteppingDown();

@@ -292,6 +292,17 @@ class StopsTest {
     assertEquals(0, other.queue("dependent").stats().ready());
   }
 
+  /** As when the heap is full just as the service's thread begins. */
+  @Test
+  void aTermIsResignedIfItsThreadFailsBeforeTheService(Client other) throws Exception {
+    LeaderLoop loop = client.election("unserved").leaderLoop("", leadership -> {});
+    var callbacks = LeaderLoop.class.getDeclaredField("callbacks");
+    callbacks.setAccessible(true);
+    callbacks.set(loop, null);
+    assertInstanceOf(NullPointerException.class, run(loop::run).failure().getCause());
+    assertTrue(other.election("unserved").leader().isEmpty());
+  }
+
   @Test
   void springOutlastsItsSupplierButNotAStopOrItsClient() throws Exception {
     var calls = new Semaphore(0);
