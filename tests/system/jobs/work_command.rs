@@ -6,6 +6,7 @@ use conclave_client::{Client, Error, NewJob};
 use conclave_harness::{Cluster, Process};
 use conclave_testkit::eventually;
 use rustix::process::Signal;
+use tokio::runtime::Handle;
 
 use super::merging::begin;
 use crate::support::queues::{ok, queue, stats, until};
@@ -36,7 +37,9 @@ fn shell(cluster: &Cluster, script: &str) -> Process {
 async fn a_take_returns_no_job_after_its_session_was_lost_during_a_pause() {
     let cluster = Cluster::ready("take-paused", 1).await;
     let ttl = Duration::from_secs(3);
-    let session = cluster.session(&cluster.client(), ttl).await;
+    // Without a thread for renewals, blocking the runtime is like pausing the process.
+    let client = Client::builder(cluster.endpoints()).runtime(Handle::current());
+    let session = cluster.session(&client.connect().unwrap(), ttl).await;
     let mut take = session.queue("q").take().into_future();
     let waited = tokio::time::timeout(Duration::from_millis(300), &mut take).await;
     assert!(waited.is_err());
