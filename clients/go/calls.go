@@ -122,7 +122,7 @@ func (c caller) Invoke(outer context.Context, method string, request, response a
 		final := *failure // Concurrent calls share the failure of a login.
 		final.MayHaveApplied = mayHaveApplied
 		// A release that failed for good would leave its grant or job with a live session.
-		mustPersist := c.lane == laneReleases && (failure.isStaleToken || failure.isUnrouted)
+		mustPersist := c.lane == laneReleases && (isLoginRejection(failure) || failure.isUnrouted)
 		if retries.isFinal(failure) && !mustPersist {
 			return &final
 		}
@@ -137,7 +137,11 @@ func (c caller) Invoke(outer context.Context, method string, request, response a
 		if c.alias == "" && (failure.rejectedChannel || failure.brokeChannel && !c.waits) {
 			c.isMultiplexed = false
 		}
-		sleep(ctx, backoff(failures))
+		pause := backoff(failures)
+		if isLoginRejection(failure) && !failure.isStaleToken {
+			pause = loginPause
+		}
+		sleep(ctx, pause)
 	}
 	if c.waits || outer.Err() == context.Canceled {
 		last = nil // It may be long over, or only the result of the cancellation.

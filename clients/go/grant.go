@@ -115,7 +115,9 @@ func (r request) contend(ctx context.Context, wanted subject, call func(request,
 	}
 	if err := call(r, g); MayHaveApplied(err) {
 		s.noteError(err)
-		if s.client.background(func() error { return g.cancel(r.releasing()) })(ctx) == nil {
+		awaitCancel := s.client.background(func() error { return g.cancel(r.releasing()) })
+		// The cancellation needs a login too, so the caller would not learn of the rejection while it lasts.
+		if !isLoginRejection(err) && awaitCancel(ctx) == nil {
 			err = withoutEffect(err)
 		}
 		return nil, err

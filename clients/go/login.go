@@ -15,6 +15,9 @@ import (
 // loginTimeout is generous because password verification is deliberately slow.
 const loginTimeout = 10 * time.Second
 
+// loginPause is the pause after a rejected login, each of which costs a member a password check.
+const loginPause = 500 * time.Millisecond
+
 // staleTokenTime is how long a token counts as its source's latest after the source has repeated it.
 const staleTokenTime = 2 * time.Second
 
@@ -136,6 +139,13 @@ func (l *login) review(token string, failure *Error) *Error {
 		}
 	}
 	return reviewed
+}
+
+// isLoginRejection reports whether a call has failed since the client's credentials are not accepted at present.
+func isLoginRejection(err error) bool {
+	failure, ok := err.(*Error)
+	// An interrupted call may carry the reason of its context's cause.
+	return ok && failure.cause == nil && (failure.Reason == ErrLoginFailed || failure.code == codes.Unauthenticated)
 }
 
 // withToken replaces the outgoing metadata, which may be meant for the application's own servers.
