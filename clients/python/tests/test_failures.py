@@ -3,8 +3,10 @@ import os
 import shutil
 import signal
 import socket
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -147,6 +149,35 @@ def test_a_client_logs_in_when_needed_and_again() -> None:
         assert events.next(WAIT).value == b"x"
         with cluster.connect(user="ann:wrong") as wrong, pytest.raises(conclave.Unauthenticated):
             wrong.timestamp()
+
+
+def test_reports_outlast_rejected_logins() -> None:
+    def set_password(password: str) -> None:
+        command = [cluster.binary, "user", "passwd", "ann", "--user=root:secret"]
+        subprocess.check_output(
+            command, env=cluster.environment, input=f"{password}\n", text=True, timeout=WAIT
+        )
+
+    with Cluster() as cluster:
+        enable_users(cluster)
+        cli(cluster, "user", "grant", "ann", "root", "--user=root:secret")
+        with (
+            cluster.connect(user="root:secret") as root,
+            # No expiry can hide a leaked claim.
+            cluster.connect(user="ann:secret", ttl=600) as client,
+        ):
+            for _ in range(3):
+                client.queue("mail").put("x")
+            done, failed, snoozed = client.queue("mail").take(3)
+            set_password("other")
+            for report in (done.complete, partial(failed.fail, "no mailbox"), snoozed.snooze):
+                with pytest.raises(conclave.DeadlineExceeded), conclave.deadline(0.3):
+                    report()
+            with pytest.raises(conclave.Unauthenticated):
+                client.lock("a").acquire()
+            set_password("secret")
+            until(lambda: root.queue("mail").stats().claimed == 0)
+            assert not client.session().lost
 
 
 def test_tls_files_are_reloaded(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

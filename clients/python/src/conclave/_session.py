@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 TRUSTED = 0.85
 NAME_BYTES_MAX = 256
 RENEWAL_TIMEOUT_MAX = 15.0
+# The pause after a rejected login, each of which costs a server a password check.
+LOGIN_PAUSE = 0.5
 
 Send = Callable[[], Awaitable[Json]]
 
@@ -222,7 +224,7 @@ class Session:
             raise self.error(may_have_applied=False)
         try:
             async with self._calls.enter():
-                return await self._transport.call(path, body, waits=waits, retry_timeout=math.inf)
+                return await self._persist(path, body, waits)
         except Interrupted:
             raise self.error(may_have_applied=True) from None
         except SessionLost as error:
@@ -249,6 +251,23 @@ class Session:
                 self.holdings.forget_early()
             self.requests.begin(request)
         return request.number
+
+    async def _persist(self, path: str, body: Callable[[], Json], waits: bool) -> Json:
+        """A job's report also outlasts rejected logins.
+
+        If they work again before the session is lost, nothing else would end the job's claim.
+        """
+        may_have_applied = False
+        while True:
+            try:
+                return await self._transport.call(path, body, waits=waits, retry_timeout=math.inf)
+            except Error as error:
+                error.may_have_applied |= may_have_applied
+                may_have_applied = error.may_have_applied
+                if path != "/v1/queue/complete" or not isinstance(error, Unauthenticated):
+                    raise
+                log.debug("retrying %s: %s", path, error)
+            await sleep(LOGIN_PAUSE)
 
     async def _send_close(self) -> None:
         with suppress(SessionLost):
