@@ -3,6 +3,7 @@ package conclave;
 import java.time.Duration;
 import java.util.Objects;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicReference;
@@ -157,8 +158,15 @@ public final class LeaderLoop {
       interruption.request();
       Time.outwait(served);
     }
-    // Throws if the thread has failed outside of the service.
-    served.join();
+    try {
+      // Throws if the thread has failed outside of the service.
+      served.join();
+    } catch (CompletionException e) {
+      if (e.getCause() instanceof Error broken) {
+        throw broken;
+      }
+      throw e;
+    }
     return failure.get();
   }
 }
