@@ -238,11 +238,14 @@ impl Error {
         )
     }
 
-    /// Whether the cluster rejected the password or the token, and so has not looked at the request.
+    /// Whether the cluster rejected the credentials or their absence, and so has not looked at the request.
     pub(crate) fn is_login_rejection(&self) -> bool {
         match self {
             Error::InvalidArgument { message, .. } => message.contains("authentication failed"),
-            Error::Server { reason, .. } => matches!(&reason[..], "LOGIN_OVER" | "Unauthenticated"),
+            Error::Server { reason, .. } => matches!(
+                &reason[..],
+                "LOGIN_NEEDED" | "LOGIN_OVER" | "Unauthenticated"
+            ),
             _ => false,
         }
     }

@@ -667,7 +667,8 @@ impl Transport {
     /// Records a failure of the server at `index`. Returns whether the next call goes elsewhere.
     pub(crate) fn note_failure(&self, index: usize, failure: &Failure) -> bool {
         let now = clock::now();
-        if !matches!(failure, Failure::Rejected(_)) {
+        // A rejected login explains a lost session, whereas other rejections concern one call.
+        if !matches!(failure, Failure::Rejected(error) if !error.is_login_rejection()) {
             self.servers().failure = Some((now, failure.message()));
         }
         self.change(|servers| match failure {

@@ -182,6 +182,7 @@ async fn what_is_given_up_while_logins_are_rejected_is_freed_afterwards() {
     let claim = client.queue("mail").take().await.unwrap().remove(0);
     let blocker = root.lock("awaited").await.unwrap();
     let waiter = tokio::spawn(client.lock("awaited").into_future());
+    let taker = tokio::spawn(client.queue("later").take().into_future());
     eventually("the waiter", || async {
         root.lock_info("awaited")
             .await
@@ -191,11 +192,16 @@ async fn what_is_given_up_while_logins_are_rejected_is_freed_afterwards() {
     .await;
 
     root.users().change_password("ann", "other").await.unwrap();
-    waiter.abort();
     drop(dropped);
-    let reports = tokio::spawn(async { tokio::try_join!(released.release(), claim.ack()) });
-    for _ in 0..3 {
-        let rejected = client.lock("new").await.unwrap_err();
+    let report = tokio::spawn(claim.ack());
+    // The cluster grants what was awaited, but does not tell a client whose login has ended.
+    blocker.release().await.unwrap();
+    root.queue("later").put("job").await.unwrap();
+    for rejected in [
+        soon(released.release()).await.unwrap_err(),
+        soon(waiter).await.unwrap().unwrap_err(),
+        soon(client.lock("new")).await.unwrap_err(),
+    ] {
         assert!(
             rejected.to_string().contains("authentication failed"),
             "{rejected}"
@@ -203,8 +209,10 @@ async fn what_is_given_up_while_logins_are_rejected_is_freed_afterwards() {
     }
     root.users().change_password("ann", "pw").await.unwrap();
 
-    soon(reports).await.unwrap().unwrap();
-    blocker.release().await.unwrap();
+    soon(report).await.unwrap().unwrap();
+    taker.abort();
+    drop(taker.await);
+    soon(root.queue("later").take()).await.unwrap();
     for name in ["dropped", "released", "awaited", "new"] {
         soon(root.lock(name).run(async |_| ())).await.unwrap();
     }

@@ -25,10 +25,11 @@ use crate::{
     session::{
         Core, Session,
         idempotent::{
-            despite_rejected_login, execute_now, long_poll, retry_until_response, split, wait_ms,
+            despite_rejected_login, execute_now, long_poll, retry, retry_until_response, split,
+            wait_ms,
         },
         renewals::Renewable as _,
-        requests::{Acquire, Granted, Next},
+        requests::{Acquire, Granted, Next, Outcome},
         window::log_if_lasting,
     },
     session_state::LossReason,
@@ -234,6 +235,7 @@ impl Pending {
     ) -> Result<Held, Error> {
         let core = session.core();
         let mut backoff = Backoff::default();
+        let mut may_be_waiting = false;
         loop {
             let left = wait.map(|wait| wait.saturating_sub(started.elapsed()));
             let attempted = tokio::select! {
@@ -243,10 +245,13 @@ impl Pending {
             };
             let cause = attempted.as_ref().err().map(|it| it.failure.message());
             let (outcome, moved) = split(attempted);
+            may_be_waiting |= matches!(outcome, Outcome::Unknown);
             match self.acquire.acquire_ended(outcome) {
                 Next::Done(Ok(granted)) => return Ok(self.granted(session, granted)),
-                // An earlier attempt may still be waiting, so dropping `self` cancels it.
-                Next::Done(Err(error)) if error.is_login_rejection() => return Err(error),
+                // The rejection says nothing about an earlier attempt, so dropping `self` cancels that.
+                Next::Done(Err(error)) if may_be_waiting && error.is_login_rejection() => {
+                    return Err(error);
+                }
                 Next::Done(Err(error)) => return Err(self.rejected(error)),
                 Next::Repeat => {}
             }
@@ -493,14 +498,22 @@ impl Held {
         self.has_failed.store(true, Ordering::Relaxed);
     }
 
-    /// Releases the grant and waits for the cluster to confirm.
+    /// Releases the grant and waits for the cluster to confirm. After a rejected login, the release
+    /// continues in the background.
     pub(crate) async fn release(mut self) -> Result<(), Error> {
         self.mark_released();
         let release = self.begin_release()?;
         let core = Arc::clone(self.session.core());
-        let result = release.run(&core).await;
-        self.is_over = true;
-        result
+        let result = retry(&core, || release.attempt(&core)).await;
+        if !result.as_ref().is_err_and(Error::is_login_rejection) {
+            self.is_over = true;
+            core.end_request(release.request);
+        }
+        if result? {
+            let message = "one of the locks was lost; the others are now released".to_owned();
+            return Err(Error::NotHolder { message });
+        }
+        Ok(())
     }
 
     /// Resigns a leadership that others still refer to. They see it as lost.
@@ -561,7 +574,8 @@ impl Drop for Held {
         core.begin_cleanup(&release.contended);
         core.transport().runtime().spawn(async move {
             let core = session.core();
-            if let Err(error) = release.run(core).await {
+            let attempt = || despite_rejected_login(release.attempt(core));
+            if let Err(error) = retry_until_response(core, release.request, attempt).await {
                 let name = &release.contended.name;
                 tracing::debug!(%error, name, "failed to release a dropped lock or leadership");
             }
@@ -580,17 +594,6 @@ struct Release {
 }
 
 impl Release {
-    async fn run(&self, core: &Core) -> Result<(), Error> {
-        let attempt = || despite_rejected_login(self.attempt(core));
-        if retry_until_response(core, self.request, attempt).await? {
-            Err(Error::NotHolder {
-                message: "one of the locks was lost; the others are now released".to_owned(),
-            })
-        } else {
-            Ok(())
-        }
-    }
-
     /// Returns whether the grant had been lost.
     async fn attempt(&self, core: &Core) -> Result<bool, Failed> {
         let name = self.contended.name.clone();

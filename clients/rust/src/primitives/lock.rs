@@ -255,6 +255,8 @@ impl LockRequest {
         // Also after a loss, since the other locks of a set stay blocked until then.
         let message = match (done, Box::pin(guard.release()).await) {
             (Ok(done), Ok(())) => return Ok(done),
+            // The lock is still held, and its release continues in the background.
+            (Ok(done), Err(error)) if error.is_login_rejection() => return Ok(done),
             (Ok(_), Err(error)) => error.to_string(),
             (Err(reason), _) => reason.to_string(),
         };

@@ -9,9 +9,9 @@
 //! A failure on them does not move the client's calls to another server.
 //! `docs/internals/decisions/fallback-renewals.md` says why not all I/O runs on that thread.
 
-use std::{sync::Arc, time::Duration};
+use std::{sync::Arc, thread, time::Duration};
 
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::renewals::Renewable;
@@ -46,7 +46,8 @@ async fn stand_in<R: Renewable>(kept: Arc<R>, fallback: Arc<Fallback>) {
 async fn renew_while_overdue(kept: &impl Renewable, transport: &Arc<Transport>) {
     let limit = Duration::from_micros(kept.with_state(|state| state.attempt_timeout()));
     let retry_pause = Duration::from_micros(kept.with_state(|state| state.retry_pause()));
-    let mut successes = 0_u64;
+    let mut attempts_before = None;
+    let mut has_warned = false;
     while until_overdue(kept) == Some(Duration::ZERO) {
         let sent = clock::now();
         let renewed = kept.renew(transport, transport.current(), limit).await;
@@ -54,9 +55,10 @@ async fn renew_while_overdue(kept: &impl Renewable, transport: &Arc<Transport>) 
             Ok(()) => {
                 kept.with_state(|state| state.confirm(clock::now(), sent));
                 kept.publish();
-                successes += 1;
-                // The first may just have been the first to succeed after an outage.
-                if successes == 2 {
+                // In an outage, the runtime goes on trying. A blocked one does not.
+                let attempts = kept.with_state(|state| state.attempts());
+                if attempts_before.replace(attempts) == Some(attempts) && !has_warned {
+                    has_warned = true;
                     warn_of_blocked_runtime();
                 }
                 sleep(until_overdue(kept).unwrap_or_default()).await;
@@ -69,12 +71,13 @@ async fn renew_while_overdue(kept: &impl Renewable, transport: &Arc<Transport>) 
 
 /// On another thread, since a log that cannot be written may be what blocks the application.
 fn warn_of_blocked_runtime() {
-    spawn_blocking(|| {
+    let warn = || {
         tracing::warn!(
             "the client's runtime seems to be blocked; a thread keeps its session or lease alive, \
              with all its locks, leaderships and jobs"
         );
-    });
+    };
+    thread::Builder::new().spawn(warn).ok();
 }
 
 fn until_overdue(kept: &impl Renewable) -> Option<Duration> {

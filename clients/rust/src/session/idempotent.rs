@@ -1,7 +1,14 @@
 //! Sends a session's idempotent requests, retrying each until the cluster responds. A waiting
 //! request follows when the rest of the client switches to another server.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use conclave_proto::v1::{RequestNumber, WithdrawRequest, WithdrawResponse};
 use futures_util::TryFutureExt as _;
@@ -63,7 +70,7 @@ pub(crate) fn despite_rejected_login<T>(
 }
 
 /// Retries a wait like [`retry_until_response`], and also returns whether it is over. After a rejected
-/// login, an earlier attempt may still be waiting, so the caller must withdraw the request.
+/// login, an earlier attempt without a response may still be waiting, so the caller must withdraw it.
 pub(crate) async fn retry_wait<T, F>(
     core: &Core,
     request: u64,
@@ -72,8 +79,15 @@ pub(crate) async fn retry_wait<T, F>(
 where
     F: Future<Output = Result<T, Failed>>,
 {
-    let result = retry(core, attempt).await;
-    let is_over = !result.as_ref().is_err_and(Error::is_login_rejection);
+    let may_be_waiting = AtomicBool::new(false);
+    let note = |failed: &Failed| {
+        if matches!(failed.failure, Failure::Unknown { .. }) {
+            may_be_waiting.store(true, Ordering::Relaxed);
+        }
+    };
+    let result = retry(core, || attempt().inspect_err(note)).await;
+    let is_over =
+        !(may_be_waiting.into_inner() && result.as_ref().is_err_and(Error::is_login_rejection));
     if is_over {
         core.end_request(request);
     }

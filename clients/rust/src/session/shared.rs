@@ -101,6 +101,7 @@ impl Client {
 
     /// Closes the shared session, if it is open, which frees its locks and claims at once. Call this
     /// before the program exits, or the session lasts until it expires. A later call opens a new one.
+    /// A client from [`Client::namespace`] has its own session to close.
     ///
     /// # Errors
     /// As [`Session::close`].
@@ -108,8 +109,9 @@ impl Client {
         let Some(opening) = self.shared.latest().take() else {
             return Ok(());
         };
+        let opened = opening.await;
         self.shared.was_open.store(false, Ordering::Relaxed);
-        match opening.await {
+        match opened {
             Ok(session) if session.core().lost_now().is_none() => session.close().await,
             _ => Ok(()),
         }

@@ -167,6 +167,11 @@ impl SessionState {
         }
     }
 
+    /// How many renewals [`SessionState::poll`] has asked for.
+    pub(crate) fn attempts(&self) -> u64 {
+        self.last_attempt
+    }
+
     /// Time until half of the TTL has passed without a confirmed renewal; `None` if the session is lost.
     pub(crate) fn until_overdue(&self, now: Micros) -> Option<Duration> {
         let wait = Duration::from_micros((self.confirmed + self.ttl / 2).saturating_sub(now));
