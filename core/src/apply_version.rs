@@ -15,6 +15,7 @@
 //! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, slots, a history with gaps and busy sources, and job bodies on disk |
 //! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, turns for timers, penalties, moving slots, minimum holds, one suspect per worker, events for ended claims, safe points, a floor for timestamps, and restores that keep revisions |
 //! | 9 | 0.1.6 | 5 | results, errors and scheduled runs follow a majority of the disks, and the harm of penalties and of suspects is limited |
+//! | 10 | 0.1.7 | 5 | the progress, times and snoozes of jobs, and summaries of retained jobs |
 //!
 //! The constants follow in the order of their versions, and list the smaller changes too.
 
@@ -23,7 +24,7 @@ pub const APPLY_VERSION: u32 = 6;
 
 /// The highest apply version that this binary supports.
 #[doc(hidden)]
-pub const APPLY_VERSION_LATEST: u32 = 9;
+pub const APPLY_VERSION_LATEST: u32 = 10;
 
 /// The apply version of the first release, and the lowest that members accept.
 pub const APPLY_VERSION_FIRST: u32 = 1;
@@ -193,3 +194,10 @@ pub(crate) const RESTORED_HOLDS_SINCE: u32 = 9;
 /// Moving an existing pin forward needs no permission for its safe point.
 #[doc(hidden)]
 pub const FREE_PIN_MOVES_SINCE: u32 = 9;
+
+/// Jobs have progress, wall-clock times and a count of snoozes, and retained jobs have a summary.
+#[doc(hidden)]
+pub const JOB_STATUS_SINCE: u32 = 10;
+/// The backoff after an attempt's timeout is lengthened, differently for each job.
+#[doc(hidden)]
+pub const TIMEOUT_SPREAD_SINCE: u32 = 10;

@@ -268,6 +268,7 @@ fn claims(reply: &Reply, count: usize) -> Vec<JobClaim> {
     let claim = |job: &queue::Taken| JobClaim {
         number: job.number,
         token: job.token,
+        ..JobClaim::default()
     };
     match reply {
         Reply::Queue(queue::Reply::Taken(jobs)) if jobs.len() == count => {

@@ -21,6 +21,7 @@
 //!   gets none.
 //! - An attempt can have a timeout, which extensions do not move. Cancelling deletes a job even if
 //!   it is claimed. A completed or cancelled job can be retained for a while with its result.
+//! - A worker can save a job's progress, which the next attempt receives.
 //! - A body and headers that are not small are stored on disk, apart from the job's record.
 //! - When space is short, the largest queues stop growing first. Claims and reports always work,
 //!   since each job has reserved the space for its state.
@@ -56,14 +57,15 @@ mod rate;
 mod space;
 mod status;
 mod stored;
+mod summary;
 mod suspects;
 mod totals;
 
 use conclave_core::{
     apply_version::{
-        BATCH_OUTCOMES_SINCE, CHECKED_DELETES_SINCE, CLAIM_EVENTS_SINCE, ON_DEMAND_RUNS_SINCE,
-        PARKED_WAITS_SINCE, QUEUE_ORDERING_SINCE, QUEUE_POLICIES_SINCE, QUEUES_SINCE,
-        SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE, UNORDERED_GROUPS_SINCE,
+        BATCH_OUTCOMES_SINCE, CHECKED_DELETES_SINCE, CLAIM_EVENTS_SINCE, JOB_STATUS_SINCE,
+        ON_DEMAND_RUNS_SINCE, PARKED_WAITS_SINCE, QUEUE_ORDERING_SINCE, QUEUE_POLICIES_SINCE,
+        QUEUES_SINCE, SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE, UNORDERED_GROUPS_SINCE,
     },
     auth::{Denied, Permit},
     flow::Flow,
@@ -89,6 +91,7 @@ pub(crate) use self::{
 #[doc(hidden)]
 pub use self::{
     announcements::{ClaimEnd, Notice},
+    queries::kept::Cursor,
     stored::newest_job,
 };
 pub use self::{
@@ -129,7 +132,8 @@ pub struct Queues(Index);
 pub enum Reply {
     /// The jobs that were enqueued (also by a worker's report), deleted or rescheduled.
     Numbers(Numbers),
-    /// The stale claims. The worker's reports on all other claims were applied.
+    /// The stale claims. The worker's reports on all other claims were applied. If the command had
+    /// progress, the claims marked `is_progress_dropped` follow.
     Finished(Vec<JobClaim>),
     /// The jobs that were claimed; empty if none became ready in time.
     Taken(Vec<Taken>),
@@ -265,6 +269,12 @@ impl Primitive for Queues {
         let policies = |are_used: bool| if are_used { QUEUE_POLICIES_SINCE } else { 0 };
         let since = match &command.command {
             Some(Command::Put(put)) => newest(&put.jobs),
+            Some(Command::Finish(it))
+                if !it.progress.is_empty() || it.snoozes.iter().any(|it| it.is_undelivered) =>
+            {
+                newest(&it.jobs).max(JOB_STATUS_SINCE)
+            }
+            Some(Command::Reschedule(it)) if it.clear_progress => JOB_STATUS_SINCE,
             Some(Command::Finish(it)) => {
                 newest(&it.jobs).max(policies(it.results.len() + it.snoozes.len() > 0))
             }

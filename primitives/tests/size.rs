@@ -275,6 +275,7 @@ fn failed(mut made: Fixture) -> Fixture {
             claim: Some(JobClaim {
                 number: it.number,
                 token: it.token,
+                ..JobClaim::default()
             }),
             error: "e".repeat(64),
             ..JobNack::default()

@@ -560,7 +560,8 @@ fn render_queues(page: &mut Page, queues: &[QueueInfo]) {
     }
     page.begin(QUEUE_EVENTS);
     for queue in queues {
-        for (event, count) in queue.totals.each() {
+        let snoozed = ("snoozed", queue.settings.snoozed);
+        for (event, count) in queue.totals.each().into_iter().chain([snoozed]) {
             let labels = [("queue", &queue.name[..]), ("event", event)];
             page.series(QUEUE_EVENTS, &labels, count);
         }

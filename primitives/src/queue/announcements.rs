@@ -74,5 +74,6 @@ fn claim_of(record: &Record) -> Option<JobClaim> {
     Some(JobClaim {
         number: stored::number(&record.key),
         token: claimed.token,
+        ..JobClaim::default()
     })
 }

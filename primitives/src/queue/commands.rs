@@ -10,6 +10,7 @@ pub(super) mod firing;
 pub(super) mod losses;
 pub(super) mod operator;
 pub(super) mod parking;
+pub(super) mod progress;
 pub(super) mod replace;
 pub(super) mod reports;
 pub(super) mod results;
@@ -19,21 +20,20 @@ pub(super) mod settings;
 pub(super) mod turns;
 
 use conclave_core::{
-    apply_version::{ORDERED_DELETES_SINCE, QUEUE_POLICIES_SINCE},
+    apply_version::{JOB_STATUS_SINCE, ORDERED_DELETES_SINCE, QUEUE_POLICIES_SINCE},
     ids::{LogTime, SessionId},
     keyspace::with_encoding,
     machine::Context,
+    payloads::Payload,
     planted,
+    system::System,
 };
 use conclave_proto::internal::{
     Job, JobNumber as Newest, JobState, NewJob, QueuePut, job_state::State,
 };
 
 use self::{
-    batches::BatchChanges,
-    results::ResultChanges,
-    retries::{Retries, TIMED_OUT},
-    settings::with_defaults,
+    batches::BatchChanges, results::ResultChanges, retries::Retries, settings::with_defaults,
 };
 use super::{
     Error, Shortage,
@@ -42,7 +42,7 @@ use super::{
     payload,
     space::{Gain, Growth},
     status::Status,
-    stored, suspects,
+    stored, summary, suspects,
     totals::TotalsDeltas,
 };
 
@@ -55,6 +55,8 @@ pub(super) struct Commands<'a, 'b> {
     pub(super) batches: BatchChanges,
     /// The groups from which the command has removed the job that carried their [turn](turns).
     pub(super) groups_losing_turn: Vec<&'a Group>,
+    /// Whether the command has written progress, which the index does not have yet.
+    has_saved_progress: bool,
 }
 
 /// The numbers of the enqueued jobs, in order.
@@ -80,6 +82,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             result_changes: ResultChanges::default(),
             batches: BatchChanges::default(),
             groups_losing_turn: Vec::new(),
+            has_saved_progress: false,
         };
         let result = work(&mut commands);
         commands.write_totals();
@@ -155,7 +158,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         superseded: Option<JobNumber>,
         growth: &mut Growth,
     ) -> Result<(), Error> {
-        let payload = payload::detach(number, job, self.context.disk_room());
+        let payload = self.detach_payload(number, job);
         with_encoding(job, |value| {
             // Check for room first, since a schedule's timer must fail before it writes.
             let added = i64::from(superseded.is_none());
@@ -176,6 +179,24 @@ impl<'a, 'b> Commands<'a, 'b> {
             }
             Ok(())
         })
+    }
+
+    /// Moves the contents out of a new job unless they are small, but leaves what its
+    /// [summary] will need.
+    fn detach_payload(&self, number: JobNumber, job: &mut Job) -> Option<Payload> {
+        let room = self.context.disk_room();
+        if !room.stores_apart(payload::contents_bytes(&job.body, &job.headers)) {
+            return None;
+        }
+        if self.has_version(JOB_STATUS_SINCE)
+            && or(
+                job.result_kept_ms,
+                self.index.policy(&job.queue).result_kept_ms(),
+            ) != 0
+        {
+            job.body_start = summary::body_start(&job.body);
+        }
+        Some(payload::detach(number, job))
     }
 
     fn job(&self, new: NewJob, growth: &Growth) -> Job {
@@ -224,10 +245,8 @@ impl<'a, 'b> Commands<'a, 'b> {
             unordered: ordering.unordered(),
             joined_late: false,
             payload: None,
-            awaited: Vec::new(),
-            suspect: false,
-            suspect_limit: 0,
-            last_attempt: false,
+            enqueued_ms: stored_date_ms(self.context.view().system),
+            ..Job::default()
         }
     }
 
@@ -264,6 +283,7 @@ impl<'a, 'b> Commands<'a, 'b> {
 
     pub(super) fn delete_one(&mut self, number: JobNumber, growth: &mut Growth) {
         self.context.records.delete(&stored::state_key(number));
+        self.clear_progress(number);
         let job = self.context.records.remove(&stored::job_key(number));
         let bytes = job.map_or(0, |job| job.value.len());
         if let Some(entry) = self.index.entry(number) {
@@ -302,7 +322,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             }
             Status::Claimed(end) => match before.state {
                 Some(State::Claimed(claim)) if claim.deadline_ms == end => {
-                    retries.failed(before, TIMED_OUT, None)
+                    retries.timed_out(before)
                 }
                 _ => return self.expire_claim(number, before, end),
             },
@@ -385,6 +405,16 @@ impl<'a, 'b> Commands<'a, 'b> {
 /// The log time `ms` from now, plus one so that truncation to milliseconds cannot make it early.
 pub(super) fn after(now: LogTime, ms: u64) -> LogTime {
     now.saturating_add(ms).saturating_add(1)
+}
+
+/// The wall-clock time to store in a job: 0 in an apply version that stores none.
+#[inline]
+pub(super) fn stored_date_ms(system: &System) -> u64 {
+    if system.apply_version() >= JOB_STATUS_SINCE {
+        system.date_ms()
+    } else {
+        0
+    }
 }
 
 /// The setting, or the default if it is 0.

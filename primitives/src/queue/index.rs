@@ -2,8 +2,8 @@
 //!
 //! [`Index`] has an `entry` for each job, by its number. Each queue also has an index of its own,
 //! in `jobs_of_queue`, which sorts the numbers of its jobs by what can happen to them next.
-//! `queues_by_name` finds that index. The `batches`, the retained `results` and the `timers` span
-//! all queues.
+//! `queues_by_name` finds that index. The `batches`, the retained `results`, the saved `progress`
+//! and the `timers` span all queues.
 //!
 //! Only the next job of a group is indexed as ready. So a claim costs O(log n) however many
 //! jobs are queued, and a stalled group does not block others.
@@ -13,6 +13,7 @@ pub(super) mod claim_order;
 pub(super) mod entry;
 pub(super) mod group;
 pub(super) mod jobs_of_queue;
+pub(super) mod progress;
 pub(super) mod queues_by_name;
 pub(super) mod ready;
 pub(super) mod results;
@@ -42,6 +43,7 @@ use self::{
     entry::Entry,
     group::Group,
     jobs_of_queue::QueueIndex,
+    progress::Progress,
     queues_by_name::QueuesByName,
     results::Results,
     timers::{Timer, Timers},
@@ -52,8 +54,8 @@ use super::{
     per_queue::QueueHash,
     status::Status,
     stored::{
-        self, BATCH_ENDS, BATCHES, JOBS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES, TOTALS,
-        WAITS,
+        self, BATCH_ENDS, BATCHES, JOBS, PROGRESS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES,
+        TOTALS, WAITS,
     },
     suspects::{SuspectLoad, SuspectsBySession},
 };
@@ -84,6 +86,7 @@ pub(super) struct Index {
     /// Schedules by the last run time that they reached.
     reached: BTreeSet<(u64, String)>,
     pub(super) results: Results,
+    pub(super) progress: Progress,
     suspects: SuspectsBySession,
 }
 
@@ -106,7 +109,7 @@ impl Index {
         }
         index.suspects.changed.clear();
         for prefix in [
-            QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES, BATCH_ENDS,
+            QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES, BATCH_ENDS, PROGRESS,
         ] {
             records
                 .scan(prefix)
@@ -129,6 +132,8 @@ impl Index {
             (Some(before), Some(after)) => {
                 if before.key.starts_with(SCHEDULES) {
                     self.remove_schedule(before);
+                } else if before.key.starts_with(PROGRESS) {
+                    self.progress.remove(before);
                 }
                 self.write(after);
             }
@@ -217,6 +222,8 @@ impl Index {
             let settings = stored::settings(record);
             self.queues
                 .change(name, |queue| queue.settings = Some(settings));
+        } else if key.starts_with(PROGRESS) {
+            self.progress.insert(record);
         }
     }
 
@@ -256,6 +263,8 @@ impl Index {
             self.queues.change(name, |queue| queue.settings = None);
         } else if let Some((revision, name)) = stored::batch_end_of(key) {
             self.batches.set_end(name, revision, None);
+        } else if key.starts_with(PROGRESS) {
+            self.progress.remove(record);
         }
         None
     }
@@ -411,7 +420,7 @@ impl Index {
         let schedules = self.reached.len() as u64 * cost::SCHEDULE_BYTES;
         Footprint {
             uncounted_bytes: queues.uncounted_bytes + batches + schedules,
-            job_bytes: queues.job_bytes + self.results.bytes(),
+            job_bytes: queues.job_bytes + self.results.bytes() + self.progress.bytes(),
             batch_bytes: self.batches.record_bytes,
             payload_bytes: queues.payload_bytes,
         }

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use conclave_core::{
     keyspace::Record,
     payloads::{Payload, PayloadRef},
-    space::DiskRoom,
 };
 use conclave_proto::internal::{Job, JobHeader, JobPayload, PayloadInfo};
 use prost::Message as _;
@@ -23,11 +22,8 @@ pub fn contents_bytes(body: &[u8], headers: &[JobHeader]) -> usize {
     body.len() + headers.sum::<usize>()
 }
 
-/// Moves the body and headers out of a new job, unless they are small.
-pub(super) fn detach(number: JobNumber, job: &mut Job, room: DiskRoom) -> Option<Payload> {
-    if !room.stores_apart(contents_bytes(&job.body, &job.headers)) {
-        return None;
-    }
+/// Moves the body and headers out of a new job.
+pub(super) fn detach(number: JobNumber, job: &mut Job) -> Payload {
     let contents = JobPayload {
         body: mem::take(&mut job.body),
         headers: mem::take(&mut job.headers),
@@ -39,7 +35,7 @@ pub(super) fn detach(number: JobNumber, job: &mut Job, room: DiskRoom) -> Option
         body_bytes: contents.body.len() as u32,
         hash,
     });
-    Some(payload)
+    payload
 }
 
 /// Puts the verified contents of its payload back into a job. Without them, it stays incomplete.

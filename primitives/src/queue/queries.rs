@@ -3,19 +3,21 @@
 
 pub(super) mod deletion;
 pub(super) mod find;
+pub(super) mod kept;
 pub(super) mod progress;
 pub(super) mod stuck;
 pub(super) mod text;
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::JOB_STATUS_SINCE,
     ids::{LogTime, Revision, SessionId},
     keyspace::{KeyRange, Record},
     limits,
     machine::View,
     page::Page,
 };
-use conclave_proto::internal::{FinishedJob, Job, JobSchedule, Queue, job_state::State};
+use conclave_proto::internal::{FinishedJob, Job, JobSchedule, JobState, Queue, job_state::State};
 use prost::Message as _;
 
 use self::progress::{batch_as_queue, batch_of, obstacles};
@@ -27,11 +29,12 @@ use super::{
     },
     index::{Index, JobNumber, claim_order::picks, jobs_of_queue::QueueIndex},
     payload,
+    per_queue::QueueHash,
     rate::Bucket,
     status::{Counts, Stage, Status},
-    stored,
+    stored, summary,
     suspects::{self, describe_attempt},
-    totals::Totals,
+    totals::{self, Totals},
 };
 use crate::permissions::Kind;
 
@@ -177,7 +180,7 @@ pub struct JobInfo {
     pub body_bytes: usize,
     /// Whether it is ready but held, or blocked by other jobs of its group.
     pub is_blocked: bool,
-    /// How it finished, if it is retained and was queried by number.
+    /// How it finished, if it is retained and was queried by number or searched for as finished.
     pub finished: Option<FinishedJob>,
 }
 
@@ -186,7 +189,9 @@ pub(super) fn run(index: &Index, view: View<'_>, query: Query) -> QueryResult {
         Query::Queue(name) => {
             let found = match batch_of(&name) {
                 Some(batch) => batch_as_queue(index, view, batch),
-                None => index.queue(&name).map(|it| queue_info(view, &name, it)),
+                None => index
+                    .queue(&name)
+                    .map(|it| queue_info(index, view, &name, it)),
             };
             QueryResult::Queues {
                 queues: Vec::from_iter(found),
@@ -199,7 +204,7 @@ pub(super) fn run(index: &Index, view: View<'_>, query: Query) -> QueryResult {
             let page = Page::read(index.queues.after(&after), limit, |(name, _)| {
                 Kind::Queue.read(&view.reader, name).is_ok()
             });
-            let info = |(name, queue)| queue_info(view, name, queue);
+            let info = |(name, queue)| queue_info(index, view, name, queue);
             QueryResult::Queues {
                 queues: page.shown.into_iter().map(info).collect(),
                 next: page.next.map(|(name, _)| name.to_owned()),
@@ -237,7 +242,7 @@ pub(super) fn run(index: &Index, view: View<'_>, query: Query) -> QueryResult {
     }
 }
 
-fn queue_info(view: View<'_>, name: &str, queue: &QueueIndex) -> QueueInfo {
+fn queue_info(index: &Index, view: View<'_>, name: &str, queue: &QueueIndex) -> QueueInfo {
     let age_ms = |number| {
         let job = view.records.get(&stored::job_key(number));
         job.map(|job| view.now.saturating_sub(stored::job(job).put_ms))
@@ -245,10 +250,11 @@ fn queue_info(view: View<'_>, name: &str, queue: &QueueIndex) -> QueueInfo {
     let counts = queue.counts();
     let has_work = counts.ready > 0 && !queue.is_paused();
     let is_empty = |bucket: Bucket| queue.is_throttled || bucket.tokens(view, name) == 0;
+    let recorded = totals::recorded(view, name);
     QueueInfo {
         name: name.to_owned(),
         counts,
-        totals: Totals::of(view, name, queue),
+        totals: Totals::of(recorded, queue),
         is_idle: queue.is_unused(),
         at_concurrency_limit: has_work && queue.free_claims() == 0,
         at_rate_limit: has_work && Bucket::of(queue.policy()).is_some_and(is_empty),
@@ -258,6 +264,8 @@ fn queue_info(view: View<'_>, name: &str, queue: &QueueIndex) -> QueueInfo {
         settings: Queue {
             obstacles: Some(queue.obstacles()),
             payload_bytes: queue.payload_bytes,
+            kept: index.results.count(QueueHash::of(name)) as u64,
+            snoozed: recorded.snoozed,
             ..effective_settings(
                 queue.settings.unwrap_or_default(),
                 view.system.apply_version(),
@@ -328,6 +336,11 @@ pub(super) fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Opti
     let mut job = stored::job(view.records.get(&stored::job_key(number))?);
     let record = view.records.get(&stored::state_key(number));
     let state = record.map(stored::state).unwrap_or_default();
+    describe_status(&mut job, number, &state, index, view);
+    let session = record.and_then(|record| record.lease);
+    if let Some(session) = session.and_then(|it| view.sessions.get(it)) {
+        job.worker.clone_from(&session.name);
+    }
     job.suspect_limit = suspects::limit(&state);
     job.suspect = job.suspect_limit != 0;
     if status.is_claimed() {
@@ -349,7 +362,7 @@ pub(super) fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Opti
         number,
         status,
         token,
-        session: record.and_then(|record| record.lease),
+        session,
         age_ms: view.now.saturating_sub(job.put_ms),
         left_ms: until_due_ms.or_else(|| left_ms(status, view.now)),
         attempts: state.attempts,
@@ -361,11 +374,50 @@ pub(super) fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Opti
     })
 }
 
+/// Adds a job's progress, snoozes and times to it, for a worker or a reader.
+#[inline]
+pub(super) fn describe_status(
+    job: &mut Job,
+    number: JobNumber,
+    state: &JobState,
+    index: &Index,
+    view: View<'_>,
+) {
+    if index.progress.has(number) {
+        let record = view.records.get(&stored::progress_key(number));
+        job.progress = record.map(|it| stored::progress(it).to_owned());
+    } else if view.system.apply_version() >= JOB_STATUS_SINCE {
+        job.progress = Some(String::new());
+    }
+    job.snoozes = state.snoozes;
+    job.started_ms = state.started_ms;
+    job.finished_ms = state.finished_ms;
+    job.enqueued_ms = or(job.enqueued_ms, estimated_date_ms(view, job.put_ms));
+}
+
+/// The wall-clock time of a past log time, for jobs that have stored none. It is too late by as long
+/// as the cluster has had no leader since, because log time then stands still.
+#[inline]
+fn estimated_date_ms(view: View<'_>, log_time: LogTime) -> u64 {
+    let age_ms = view.now.saturating_sub(log_time);
+    view.date_ms().saturating_sub(age_ms)
+}
+
 fn finished_info(view: View<'_>, number: JobNumber) -> Option<JobInfo> {
-    let finished = stored::finished(view.records.get(&stored::result_key(number))?);
+    let mut finished = stored::finished(view.records.get(&stored::result_key(number))?);
     let status = Status::Done(finished.until_ms);
     // The remainder of a job whose key is retained.
     let rest = view.records.get(&stored::job_key(number)).map(stored::job);
+    let mut job = Job {
+        queue: finished.queue.clone(),
+        ..rest.unwrap_or_default()
+    };
+    let mut body_bytes = 0;
+    if let Some(summary) = finished.summary.take() {
+        body_bytes = summary.body_bytes as usize;
+        job = summary::added_to(job, summary);
+    }
+    job.enqueued_ms = or(job.enqueued_ms, estimated_date_ms(view, finished.put_ms));
     Some(JobInfo {
         number,
         status,
@@ -376,11 +428,8 @@ fn finished_info(view: View<'_>, number: JobNumber) -> Option<JobInfo> {
         attempts: finished.attempts,
         error: String::new(),
         is_blocked: false,
-        body_bytes: 0,
-        job: Job {
-            queue: finished.queue.clone(),
-            ..rest.unwrap_or_default()
-        },
+        body_bytes,
+        job,
         finished: Some(finished),
     })
 }

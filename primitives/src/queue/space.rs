@@ -173,6 +173,18 @@ impl Commands<'_, '_> {
         excerpt(error, paid).into()
     }
 
+    /// Whether the saved progress of all jobs, which counts as one consumer, may grow by `gain`.
+    pub(super) fn has_space_for_progress(&self, gain: i64) -> bool {
+        let size = self.index.progress.bytes();
+        let more = gain.max(0).cast_unsigned();
+        planted!(LetProgressGrow)
+            || match self.context.rules() {
+                Rules::Current(shares) => shares.state_of_majority().admits(size, gain, gain),
+                Rules::V7(space) => space.admits(size, more, more),
+                Rules::V6 => !self.forbids_growth(),
+            }
+    }
+
     /// Whether one more request may wait for jobs. All waits together count as one consumer.
     pub(super) fn has_space_for_wait(&self) -> bool {
         let size = self.index.waits() * cost::WAIT_BYTES;

@@ -5,6 +5,7 @@
 //! | `queue/NAME` | the settings of a queue, if it was configured |
 //! | `job/NUMBER` | a job, as enqueued |
 //! | `job-state/NUMBER` | the state of a job, once it has changed; bound to the claiming session |
+//! | `job-progress/NUMBER` | the JSON text that a worker has saved for an unfinished or dead job |
 //! | `job-wait/REVISION` | a request that waits for jobs, bound to its session |
 //! | `job-rest/NAME` | the log time until which a queue is throttled |
 //! | `job-schedule/NAME` | a recurring job |
@@ -38,6 +39,7 @@ pub(super) const COMMON_PREFIX: &[u8] = b"job";
 pub(super) const QUEUES: &[u8] = b"queue/";
 pub(super) const JOBS: &[u8] = b"job/";
 pub(super) const STATES: &[u8] = b"job-state/";
+pub(super) const PROGRESS: &[u8] = b"job-progress/";
 pub(super) const WAITS: &[u8] = b"job-wait/";
 pub(super) const THROTTLES: &[u8] = b"job-rest/";
 pub(super) const SCHEDULES: &[u8] = b"job-schedule/";
@@ -62,6 +64,10 @@ pub(super) fn job_key(number: u64) -> [u8; JOBS.len() + 8] {
 
 pub(super) fn state_key(number: u64) -> [u8; STATES.len() + 8] {
     number_key(STATES, number)
+}
+
+pub(super) fn progress_key(number: u64) -> [u8; PROGRESS.len() + 8] {
+    number_key(PROGRESS, number)
 }
 
 /// A key on the stack, since each job needs about ten of them.
@@ -142,6 +148,10 @@ pub(super) fn state(record: &Record) -> JobState {
     decoded(record)
 }
 
+pub(super) fn progress(record: &Record) -> &str {
+    str::from_utf8(&record.value).expect(WELL_FORMED)
+}
+
 pub(super) fn wait(record: &Record) -> JobWaiter {
     decoded(record)
 }
@@ -191,6 +201,8 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
     } else if is_key_of(STATES) {
         JobState::decode(value)
             .is_ok_and(|it| record.lease.is_none() || matches!(it.state, Some(State::Claimed(_))))
+    } else if is_key_of(PROGRESS) {
+        record.lease.is_none() && str::from_utf8(value).is_ok()
     } else if is_key_of(WAITS) {
         number(key) == record.create_revision && JobWaiter::decode(value).is_ok()
     } else if named(SCHEDULES) {
@@ -226,7 +238,11 @@ pub(crate) fn are_consistent(records: &Records) -> bool {
         let job = number(&result.key);
         job <= newest && has_ended(records, job)
     };
-    covers_jobs && records.scan(RESULTS).all(|it| is_final(&it))
+    // Nothing would ever delete the progress of a job that has ended.
+    let has_job = |progress: &Record| !has_ended(records, number(&progress.key));
+    covers_jobs
+        && records.scan(RESULTS).all(|it| is_final(&it))
+        && records.scan(PROGRESS).all(|it| has_job(&it))
 }
 
 /// Whether a job is gone, or stays only for its key.

@@ -2,7 +2,8 @@
 //!
 //! The totals are the sum of a record for the jobs that have left the queue and the counts of its
 //! current jobs. So enqueuing or failing a job writes no totals, and neither does the end of a
-//! session, which can change only its own records.
+//! session, which can change only its own records. Snoozes always come from a command, so they go
+//! straight into the record.
 
 use conclave_core::{limits, machine::View};
 use conclave_proto::internal::QueueTotals;
@@ -27,10 +28,14 @@ pub struct Totals {
 /// A command's increments to the totals records, by queue.
 pub(super) type TotalsDeltas<'a> = PerQueue<&'a str, QueueTotals>;
 
+/// The totals record of a queue.
+pub(super) fn recorded(view: View<'_>, queue: &str) -> QueueTotals {
+    let record = view.records.get(&stored::totals_key(queue));
+    record.map(stored::totals).unwrap_or_default()
+}
+
 impl Totals {
-    pub(super) fn of(view: View<'_>, name: &str, queue: &QueueIndex) -> Self {
-        let left = view.records.get(&stored::totals_key(name));
-        let left = left.map(stored::totals).unwrap_or_default();
+    pub(super) fn of(left: QueueTotals, queue: &QueueIndex) -> Self {
         Self {
             put: left.removed.wrapping_add(queue.len() as u64),
             done: left.done,
@@ -77,6 +82,7 @@ impl Commands<'_, '_> {
                 deaths: before.deaths.wrapping_add(added.deaths),
                 done: before.done.wrapping_add(added.done),
                 cancelled: before.cancelled.wrapping_add(added.cancelled),
+                snoozed: before.snoozed.wrapping_add(added.snoozed),
             };
             self.context.records.put_message(&key, &totals, None);
         }

@@ -114,6 +114,7 @@ fn claims(reply: &coordinator::Reply) -> Vec<JobClaim> {
     Vec::from_iter(taken.iter().map(|it| JobClaim {
         number: it.number,
         token: it.token,
+        ..JobClaim::default()
     }))
 }
 
@@ -220,7 +221,11 @@ fn only_a_snooze_with_a_delay_clears_the_mark_of_a_suspect() {
         let mut driver = Driver::with_suspects(8, vec![job("a")]);
         let claim = Some(driver.claim_for(NOBODY, take("a"))[0]);
         let finish = QueueFinish {
-            snoozes: vec![JobSnooze { claim, delay_ms }],
+            snoozes: vec![JobSnooze {
+                claim,
+                delay_ms,
+                ..JobSnooze::default()
+            }],
             ..QueueFinish::default()
         };
         driver.queue(Command::Finish(finish)).unwrap();

@@ -230,6 +230,7 @@ fn fail_all(driver: &mut Driver, queue: &str) -> u64 {
         claim: Some(JobClaim {
             number: it.number,
             token: it.token,
+            ..JobClaim::default()
         }),
         error: "connection refused by the payment service".into(),
         delay_ms: Some(0),

@@ -12,6 +12,7 @@ mod crowds;
 mod elections;
 mod harness;
 mod history;
+mod job_status;
 mod model;
 mod ordering;
 mod payloads;

@@ -92,6 +92,7 @@ fn claim(taken: &Taken) -> JobClaim {
     JobClaim {
         number: taken.number,
         token: taken.token,
+        ..JobClaim::default()
     }
 }
 

@@ -55,6 +55,7 @@ fn take(driver: &mut Driver, queue: &str) -> JobClaim {
     JobClaim {
         number: taken[0].number,
         token: taken[0].token,
+        ..JobClaim::default()
     }
 }
 

@@ -401,6 +401,7 @@ impl World {
             due_ms: 0,
             claimed,
             dead_only: false,
+            ..QueueReschedule::default()
         });
         let (outcome, applied) = self.run(session, reschedule);
         let is_it = |job: &Job| job.number == number && (claimed || !job.is_claimed());
@@ -533,7 +534,11 @@ impl World {
                     session,
                 };
                 let number = job.number;
-                self.claims.push(JobClaim { number, token });
+                self.claims.push(JobClaim {
+                    number,
+                    token,
+                    ..JobClaim::default()
+                });
             }
         }
         numbers
@@ -615,6 +620,7 @@ impl World {
             End::Snoozed(delay_ms) => finish.snoozes.push(JobSnooze {
                 claim: of,
                 delay_ms,
+                ..JobSnooze::default()
             }),
             End::Done => finish.acks.push(claim),
             End::Failed(delay_ms) => finish.nacks.push(JobNack {

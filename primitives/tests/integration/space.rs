@@ -88,6 +88,7 @@ impl Driver {
         let claims = taken.iter().map(|it| JobClaim {
             number: it.number,
             token: it.token,
+            ..JobClaim::default()
         });
         claims.collect()
     }
@@ -417,7 +418,11 @@ fn the_reports_on_one_queue_share_a_flow_apart_from_its_puts() {
     }
     let [first, second, other, unknown, also_unknown] = [1, 2, 3, 4, 5].map(|number| {
         let result = JobResult {
-            claim: Some(JobClaim { number, token: 1 }),
+            claim: Some(JobClaim {
+                number,
+                token: 1,
+                ..JobClaim::default()
+            }),
             result: "result".into(),
             ..JobResult::default()
         };

@@ -128,7 +128,7 @@ catalog! {
     QUEUE_SUSPECTS = gauge "conclave_queue_suspect_jobs" "Ready jobs that have lost workers, and so may wait beside idle ones, by queue.";
     QUEUE_HALTED = gauge "conclave_queue_halted_groups" "Groups that a dead job blocks, by queue.";
     QUEUE_EVENTS = counter "conclave_queue_events_total"
-        "Jobs enqueued, done, dead or cancelled, and failed attempts, by queue and event.";
+        "Jobs enqueued, done, dead or cancelled, failed attempts and snoozes, by queue and event.";
     UNNAMED_STUCK = gauge "conclave_unnamed_queue_stuck_timestamp_seconds"
         "Since when a queue without metrics of its own has had jobs but completed none; 0 if there is none.";
     UNNAMED_FAILING = gauge "conclave_unnamed_queue_failing_timestamp_seconds"

@@ -1,5 +1,7 @@
 //! Tests of job queues over gRPC.
 
+mod status;
+
 use std::time::Duration;
 
 use bytes::Bytes;

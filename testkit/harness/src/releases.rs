@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use conclave_testkit::in_repository;
 
 /// The highest apply version of the current code.
-pub const APPLY_VERSION: u32 = 9;
+pub const APPLY_VERSION: u32 = 10;
 /// The last release, and its highest apply version.
 pub const LAST_RELEASE: (&str, u32) = ("0.1.6", 9);
 /// The releases before it.

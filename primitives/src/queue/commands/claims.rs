@@ -13,7 +13,7 @@ use conclave_proto::internal::{
     job_state::{Claimed, State},
 };
 
-use super::{Commands, after, parking, settings::with_defaults};
+use super::{Commands, after, parking, settings::with_defaults, stored_date_ms};
 use crate::{
     invariant::check,
     name::validate_name,
@@ -26,6 +26,7 @@ use crate::{
             jobs_of_queue::QueueIndex,
         },
         payload,
+        queries::describe_status,
         rate::Bucket,
         status::Status,
         stored,
@@ -189,12 +190,13 @@ impl Commands<'_, '_> {
         let mut started = BTreeMap::new();
         for pick in ready.take(max) {
             let number = pick.number;
-            let (job, before, size) = match self.claimable(index, number, &mut started) {
+            let (mut job, before, size) = match self.claimable(index, number, &mut started) {
                 Some(claimable) => claimable,
                 None if taken.is_empty() => return None,
                 None => break,
             };
-            bytes += size;
+            describe_status(&mut job, number, &before, self.index, view);
+            bytes += size + job.progress().len();
             if bytes > limits::JOBS_TAKEN_BYTES_MAX && !taken.is_empty() {
                 break;
             }
@@ -202,6 +204,7 @@ impl Commands<'_, '_> {
             let state = self.claim(&pick, &job, before, taker);
             let version = view.system.apply_version();
             describe_attempt(&mut job, &state, index.settings.as_ref(), version);
+            job.started_ms = state.started_ms;
             job.awaited = state.awaited;
             taken.push(Taken {
                 number,
@@ -280,6 +283,7 @@ impl Commands<'_, '_> {
                 until_ms: self.after_or_zero(taker.timeout_ms),
                 deadline_ms: self.after_or_zero(job.attempt_timeout_ms),
             })),
+            started_ms: stored_date_ms(self.context.view().system),
             ..before
         };
         if self.has_version(SUSPECT_LIMITS_SINCE) {

@@ -9,7 +9,12 @@ use conclave_proto::internal::{
     FinishedJob, JobState, QueueDelete, QueuePurge, QueueRedrive, QueueReschedule, job_state::State,
 };
 
-use super::{Commands, after, batches::Exit, or, replace::restarted};
+use super::{
+    Commands, after,
+    batches::Exit,
+    or,
+    replace::{restarted, unattempted},
+};
 use crate::{
     name::validate_name,
     queue::{
@@ -37,6 +42,7 @@ impl Commands<'_, '_> {
             due_ms,
             claimed,
             dead_only,
+            clear_progress,
         } = reschedule;
         let dead_only = dead_only && self.has_version(ORDERED_DELETES_SINCE);
         let is_meant = |status: Status| {
@@ -53,6 +59,9 @@ impl Commands<'_, '_> {
             let may = found.is_some_and(|(_, status)| is_meant(status));
             may && self.requeue(*number, delay_ms, due_ms, &mut growth)
         });
+        if clear_progress {
+            rescheduled.iter().for_each(|it| self.clear_progress(*it));
+        }
         self.record_jobs("rescheduled", &rescheduled);
         rescheduled
     }
@@ -80,13 +89,7 @@ impl Commands<'_, '_> {
                 }
                 let key = (queue.to_owned(), key.to_owned());
                 growth.keys.insert(key, number);
-                JobState {
-                    attempts: 0,
-                    error: String::new(),
-                    restart: None,
-                    losses: None,
-                    ..self.state(number)
-                }
+                unattempted(self.state(number))
             }
             _ => restarted(self.state(number)),
         };

@@ -62,6 +62,7 @@ impl Commands<'_, '_> {
             priority: old.priority,
             group: old.group,
             put_ms: old.put_ms,
+            enqueued_ms: old.enqueued_ms,
             after: old.after,
             halt_on_dead: old.halt_on_dead,
             group_concurrency: old.group_concurrency,
@@ -79,6 +80,9 @@ impl Commands<'_, '_> {
         };
         self.make_room(&job.queue, self.index.queue(&job.queue), gain, growth)?;
         self.context.records.put_slices(&key, &value, None);
+        if !planted!(KeepOldProgress) {
+            self.clear_progress(number);
+        }
         let mut state = JobState {
             expires_ms: or(job.expires_ms, LogTime::MAX),
             restart: Some(Restart {
@@ -116,15 +120,25 @@ pub(in crate::queue) fn restarted(state: JobState) -> JobState {
         return state;
     };
     JobState {
-        attempts: 0,
-        error: String::new(),
         state: Some(match restart.due_ms {
             0 => State::WaitsUntilMs(restart.not_before_ms),
             due_ms => State::DueMs(due_ms),
         }),
-        restart: None,
         suspect_until_ms: 0,
+        ..unattempted(state)
+    }
+}
+
+/// Forgets a job's attempts, for a replacement or a redrive.
+pub(super) fn unattempted(state: JobState) -> JobState {
+    JobState {
+        attempts: 0,
+        error: String::new(),
+        restart: None,
         losses: None,
+        snoozes: 0,
+        started_ms: 0,
+        finished_ms: 0,
         ..state
     }
 }

@@ -1,13 +1,17 @@
 //! The command with which workers report on claimed jobs.
 
+use std::{collections::BTreeSet, mem};
+
 use bytes::Bytes;
-use conclave_core::{flow::Flow, ids::SessionId, planted};
+use conclave_core::{apply_version::JOB_STATUS_SINCE, flow::Flow, ids::SessionId, planted};
 use conclave_proto::internal::{
-    FinishedJob, Job, JobClaim, JobExtension, JobNack, JobResult, JobState, QueueFinish,
+    FinishedJob, Job, JobClaim, JobExtension, JobNack, JobResult, JobSnooze, JobState, QueueFinish,
     job_state::State,
 };
 
-use super::{Commands, after, batches::Exit, replace::restarted};
+use super::{
+    Commands, after, batches::Exit, progress::Unsaved, replace::restarted, stored_date_ms,
+};
 use crate::queue::{
     Error, Rejection, Reply,
     index::JobNumber,
@@ -19,9 +23,24 @@ use crate::queue::{
 type Reported = Result<(), JobClaim>;
 
 impl Commands<'_, '_> {
+    /// Saves progress, and then applies the rest of a report, which that never makes fail.
+    pub(in crate::queue) fn finish(&mut self, mut finish: QueueFinish) -> Result<Reply, Error> {
+        if finish.progress.is_empty() {
+            return self.apply_reports(finish);
+        }
+        let Unsaved { stale, dropped } = self.save_progress(mem::take(&mut finish.progress));
+        let mut reply = self.apply_reports(finish)?;
+        if let Reply::Finished(claims) = &mut reply {
+            let listed = BTreeSet::from_iter(claims.iter().map(|it| (it.number, it.token)));
+            let is_new = |it: &JobClaim| !listed.contains(&(it.number, it.token));
+            claims.extend(stale.into_iter().filter(is_new).chain(dropped));
+        }
+        Ok(reply)
+    }
+
     /// Ends and extends claims, and enqueues new jobs. If there are new jobs and any claim is
     /// stale, nothing is applied.
-    pub(in crate::queue) fn finish(&mut self, finish: QueueFinish) -> Result<Reply, Error> {
+    fn apply_reports(&mut self, finish: QueueFinish) -> Result<Reply, Error> {
         let QueueFinish {
             acks,
             nacks,
@@ -30,13 +49,16 @@ impl Commands<'_, '_> {
             releases,
             results,
             snoozes,
+            progress: _,
         } = finish;
         let acks = acks.into_iter().map(|claim| JobResult {
             claim: Some(claim),
             ..JobResult::default()
         });
-        let releases = releases.into_iter().map(|claim| (Some(claim), 0));
-        let snoozes = snoozes.into_iter().map(|it| (it.claim, it.delay_ms));
+        let releases = releases.into_iter().map(|claim| JobSnooze {
+            claim: Some(claim),
+            ..JobSnooze::default()
+        });
         let mut stale = Vec::new();
         let mut growth = Growth::default();
         let mut followed = Vec::new();
@@ -57,7 +79,7 @@ impl Commands<'_, '_> {
         stale.extend(
             releases
                 .chain(snoozes)
-                .filter_map(|(claim, delay_ms)| self.give_back(claim, delay_ms).err()),
+                .filter_map(|it| self.give_back(it).err()),
         );
         if !stale.is_empty() && planted!(PutTheNextJobAnyway) {
             self.put_all(jobs, &mut growth)?;
@@ -134,17 +156,20 @@ impl Commands<'_, '_> {
             group_turn: None,
             suspect_until_ms: 0,
             losses: None,
+            finished_ms: stored_date_ms(self.context.view().system),
             ..state
         };
         let rest = Job {
             body: Bytes::new(),
             headers: Vec::new(),
             payload: None,
+            body_start: Bytes::new(),
             ..job
         };
         self.context
             .records
             .put_message(&stored::job_key(number), &rest, None);
+        self.clear_progress(number);
         self.write(number, &state, None);
         true
     }
@@ -175,10 +200,19 @@ impl Commands<'_, '_> {
         Ok(())
     }
 
-    /// Releases a job, or snoozes it for this long. Only a delay shows that it has run: the Python
+    /// Releases a job, or snoozes it. Only a delay shows that it has run: the Python
     /// and Java workers of 0.1.4 give back a suspect that they have not started with a snooze of 0.
-    fn give_back(&mut self, claim: Option<JobClaim>, snooze_ms: u64) -> Reported {
-        let (number, state, _) = self.claimed(claim)?;
+    fn give_back(&mut self, snooze: JobSnooze) -> Reported {
+        let (number, mut state, _) = self.claimed(snooze.claim)?;
+        let snooze_ms = snooze.delay_ms;
+        let counts = (snooze_ms != 0 || planted!(CountASnoozeOfZero)) && !snooze.is_undelivered;
+        if counts
+            && self.has_version(JOB_STATUS_SINCE)
+            && let Some((queue, _)) = self.index.find(number)
+        {
+            state.snoozes = state.snoozes.saturating_add(1);
+            self.totals.of(&queue).snoozed += 1;
+        }
         let delay_ms = planted!(WakeASnoozedJob, 0, snooze_ms);
         let (suspect_until_ms, losses) = match snooze_ms {
             0 => (state.suspect_until_ms, state.losses),
@@ -200,7 +234,7 @@ impl Commands<'_, '_> {
         &self,
         claim: Option<JobClaim>,
     ) -> Result<(JobNumber, JobState, Option<SessionId>), JobClaim> {
-        let claim @ JobClaim { number, token } = claim.unwrap_or_default();
+        let claim @ JobClaim { number, token, .. } = claim.unwrap_or_default();
         let record = self.context.records.get(&stored::state_key(number));
         let record = record.ok_or(claim)?;
         let state = stored::state(record);
@@ -216,10 +250,11 @@ impl Commands<'_, '_> {
     }
 }
 
-/// The flow of a report with results, error texts or jobs. It is not that of a queue, so that
+/// The flow of a report with results, error texts, progress or jobs. It is not that of a queue, so that
 /// workers do not wait behind producers.
 pub(in crate::queue) fn flow(finish: &QueueFinish) -> Option<Flow> {
     let has_data = !finish.jobs.is_empty()
+        || !finish.progress.is_empty()
         || finish.results.iter().any(|it| !it.result.is_empty())
         || finish.nacks.iter().any(|it| !it.error.is_empty());
     has_data.then(|| match (reported(finish).next(), finish.jobs.first()) {
@@ -235,5 +270,7 @@ pub(in crate::queue) fn reported(finish: &QueueFinish) -> impl Iterator<Item = &
     let results = finish.results.iter().map(|it| &it.claim);
     let snoozes = finish.snoozes.iter().map(|it| &it.claim);
     let others = nacks.chain(extensions).chain(results).chain(snoozes);
-    others.flatten().chain(&finish.acks).chain(&finish.releases)
+    let progress = finish.progress.iter().flat_map(|it| &it.claim);
+    let ends = others.flatten().chain(&finish.acks).chain(&finish.releases);
+    ends.chain(progress)
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use conclave_core::{limits, planted, space::Room};
+use conclave_core::{apply_version::JOB_STATUS_SINCE, limits, planted, space::Room};
 use conclave_proto::internal::{FinishedJob, Job};
 use prost::Message as _;
 
@@ -17,7 +17,7 @@ use crate::queue::{
         results::{AgeKey, QueueUsage, Rank, Results},
     },
     per_queue::QueueHash,
-    stored,
+    stored, summary,
 };
 
 /// How the current command has changed the retained jobs so far.
@@ -77,8 +77,8 @@ impl UsageOverlay {
 }
 
 impl Commands<'_, '_> {
-    /// Retains a finishing job if it requests that. When space is short, only the result is
-    /// dropped: the remainder is smaller than the job that it replaces.
+    /// Retains a finishing job if it requests that. When space is short, its result and its
+    /// summary are dropped: the remainder is smaller than the job that it replaces.
     pub(in crate::queue) fn keep_finished(
         &mut self,
         number: JobNumber,
@@ -88,9 +88,12 @@ impl Commands<'_, '_> {
         if job.result_kept_ms == 0 {
             return;
         }
+        let state = self.state(number);
+        let has_summary = self.has_version(JOB_STATUS_SINCE);
         let mut finished = FinishedJob {
             queue: job.queue.clone(),
-            attempts: self.state(number).attempts,
+            attempts: state.attempts,
+            summary: has_summary.then(|| summary::of(job, &state, self.context.date_ms())),
             put_ms: job.put_ms,
             until_ms: after(self.context.now(), job.result_kept_ms),
             ..end
@@ -106,7 +109,8 @@ impl Commands<'_, '_> {
             .put(key, finished.encode_to_vec().into(), None);
     }
 
-    /// Evicts other results for this one, or else drops it. The rest of the job is kept in any case.
+    /// Evicts other results for this one, or else drops it with the summary. The rest of the job is
+    /// kept in any case.
     pub(in crate::queue) fn fit_result_into(
         &mut self,
         room: Room,
@@ -180,6 +184,7 @@ fn fits(room: Room, share: u64, size: u64, added: u64, freed: u64) -> bool {
 pub(in crate::queue) fn drop_result(finished: &mut FinishedJob) {
     finished.result_dropped |= !finished.result.is_empty();
     finished.result.clear();
+    finished.summary = None;
 }
 
 pub(in crate::queue) fn size(key: &[u8], value_bytes: usize) -> u64 {

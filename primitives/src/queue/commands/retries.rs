@@ -1,7 +1,9 @@
 //! Decides whether a job is retried after a backoff or dead-lettered after an unsuccessful attempt.
 
 use conclave_core::{
-    apply_version::{QUEUE_POLICIES_SINCE, SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE},
+    apply_version::{
+        QUEUE_POLICIES_SINCE, SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE, TIMEOUT_SPREAD_SINCE,
+    },
     planted,
     system::System,
 };
@@ -10,7 +12,7 @@ use conclave_proto::internal::{
     job_state::{Dead, State},
 };
 
-use super::{after, replace::restarted, settings::effective_settings};
+use super::{after, replace::restarted, settings::effective_settings, stored_date_ms};
 use crate::queue::{
     index::{Index, JobNumber},
     legacy,
@@ -82,6 +84,23 @@ impl<'a> Retries<'a> {
         }
     }
 
+    /// The state after an attempt has timed out. Its backoff is lengthened by up to 100 %, within the
+    /// maximum.
+    ///
+    /// If a job crashes its worker, all attempts of that worker may time out together, before its
+    /// session expires. With equal backoffs they would meet that job again, until all are dead. A
+    /// shorter backoff would part them too, but would make jobs outlast less of an outage.
+    pub(in crate::queue) fn timed_out(&self, state: JobState) -> JobState {
+        let mut delay_ms = self.jittered_ms(state.attempts);
+        if planted!(ShortenTheWaitAfterATimeout) {
+            delay_ms -= part(delay_ms, self.number);
+        } else if self.system.apply_version() >= TIMEOUT_SPREAD_SINCE {
+            let longer_ms = delay_ms.saturating_add(part(delay_ms, self.number));
+            delay_ms = longer_ms.min(self.longest_ms());
+        }
+        self.failed(state, TIMED_OUT, Some(delay_ms))
+    }
+
     /// The state after a claim ended without a report. The job may become a [suspect](suspects).
     pub(in crate::queue) fn lost(&self, mut state: JobState, error: &str, loss: Loss) -> JobState {
         let version = self.system.apply_version();
@@ -146,6 +165,7 @@ impl<'a> Retries<'a> {
             deaths: self.counted(state.deaths),
             error: error.to_owned(),
             state: Some(State::Dead(Dead { since_ms, until_ms })),
+            finished_ms: stored_date_ms(self.system),
             suspect_until_ms: 0,
             losses: suspects::cleared(state.losses),
             ..state

@@ -69,6 +69,8 @@ pub(in crate::queue) fn effective_settings(settings: Queue, apply_version: u32) 
         }),
         obstacles: None,
         payload_bytes: 0,
+        kept: 0,
+        snoozed: 0,
     }
 }
 
@@ -155,5 +157,7 @@ fn merged(new: Queue, old: Queue) -> Queue {
         ordering: new.ordering.map(ordering).or(old.ordering),
         obstacles: None,
         payload_bytes: 0,
+        kept: 0,
+        snoozed: 0,
     }
 }

@@ -26,8 +26,14 @@ pub(in crate::queue) struct Results {
     /// For the evictions up to apply version 7.
     pub(in crate::queue) oldest_first: BTreeSet<AgeKey>,
     by_queue: BTreeSet<(QueueHash, AgeKey)>,
-    sizes: BTreeMap<QueueHash, u64>,
+    sizes: BTreeMap<QueueHash, Size>,
     ranks: BTreeSet<Rank>,
+    bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Size {
+    jobs: usize,
     bytes: u64,
 }
 
@@ -69,6 +75,7 @@ impl Results {
         });
     }
 
+    /// Adds one record if `gain` is positive, and otherwise removes one.
     fn change(&mut self, queue: QueueHash, gain: i64, change: impl FnOnce(&mut Self)) {
         let before = self.of(queue);
         self.ranks.remove(&before.rank());
@@ -77,7 +84,10 @@ impl Results {
         match before.bytes.saturating_add_signed(gain) {
             0 => drop(self.sizes.remove(&queue)),
             bytes => {
-                self.sizes.insert(queue, bytes);
+                let jobs = self
+                    .count(queue)
+                    .wrapping_add_signed(gain.signum() as isize);
+                self.sizes.insert(queue, Size { jobs, bytes });
                 self.ranks.insert(self.of(queue).rank());
             }
         }
@@ -86,9 +96,25 @@ impl Results {
     pub(in crate::queue) fn of(&self, queue: QueueHash) -> QueueUsage {
         QueueUsage {
             queue,
-            bytes: self.sizes.get(&queue).copied().unwrap_or(0),
+            bytes: self.sizes.get(&queue).map_or(0, |it| it.bytes),
             oldest: self.after(queue, AgeKey::default()),
         }
+    }
+
+    /// How many retained jobs a queue has.
+    pub(in crate::queue) fn count(&self, queue: QueueHash) -> usize {
+        self.sizes.get(&queue).map_or(0, |it| it.jobs)
+    }
+
+    /// A queue's results, or only those that are older than `before`.
+    pub(in crate::queue) fn newest_first(
+        &self,
+        queue: QueueHash,
+        before: Option<AgeKey>,
+    ) -> impl Iterator<Item = AgeKey> {
+        let before = before.unwrap_or((Revision::MAX, JobNumber::MAX));
+        let older = (queue, AgeKey::default())..(queue, before);
+        self.by_queue.range(older).rev().map(|(_, it)| *it)
     }
 
     /// A queue's next newer result.

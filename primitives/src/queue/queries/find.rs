@@ -9,13 +9,15 @@ use conclave_core::{
 use conclave_proto::internal::{Job, JobHeader};
 use prost::Message as _;
 
-use super::{at_most, job_info, text::Needle};
+use super::{
+    at_most, job_info,
+    kept::{self, Cursor},
+    text::Needle,
+};
 use crate::{
     permissions::Kind,
     primitive::Read,
-    queue::{
-        JobInfo, JobNumber, Queues, Stage, commands::or, index::entry::Entry, payload, stored,
-    },
+    queue::{JobInfo, JobNumber, Queues, Stage, commands::or, payload, stored},
 };
 
 /// Jobs that one step examines: about a millisecond of work, during which the event loop waits.
@@ -49,6 +51,13 @@ pub struct Search {
     pub limit: usize,
     /// Truncates bodies to this length; 0 means no limit.
     pub body_bytes_max: usize,
+    /// Whether to examine the retained jobs instead, the last to finish first. Of the conditions,
+    /// only `body`, `group` and `key` then apply, and `cursor` takes the place of the step's range.
+    #[doc(hidden)]
+    pub finished: bool,
+    /// Where the previous step of such a search has ended.
+    #[doc(hidden)]
+    pub cursor: Option<Cursor>,
 }
 
 /// A query for one bounded step of a search.
@@ -83,6 +92,16 @@ pub struct Found {
     pub total: usize,
     /// The size of the examined jobs.
     pub(crate) bytes: usize,
+    /// Where a search of retained jobs continues; `None` at its end.
+    #[doc(hidden)]
+    pub cursor: Option<Cursor>,
+}
+
+impl Found {
+    /// Whether the step has done all the work that it may.
+    pub(super) fn is_spent(&self) -> bool {
+        self.examined == STEP_JOBS_MAX || self.bytes >= STEP_BYTES_MAX
+    }
 }
 
 impl Read<SearchStep> for Queues {
@@ -99,6 +118,9 @@ impl Read<SearchStep> for Queues {
 
     fn query(&self, view: View<'_>, step: SearchStep) -> Found {
         let search = &step.search;
+        if search.finished {
+            return kept::step(&self.0, view, search);
+        }
         let (after, up_to) = step.range;
         let up_to = or(up_to, stored::newest(view.records.get(stored::NEWEST)));
         let mut found = Found {
@@ -122,7 +144,9 @@ impl Read<SearchStep> for Queues {
         let searches_contents = !search.body.is_empty() || !search.headers.is_empty();
         for number in queue.jobs_between(after, up_to, stage) {
             found.examined += 1;
-            let has_labels = self.0.entry(number).is_some_and(|it| search.admits(it));
+            let entry = self.0.entry(number);
+            let has_labels =
+                entry.is_some_and(|it| search.has_labels(it.group(), it.batch(), it.key()));
             let info = has_labels.then(|| job_info(&self.0, view, number));
             if let Some(mut info) = info.flatten() {
                 found.bytes += info.job.encoded_len() + info.error.len();
@@ -135,8 +159,7 @@ impl Read<SearchStep> for Queues {
                     found.jobs.push(info);
                 }
             }
-            let is_spent = found.examined == STEP_JOBS_MAX || found.bytes >= STEP_BYTES_MAX;
-            if is_spent || matches == limit {
+            if found.is_spent() || matches == limit {
                 found.after = number;
                 break;
             }
@@ -163,11 +186,11 @@ impl Search {
     }
 
     /// Whether a job has the group, batch and key.
-    fn admits(&self, entry: &Entry) -> bool {
+    pub(super) fn has_labels(&self, group: &str, batch: &str, key: &str) -> bool {
         let has = |wanted: &str, label: &str| wanted.is_empty() || wanted == label;
-        (has(&self.group, entry.group()) || planted!(FindOtherGroups))
-            && has(&self.batch, entry.batch())
-            && has(&self.key, entry.key())
+        (has(&self.group, group) || planted!(FindOtherGroups))
+            && has(&self.batch, batch)
+            && has(&self.key, key)
     }
 }
 

@@ -184,6 +184,7 @@ fn only_a_report_that_shows_that_the_job_has_run_clears_its_mark() {
     let snooze = |at: usize, delay_ms| JobSnooze {
         claim: Some(claims[at]),
         delay_ms,
+        ..JobSnooze::default()
     };
     let finish = QueueFinish {
         releases: vec![claims[0]],

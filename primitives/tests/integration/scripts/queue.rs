@@ -248,7 +248,7 @@ fn operator_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
             delay_ms: number_or_0(words, "delay"),
             due_ms: number_or_0(words, "due"),
             claimed: number_or_0(words, "claimed") == 1,
-            dead_only: false,
+            ..QueueReschedule::default()
         }),
         "redrive" => Command::Redrive(QueueRedrive {
             queue: subject.to_owned(),
@@ -275,6 +275,7 @@ fn finish(verb: &str, number: &str, words: &Args<'_>) -> QueueFinish {
     let claim = JobClaim {
         number: number.parse().unwrap(),
         token: words.number("token").unwrap(),
+        ..JobClaim::default()
     };
     let next = words.named.get("then");
     let mut finish = QueueFinish {

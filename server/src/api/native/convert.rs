@@ -157,7 +157,7 @@ pub(crate) fn attached(details: contention::Details) -> Result<v1::SessionAttach
     })
 }
 
-fn claim(JobClaim { number, token }: JobClaim) -> v1::SessionClaim {
+fn claim(JobClaim { number, token, .. }: JobClaim) -> v1::SessionClaim {
     v1::SessionClaim { number, token }
 }
 

@@ -8,6 +8,7 @@ mod largest;
 mod matching;
 mod operate;
 mod parked;
+mod progress;
 mod schedule;
 mod waits;
 mod work;
@@ -256,7 +257,7 @@ async fn with_records(context: &ServiceContext, taken: Vec<Taken>) -> Result<Vec
 }
 
 fn taken_job(taken: Taken) -> Option<v1::TakenJob> {
-    let job = taken.job?;
+    let mut job = taken.job?;
     Some(v1::TakenJob {
         number: taken.number,
         token: taken.token,
@@ -264,6 +265,9 @@ fn taken_job(taken: Taken) -> Option<v1::TakenJob> {
         suspect: job.suspect,
         suspect_limit: job.suspect_limit,
         last_attempt: job.last_attempt,
+        progress: job.progress.take(),
+        snoozes: job.snoozes,
+        enqueued_ms: job.enqueued_ms,
         job: Some(as_job(job)),
     })
 }
@@ -277,28 +281,25 @@ pub(crate) async fn finish(
         number: request.number.take(),
         guard: request.guard.take(),
     };
-    let finish = reports(request)?;
+    let updates = std::mem::take(&mut request.progress);
+    let mut finish = reports(request)?;
+    let mut progress_dropped = progress::add(&mut finish, updates)?;
     // The report goes ahead even if no room comes, since a worker may take `OVERLOADED` for a failure
     // of its job.
     bodies::wait_for_room(context, &finish.jobs).await;
     let (header, reply) = execute(context, caller, Command::Finish(finish)).await?;
-    let finished = v1::FinishJobsResponse {
-        header,
-        ..v1::FinishJobsResponse::default()
+    let (mut claims, Numbers { all, known }) = match reply {
+        Reply::Queue(QueueReply::Finished(claims)) => (claims, Numbers::default()),
+        reply => (Vec::new(), numbers(reply)?),
     };
-    Ok(match reply {
-        Reply::Queue(QueueReply::Finished(claims)) => v1::FinishJobsResponse {
-            stale: claims.into_iter().map(stale).collect(),
-            ..finished
-        },
-        reply => {
-            let Numbers { all, known } = numbers(reply)?;
-            v1::FinishJobsResponse {
-                numbers: all,
-                known,
-                ..finished
-            }
-        }
+    let dropped = claims.extract_if(.., |it| it.is_progress_dropped);
+    progress_dropped.extend(dropped.map(stale));
+    Ok(v1::FinishJobsResponse {
+        header,
+        stale: claims.into_iter().map(stale).collect(),
+        numbers: all,
+        known,
+        progress_dropped,
     })
 }
 

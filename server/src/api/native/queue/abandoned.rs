@@ -100,6 +100,7 @@ pub(super) fn claim_of(taken: &queue::Taken) -> JobClaim {
     JobClaim {
         number: taken.number,
         token: taken.token,
+        ..JobClaim::default()
     }
 }
 

@@ -102,6 +102,7 @@ pub(super) fn reports(request: v1::FinishJobsRequest) -> Result<internal::QueueF
     let snooze = |it: v1::JobSnooze| internal::JobSnooze {
         claim: it.claim.map(claim),
         delay_ms: it.delay_ms,
+        is_undelivered: false,
     };
     let mut finish = internal::QueueFinish {
         acks: acks.into_iter().map(claim).collect(),
@@ -110,7 +111,7 @@ pub(super) fn reports(request: v1::FinishJobsRequest) -> Result<internal::QueueF
         releases: releases.into_iter().map(claim).collect(),
         snoozes: snoozes.into_iter().map(snooze).collect(),
         jobs: new_jobs(jobs)?,
-        results: Vec::new(),
+        ..internal::QueueFinish::default()
     };
     if !results.is_empty() {
         let mut room = limits::JOBS_PUT_BYTES_MAX.saturating_sub(finish.encoded_len());
@@ -147,10 +148,11 @@ fn result(mut ack: v1::JobResult, room: &mut usize) -> internal::JobResult {
     }
 }
 
-fn claim(claim: v1::JobClaim) -> internal::JobClaim {
+pub(super) fn claim(claim: v1::JobClaim) -> internal::JobClaim {
     internal::JobClaim {
         number: claim.number,
         token: claim.token,
+        ..internal::JobClaim::default()
     }
 }
 
@@ -284,6 +286,7 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
             failed: totals.failed,
             dead: totals.dead,
             cancelled: totals.cancelled,
+            snoozed: settings.snoozed,
         }),
         at_concurrency_limit: queue.at_concurrency_limit,
         at_rate_limit: queue.at_rate_limit,
@@ -296,6 +299,7 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
         held: obstacles.held,
         halted_groups: obstacles.halted_groups,
         suspects: obstacles.suspects,
+        kept: settings.kept,
     }
 }
 
@@ -337,6 +341,12 @@ pub(super) fn job_info(mut info: JobInfo) -> v1::JobInfo {
         attempts: info.attempts,
         suspect: info.job.suspect,
         suspect_limit: info.job.suspect_limit,
+        progress: info.job.progress.take().unwrap_or_default(),
+        snoozes: info.job.snoozes,
+        enqueued_ms: info.job.enqueued_ms,
+        started_ms: info.job.started_ms,
+        finished_ms: info.job.finished_ms,
+        worker: std::mem::take(&mut info.job.worker),
         error: info.error,
         job: Some(as_job(info.job)),
         age_ms: info.age_ms,

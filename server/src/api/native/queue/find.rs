@@ -1,9 +1,9 @@
 //! The call that searches a queue.
 
-use conclave_core::limits;
+use conclave_core::{apply_version::JOB_STATUS_SINCE, limits, requests::NotRun};
 use conclave_primitives::{
     coordinator::{Query, QueryResult},
-    queue::{Found, JobNumber, Search, SearchStep},
+    queue::{Cursor, Found, JobNumber, Search, SearchStep},
 };
 use conclave_proto::{internal::JobHeader, v1};
 
@@ -26,13 +26,20 @@ pub(crate) async fn find(
     request: v1::FindJobsRequest,
 ) -> Result<v1::FindJobsResponse, ApiError> {
     let range = (request.after, request.up_to);
-    let (header, found) = step(context, &search(request)?, range).await?;
+    let search = search(request)?;
+    let (header, found) = step(context, &search, range).await?;
+    // After the read, so that this member has caught up. Older jobs have no summary, so the search
+    // would miss them all, and an older member could not continue it.
+    if search.finished && context.handle.status().apply_version < JOB_STATUS_SINCE {
+        return Err(ApiError::NotRun(NotRun::UpgradeUnfinished));
+    }
     Ok(v1::FindJobsResponse {
         header,
         after: found.after,
         up_to: found.up_to,
         examined: found.examined as u64,
         total: found.total as u64,
+        cursor: found.cursor.map(|it| it.to_string()).unwrap_or_default(),
         jobs: found.jobs.into_iter().map(job_info).collect(),
     })
 }
@@ -74,8 +81,10 @@ pub(super) fn search(request: v1::FindJobsRequest) -> Result<Search, ApiError> {
     } else if header_bytes > limits::JOB_HEADERS_BYTES_MAX {
         return Err(Invalid::Argument("headers: must be at most 16 KiB in total").into());
     }
-    let headers = request.headers.into_iter();
     let mut search = Search::default();
+    search.finished = request.finished;
+    search.cursor = cursor(&request)?;
+    let headers = request.headers.into_iter();
     search.queue = request.queue;
     search.body = request.body.into();
     search.headers = headers
@@ -89,4 +98,24 @@ pub(super) fn search(request: v1::FindJobsRequest) -> Result<Search, ApiError> {
     search.limit = request.limit as usize;
     search.body_bytes_max = request.body_bytes_max as usize;
     Ok(search)
+}
+
+/// Checks what is special about a search of finished jobs, and returns where it continues.
+fn cursor(request: &v1::FindJobsRequest) -> Result<Option<Cursor>, Invalid> {
+    let has_others = !request.headers.is_empty()
+        || !request.error.is_empty()
+        || !request.batch.is_empty()
+        || request.dead_only
+        || (request.after, request.up_to) != (0, 0);
+    if request.finished && has_others {
+        let others = "finished: finished jobs can be searched only by body, group and key";
+        return Err(Invalid::Argument(others));
+    }
+    match request.cursor.parse() {
+        _ if request.cursor.is_empty() => Ok(None),
+        Ok(cursor) if request.finished => Ok(Some(cursor)),
+        _ => Err(Invalid::Argument(
+            "cursor: must come from the previous step of a search of finished jobs",
+        )),
+    }
 }

@@ -92,6 +92,7 @@ fn sum(name: &str, mut queues: impl Iterator<Item = QueueInfo>) -> Option<QueueI
         total.totals.failed += queue.totals.failed;
         total.totals.dead += queue.totals.dead;
         total.totals.cancelled += queue.totals.cancelled;
+        total.settings.snoozed += queue.settings.snoozed;
         total.bytes += queue.bytes;
         total.settings.payload_bytes += queue.settings.payload_bytes;
         total.waits += queue.waits;

@@ -109,6 +109,9 @@ impl Change {
         request: v1::ChangeMatchingRequest,
     ) -> Result<Self, ApiError> {
         let conditions = request.search.unwrap_or_default();
+        if conditions.finished {
+            return Err(Invalid::Argument("finished: finished jobs cannot be changed").into());
+        }
         let range = Some((conditions.after, conditions.up_to));
         let is_bounded = conditions.up_to != 0 || !request.numbers.is_empty();
         let mut search = find::search(conditions)?;

@@ -75,6 +75,7 @@ pub(crate) async fn reschedule(
         due_ms: request.due_ms,
         claimed: request.claimed,
         dead_only: request.dead_only,
+        clear_progress: request.clear_progress,
     });
     let (header, reply) = execute(context, NOBODY, reschedule).await?;
     let numbers = numbers(reply)?.all;
@@ -258,7 +259,7 @@ pub(crate) async fn show(
     } else {
         Query::Numbers(vec![request.number])
     };
-    shown(context, query).await
+    shown(context, query, request.body_bytes_max).await
 }
 
 pub(crate) async fn show_batch(
@@ -300,7 +301,7 @@ pub(crate) async fn in_stage(
         limit: request.limit as usize,
         body_bytes_max: request.body_bytes_max as usize,
     };
-    shown(context, query).await
+    shown(context, query, request.body_bytes_max).await
 }
 
 pub(crate) async fn claimed_by(
@@ -308,19 +309,24 @@ pub(crate) async fn claimed_by(
     session: SessionId,
     limit: usize,
 ) -> Result<v1::ShowJobsResponse, ApiError> {
-    shown(context, Query::ClaimedBy { session, limit }).await
+    shown(context, Query::ClaimedBy { session, limit }, 0).await
 }
 
-async fn shown(context: &ServiceContext, query: Query) -> Result<v1::ShowJobsResponse, ApiError> {
-    let body_bytes_max = match query {
-        Query::Jobs {
-            body_bytes_max: max @ 1..,
-            ..
-        } => max,
-        Query::ClaimedBy { .. } => 0,
-        _ => usize::MAX,
+/// Runs a query for jobs, and truncates their bodies unless `body_bytes_max` is 0.
+async fn shown(
+    context: &ServiceContext,
+    query: Query,
+    body_bytes_max: u32,
+) -> Result<v1::ShowJobsResponse, ApiError> {
+    let body_bytes_max = match (&query, body_bytes_max) {
+        (Query::ClaimedBy { .. }, _) => 0,
+        (_, 0) => usize::MAX,
+        (_, max) => max as usize,
     };
-    let (header, jobs, more) = jobs(context, query).await?;
+    let (header, mut jobs, more) = jobs(context, query).await?;
+    for info in &mut jobs {
+        info.job.body.truncate(body_bytes_max);
+    }
     let jobs = bodies::load_listed(context, jobs, body_bytes_max, |_| true).await?;
     Ok(v1::ShowJobsResponse {
         header,

@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming};
 use tonic_types::StatusExt as _;
 
-use super::{CLAIM_TIMEOUT_MS, WAIT_WITHOUT_ID_MS_MAX, abandoned, finish, jobs, take_for};
+use super::{CLAIM_TIMEOUT_MS, WAIT_WITHOUT_ID_MS_MAX, abandoned, convert, finish, jobs, take_for};
 use crate::{
     api::native::validate,
     node::{
@@ -234,7 +234,7 @@ impl Worker {
             suspects: self.suspects.len() as u32,
             suspect_limit: limits.min().unwrap_or(0),
             only: (self.claims.len() == 1 && !first.is_first)
-                .then_some(internal::JobClaim { number, token }),
+                .then_some(convert::claim(JobClaim { number, token })),
         })
     }
 
@@ -299,7 +299,7 @@ impl Worker {
                     is_first,
                 },
             );
-            self.unsent.push(internal::JobClaim { number, token });
+            self.unsent.push(convert::claim(JobClaim { number, token }));
         }
         if self.respond(Response::Jobs(taken)).await {
             self.unsent.clear();
