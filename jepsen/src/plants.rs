@@ -104,6 +104,17 @@ const NEEDED: &[(&str, &[&str])] = &[
             "wake-a-snoozed-job",
         ],
     ),
+    (
+        "status",
+        &[
+            "accept-stale-progress",
+            "keep-old-progress",
+            "count-a-snooze-of-zero",
+            "find-a-kept-job-twice",
+            "shorten-the-wait-after-a-timeout",
+        ],
+    ),
+    ("status,alarms", &["let-progress-grow"]),
     ("schedules", &["put-a-date-twice", "reset-the-schedule"]),
     (
         "dispatch",

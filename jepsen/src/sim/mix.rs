@@ -64,15 +64,19 @@ pub(crate) enum Workload {
     /// Whole fleets of instances and workers fail or die together, and some jobs crash their workers.
     /// It runs alone.
     Penalties,
+    /// Jobs with progress, snoozes and timeouts, and searches of finished ones. Some seeds upgrade from
+    /// the apply version before those.
+    Status,
 }
 
 /// These are drawn from a stream of their own, and not for the seeds that tests and planted bugs
 /// name. So they do not change what those seeds do.
-const ADDED: [Workload; 4] = [
+const ADDED: [Workload; 5] = [
     Workload::Succession,
     Workload::Slots,
     Workload::Backlog,
     Workload::SafePoints,
+    Workload::Status,
 ];
 const NAMED_SEEDS: u64 = 100;
 

@@ -14,6 +14,7 @@ mod queues;
 mod safe_points;
 mod sharing;
 mod space;
+mod status;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -46,6 +47,7 @@ use crate::checkers::{
     early_expiry::Moment,
     equal_state::same,
     guarded::Contender,
+    job_status,
     leases::{self, Leases, NAME as LEASES},
     majority::Majority,
     payloads::Payloads,
@@ -86,6 +88,7 @@ pub(crate) struct Replay {
     claims: claims::Claims,
     crashes: crashes::Crashes,
     fleet: fleet::Fleet,
+    status: status::Status,
     pub(crate) safe_point: SafePoint,
     /// The last entry after which the no-space alarm was due, or 0.
     pub(crate) last_shortage: Index,
@@ -115,6 +118,7 @@ impl Default for Replay {
             claims: claims::Claims::default(),
             crashes: crashes::Crashes::default(),
             fleet: fleet::Fleet::default(),
+            status: status::Status::default(),
             safe_point: SafePoint::default(),
             last_shortage: 0,
             log_time: 0,
@@ -192,6 +196,10 @@ impl Replay {
         self.state.system().apply_version() > APPLY_VERSION_FIRST
     }
 
+    pub(crate) fn status_coverage(&self) -> job_status::Coverage {
+        self.status.checker.coverage
+    }
+
     pub(crate) fn leases_expired(&self) -> u64 {
         self.leases_expired
     }
@@ -258,6 +266,8 @@ impl Replay {
             let checkers = (&mut *histories.succession, &mut *histories.slots);
             leading::check(checkers, &self.state, before, &decoded.commands, &applied)?;
             self.check_primitives(&decoded.commands, &applied)?;
+            let bytes = self.projected_bytes();
+            self.status.check(&self.state, &decoded, &applied, bytes)?;
         }
         let projected = [projected, self.projected_bytes()];
         space::check_keys(&decoded, projected)?;

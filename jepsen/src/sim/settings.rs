@@ -8,7 +8,10 @@ use super::{
     workloads::{flood, saturation},
 };
 use crate::{
-    checkers::liveness::{DRAIN_US, RECOVERY_US},
+    checkers::{
+        job_status,
+        liveness::{DRAIN_US, RECOVERY_US},
+    },
     rng::Rng,
 };
 
@@ -99,6 +102,8 @@ pub(crate) struct Settings {
     pub(crate) watch_queue_bytes: u64,
     /// Members stay at the apply version of the first release.
     pub(crate) hold_upgrade: bool,
+    /// Or at this one, to which a client raises the cluster.
+    pub(crate) held_version: Option<u32>,
     /// Members that start from this time on no longer do, so the last restart upgrades the cluster.
     upgrade_us: Option<u64>,
     /// Authentication is enabled at times.
@@ -122,7 +127,7 @@ impl Settings {
         self.quota_bytes < flood::QUOTA_BYTES
     }
 
-    /// Whether a member that starts at this time stays at the apply version of the first release.
+    /// Whether a member that starts at this time holds the upgrade.
     pub(crate) fn holds_upgrade_at(&self, now_us: u64) -> bool {
         self.hold_upgrade && self.upgrade_us.is_none_or(|it| now_us < it)
     }
@@ -221,6 +226,14 @@ impl Settings {
                 ..settings
             };
         }
+        if mix.has(Workload::Status) && !mix.has(Workload::Isolation) && seed % 3 == 1 {
+            return Self {
+                hold_upgrade: true,
+                held_version: Some(job_status::VERSION - 1),
+                upgrade_us: Some(settings.heal_us / 8),
+                ..settings
+            };
+        }
         if !mix.has(Workload::Isolation) {
             return settings;
         }
@@ -263,6 +276,7 @@ impl Settings {
             },
             watch_queue_bytes: *pick(rng, &[1 << 10, 4 << 10, limits::WATCH_QUEUE_BYTES_MAX]),
             hold_upgrade: rng.chance(150_000),
+            held_version: None,
             upgrade_us: (mix.has(Workload::Succession)
                 || mix.has(Workload::Slots)
                 || mix.has(Workload::Backlog))

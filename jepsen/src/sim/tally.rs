@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::checkers::{shared_locks::Coverage, slots, succession};
+use crate::checkers::{job_status, shared_locks::Coverage, slots, succession};
 
 macro_rules! counted {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal,)* }) => {
@@ -222,6 +222,13 @@ counted! {
         JobScheduled = "job_scheduled",
         JobExtended = "job_extended",
         JobsPurged = "jobs_purged",
+        JobResumed = "job_resumed",
+        ProgressDropped = "progress_dropped",
+        ProgressStale = "progress_stale",
+        ProgressOfOldBody = "progress_of_old_body",
+        TimeoutWaitLengthened = "timeout_wait_lengthened",
+        KeptJobFound = "kept_job_found",
+        UpgradedToProgress = "upgraded_to_progress",
         KeyKnown = "job_key_known",
         WaitParked = "wait_parked",
         GuardAccepted = "guard_accepted",
@@ -304,6 +311,19 @@ impl Tally {
         }
     }
 
+    /// The same for the checker of the status of jobs.
+    pub(crate) fn cover_status(&mut self, coverage: job_status::Coverage) {
+        let counts = [
+            (Operation::ProgressStale, coverage.stale_values),
+            (Operation::ProgressOfOldBody, coverage.values_for_old_bodies),
+            (Operation::TimeoutWaitLengthened, coverage.longer_waits),
+            (Operation::UpgradedToProgress, coverage.upgrades),
+        ];
+        for (operation, count) in counts {
+            self.operations[operation as usize] += count;
+        }
+    }
+
     pub(crate) fn add(&mut self, other: &Self) {
         let pairs = self.faults.iter_mut().zip(&other.faults);
         pairs.for_each(|(mine, theirs)| *mine += theirs);
@@ -368,6 +388,10 @@ impl Tally {
             Operation::SlotMoved,
             Operation::SlotsEven,
             Operation::UpgradedMidway,
+            Operation::ProgressStale,
+            Operation::ProgressOfOldBody,
+            Operation::TimeoutWaitLengthened,
+            Operation::UpgradedToProgress,
         ];
         let completed = Operation::ALL
             .iter()

@@ -28,5 +28,6 @@ pub(super) mod saturation;
 pub(super) mod scheduler;
 pub(super) mod sets;
 pub(crate) mod space;
+pub(super) mod status;
 pub(super) mod timestamps;
 pub(super) mod watch;

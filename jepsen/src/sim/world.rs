@@ -54,6 +54,7 @@ use super::{
         scheduler::Scheduler,
         sets::SetClient,
         space::{Filler, LockProbe, Style},
+        status::{KeptSearcher, StatusProducer, StatusWorker},
         timestamps::TimestampClient,
         watch::WatchClient,
     },
@@ -191,6 +192,7 @@ fn groups_of(workload: Workload) -> &'static [Group] {
         }
         Workload::Dispatch => groups![3..=3 DispatchClient],
         Workload::Retention => groups![1..=2 RetentionClient],
+        Workload::Status => groups![1..=1 StatusProducer, 2..=3 StatusWorker, 1..=1 KeptSearcher],
         Workload::Users => groups![2..=2 OutsiderClient],
         Workload::Members => groups![2..=2 Resizer],
         Workload::Alarms => &[],
@@ -311,6 +313,9 @@ impl World {
         let checks = &self.context.checks;
         let (election, slots) = (checks.succession.coverage, checks.slots.coverage);
         self.context.tally.cover_leading(election, slots);
+        self.context
+            .tally
+            .cover_status(checks.replay.status_coverage());
         if self.context.settings.hold_upgrade && checks.is_upgraded() {
             self.context.did(Operation::UpgradedMidway);
         }
@@ -503,6 +508,28 @@ mod tests {
         ];
         let are_all_seen = (1..=10).any(|seed| {
             let missing = World::new(seed, 40, mix, false).run().tally.missing();
+            unseen.retain(|it| missing.contains(it));
+            unseen.is_empty()
+        });
+        assert!(are_all_seen, "{unseen:?}");
+    }
+
+    #[test]
+    fn jobs_resume_time_out_and_are_found_across_an_upgrade_and_at_the_quota() {
+        let mix = Mix::from_iter([Workload::Status, Workload::Alarms]);
+        let mut unseen = vec![
+            "job_resumed",
+            "progress_dropped",
+            "progress_stale",
+            "progress_of_old_body",
+            "timeout_wait_lengthened",
+            "kept_job_found",
+            "upgraded_to_progress",
+        ];
+        let are_all_seen = (1..=20).any(|seed| {
+            let outcome = World::new(seed, 40, mix, false).run();
+            assert_eq!(outcome.violation, None, "seed {seed}");
+            let missing = outcome.tally.missing();
             unseen.retain(|it| missing.contains(it));
             unseen.is_empty()
         });

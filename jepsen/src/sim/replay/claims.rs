@@ -107,7 +107,7 @@ impl Claims {
     }
 }
 
-fn claim(&JobClaim { number, token }: &JobClaim) -> Claim {
+pub(super) fn claim(&JobClaim { number, token, .. }: &JobClaim) -> Claim {
     Claim { number, token }
 }
 

@@ -169,6 +169,7 @@ pub(crate) fn claim_of(job: &Taken) -> JobClaim {
     JobClaim {
         number: job.number,
         token: job.token,
+        ..JobClaim::default()
     }
 }
 

@@ -330,6 +330,7 @@ fn command(what: &RequestKind, set_up: usize) -> Command {
             let claim = JobClaim {
                 number: claimed.claim.number,
                 token: claimed.claim.token,
+                ..JobClaim::default()
             };
             let mut finish = QueueFinish::default();
             match end {

@@ -152,7 +152,13 @@ fn result(claim: Claim) -> Bytes {
 }
 
 fn body(what: RequestKind) -> CallBody {
-    let of = |Claim { number, token }| Some(JobClaim { number, token });
+    let of = |Claim { number, token }| {
+        Some(JobClaim {
+            number,
+            token,
+            ..JobClaim::default()
+        })
+    };
     let mut finish = QueueFinish::default();
     match what {
         RequestKind::SetUp => return command(set_up()),
@@ -192,6 +198,7 @@ fn body(what: RequestKind) -> CallBody {
         RequestKind::Snooze(claim, delay_ms) => finish.snoozes.push(JobSnooze {
             claim: of(claim),
             delay_ms,
+            ..JobSnooze::default()
         }),
         RequestKind::Extend(claim) => finish.extensions.push(JobExtension {
             claim: of(claim),

@@ -182,6 +182,7 @@ impl OrderedClient {
             (_, QueueReply::Taken(taken)) => self.claims.extend(taken.iter().map(|job| JobClaim {
                 number: job.number,
                 token: job.token,
+                ..JobClaim::default()
             })),
             _ => {}
         }
