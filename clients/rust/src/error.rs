@@ -260,6 +260,14 @@ impl Error {
         }
     }
 
+    /// The error of a read-only call, whose outcome is never unknown.
+    pub(crate) fn of_read(self) -> Error {
+        match self {
+            Error::OutcomeUnknown { message } => Error::Unreachable { message },
+            error => error,
+        }
+    }
+
     /// Whether a member is too old for the call.
     pub(crate) fn is_upgrade_unfinished(&self) -> bool {
         matches!(self, Error::Server { reason, .. } if reason == UPGRADE_UNFINISHED)

@@ -38,6 +38,7 @@
 //! | exclude others, or limit how many run | [`Client::lock`], [`LockRequest`] |
 //! | have one leader, or spread slots over instances | [`Client::lead`], [`Client::slots`], [`Observer`] |
 //! | enqueue and run jobs | [`Client::queue`], [`NewJob`], [`Worker`]; [`QueueAdmin`] for operators; the cargo feature `tasks` for typed jobs |
+//! | follow or cancel a job, and resume a long one | [`Queue::job`], [`Job::set_progress`] |
 //! | order events | [`Client::timestamp`], [`SafePoint`] |
 //! | count, or wait for others | [`Counter`], [`Barrier`], [`Sequence`] |
 //! | keep keys and configuration | [`Client::kv`], [`Client::watch`], [`Cache`], [`config`] |
@@ -156,6 +157,7 @@ pub use primitives::slots::{Slot, Slots};
 pub use primitives::transfer::Transfer;
 pub use queue::admin::{BatchProgress, ChangeProgress, JobSearch, QueueAdmin, Redriven, Rule};
 pub use queue::job::{Claim, Job};
+pub use queue::job_ref::JobRef;
 pub use queue::outcome::{ClaimEnd, JobOutcome};
 pub use queue::trace::TraceContext;
 pub use queue::work::{Next, Worker};

@@ -3,9 +3,11 @@
 pub(crate) mod admin;
 pub(crate) mod failure;
 pub(crate) mod job;
+pub(crate) mod job_ref;
 pub(crate) mod merge;
 mod new_job;
 pub(crate) mod outcome;
+pub(crate) mod progress;
 pub(crate) mod trace;
 pub(crate) mod work;
 
@@ -26,7 +28,9 @@ use tokio::time::Instant;
 pub use self::new_job::NewJob;
 use self::trace::TraceContext;
 use self::{
+    admin::QueueAdmin,
     job::{Claim, Finish},
+    job_ref::JobRef,
     new_job::{has_options, version_of},
     work::Worker,
 };
@@ -186,6 +190,18 @@ impl Queue {
     ) -> Result<Vec<PutJob>, Error> {
         let jobs = in_queues(jobs.into_iter().map(Into::into), &self.name)?;
         self.bind().await?.send(&jobs).await
+    }
+
+    /// Refers to a job of this queue, to read its status, wait for it or cancel it. Sends no request.
+    pub fn job(&self, number: u64) -> JobRef {
+        let queues = match &self.source {
+            SessionSource::Fixed(session) => {
+                let core = session.core();
+                QueueAdmin::new(Arc::clone(core.transport()), core.namespace.clone())
+            }
+            SessionSource::Shared(client) => client.queues(),
+        };
+        JobRef::new(queues, self.name.clone(), number)
     }
 
     /// Once awaited, claims a job, waiting for one as long as the session lives.
@@ -538,6 +554,7 @@ impl Finish {
                 guard: self.guard.clone(),
                 results: self.results.clone(),
                 snoozes: self.snoozes.clone(),
+                progress: self.progress.clone(),
             };
             let call = Renamed(method, call);
             despite_rejected_login(long_poll(
@@ -552,6 +569,12 @@ impl Finish {
         let is_applied = |claim| finished.as_ref().is_ok_and(|it| !it.stale.contains(&claim));
         let outcome = |(claim, reason)| (claim, is_applied(claim).then_some(reason));
         core.claims.reported(self.ends().map(outcome));
+        if finished
+            .as_ref()
+            .is_ok_and(|it| !it.progress_dropped.is_empty())
+        {
+            core.progress.note_dropped();
+        }
         finished
     }
 }

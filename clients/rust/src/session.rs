@@ -53,7 +53,7 @@ use crate::{
         barrier::Barrier, contention::Contended, counter::Counter, election::Campaign,
         lock::LockRequest, safe_point::SafePoint, sequence::Sequence, timestamps::Timestamps,
     },
-    queue::{Queue, merge::Merger},
+    queue::{Queue, merge::Merger, progress::Saver},
     session_state::{LossReason, SessionState, Status},
     transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, Failed, Transport, connections::Api},
 };
@@ -117,6 +117,7 @@ pub(crate) struct Core {
     pub(crate) window: Window,
     pub(crate) claims: Claims,
     pub(crate) merger: Merger,
+    pub(crate) progress: Saver,
     life: Mutex<SessionInner>,
     status: watch::Sender<Status>,
     /// Wakes tasks that wait for the loss of the session or of a grant.
@@ -248,6 +249,7 @@ impl Session {
             window: Window::default(),
             claims: Claims::default(),
             merger: Merger::default(),
+            progress: Saver::default(),
             life: Mutex::new(SessionInner {
                 state,
                 requests,

@@ -18,11 +18,12 @@
 //!
 //! let job = SEND.job(&Mail { to: "ann".into() })?.priority(5);
 //! let put = client.queue("mail").put(job).await?;
-//! println!("{}", SEND.result(&client, put.number).await?);
+//! println!("{}", SEND.result_of(&client.queue("mail").job(put.number)).await?);
 //! # Ok(()) }
 //! ```
 
 mod format;
+mod progress;
 mod router;
 
 use std::{fmt, marker::PhantomData, time::Duration};
@@ -33,7 +34,7 @@ pub use self::router::{Router, TaskError};
 use crate::{
     client::Client,
     error::Error,
-    queue::{NewJob, outcome::JobOutcome},
+    queue::{NewJob, job_ref::JobRef, outcome::JobOutcome},
 };
 
 /// How long a task's result is kept, unless its job says otherwise.
@@ -47,7 +48,7 @@ pub struct Task<A, R = ()> {
     types: PhantomData<fn(A) -> R>,
 }
 
-/// Why [`Task::result`] has no result.
+/// Why [`Task::result_of`] or [`Task::result`] has no result.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ResultError {
@@ -101,25 +102,41 @@ impl<A, R> Task<A, R> {
         Ok(NewJob::new(body).keep_result(KEEP_RESULT))
     }
 
-    /// Waits for the result of the job with this number, also through its retries. Cancel safe.
+    /// Waits for the result of a job of one queue, also through its retries. Cancel safe.
     ///
     /// # Errors
     /// [`ResultError::Client`] as for [`QueueAdmin::wait`](crate::QueueAdmin::wait), and the other
     /// variants if the job has no result.
+    pub async fn result_of(&self, job: &JobRef) -> Result<R, ResultError>
+    where
+        R: DeserializeOwned,
+    {
+        decode_result(job.result().await?)
+    }
+
+    /// Like [`Task::result_of`], for the job with this number in any queue. Do not pass it a number
+    /// that a user can choose.
+    ///
+    /// # Errors
+    /// As [`Task::result_of`].
     pub async fn result(&self, client: &Client, number: u64) -> Result<R, ResultError>
     where
         R: DeserializeOwned,
     {
-        match client.queues().wait(number).await? {
-            JobOutcome::Done(result) if result.is_empty() => Err(ResultError::Dropped),
-            JobOutcome::Done(result) => {
-                serde_json::from_slice(&result).map_err(|it| ResultError::Invalid(it.to_string()))
-            }
-            JobOutcome::ResultDropped => Err(ResultError::Dropped),
-            JobOutcome::Dead(error) => Err(ResultError::Dead(error)),
-            JobOutcome::Cancelled => Err(ResultError::Cancelled),
-            JobOutcome::NotFound => Err(ResultError::NotFound),
+        decode_result(client.queues().wait(number).await?)
+    }
+}
+
+fn decode_result<R: DeserializeOwned>(outcome: JobOutcome) -> Result<R, ResultError> {
+    match outcome {
+        JobOutcome::Done(result) if result.is_empty() => Err(ResultError::Dropped),
+        JobOutcome::Done(result) => {
+            serde_json::from_slice(&result).map_err(|it| ResultError::Invalid(it.to_string()))
         }
+        JobOutcome::ResultDropped => Err(ResultError::Dropped),
+        JobOutcome::Dead(error) => Err(ResultError::Dead(error)),
+        JobOutcome::Cancelled => Err(ResultError::Cancelled),
+        JobOutcome::NotFound => Err(ResultError::NotFound),
     }
 }
 

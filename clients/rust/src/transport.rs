@@ -426,10 +426,7 @@ impl Transport {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let read = self.retry(retry_timeout, limit, call).await;
-        read.map_err(|error| match error {
-            Error::OutcomeUnknown { message } => Error::Unreachable { message },
-            error => error,
-        })
+        read.map_err(Error::of_read)
     }
 
     /// Like [`Transport::retry`], for calls that are rejected once applied, such as a revocation.
@@ -484,12 +481,25 @@ impl Transport {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        self.retry_until_applied(retry_timeout, |limit| self.attempt(limit, &call))
+            .await
+    }
+
+    /// Like [`Transport::once`], for any kind of attempt. `attempt` receives its timeout.
+    pub(crate) async fn retry_until_applied<T, F>(
+        &self,
+        retry_timeout: Duration,
+        attempt: impl Fn(Duration) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Failed>>,
+    {
         let began = Instant::now();
         let deadline = began + retry_timeout;
         let mut backoff = Backoff::default();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let failed = match self.attempt(left.max(ATTEMPT_TIMEOUT), &call).await {
+            let failed = match attempt(left.max(ATTEMPT_TIMEOUT)).await {
                 Ok(response) => return Ok(response),
                 Err(failed) => failed,
             };

@@ -29,9 +29,16 @@ use crate::{
     },
     transport::{
         ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, Transport,
-        impl_with_header, pages,
+        impl_with_header,
+        multiplexer::{Renamed, named_calls},
+        pages,
     },
 };
+
+named_calls! {
+    long
+    "Queue/Reschedule": RescheduleJobsRequest => RescheduleJobsResponse,
+}
 
 impl_with_header! {
     Native, v1: ConfigureQueueResponse,
@@ -187,6 +194,7 @@ impl QueueAdmin {
 
     /// Waits indefinitely until a job is completed, dead or cancelled. To get the result, or the
     /// outcome of an already finished job, the job must be [kept](crate::NewJob::keep_result).
+    /// The job may be in any queue; [`Queue::job`](crate::Queue::job) reaches only those of one.
     ///
     /// # Errors
     /// [`Error::Unreachable`] only at the start: the wait survives later outages.
@@ -283,10 +291,21 @@ impl QueueAdmin {
         }
     }
 
-    /// The job with this number; `None` if it does not exist.
+    /// The job with this number, in any queue and with its whole body; `None` if it does not exist.
+    /// [`Queue::job`](crate::Queue::job) reaches only the jobs of one queue.
     pub async fn job(&self, number: u64) -> Result<Option<JobInfo>, Error> {
+        self.short_job(number, 0).await
+    }
+
+    /// Asks for only this much of the body; 0 means all.
+    pub(super) async fn short_job(
+        &self,
+        number: u64,
+        body_bytes_max: u32,
+    ) -> Result<Option<JobInfo>, Error> {
         let request = ShowJobsRequest {
             number,
+            body_bytes_max,
             ..ShowJobsRequest::default()
         };
         Ok(self.show(request).await?.into_iter().next())
@@ -335,7 +354,8 @@ impl QueueAdmin {
 
     /// Reschedules jobs to run after `delay`; dead jobs restart with their attempt counts reset.
     /// With `claimed`, this includes claimed jobs, and later reports from their workers are
-    /// rejected. Returns the numbers of the rescheduled jobs, in ascending order.
+    /// rejected. The jobs keep their progress. Returns the numbers of the rescheduled jobs, in
+    /// ascending order.
     ///
     /// # Errors
     /// [`Error::OutcomeUnknown`] if no server responded: some jobs may have been rescheduled.
@@ -348,6 +368,27 @@ impl QueueAdmin {
         let how = v1::RescheduleJobsRequest {
             delay_ms: ms(delay),
             claimed,
+            ..v1::RescheduleJobsRequest::default()
+        };
+        self.requeue(numbers, how).await
+    }
+
+    /// Like [`QueueAdmin::reschedule`], but also deletes the [progress](crate::Job::set_progress) of
+    /// the jobs, so that they start from the beginning.
+    ///
+    /// # Errors
+    /// As [`QueueAdmin::reschedule`], and the reason `UPGRADE_UNFINISHED` until all members run 0.1.7
+    /// or later.
+    pub async fn reschedule_and_clear_progress(
+        &self,
+        numbers: &[u64],
+        delay: Duration,
+        claimed: bool,
+    ) -> Result<Vec<u64>, Error> {
+        let how = v1::RescheduleJobsRequest {
+            delay_ms: ms(delay),
+            claimed,
+            clear_progress: true,
             ..v1::RescheduleJobsRequest::default()
         };
         self.requeue(numbers, how).await
@@ -380,13 +421,25 @@ impl QueueAdmin {
                 numbers: numbers.to_vec(),
                 ..how.clone()
             };
-            let call = |line| {
-                let request = request.clone();
-                async move { QueueClient::new(line).reschedule(request).await }
-            };
-            let done = self.transport()?.once(CALL_TIMEOUT, call).await?;
-            rescheduled.extend(done.numbers);
+            rescheduled.extend(self.requeue_once(request).await?.numbers);
         }
         Ok(rescheduled)
+    }
+
+    async fn requeue_once(
+        &self,
+        request: v1::RescheduleJobsRequest,
+    ) -> Result<v1::RescheduleJobsResponse, Error> {
+        let transport = self.transport()?;
+        if request.clear_progress {
+            let call = || Renamed(Some("Queue/Reschedule@10"), request.clone());
+            let attempt = |limit| transport.call(limit, call());
+            return transport.retry_until_applied(CALL_TIMEOUT, attempt).await;
+        }
+        let call = |line| {
+            let request = request.clone();
+            async move { QueueClient::new(line).reschedule(request).await }
+        };
+        transport.once(CALL_TIMEOUT, call).await
     }
 }

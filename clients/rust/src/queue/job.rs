@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use conclave_proto::v1::{
-    self, BatchOutcome, Guard, JobClaim, JobExtension, JobNack, JobResult, JobSnooze,
+    self, BatchOutcome, Guard, JobClaim, JobExtension, JobNack, JobProgress, JobResult, JobSnooze,
     claim_ended::Reason,
 };
 
@@ -22,7 +22,7 @@ use crate::{
     error::Error,
     queue::{
         BoundQueue, Headers, NewJob, PutJob, add_trace, in_queues, merge, ms, outcome::ClaimEnd,
-        trace::TraceContext,
+        progress::Progress, trace::TraceContext,
     },
     session::{Core, Session, claims::Tracked, renewals::Renewable as _},
     session_state::LossReason,
@@ -38,7 +38,11 @@ pub struct Job {
     number: u64,
     token: u64,
     attempt: u32,
+    is_last_attempt: bool,
+    snoozes: u32,
+    enqueued_ms: u64,
     job: v1::Job,
+    progress: Arc<Progress>,
     /// Not a `Session`, which would stay open as long as the job exists.
     session: AssertUnwindSafe<Arc<Core>>,
     tracked: AssertUnwindSafe<Arc<Tracked>>,
@@ -59,6 +63,7 @@ impl Clone for Job {
     fn clone(&self) -> Job {
         Job {
             job: self.job.clone(),
+            progress: Arc::clone(&self.progress),
             session: AssertUnwindSafe(Arc::clone(&self.session)),
             tracked: AssertUnwindSafe(Arc::clone(&self.tracked)),
             ..*self
@@ -87,6 +92,7 @@ pub struct Claim {
 struct Hold {
     queue: BoundQueue,
     claim: JobClaim,
+    progress: Arc<Progress>,
     is_over: AtomicBool,
 }
 
@@ -104,6 +110,60 @@ impl Job {
     /// How many times the job has been claimed, including this one.
     pub fn attempt(&self) -> u32 {
         self.attempt
+    }
+
+    /// Whether the job is dead if this run reports a failure. That can hold in several runs, after a
+    /// snooze or a lost worker, and a job can also die without its handler. So read it only where
+    /// an error is caught.
+    pub fn last_attempt(&self) -> bool {
+        self.is_last_attempt
+    }
+
+    /// How often the job was snoozed with a delay, since it was enqueued, redriven or replaced. It is
+    /// 0 until all members run 0.1.7 or later.
+    pub fn snoozes(&self) -> u32 {
+        self.snoozes
+    }
+
+    /// When the job was enqueued, by the cluster's clock; `None` from a server before 0.1.7.
+    pub fn enqueued_at(&self) -> Option<SystemTime> {
+        date(self.enqueued_ms)
+    }
+
+    /// The JSON text that was last [set](Job::set_progress), at first by an earlier attempt.
+    pub fn progress(&self) -> Option<String> {
+        self.progress.get()
+    }
+
+    /// Says how far the job has got, as JSON text of at most 1,024 bytes. Whoever may see the job can
+    /// [read](crate::JobRef::status) the value, and the next attempt receives it. This never waits,
+    /// and can be called from any thread. It does not extend the claim.
+    ///
+    /// The latest value is saved about once a second, unless the client's runtime is blocked, and
+    /// with a failure, a snooze or a release. So after a crash, a job repeats its last steps. A value
+    /// is not saved if the claim has ended, if the cluster has no space for it, or until all members
+    /// run 0.1.7 or later. The last two are logged.
+    ///
+    /// ```no_run
+    /// use conclave_client::{Error, Job};
+    ///
+    /// async fn export(job: Job) -> Result<(), Error> {
+    ///     let done = job.progress().and_then(|json| json.parse().ok()).unwrap_or(0);
+    ///     for row in done + 1..=50_000 {
+    ///         write(row).await;
+    ///         job.set_progress(row.to_string())?;
+    ///     }
+    ///     Ok(())
+    /// }
+    /// # async fn write(_row: u32) {}
+    /// ```
+    ///
+    /// With the cargo feature `tasks`, `progress_as` and `set_progress_as` convert serde's types.
+    ///
+    /// # Errors
+    /// [`Error::InvalidArgument`] if the text is too long or not JSON. The previous value then stays.
+    pub fn set_progress(&self, json: impl Into<String>) -> Result<(), Error> {
+        self.progress.set(&self.session, json.into())
     }
 
     /// The body of the job.
@@ -131,6 +191,11 @@ impl Job {
         &self.job.group
     }
 
+    /// The [unique key](NewJob::key) of the job; empty if it has none.
+    pub fn key(&self) -> &str {
+        &self.job.key
+    }
+
     /// The batch of the job; empty if it has none. A follow-up job that is given this
     /// [batch](NewJob::batch) joins it before it can finish.
     pub fn batch(&self) -> &str {
@@ -145,8 +210,7 @@ impl Job {
 
     /// The time for which a schedule enqueued the job. It may run much later.
     pub fn scheduled_for(&self) -> Option<SystemTime> {
-        let since_1970 = Some(self.job.scheduled_ms).filter(|ms| *ms != 0)?;
-        UNIX_EPOCH.checked_add(Duration::from_millis(since_1970))
+        date(self.job.scheduled_ms)
     }
 
     /// Whether the job is retained after completion, so that a result would be stored. This is as
@@ -188,18 +252,24 @@ impl Claim {
         let core = queue.session.core();
         let number = taken.number;
         let token = taken.token;
-        let tracked = core.claims.track(JobClaim { number, token });
+        let claim = JobClaim { number, token };
+        let tracked = core.claims.track(claim);
         let job = Job {
             session: AssertUnwindSafe(Arc::clone(core)),
             tracked: AssertUnwindSafe(Arc::new(tracked)),
             number,
             token,
             attempt: taken.attempt,
+            is_last_attempt: taken.last_attempt,
+            snoozes: taken.snoozes,
+            enqueued_ms: taken.enqueued_ms,
+            progress: Arc::new(Progress::new(claim, taken.progress)),
             job: taken.job.unwrap_or_default(),
         };
         let hold = Arc::new(Hold {
             queue,
-            claim: job.claim(),
+            claim,
+            progress: Arc::clone(&job.progress),
             is_over: AtomicBool::new(false),
         });
         Claim { job, hold }
@@ -275,7 +345,7 @@ impl Claim {
     /// As [`Claim::ack`].
     pub async fn nack(self, error: impl Into<String>) -> Result<(), Error> {
         let nack = self.nacked(error.into());
-        self.report(nack.into()).await
+        self.give_back(nack.into()).await
     }
 
     /// Like [`Claim::nack`], but the job may be retried after `delay` instead of the backoff.
@@ -287,7 +357,7 @@ impl Claim {
             delay_ms: Some(ms(delay)),
             ..self.nacked(error.into())
         };
-        self.report(nack.into()).await
+        self.give_back(nack.into()).await
     }
 
     /// Fails the job permanently: it is dead-lettered immediately, without retries.
@@ -299,16 +369,16 @@ impl Claim {
             dead: true,
             ..self.nacked(error.into())
         };
-        self.report(nack.into()).await
+        self.give_back(nack.into()).await
     }
 
-    /// Requeues the job as if it had never been claimed.
+    /// Requeues the job as if it had never been claimed, except that it keeps its progress.
     ///
     /// # Errors
     /// As [`Claim::ack`].
     pub async fn release(self) -> Result<(), Error> {
         let releases = vec![self.job.claim()];
-        self.report(Finish {
+        self.give_back(Finish {
             releases,
             ..Finish::default()
         })
@@ -324,7 +394,7 @@ impl Claim {
             claim: Some(self.job.claim()),
             delay_ms: ms(delay),
         };
-        self.report(Finish {
+        self.give_back(Finish {
             snoozes: vec![snooze],
             ..Finish::default()
         })
@@ -345,6 +415,12 @@ impl Claim {
             ..Finish::default()
         };
         lost(&finish.send(&self.hold.queue.session).await?)
+    }
+
+    /// Ends the claim with a report that leaves the job unfinished, and saves its progress.
+    async fn give_back(&self, mut finish: Finish) -> Result<(), Error> {
+        finish.progress.extend(self.job.progress.for_report());
+        self.report(finish).await
     }
 
     /// Ends the claim with this report.
@@ -416,9 +492,16 @@ impl Drop for Hold {
         } else {
             "the worker dropped the claim"
         };
-        let finish = Finish::from(nack(self.claim, error.to_owned()));
+        let mut finish = Finish::from(nack(self.claim, error.to_owned()));
+        finish.progress.extend(self.progress.for_report());
         drop(finish.send(&self.queue.session));
     }
+}
+
+/// Converts Unix milliseconds, where 0 means unset.
+fn date(ms: u64) -> Option<SystemTime> {
+    let since_1970 = Some(ms).filter(|ms| *ms != 0)?;
+    UNIX_EPOCH.checked_add(Duration::from_millis(since_1970))
 }
 
 fn nack(claim: JobClaim, error: String) -> JobNack {
@@ -448,12 +531,12 @@ pub(crate) fn shortened(mut error: String) -> String {
 /// Fails if any claim was stale.
 pub(crate) fn lost(finished: &v1::FinishJobsResponse) -> Result<(), Error> {
     if finished.stale.is_empty() {
-        Ok(())
-    } else {
-        Err(Error::ClaimLost {
-            jobs: finished.stale.iter().map(|claim| claim.number).collect(),
-        })
+        return Ok(());
     }
+    let mut jobs = Vec::from_iter(finished.stale.iter().map(|claim| claim.number));
+    // A claim may be listed both for its progress and for its report.
+    jobs.dedup();
+    Err(Error::ClaimLost { jobs })
 }
 
 /// A report on claimed jobs, and the jobs to enqueue with it.
@@ -467,6 +550,7 @@ pub(crate) struct Finish {
     /// Whether plain acks may replace the results if the cluster is too old to store any.
     pub(crate) are_results_optional: bool,
     pub(crate) snoozes: Vec<JobSnooze>,
+    pub(crate) progress: Vec<JobProgress>,
     pub(crate) jobs: Vec<v1::NewJob>,
     pub(crate) guard: Option<Guard>,
 }

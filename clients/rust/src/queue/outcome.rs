@@ -25,7 +25,8 @@ impl_with_header! {
 /// The duration of one long poll. The client abandons a hung server shortly after.
 const POLL: Duration = Duration::from_secs(20);
 
-/// How a job finished. Returned by [`QueueAdmin::wait`](crate::QueueAdmin::wait).
+/// How a job finished. Returned by [`JobRef::result`](crate::JobRef::result) and
+/// [`QueueAdmin::wait`](crate::QueueAdmin::wait).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobOutcome {
@@ -73,10 +74,7 @@ pub(crate) async fn of_job(transport: &Arc<Transport>, number: u64) -> Result<Jo
     let mut response = transport
         .retry_call(CALL_TIMEOUT, || request(0))
         .await
-        .map_err(|error| match error {
-            Error::OutcomeUnknown { message } => Error::Unreachable { message },
-            error => error,
-        })?;
+        .map_err(Error::of_read)?;
     loop {
         return Ok(match response.outcome() {
             Outcome::Done if response.result_dropped => JobOutcome::ResultDropped,

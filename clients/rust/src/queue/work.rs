@@ -134,6 +134,9 @@ enum Verdict {
     Done(Bytes),
     Snoozed(Duration),
     Buried(String),
+    /// A failure that is retried after this delay instead of the backoff.
+    #[cfg(feature = "tasks")]
+    Failed(String, Duration),
 }
 
 impl Default for Verdict {
@@ -170,11 +173,22 @@ impl Next {
         }
     }
 
-    /// The error of a permanent failure.
+    /// Fails the attempt, with a delay that replaces the backoff.
+    #[cfg(feature = "tasks")]
+    pub(crate) fn retry_after(error: String, delay: Duration) -> Next {
+        Next {
+            verdict: Verdict::Failed(error, delay),
+            jobs: Vec::new(),
+        }
+    }
+
+    /// The error of a failure.
     #[cfg(feature = "opentelemetry")]
     pub(crate) fn error(&self) -> Option<&String> {
         match &self.verdict {
             Verdict::Buried(error) => Some(error),
+            #[cfg(feature = "tasks")]
+            Verdict::Failed(error, _) => Some(error),
             Verdict::Done(_) | Verdict::Snoozed(_) => None,
         }
     }
@@ -262,7 +276,8 @@ impl Worker {
     }
 
     /// Like [`Worker::until`], but the future returns how long running jobs may take to finish.
-    /// Their handlers are then dropped and the jobs released, without using an attempt.
+    /// Their handlers are then dropped and the jobs released, with their latest
+    /// [progress](Job::set_progress) and without using an attempt.
     /// [`Worker::run`] returns at most a second later, even if no server responds. A handler that
     /// blocks its thread keeps its job claimed until it yields or the session ends.
     pub fn until_with_timeout(
@@ -507,15 +522,24 @@ async fn report(claim: Claim, next: Next, phases: watch::Receiver<Phase>) -> Res
             tracing::warn!(job, queue, error, "the job failed permanently");
             unless_lost(claim.bury(error).await)
         }
+        #[cfg(feature = "tasks")]
+        Verdict::Failed(error, delay) => {
+            log_failure(&claim, &error);
+            unless_lost(claim.nack_for(error, delay).await)
+        }
     }
 }
 
 async fn fail(claim: Claim, error: String) -> Result<(), Error> {
+    log_failure(&claim, &error);
+    unless_lost(claim.nack(error).await)
+}
+
+fn log_failure(claim: &Claim, error: &str) {
     let job = claim.number();
     let queue = claim.queue();
     let attempt = claim.attempt();
     tracing::warn!(job, queue, attempt, error, "the job failed");
-    unless_lost(claim.nack(error).await)
 }
 
 /// Gives a handler whose claim has ended its grace period, and then drops it.

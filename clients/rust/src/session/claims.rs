@@ -70,6 +70,11 @@ impl Claims {
         Tracked { claims, key, end }
     }
 
+    /// Whether the claim is tracked, and not known to have ended.
+    pub(crate) fn is_live(&self, claim: JobClaim) -> bool {
+        self.known().live.contains_key(&(claim.token, claim.number))
+    }
+
     /// Handles the event that a claim has ended.
     pub(crate) fn ended(&self, claim: SessionClaim, reason: Reason) {
         let mut known = self.known();

@@ -10,6 +10,15 @@ pub(super) struct Call {
     args: Map<String, Value>,
 }
 
+/// Why a worker cannot run a job, with the text of its error.
+#[derive(Debug, PartialEq)]
+pub(super) enum Rejection {
+    /// The name of the task or of an argument is unknown, but a newer worker may know it.
+    Unknown(String),
+    /// No retry can help.
+    Invalid(String),
+}
+
 pub(super) fn encode(task: &str, args: &impl Serialize) -> Result<String, String> {
     let args = serde_json::to_string(args).map_err(|error| error.to_string())?;
     let args = match &args[..] {
@@ -39,11 +48,15 @@ impl Call {
     }
 
     /// Rejects unknown names, which serde would ignore: a typo must not select a default.
-    pub(super) fn into_args<A: DeserializeOwned>(self) -> Result<A, String> {
-        if self.args.is_empty()
-            && let Ok(unit) = A::deserialize(Value::Null)
-        {
-            return Ok(unit);
+    pub(super) fn into_args<A: DeserializeOwned>(self) -> Result<A, Rejection> {
+        let task = self.task;
+        let reject =
+            |name: &str| Rejection::Unknown(format!("task {task:?}: unknown argument {name:?}"));
+        match (A::deserialize(Value::Null), self.args.keys().next()) {
+            (Ok(unit), None) => return Ok(unit),
+            // The task has no arguments, as opposed to optional ones.
+            (Ok(_), Some(name)) if size_of::<A>() == 0 => return Err(reject(name)),
+            _ => {}
         }
         let mut unknown = None;
         let mut note = |path: Path<'_>| {
@@ -57,12 +70,20 @@ impl Call {
         };
         let args = serde_ignored::Deserializer::new(Value::Object(self.args), &mut note);
         let args = serde_path_to_error::deserialize(args);
-        let task = self.task;
-        match unknown {
-            Some(name) => Err(format!("task {task:?}: unknown argument {name:?}")),
-            None => args.map_err(|error| format!("task {task:?}: bad arguments: {error}")),
+        match unknown.or_else(|| denied_name(args.as_ref().err()?)) {
+            Some(name) => Err(reject(&name)),
+            None => args.map_err(|error| {
+                Rejection::Invalid(format!("task {task:?}: bad arguments: {error}"))
+            }),
         }
     }
+}
+
+/// The argument that a type with `deny_unknown_fields` has rejected itself.
+fn denied_name(error: &serde_path_to_error::Error<serde_json::Error>) -> Option<String> {
+    let is_argument = error.path().iter().len() == 1;
+    let is_denied = error.inner().to_string().starts_with("unknown field");
+    (is_argument && is_denied).then(|| error.path().to_string())
 }
 
 #[cfg(test)]
@@ -79,8 +100,10 @@ mod tests {
         id: Option<u64>,
     }
 
-    fn decode<A: DeserializeOwned>(body: &str) -> Result<A, String> {
-        Call::decode(body.as_bytes())?.into_args()
+    fn decode<A: DeserializeOwned>(body: &str) -> Result<A, Rejection> {
+        Call::decode(body.as_bytes())
+            .map_err(Rejection::Invalid)?
+            .into_args()
     }
 
     #[test]
@@ -117,10 +140,29 @@ mod tests {
             (r#"{"task":"a","args":["ann"]}"#, "`args` must be"),
             (r#"{"task":"a"}"#, "missing field `to`"),
             (r#"{"task":"a","args":{"to":5}}"#, "to: invalid type"),
-            (r#"{"task":"a","args":{"to":"","ib":1}}"#, "argument \"ib\""),
         ] {
             let error = decode::<Mail>(body).unwrap_err();
-            assert!(error.contains(cause), "{body}: {error}");
+            let is_clear = matches!(&error, Rejection::Invalid(text) if text.contains(cause));
+            assert!(is_clear, "{body}: {error:?}");
         }
+    }
+
+    #[test]
+    fn an_unknown_argument_is_recognized_for_every_type() {
+        #[derive(Debug, Deserialize, PartialEq)]
+        #[serde(deny_unknown_fields)]
+        struct Strict {
+            inner: Option<Box<Strict>>,
+        }
+        let body = r#"{"task":"a","args":{"cc":1}}"#;
+        let unknown = Some(Rejection::Unknown(
+            r#"task "a": unknown argument "cc""#.to_owned(),
+        ));
+        assert_eq!(decode::<Mail>(body).err(), unknown);
+        assert_eq!(decode::<Option<Mail>>(body).err(), unknown);
+        assert_eq!(decode::<()>(body).err(), unknown);
+        assert_eq!(decode::<Strict>(body).err(), unknown);
+        let nested = decode::<Strict>(r#"{"task":"a","args":{"inner":{"cc":1}}}"#);
+        assert!(matches!(nested, Err(Rejection::Invalid(_))), "{nested:?}");
     }
 }

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, error, fmt, panic::Location, sync::Arc, time::D
 use futures_util::future::{self, BoxFuture, FutureExt as _};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Task, format::Call};
+use super::{
+    Task,
+    format::{Call, Rejection},
+};
 use crate::{
     error::Error,
     queue::{
@@ -17,13 +20,21 @@ use crate::{
 
 /// How many registered tasks the error of an unknown one lists.
 const LISTED_MAX: usize = 20;
+/// The least delay after an unknown name. A deployment takes minutes, which must not use up the
+/// attempts of the new release's jobs.
+const UNKNOWN_DELAY: Duration = Duration::from_secs(60);
+/// The last attempt after which the default backoff, 32 s by then, is shorter than that.
+const UNKNOWN_DELAYED_ATTEMPTS: u32 = 6;
 
 type Running = BoxFuture<'static, Result<Next, String>>;
-type Route = Arc<dyn Fn(Call, Job) -> Result<Running, String> + Send + Sync>;
+type Route = Arc<dyn Fn(Call, Job) -> Result<Running, Rejection> + Send + Sync>;
 
 /// The handlers of tasks, by name. Run it with [`Worker::run_tasks`].
 ///
-/// A job with an unknown task, or with arguments that do not fit, is dead at once.
+/// An unknown task or argument name fails the attempt, since a worker of a newer release may know
+/// it. The job is retried after a minute, and from its seventh attempt on after its queue's backoff,
+/// which by default is longer by then. A job is dead at once if its body is no task, or if an
+/// argument is missing or has the wrong type.
 #[derive(Clone, Default)]
 #[must_use = "a router runs no tasks until a worker has it"]
 pub struct Router {
@@ -105,11 +116,17 @@ impl Router {
 
     /// Runs one job. For a worker that wraps its tasks in other code; see [`Worker::run`].
     pub fn handle(&self, job: Job) -> impl Future<Output = Result<Next, String>> + Send + use<> {
-        let started = Call::decode(job.body()).and_then(|call| {
-            let route = self.routes.get(&call.task[..]);
-            route.ok_or_else(|| self.unknown(&call.task))?(call, job)
-        });
-        started.unwrap_or_else(|error| future::ready(Ok(Next::bury(error))).boxed())
+        let attempt = job.attempt();
+        self.start(job)
+            .unwrap_or_else(|rejection| future::ready(rejected(rejection, attempt)).boxed())
+    }
+
+    fn start(&self, job: Job) -> Result<Running, Rejection> {
+        let call = Call::decode(job.body()).map_err(Rejection::Invalid)?;
+        match self.routes.get(&call.task[..]) {
+            Some(route) => route(call, job),
+            None => Err(Rejection::Unknown(self.unknown(&call.task))),
+        }
     }
 
     fn unknown(&self, task: &str) -> String {
@@ -120,6 +137,14 @@ impl Router {
             "unknown task {task:?}; this worker has: {}",
             known.join(", ")
         )
+    }
+}
+
+fn rejected(rejection: Rejection, attempt: u32) -> Result<Next, String> {
+    match rejection {
+        Rejection::Invalid(error) => Ok(Next::bury(error)),
+        Rejection::Unknown(error) if attempt > UNKNOWN_DELAYED_ATTEMPTS => Err(error),
+        Rejection::Unknown(error) => Ok(Next::retry_after(error, UNKNOWN_DELAY)),
     }
 }
 

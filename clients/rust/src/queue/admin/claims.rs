@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use conclave_proto::v1::{
-    self, JobClaim, JobExtension, JobNack, JobSnooze, TakenJob, queue_client::QueueClient,
+    self, JobClaim, JobExtension, JobNack, JobProgress, JobSnooze, TakenJob,
+    queue_client::QueueClient,
 };
 
 use super::QueueAdmin;
@@ -12,9 +13,9 @@ use crate::{
     error::Error,
     queue::{
         job::{job_result, lost, shortened},
-        ms,
+        ms, progress,
     },
-    transport::{CALL_TIMEOUT, RESPONSE_BYTES_MAX},
+    transport::{CALL_TIMEOUT, RESPONSE_BYTES_MAX, multiplexer::Renamed},
 };
 
 impl QueueAdmin {
@@ -156,6 +157,29 @@ impl QueueAdmin {
             ..v1::FinishJobsRequest::default()
         };
         self.finish(request).await
+    }
+
+    /// Saves a claimed job's [progress](crate::Job::set_progress) at once. Returns `false` if the
+    /// cluster had no space for it, so that the job keeps its previous value.
+    ///
+    /// # Errors
+    /// As [`QueueAdmin::ack`], [`Error::InvalidArgument`] unless the text is JSON of at most 1,024
+    /// bytes, and the reason `UPGRADE_UNFINISHED` until all members run 0.1.7 or later.
+    pub async fn set_progress(&self, number: u64, token: u64, json: &str) -> Result<bool, Error> {
+        progress::check(json)?;
+        let progress = JobProgress {
+            claim: Some(JobClaim { number, token }),
+            value: json.to_owned(),
+        };
+        let request = v1::FinishJobsRequest {
+            progress: vec![progress],
+            ..v1::FinishJobsRequest::default()
+        };
+        // Nothing has told this client that the server knows the field.
+        let call = || Renamed(Some("Queue/Finish@10"), request.clone());
+        let saved = self.transport()?.retry_call(CALL_TIMEOUT, call).await?;
+        lost(&saved)?;
+        Ok(saved.progress_dropped.is_empty())
     }
 
     async fn finish(&self, request: v1::FinishJobsRequest) -> Result<(), Error> {

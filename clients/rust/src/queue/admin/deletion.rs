@@ -45,7 +45,8 @@ impl QueueAdmin {
 
     /// Like [`QueueAdmin::delete_jobs`], but includes claimed jobs, whose workers are notified to
     /// stop, and spares completed ones. Those rules apply once all members run 0.1.2 and 0.1.4,
-    /// respectively.
+    /// respectively. The jobs may be in any queue; [`Queue::job`](crate::Queue::job) reaches only
+    /// those of one.
     ///
     /// # Errors
     /// As [`QueueAdmin::delete_jobs`].

@@ -11,8 +11,16 @@ use super::{
 };
 use crate::{
     error::Error,
-    transport::{CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header},
+    transport::{
+        CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header,
+        multiplexer::{Renamed, named_calls},
+    },
 };
+
+named_calls! {
+    long
+    "Queue/Find": FindJobsRequest => FindJobsResponse,
+}
 
 impl_with_header! {
     Native, v1: FindJobsResponse,
@@ -114,29 +122,53 @@ impl JobSearch {
         self
     }
 
-    /// Examines about a thousand more jobs, oldest first, and returns the matches, which may be
-    /// none. `None` once the search is complete. After an error, it can be called again.
+    /// Searches the [kept](crate::NewJob::keep_result) jobs instead, which are done or cancelled, the
+    /// last to finish first. They have only the first 100 bytes of their bodies.
+    ///
+    /// The only conditions allowed are [`JobSearch::body`], [`JobSearch::group`] and
+    /// [`JobSearch::key`], and the matches cannot be cancelled or redriven. Until all members run
+    /// 0.1.7 or later, the search fails with the reason `UPGRADE_UNFINISHED`.
+    pub fn finished(mut self) -> JobSearch {
+        self.request.finished = true;
+        self
+    }
+
+    /// Examines about a thousand more jobs, oldest first unless they are
+    /// [finished](JobSearch::finished), and returns the matches, which may be none. `None` once the
+    /// search is complete. After an error, it can be called again.
     pub async fn step(&mut self) -> Result<Option<Vec<JobInfo>>, Error> {
         if self.is_complete() {
             return Ok(None);
         }
-        let call = |line| {
-            let request = self.request.clone();
-            let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
-            async move { client.find(request).await }
-        };
-        let transport = self.queues.transport()?;
-        let found = transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-        let mut found = found.map_err(Error::of_newer_call)?;
+        let mut found = self.call().await?;
         (self.request.after, self.request.up_to) = (found.after, found.up_to);
+        self.request.cursor = found.cursor;
         self.examined += found.examined;
         self.total.get_or_insert(found.total);
         found.jobs.retain(|info| self.has_labels(info));
         Ok(Some(found.jobs))
     }
 
+    async fn call(&self) -> Result<v1::FindJobsResponse, Error> {
+        let transport = self.queues.transport()?;
+        if self.request.finished {
+            let call = || Renamed(Some("Queue/Find@10"), self.request.clone());
+            let attempt = || transport.call(LIST_TIMEOUT, call());
+            let found = transport.retry_until_response(CALL_TIMEOUT, attempt).await;
+            return found.map_err(Error::of_read);
+        }
+        let call = |line| {
+            let request = self.request.clone();
+            let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
+            async move { client.find(request).await }
+        };
+        let found = transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
+        found.map_err(Error::of_newer_call)
+    }
+
     fn is_complete(&self) -> bool {
-        self.total.is_some() && self.request.after >= self.request.up_to
+        let request = &self.request;
+        self.total.is_some() && request.after >= request.up_to && request.cursor.is_empty()
     }
 
     /// A server before 0.1.4 ignores these conditions.
@@ -155,8 +187,8 @@ impl JobSearch {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the search has no condition, an empty one or a repeated one,
-    /// which may be a mistake that selects too many jobs. After other errors, some jobs may have
-    /// been cancelled, and another call does the rest.
+    /// which may be a mistake that selects too many jobs, or if it is for finished jobs. After other
+    /// errors, some jobs may have been cancelled, and another call does the rest.
     pub async fn cancel(self) -> Result<Vec<u64>, Error> {
         Ok(self.cancel_with(None, |_| ()).await?.changed)
     }
@@ -216,6 +248,13 @@ impl JobSearch {
 
     fn check_conditions(&self) -> Result<(), Error> {
         let it = &self.request;
+        // An older server would drop the field, and change the unfinished jobs that match.
+        if it.finished {
+            return Err(Error::InvalidArgument {
+                reason: "INVALID_ARGUMENT".to_owned(),
+                message: "finished jobs cannot be cancelled or redriven".to_owned(),
+            });
+        }
         let texts = [&it.error, &it.group, &it.batch, &it.key];
         let has_text = !it.body.is_empty() || texts.iter().any(|text| !text.is_empty());
         if (has_text || it.dead_only || !it.headers.is_empty()) && !self.is_doubtful {
