@@ -42,7 +42,11 @@ mod jobs {
     mod ordering;
     mod ordering_recovery;
     mod policies;
+    mod progress;
     mod search_and_delete;
+    mod status;
+    mod status_commands;
+    mod status_upgrade;
     mod tasks;
     mod trace_context;
     mod work_command;

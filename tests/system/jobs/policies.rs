@@ -54,7 +54,8 @@ async fn put_with_wait_prints_the_result_or_says_why_there_is_none() {
         (queue(&cluster, "wait 6").await.code == 2).then_some(())
     })
     .await;
-    let totals = json!({ "put": 5, "done": 3, "failed": 1, "dead": 1, "cancelled": 1 });
+    let totals =
+        json!({ "put": 5, "done": 3, "failed": 1, "dead": 1, "cancelled": 1, "snoozed": 0 });
     assert_eq!(stats(&cluster, "q").await["totals"], totals);
     let metrics = http_get(cluster.ports(0).0, "/metrics").unwrap();
     assert!(metrics.contains("conclave_queue_events_total{queue=\"q\",event=\"done\"} 3"));

@@ -3,15 +3,15 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use conclave_client::{
-    Client, NewJob,
+    Client, JobInfo, JobRef, JobStatus, NewJob,
     tasks::{ResultError, Router, Task, TaskError},
 };
 use conclave_harness::{Cluster, Process, conclave_at};
-use conclave_testkit::{TIMEOUT, in_repository};
+use conclave_testkit::{TIMEOUT, eventually, in_repository, soon};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::{sync::oneshot, time::timeout};
 
-use crate::support::{client::named, members::recording};
+use crate::support::{client::named, members::recording, queues::ok};
 
 #[derive(Deserialize, Serialize)]
 struct Greeting {
@@ -47,6 +47,15 @@ where
     let put = session.queue(queue).put(job).await.unwrap();
     let result = timeout(TIMEOUT, task.result(client, put.number)).await;
     result.unwrap().map_err(|error| error.to_string())
+}
+
+/// Waits until the job awaits a retry after this attempt.
+async fn failed(job: &JobRef, attempt: u32) -> JobInfo {
+    eventually("a failed attempt", || async {
+        let info = job.status().await.ok()??;
+        (info.status() == JobStatus::Retrying && info.attempts == attempt).then_some(info)
+    })
+    .await
 }
 
 #[tokio::test]
@@ -87,20 +96,27 @@ async fn a_task_enqueued_in_each_language_runs_in_the_others() {
 
         for (body, cause) in [
             ("to ann", "not a task"),
-            (r#"{"task": "wave"}"#, "wave"),
             (r#"{"task": "greet", "args": ["ann", 1]}"#, "args"),
             (
                 r#"{"task": "greet", "args": {"name": "", "times": "1"}}"#,
                 "times",
             ),
+        ] {
+            let error = run(&client, worker, GREET, body.into()).await.unwrap_err();
+            let is_clear = error.contains("is dead") && error.contains(cause);
+            assert!(is_clear, "{worker}, {body}: {error}");
+        }
+        for (body, cause) in [
+            (r#"{"task": "wave"}"#, "wave"),
             (
                 r#"{"task": "greet", "args": {"name": "", "times": 1, "loud": 1}}"#,
                 "loud",
             ),
         ] {
-            let error = run(&client, worker, GREET, body.into()).await.unwrap_err();
-            let is_clear = error.contains("is dead") && error.contains(cause);
-            assert!(is_clear, "{worker}, {body}: {error}");
+            let queue = client.queue(worker);
+            let job = queue.job(queue.put(body).await.unwrap().number);
+            let error = failed(&job, 1).await.error;
+            assert!(error.contains(cause), "{worker}, {body}: {error}");
         }
     }
 }
@@ -140,6 +156,57 @@ async fn a_handler_fails_snoozes_or_gives_up() {
     assert_eq!(error.unwrap_err(), ResultError::Dropped.to_string());
     let missing = FLAKY.result(&client, 999).await;
     assert!(matches!(missing, Err(ResultError::NotFound)), "{missing:?}");
+}
+
+#[tokio::test]
+async fn an_old_worker_leaves_a_new_task_and_its_group_to_a_new_worker() {
+    const WAVE: Task<(), String> = Task::new("wave");
+    let cluster = Cluster::ready("tasks-deployment", 1).await;
+    // No retry comes by itself, and the backoff differs from the worker's delay.
+    ok(&cluster, "create q --backoff 1h").await;
+    let client = cluster.client();
+    let queue = client.queue("q");
+    let (stop, stopped) = oneshot::channel::<()>();
+    let old = queue.worker().until(async { stopped.await.unwrap() });
+    let old = tokio::spawn(old.run_tasks(greeter()));
+
+    let name = "ann".to_owned();
+    let jobs = [WAVE.job(&()), GREET.job(&Greeting { name, times: 1 })];
+    let put = queue
+        .put_all(jobs.map(|job| job.unwrap().group("ann")))
+        .await
+        .unwrap();
+    let wave = queue.job(put[0].number);
+    let greet = queue.job(put[1].number);
+    for attempt in 1..=7 {
+        let info = failed(&wave, attempt).await;
+        assert!(info.error.starts_with("unknown task \"wave\""), "{info:?}");
+        let is_backoff = info.left_ms() > 60_000;
+        assert_eq!(is_backoff, attempt == 7, "{info:?}");
+        if attempt < 7 {
+            ok(&cluster, &format!("reschedule {}", wave.number())).await;
+        }
+    }
+    let blocked = greet.status().await.unwrap().unwrap();
+    assert_eq!(blocked.status(), JobStatus::Blocked);
+    stop.send(()).unwrap();
+    soon(old).await.unwrap().unwrap();
+
+    serve(
+        &client,
+        "q",
+        greeter().route(WAVE, async |(), _| Ok("waved".to_owned())),
+    );
+    ok(&cluster, &format!("reschedule {}", wave.number())).await;
+    assert_eq!(soon(WAVE.result_of(&wave)).await.unwrap(), "waved");
+    assert_eq!(
+        soon(GREET.result_of(&greet)).await.unwrap().text,
+        "hello ann"
+    );
+    let foreign = WAVE
+        .result_of(&client.queue("other").job(wave.number()))
+        .await;
+    assert!(matches!(foreign, Err(ResultError::NotFound)), "{foreign:?}");
 }
 
 #[test]

@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use conclave_client::{QueueAdmin, TraceContext};
+use conclave_client::{Error, QueueAdmin, TraceContext};
 
 use crate::common::{
     connect::connect,
@@ -30,7 +30,7 @@ use crate::common::{
     output::{self, Format},
 };
 
-use self::args::{ClaimArgs, QueueArgs, QueueCommand, TakeArgs};
+use self::args::{ClaimArgs, ProgressArgs, QueueArgs, QueueCommand, TakeArgs};
 
 /// Maximum wait for a single call.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -74,6 +74,7 @@ pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> 
             let ClaimArgs { number, token } = args.claim;
             queues.extend(number, token, args.timeout).await?;
         }
+        QueueCommand::Progress(args) => progress(&queues, args).await?,
         QueueCommand::List => inspect::list(&queues, format).await?,
         QueueCommand::Schedules => render::schedules(&queues.schedules().await?, format)?,
         QueueCommand::Stats(args) => inspect::stats(&queues, &args.queue, format).await?,
@@ -99,6 +100,23 @@ async fn traced<T>(work: impl Future<Output = T>) -> T {
 fn unknown(queue: &str) -> String {
     let queue = output::plain(queue);
     format!("queue `{queue}` not found: it has no jobs, settings or workers")
+}
+
+/// Only warns if the cluster cannot save the value, since the job can do without.
+async fn progress(queues: &QueueAdmin, args: ProgressArgs) -> Result<(), Failure> {
+    let ClaimArgs { number, token } = args.claim;
+    let why = match queues.set_progress(number, token, &args.json).await {
+        Ok(true) => return Ok(()),
+        Ok(false) => "the cluster has no space for it",
+        Err(Error::Server { reason, .. }) if reason == "UPGRADE_UNFINISHED" => {
+            "that needs all members to run 0.1.7 or later"
+        }
+        Err(error) => return Err(error.into()),
+    };
+    output::report_line(&format!(
+        "the progress of job {number} was not saved: {why}"
+    ));
+    Ok(())
 }
 
 async fn take(queues: &QueueAdmin, args: TakeArgs, format: Format) -> Result<u8, Failure> {

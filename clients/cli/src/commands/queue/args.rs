@@ -54,6 +54,9 @@ pub(crate) enum QueueCommand {
     /// Extend the claim on a job.
     #[command(after_help = help::CLAIM)]
     Extend(ExtendArgs),
+    /// Save how far a claimed job has got.
+    #[command(after_help = help::PROGRESS)]
+    Progress(ProgressArgs),
     /// Show a queue's settings and statistics.
     Stats(OneQueue),
     /// Show the next jobs and those awaiting retry.
@@ -62,7 +65,7 @@ pub(crate) enum QueueCommand {
     Show(OneJob),
     /// List dead-letter jobs and why they failed.
     Dead(OneQueue),
-    /// Search a queue, and redrive or cancel the matches.
+    /// Search a queue or its finished jobs, and redrive or cancel the matches.
     #[command(after_help = help::FIND)]
     Find(FindArgs),
     /// Show the progress of a batch.
@@ -173,7 +176,8 @@ pub(crate) struct PutArgs {
     /// Count the dead jobs of the --after batches as finished.
     #[arg(long, requires = "after")]
     pub(crate) even_if_failed: bool,
-    /// Maximum attempts before the job is dead-lettered; by default the queue's.
+    /// Maximum attempts before the job is dead-lettered; by default the queue's. Above 1, a job that
+    /// crashes its worker may still run up to ten times.
     #[arg(long, value_name = "N", value_parser = flags::positive)]
     pub(crate) attempts: Option<u32>,
     /// A header for the worker.
@@ -304,6 +308,15 @@ pub(crate) struct ExtendArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct ProgressArgs {
+    #[command(flatten)]
+    pub(crate) claim: ClaimArgs,
+    /// Any JSON value of at most 1,024 bytes.
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) json: String,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct PeekArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
@@ -333,6 +346,9 @@ pub(crate) struct RescheduleArgs {
     /// Include claimed jobs; later reports from their workers are rejected.
     #[arg(long)]
     pub(crate) force: bool,
+    /// Delete the progress of the jobs, so that they start from the beginning.
+    #[arg(long)]
+    pub(crate) clear_progress: bool,
 }
 
 #[derive(Debug, Args)]
@@ -367,7 +383,8 @@ pub(crate) struct ScheduleArgs {
     /// Replace the job with the --unique key instead of skipping; if it is running, run it again.
     #[arg(long, requires = "key")]
     pub(crate) replace: bool,
-    /// Maximum attempts before a job is dead-lettered; by default the queue's.
+    /// Maximum attempts before a job is dead-lettered; by default the queue's. Above 1, a job that
+    /// crashes its worker may still run up to ten times.
     #[arg(long, value_name = "N", value_parser = flags::positive)]
     pub(crate) attempts: Option<u32>,
     /// Enqueue a job for each run missed while the cluster was down.
@@ -388,7 +405,8 @@ pub(crate) struct OneSchedule {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// Maximum attempts before a job is dead-lettered; by default 25.
+    /// Maximum attempts before a job is dead-lettered; by default 25. Above 1, a job that crashes its
+    /// worker may still run up to ten times.
     #[arg(long, value_name = "N")]
     pub(crate) attempts: Option<u32>,
     /// Initial retry delay, doubled after each further failure; by default 1s.

@@ -47,6 +47,9 @@ pub(crate) struct FindArgs {
     /// The job is dead.
     #[arg(long, group = "condition")]
     dead: bool,
+    /// Search the kept jobs that are done or cancelled, the last to finish first.
+    #[arg(long, group = "condition", conflicts_with_all = ["headers", "error", "batch", "dead", "redrive", "cancel"])]
+    finished: bool,
     /// Requeue the matches, as if never attempted; implies --dead.
     #[arg(long, conflicts_with = "cancel")]
     redrive: bool,
@@ -83,7 +86,12 @@ pub(super) async fn run(
     } else {
         list(search, &args, format).await?
     };
-    if tally.total == 0 && queues.queue(queue).await?.is_none() {
+    if tally.total == 0 && args.finished {
+        let queue = output::plain(queue);
+        output::report_line(&format!(
+            "`{queue}` has no finished jobs; only --keep-result keeps them"
+        ));
+    } else if tally.total == 0 && queues.queue(queue).await?.is_none() {
         output::report_line(&unknown(queue));
     } else if tally.has_more {
         output::report_line(&format!(
@@ -143,6 +151,9 @@ fn search(queues: &QueueAdmin, args: &FindArgs, format: Format) -> Result<JobSea
     for (name, value) in &args.headers {
         search = search.header(name, value);
     }
+    if args.finished {
+        search = search.finished();
+    }
     Ok(if args.dead {
         search.dead_only()
     } else {
@@ -183,7 +194,11 @@ async fn list(mut search: JobSearch, args: &FindArgs, format: Format) -> Result<
         publish(tally);
     }
     drop(shown);
-    render::jobs(&listed, format)?;
+    if args.finished && format == Format::Table {
+        render::finished_jobs(&listed)?;
+    } else {
+        render::jobs(&listed, format)?;
+    }
     Ok(tally)
 }
 

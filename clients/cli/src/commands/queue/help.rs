@@ -65,10 +65,15 @@ The command receives the job's body on stdin, and these environment variables:
   CONCLAVE_JOB          the job number
   CONCLAVE_JOB_TOKEN    the fencing token, which increases with each attempt
   CONCLAVE_JOB_ATTEMPT  1 for the first attempt, 2 for the second
+  CONCLAVE_JOB_LAST_ATTEMPT  1 if the job is dead when this run fails, or else 0
+  CONCLAVE_JOB_SNOOZES  how often the job was snoozed with a delay
+  CONCLAVE_JOB_PROGRESS  the JSON that an earlier attempt gave `conclave queue progress`, or empty
+  CONCLAVE_JOB_KEY      the key set with --unique, or empty
   CONCLAVE_JOB_GROUP    the group set with --group, or empty
   CONCLAVE_JOB_BATCH    the batch set with --batch, or empty
   CONCLAVE_JOB_AWAITED  the done, dead and cancelled jobs of each --after batch, counted in JSON
   CONCLAVE_JOB_HEADERS  the headers set with --header, as JSON
+  CONCLAVE_JOB_ENQUEUED  when the job was enqueued, such as 2026-12-24T17:59:30.25Z
   CONCLAVE_JOB_SCHEDULED  the run time of a scheduled job, such as 2026-12-24T18:00:00Z
   TRACEPARENT, TRACESTATE the job's trace context, which `conclave queue put` passes on
 Exit code 0 completes the job, and 100 marks it dead immediately. Otherwise the job is retried
@@ -98,7 +103,7 @@ Exit codes:
 
 pub(super) const TAKE: &str = "\
 The job is claimed exclusively until --timeout expires. Before then, pass its number and token to
-`conclave queue ack`, `nack` or `extend`. `conclave queue work` does this automatically.
+`conclave queue ack`, `nack`, `extend` or `progress`. `conclave queue work` reports automatically.
 
 Example:
   job=$(conclave queue take thumbnails --timeout 5m -o json)
@@ -110,6 +115,24 @@ pub(super) const CLAIM: &str = "\
 Exit codes:
   75 stale claim: job completed, deleted or reassigned
   64 usage   69 cluster unreachable   1 any other failure";
+
+pub(super) const PROGRESS: &str = "\
+The value is written at once, and does not extend the claim. `conclave queue show` prints it, and
+the next attempt receives it. It stays until the job is done, cancelled or replaced. If the cluster
+has no space for it, or has a member before 0.1.7, this only warns.
+
+`conclave queue work` does not pass --endpoints or other flags on to its command, so set
+CONCLAVE_ENDPOINTS and any credentials in the worker's environment.
+
+Example, for a command under `conclave queue work` that resumes where it was:
+  for page in $(seq $((${CONCLAVE_JOB_PROGRESS:-0} + 1)) 500); do
+    ./export-page \"$page\" || exit
+    conclave queue progress \"$CONCLAVE_JOB\" \"$CONCLAVE_JOB_TOKEN\" \"$page\" || exit
+  done
+
+Exit codes:
+  75 stale claim: job completed, deleted or reassigned
+  64 usage, or invalid JSON   69 cluster unreachable   1 any other failure";
 
 pub(super) const BATCH: &str = "\
 A batch exists while it has unfinished jobs, in any queues. Afterwards it is shown as finished,
@@ -139,9 +162,13 @@ back, so none of them starts. It spares those that are done. With -n it deletes 
 and later ones may then start. The exit code is 1 if a match could not be changed. --cancel and
 --redrive need a server of 0.1.5 or later.
 
+--finished searches the jobs that --keep-result has kept, by --group, --unique and --body. They have
+only the first 100 bytes of their bodies. It needs all members to run 0.1.7 or later.
+
 Examples:
   conclave queue find orders --header customer=42
   conclave queue find exports --group acme --cancel
+  conclave queue find exports --group acme --finished
   conclave queue find mail --error 'timed out' --redrive";
 
 pub(super) const SCHEDULE: &str = "\

@@ -13,7 +13,7 @@ use conclave_client::{
 use serde_json::json;
 
 use super::{
-    args::{CreateArgs, PurgeArgs, QueueCommand, RedriveArgs, ScheduleArgs},
+    args::{CreateArgs, PurgeArgs, QueueCommand, RedriveArgs, RescheduleArgs, ScheduleArgs},
     put::with_options,
     render, surprises, unknown,
 };
@@ -33,11 +33,7 @@ pub(super) async fn run(
         QueueCommand::Schedule(args) => schedule(queues, args, format).await?,
         QueueCommand::RunSchedule(args) => run_schedule(queues, &args.name, format).await?,
         QueueCommand::Unschedule(args) => unschedule(queues, &args.name).await?,
-        QueueCommand::Reschedule(args) => {
-            let numbers = args.jobs.numbers;
-            let done = queues.reschedule(&numbers, args.delay, args.force).await?;
-            return changed(&numbers, &done, "rescheduled", format);
-        }
+        QueueCommand::Reschedule(args) => return reschedule(queues, args, format).await,
         QueueCommand::Cancel(args) => {
             let done = queues.cancel(&args.numbers).await?;
             return changed(&args.numbers, &done, "cancelled", format);
@@ -134,6 +130,22 @@ async fn redrive(queues: &QueueAdmin, args: RedriveArgs, format: Format) -> Resu
     }
     let done = queues.redrive_jobs(&args.numbers).await?;
     changed(&args.numbers, &done, "redriven", format)
+}
+
+async fn reschedule(
+    queues: &QueueAdmin,
+    args: RescheduleArgs,
+    format: Format,
+) -> Result<u8, Failure> {
+    let numbers = &args.jobs.numbers;
+    let done = if args.clear_progress {
+        queues
+            .reschedule_and_clear_progress(numbers, args.delay, args.force)
+            .await?
+    } else {
+        queues.reschedule(numbers, args.delay, args.force).await?
+    };
+    changed(numbers, &done, "rescheduled", format)
 }
 
 async fn schedule(queues: &QueueAdmin, args: ScheduleArgs, format: Format) -> Result<(), Failure> {

@@ -118,6 +118,7 @@ pub(super) fn stats(info: &QueueInfo, obstacles: &Obstacles, format: Format) -> 
         ("retrying", info.retrying.to_string()),
         ("claimed", info.claimed.to_string()),
         ("dead", info.dead.to_string()),
+        ("finished and kept", info.kept.to_string()),
         ("workers waiting", info.waiting.to_string()),
         ("jobs at most", settings.jobs_max().to_string()),
         ("bytes", format!("{}{bytes_max}", info.bytes)),
@@ -135,9 +136,12 @@ pub(super) fn stats(info: &QueueInfo, obstacles: &Obstacles, format: Format) -> 
             failed,
             dead,
             cancelled,
+            snoozed,
         } = totals;
-        let all =
-            format!("{put} put, {done} done, {failed} failed, {dead} dead, {cancelled} cancelled");
+        let all = format!(
+            "{put} put, {done} done, {failed} failed, {dead} dead, {cancelled} cancelled, \
+             {snoozed} snoozed"
+        );
         lines.push(("in total", all));
     }
     if let Some(oldest_ms) = info.oldest_ready_ms {
@@ -207,6 +211,7 @@ fn queue(info: &QueueInfo, obstacles: &Obstacles) -> Value {
         "claimed": info.claimed,
         "dead": info.dead,
         "done": info.done,
+        "kept": info.kept,
         "retrying": info.retrying,
         "waiting": info.waiting,
         "bytes": info.bytes,
@@ -237,6 +242,7 @@ fn queue(info: &QueueInfo, obstacles: &Obstacles) -> Value {
             "failed": totals.failed,
             "dead": totals.dead,
             "cancelled": totals.cancelled,
+            "snoozed": totals.snoozed,
         },
     })
 }
@@ -274,13 +280,35 @@ pub(super) fn jobs(jobs: &[JobInfo], format: Format) -> io::Result<()> {
             attempts(info),
             duration::show(info.age_ms),
             job.priority.to_string(),
-            short(&shown(&job.body), info.body_bytes),
+            short(&job.body, info.body_bytes),
             shown(info.error.as_bytes()),
         ]
     };
     let rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
     let header = [
         "JOB", "STATUS", "ATTEMPTS", "AGE", "PRIORITY", "BODY", "ERROR",
+    ];
+    output::table(&header, &rows)
+}
+
+/// Prints a table of kept jobs.
+pub(super) fn finished_jobs(jobs: &[JobInfo]) -> io::Result<()> {
+    let row = |info: &JobInfo| {
+        let job = info.job.clone().unwrap_or_default();
+        let cells = [
+            info.number.to_string(),
+            stage(info),
+            attempts(info),
+            if_set(info.finished_ms, date::show),
+            job.group,
+            job.key,
+            short(&job.body, info.body_bytes),
+        ];
+        cells.iter().map(|cell| output::or_dash(cell)).collect()
+    };
+    let rows: Vec<Vec<String>> = jobs.iter().map(row).collect();
+    let header = [
+        "JOB", "STATUS", "ATTEMPTS", "FINISHED", "GROUP", "KEY", "BODY",
     ];
     output::table(&header, &rows)
 }
@@ -298,9 +326,15 @@ pub(super) fn job(info: &JobInfo, stuck: Option<&Stuck>, format: Format) -> io::
         ("status", status(info)),
         ("advice", obstacles::advice(&job.queue, info, stuck)),
         ("session", session_hex(info.session_id)),
+        ("worker", info.worker.clone()),
+        ("progress", shown(info.progress.as_bytes())),
         ("attempts", attempts(info)),
+        ("snoozes", if_set(info.snoozes.into(), |it| it.to_string())),
         ("error", shown(info.error.as_bytes())),
         ("age", duration::show(info.age_ms)),
+        ("enqueued", if_set(info.enqueued_ms, date::show)),
+        ("started", if_set(info.started_ms, date::show)),
+        ("finished", if_set(info.finished_ms, date::show)),
         ("priority", job.priority.to_string()),
         ("group", job.group.clone()),
         ("key", job.key.clone()),
@@ -309,7 +343,7 @@ pub(super) fn job(info: &JobInfo, stuck: Option<&Stuck>, format: Format) -> io::
         ("headers", listed(&job.headers)),
         ("scheduled", if_set(job.scheduled_ms, date::show)),
         ("timeout", if_set(job.attempt_timeout_ms, duration::exact)),
-        ("body", shown(&job.body)),
+        ("body", body(&job.body, info.body_bytes)),
         ("result", shown(&info.result)),
     ];
     let known = lines.iter().filter(|(_, value)| !value.is_empty());
@@ -337,8 +371,26 @@ pub(super) fn outcomes(outcomes: &[BatchOutcome]) -> Value {
     Value::Object(named.collect())
 }
 
-fn if_set(ms: u64, show: fn(u64) -> String) -> String {
-    if ms == 0 { String::new() } else { show(ms) }
+fn if_set(number: u64, show: fn(u64) -> String) -> String {
+    if number == 0 {
+        String::new()
+    } else {
+        show(number)
+    }
+}
+
+/// A time for JSON, where an unset one is `null`.
+fn time_value(ms: u64) -> Option<u64> {
+    (ms != 0).then_some(ms)
+}
+
+/// A job's progress as the value that it encodes, or `null`.
+fn progress_value(json: &str) -> Value {
+    if json.is_empty() {
+        return Value::Null;
+    }
+    // A number may be too large for this parser.
+    serde_json::from_str(json).unwrap_or_else(|_| json.into())
 }
 
 fn listed(headers: &HashMap<String, String>) -> String {
@@ -421,6 +473,13 @@ fn job_value(info: &JobInfo) -> Value {
         "behind": (info.behind != 0).then_some(info.behind),
         "halted_by": (info.halted_by != 0).then_some(info.halted_by),
         "replaced": info.replaced,
+        "progress": progress_value(&info.progress),
+        "snoozes": info.snoozes,
+        "worker": info.worker,
+        "enqueued_ms": time_value(info.enqueued_ms),
+        "started_ms": time_value(info.started_ms),
+        "finished_ms": time_value(info.finished_ms),
+        "body_bytes": info.body_bytes,
     });
     put_bytes(&mut value, "body", &job.body);
     if info.status() == JobStatus::Done {
@@ -439,6 +498,10 @@ pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
             "attempt": taken.attempt,
             "suspect": taken.suspect,
             "last_attempt": taken.last_attempt,
+            "progress": progress_value(taken.progress()),
+            "snoozes": taken.snoozes,
+            "enqueued_ms": time_value(taken.enqueued_ms),
+            "key": job.key,
             "queue": job.queue,
             "group": job.group,
             "batch": job.batch,
@@ -455,8 +518,12 @@ pub(super) fn taken(taken: &TakenJob, format: Format) -> io::Result<()> {
     } else {
         format!("headers  {}\n", output::plain(&headers))
     };
+    let progress = match taken.progress() {
+        "" => String::new(),
+        json => format!("progress {}\n", shown(json.as_bytes())),
+    };
     output::text(&format!(
-        "job      {}\ntoken    {}\nattempt  {}\n{headers}body     {}\n",
+        "job      {}\ntoken    {}\nattempt  {}\n{progress}{headers}body     {}\n",
         taken.number,
         taken.token,
         taken.attempt,
@@ -512,7 +579,7 @@ pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Resul
             job.queue,
             rule,
             info.next_ms.map_or_else(|| "-".to_owned(), date::show),
-            short(&shown(&job.body), job.body.len() as u64),
+            short(&job.body, job.body.len() as u64),
         ]
     });
     let rows: Vec<Vec<String>> = rows.collect();
@@ -520,9 +587,19 @@ pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Resul
 }
 
 /// Truncates a long body and appends its size.
-fn short(text: &str, bytes: u64) -> String {
+fn short(start: &[u8], bytes: u64) -> String {
+    let text = shown(start);
     match text.char_indices().nth(BODY_CHARS_MAX) {
         Some((end, _)) => format!("{}... ({bytes} bytes)", &text[..end]),
-        None => text.to_owned(),
+        None => body(start, bytes),
+    }
+}
+
+/// Shows what is known of a body of this size. A kept job has only its start.
+fn body(start: &[u8], bytes: u64) -> String {
+    if (start.len() as u64) < bytes {
+        format!("{}... ({bytes} bytes)", shown(start))
+    } else {
+        shown(start)
     }
 }

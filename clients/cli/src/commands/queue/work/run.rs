@@ -115,8 +115,6 @@ impl Runner {
         let mut command = command(&self.args.command);
         group.enroll(&mut command);
         namespace::keep_inherited(&mut command);
-        let headers = serde_json::to_string(job.headers()).unwrap_or_default();
-        let scheduled = job.scheduled_for().map(date::rfc3339).unwrap_or_default();
         // A job does not belong to the trace that started its worker.
         command.env_remove("TRACEPARENT").env_remove("TRACESTATE");
         if let Some(trace) = job.trace() {
@@ -124,19 +122,7 @@ impl Runner {
             command.envs(Some(("TRACESTATE", trace.tracestate())).filter(|it| !it.1.is_empty()));
         }
         command
-            .env("CONCLAVE_QUEUE", job.queue())
-            .env("CONCLAVE_JOB", job.number().to_string())
-            .env("CONCLAVE_JOB_TOKEN", job.token().to_string())
-            .env("CONCLAVE_JOB_ATTEMPT", job.attempt().to_string())
-            .env("CONCLAVE_JOB_BATCH", job.batch())
-            // A variable cannot hold a NUL, which only a group may have.
-            .env("CONCLAVE_JOB_GROUP", job.group().replace('\0', "\u{fffd}"))
-            .env(
-                "CONCLAVE_JOB_AWAITED",
-                render::outcomes(job.awaited()).to_string(),
-            )
-            .env("CONCLAVE_JOB_HEADERS", headers)
-            .env("CONCLAVE_JOB_SCHEDULED", scheduled)
+            .envs(variables(job))
             .stdin(Stdio::piped())
             // Also for a job that is not retained now: its queue may change while it runs.
             .stdout(Stdio::piped())
@@ -335,6 +321,33 @@ impl Runner {
             }
         }
     }
+}
+
+/// The environment variables that describe a job. All are always set, so none is inherited.
+fn variables(job: &Job) -> impl IntoIterator<Item = (&'static str, String)> {
+    // A variable cannot hold a NUL, which only a group or a key may have.
+    let without_nul = |text: &str| text.replace('\0', "\u{fffd}");
+    let headers = serde_json::to_string(job.headers()).unwrap_or_default();
+    let awaited = render::outcomes(job.awaited()).to_string();
+    let enqueued = job.enqueued_at().map(date::rfc3339).unwrap_or_default();
+    let scheduled = job.scheduled_for().map(date::rfc3339).unwrap_or_default();
+    let last_attempt = u8::from(job.last_attempt()).to_string();
+    [
+        ("CONCLAVE_QUEUE", job.queue().to_owned()),
+        ("CONCLAVE_JOB", job.number().to_string()),
+        ("CONCLAVE_JOB_TOKEN", job.token().to_string()),
+        ("CONCLAVE_JOB_ATTEMPT", job.attempt().to_string()),
+        ("CONCLAVE_JOB_LAST_ATTEMPT", last_attempt),
+        ("CONCLAVE_JOB_SNOOZES", job.snoozes().to_string()),
+        ("CONCLAVE_JOB_PROGRESS", job.progress().unwrap_or_default()),
+        ("CONCLAVE_JOB_KEY", without_nul(job.key())),
+        ("CONCLAVE_JOB_GROUP", without_nul(job.group())),
+        ("CONCLAVE_JOB_BATCH", job.batch().to_owned()),
+        ("CONCLAVE_JOB_AWAITED", awaited),
+        ("CONCLAVE_JOB_HEADERS", headers),
+        ("CONCLAVE_JOB_ENQUEUED", enqueued),
+        ("CONCLAVE_JOB_SCHEDULED", scheduled),
+    ]
 }
 
 /// Whether the command itself has called `setsid` and is thus no longer tracked by the group.
