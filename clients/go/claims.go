@@ -52,6 +52,14 @@ func (cs *claims) remove(id claimID) bool {
 	return isHeld
 }
 
+// holds reports whether a claim is tracked: its attempt has not begun to report, and no end was announced.
+func (cs *claims) holds(id claimID) bool {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	_, isHeld := cs.held[id]
+	return isHeld
+}
+
 func (cs *claims) end(ended *pb.ClaimEnded) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()

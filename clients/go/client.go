@@ -42,6 +42,8 @@ type Client struct {
 	notices        sync.Map // the subjects of waits that were logged
 	obstacles      *obstacles
 
+	progressWarnings progressWarnings
+
 	middleware atomic.Pointer[middleware]
 
 	mu       sync.Mutex

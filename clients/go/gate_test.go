@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"conclave.example/conclave"
@@ -25,6 +26,8 @@ type gate struct {
 	// isOld rejects the calls for safe points. pins counts those that have created or moved a pin.
 	isOld atomic.Bool
 	pins  atomic.Int64
+	// reviewFinish, if set, gets each Finish first, and may reject it. Channels are then refused.
+	reviewFinish atomic.Pointer[func(*pb.FinishJobsRequest) error]
 }
 
 // gated returns a client behind a gate, which repeats no slow attempt.
@@ -43,13 +46,30 @@ func gated(t *testing.T) (*conclave.Client, *gate) {
 	return client, g
 }
 
+func (g *gate) lacks(method string) bool {
+	return method == pb.Session_Watch_FullMethodName || g.isOld.Load() && strings.Contains(method, "SafePoint") ||
+		g.reviewFinish.Load() != nil && method == pb.Channel_Connect_FullMethodName
+}
+
+func (g *gate) review(method string, request *emptypb.Empty) error {
+	review, finish := g.reviewFinish.Load(), &pb.FinishJobsRequest{}
+	if review == nil || method != pb.Queue_Finish_FullMethodName {
+		return nil
+	} else if err := proto.Unmarshal(request.ProtoReflect().GetUnknown(), finish); err != nil {
+		return err
+	}
+	return (*review)(finish)
+}
+
 func (g *gate) forward(_ any, stream grpc.ServerStream) error {
 	method, _ := grpc.MethodFromServerStream(stream)
-	if method == pb.Session_Watch_FullMethodName || g.isOld.Load() && strings.Contains(method, "SafePoint") {
+	if g.lacks(method) {
 		return status.Error(codes.Unimplemented, "no such method")
 	}
 	var request, response emptypb.Empty // They keep all fields as unknown ones.
 	if err := stream.RecvMsg(&request); err != nil {
+		return err
+	} else if err := g.review(method, &request); err != nil {
 		return err
 	} else if err := g.real.Invoke(stream.Context(), method, &request, &response); err != nil {
 		return err

@@ -9,7 +9,7 @@ import (
 	"conclave.example/conclave/internal/offline"
 )
 
-// Job is a claimed job. Only Heartbeat is safe for concurrent use.
+// Job is a claimed job. Only Heartbeat and the methods for progress are safe for concurrent use.
 type Job struct {
 	// Number is never reused in the cluster.
 	Number uint64
@@ -28,12 +28,20 @@ type Job struct {
 	// Awaited has the outcomes of the batches in [NewJob.After], sorted by name. A batch that had
 	// finished before the job was enqueued, or before all members ran 0.1.4, is absent.
 	Awaited []BatchOutcome
+	// LastAttempt means that the job is dead if this run fails. It can be true in several runs, after a
+	// snooze or a lost worker, and a job can die without its handler. So read it only to handle an error.
+	LastAttempt bool
+	// Snoozes counts the job's snoozes with a delay since it was enqueued, redriven or replaced, and
+	// EnqueuedAt is by the cluster's clock. Until all members run 0.1.7, both may be zero.
+	Snoozes    uint32
+	EnqueuedAt time.Time
 
 	queue       Queue // fixed to the session of the claim
 	claim       *pb.JobClaim
 	attempt     uint32
 	heartbeat   time.Duration
 	keepsResult bool
+	progress    *progress
 	result      []byte
 	resultErr   error // why a task's result could not be encoded
 	rejection   error // why the last completion failed
@@ -49,13 +57,12 @@ func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
 	job := &Job{
 		Number: taken.Number, Token: taken.Token, Attempt: taken.Attempt,
 		Body: taken.Job.GetBody(), Headers: taken.Job.GetHeaders(), Group: taken.Job.GetGroup(), Key: taken.Job.GetKey(),
-		Batch: taken.Job.GetBatch(),
+		Batch: taken.Job.GetBatch(), ScheduledFor: timeOf(taken.Job.GetScheduledMs()),
+		LastAttempt: taken.LastAttempt, Snoozes: taken.Snoozes, EnqueuedAt: timeOf(taken.EnqueuedMs),
 		queue: q, claim: &pb.JobClaim{Number: taken.Number, Token: taken.Token},
 		attempt: taken.Attempt, heartbeat: heartbeat, keepsResult: taken.Job.GetResultKeptMs() > 0,
 	}
-	if ms := taken.Job.GetScheduledMs(); ms > 0 {
-		job.ScheduledFor = time.UnixMilli(int64(ms))
-	}
+	job.progress = &progress{claim: job.claim, canSave: taken.Progress != nil, value: taken.GetProgress()}
 	for _, it := range taken.Job.GetAwaited() {
 		job.Awaited = append(job.Awaited, BatchOutcome{Batch: it.Batch, Done: it.Done, Dead: it.Dead, Cancelled: it.Cancelled})
 	}
@@ -112,8 +119,11 @@ func RetryAfter(delay time.Duration, err error) error {
 }
 
 // Snooze returns an error with which a handler has its job run again after delay, without using an
-// attempt.
+// attempt. A negative delay counts as 1 ms. A delay of zero is not counted in [Job.Snoozes].
 func Snooze(delay time.Duration) error {
+	if delay < 0 {
+		delay = time.Millisecond
+	}
 	return &verdict{error: fmt.Errorf("snoozed for %v", delay), delay: &delay, isSnoozed: true}
 }
 

@@ -18,6 +18,7 @@ func init() {
 func offlineJob(job NewJob, claim *offline.Claim) *Job {
 	taken := newJob(Queue{name: job.Queue}, &pb.TakenJob{Number: 1, Token: 1, Attempt: 1}, 0)
 	taken.Body, taken.Headers, taken.Group, taken.Key, taken.Batch = job.Body, job.Headers, job.Group, job.Key, job.Batch
+	taken.LastAttempt, taken.EnqueuedAt = job.Attempts == 1, time.Now()
 	taken.offline = claim
 	return taken
 }

@@ -9,6 +9,9 @@ import (
 	"slices"
 )
 
+// errUnknownArgument matches the error for an argument that a newer release of the task may have.
+var errUnknownArgument = errors.New("unknown argument")
+
 // parameters holds the type of each named argument of a task, or is nil if the names are not fixed.
 // Left to itself, encoding/json would accept a name in any case, and null for any type.
 type parameters map[string]reflect.Type
@@ -39,10 +42,15 @@ func (p parameters) check(given map[string]json.RawMessage) error {
 	if p == nil {
 		return nil
 	}
-	for _, name := range slices.Sorted(maps.Keys(given)) {
-		if wanted := p[name]; wanted == nil {
-			return fmt.Errorf("unknown argument %.100q; the arguments are %q", name, slices.Sorted(maps.Keys(p)))
-		} else if isNull(given[name]) && !holdsNull(wanted) {
+	names := slices.Sorted(maps.Keys(given))
+	// Unknown names come first, since the release that knows them may also accept the other arguments.
+	for _, name := range names {
+		if p[name] == nil {
+			return fmt.Errorf("%w %.100q; the arguments are %q", errUnknownArgument, name, slices.Sorted(maps.Keys(p)))
+		}
+	}
+	for _, name := range names {
+		if wanted := p[name]; isNull(given[name]) && !holdsNull(wanted) {
 			return fmt.Errorf("argument %q is null, but its type is %v", name, wanted)
 		}
 	}

@@ -39,6 +39,8 @@ func (q Queue) rejectGuard(method string) error {
 
 // Result waits until a job is done and returns its result, which needs [NewJob.KeepResult]. It fails
 // with [ErrJobDead], [ErrJobCancelled], [ErrJobNotFound] or [ErrResultDropped].
+//
+// It reaches a job of any queue. For a number from outside the program, use [JobRef.Result].
 func (q Queue) Result(ctx context.Context, number uint64) ([]byte, error) {
 	// The first call fails if the cluster is unreachable. Later ones outlast outages.
 	client := q.scope.client
@@ -61,11 +63,17 @@ func (q Queue) Result(ctx context.Context, number uint64) ([]byte, error) {
 	case response.Outcome == pb.WaitJobResponse_CANCELLED:
 		return nil, newError(ErrJobCancelled, "job %d was cancelled", number)
 	}
-	return nil, newError(ErrJobNotFound, "job %d does not exist, or has finished and is not retained", number)
+	return nil, errJobNotFound(number)
+}
+
+func errJobNotFound(number uint64) error {
+	return newError(ErrJobNotFound, "job %d does not exist, or has finished and is not retained", number)
 }
 
 // Cancel deletes a job, which ends the context of its handler. It reports whether the job was
 // unfinished. A job that is done keeps its key and its result, once all members run 0.1.4.
+//
+// It reaches a job of any queue. For a number from outside the program, use [JobRef.Cancel].
 func (q Queue) Cancel(ctx context.Context, number uint64) (bool, error) {
 	if err := q.rejectGuard("Cancel"); err != nil {
 		return false, err

@@ -88,25 +88,40 @@ func (j *Job) fail(v *verdict) error {
 	if v.isSnoozed {
 		j.queue.scope.client.checkDuration("Snooze", *v.delay)
 		snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: millis(*v.delay)}
-		return j.report(context.Background(), &pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, featureResults)
+		return j.reportUnfinished(&pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, featureResults)
 	}
 	nack := &pb.JobNack{Claim: j.claim, Error: v.text, Dead: v.isDead}
 	if v.delay != nil {
 		j.queue.scope.client.checkDuration("RetryAfter", *v.delay)
 		nack.DelayMs = new(millis(*v.delay))
 	}
-	return j.report(context.Background(), &pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}}, featureBasic)
+	return j.reportUnfinished(&pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}}, featureBasic)
 }
 
 // release requeues the job as if it had never been claimed.
 func (j *Job) release() error {
-	return j.report(context.Background(), &pb.FinishJobsRequest{Releases: []*pb.JobClaim{j.claim}}, featureBasic)
+	return j.reportUnfinished(&pb.FinishJobsRequest{Releases: []*pb.JobClaim{j.claim}}, featureBasic)
+}
+
+// reportUnfinished ends the claim of a job that may run again, and saves its latest progress in the same step.
+func (j *Job) reportUnfinished(finish *pb.FinishJobsRequest, needs feature) error {
+	finish.Progress = j.progress.forReport()
+	err := j.report(context.Background(), finish, needs)
+	if finish.Progress != nil && errors.Is(err, ErrInvalid) {
+		// A proxy may limit the size of requests, and the job must not stay claimed over its progress.
+		j.queue.scope.client.noteRejectedProgress(err)
+		finish.Progress = nil
+		return j.report(context.Background(), finish, needs)
+	}
+	return err
 }
 
 // report sends an update of the claim in a request of its own.
 func (j *Job) report(ctx context.Context, finish *pb.FinishJobsRequest, needs feature) error {
 	return j.outcome(executeIn(ctx, j.queue.scope, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
-		return sendFinish(ctx, r, finish, needs)
+		response, err := sendFinish(ctx, r, finish, needs)
+		r.client.noteDroppedProgress(response)
+		return response, err
 	}))
 }
 

@@ -64,6 +64,18 @@ func DeadOnly() Condition {
 	}
 }
 
+// Finished makes [Queue.Find] search the done and cancelled jobs that [NewJob.KeepResult] retains, the last to
+// finish first. They have only the first 100 bytes of their bodies, which may end inside a character.
+//
+// Other conditions than [BodyContains], [InGroup] and [HasKey] fail with [ErrInvalid], and so does a cancel or
+// redrive. Until all members run 0.1.7, the search fails with [ErrUpgradeUnfinished].
+func Finished() Condition {
+	return func(search *pb.FindJobsRequest) error {
+		search.Finished = true
+		return nil
+	}
+}
+
 func setOnce(condition string, field *string, value string) error {
 	if value == "" || *field != "" {
 		return newError(ErrInvalid, "%s is empty or given twice", condition)
@@ -81,6 +93,7 @@ type Matches struct {
 
 // Find yields the jobs that meet all conditions, oldest first. That includes jobs that are done and
 // keep their key, but no job that is enqueued after the search has begun. An error ends the sequence.
+// With [Finished], it yields the retained jobs instead.
 func (q Queue) Find(ctx context.Context, conditions ...Condition) iter.Seq2[*pb.JobInfo, error] {
 	return func(yield func(*pb.JobInfo, error) bool) {
 		search, err := q.search(conditions)
@@ -148,13 +161,21 @@ func (q Queue) searchToChange(method string, conditions []Condition) (*pb.FindJo
 	} else if len(conditions) == 0 {
 		return nil, newError(ErrInvalid, "%s needs at least one condition", method)
 	}
-	return q.search(conditions)
+	search, err := q.search(conditions)
+	if err == nil && search.Finished { // An old member would drop it, and change unfinished jobs.
+		return nil, newError(ErrInvalid, "%s cannot change finished jobs", method)
+	}
+	return search, err
 }
 
 // scan steps through a search until it is complete or visit returns false.
 func (q Queue) scan(ctx context.Context, search *pb.FindJobsRequest, visit func(*pb.JobInfo) bool) error {
+	conn := q.scope.client.reading()
+	if search.Finished {
+		conn = conn.needing(featureFinishedSearch, "Find")
+	}
 	for {
-		step, err := pb.NewQueueClient(q.scope.client.reading()).Find(ctx, search)
+		step, err := pb.NewQueueClient(conn).Find(ctx, search)
 		if err != nil {
 			return err
 		}
@@ -163,11 +184,20 @@ func (q Queue) scan(ctx context.Context, search *pb.FindJobsRequest, visit func(
 				return nil
 			}
 		}
-		if step.After == step.UpTo {
+		if !advance(search, step) {
 			return nil
 		}
-		search.After, search.UpTo = step.After, step.UpTo
 	}
+}
+
+// advance moves a search past a step, and reports whether another must follow.
+func advance(search *pb.FindJobsRequest, step *pb.FindJobsResponse) bool {
+	if search.Finished {
+		search.Cursor = step.Cursor
+		return step.Cursor != ""
+	}
+	search.After, search.UpTo = step.After, step.UpTo
+	return step.After != step.UpTo
 }
 
 // hasLabels checks the group, batch and key, since a member before 0.1.4 drops them from a search.

@@ -42,11 +42,12 @@ type Session struct {
 	retire, end context.CancelCauseFunc
 	// chores counts what would cost a job an attempt if the session closed now: the takes in flight, the
 	// jobs that have not started, and the outcomes that are being reported.
-	chores tally
-	room   *room
-	claims claims
-	puts   *merger[mergedJob, *pb.PutJobsResponse]
-	acks   *merger[*pb.JobResult, *pb.FinishJobsResponse]
+	chores   tally
+	room     *room
+	claims   claims
+	puts     *merger[mergedJob, *pb.PutJobsResponse]
+	acks     *merger[*pb.JobResult, *pb.FinishJobsResponse]
+	progress *progressSender
 	// failedRenewal is the last failure since a renewal was confirmed.
 	failedRenewal atomic.Pointer[Error]
 
@@ -87,7 +88,7 @@ func (c *Client) newSession(ctx context.Context, conn caller, options SessionOpt
 		return nil, withUnitHint(err, "SessionOptions.TTL", options.TTL)
 	}
 	s.scope, s.room, s.pins = scope{client: c, fixed: s}, newRoom(), map[string]*pin{}
-	s.puts, s.acks = newPutMerger(s), newAckMerger(s)
+	s.puts, s.acks, s.progress = newPutMerger(s), newAckMerger(s), &progressSender{session: s}
 	s.confirm(sent)
 	afterlife, end := context.WithCancelCause(c.life)
 	life, retire := context.WithCancelCause(afterlife)

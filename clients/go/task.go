@@ -154,6 +154,8 @@ func (t Task[Args, Result]) Enqueue(ctx context.Context, client *Client, args Ar
 
 // Result waits until a job of the task is done and returns its result. It fails like [Queue.Result],
 // or if the result does not fit the type. Fields that the type lacks are ignored.
+//
+// It reaches a job of any queue and task. Check a number from outside the program with [JobRef.Status] first.
 func (t Task[Args, Result]) Result(ctx context.Context, client *Client, number uint64) (Result, error) {
 	var result, none Result
 	encoded, err := client.Queue(t.queue).Result(ctx, number)
@@ -170,10 +172,11 @@ func (t Task[Args, Result]) Result(ctx context.Context, client *Client, number u
 // Handle returns the route of a [Router] that serves the task with run, whose errors and panics count
 // like those of a [Handler].
 //
-// If an argument has the wrong type or an unknown name, the job is dead at once. Names are
-// case-sensitive. Unknown fields within an argument are ignored. A missing argument has its zero
-// value, and a number in an interface is a [encoding/json.Number]. If the result cannot be encoded,
-// the worker logs that, and the job is done with [ErrResultDropped].
+// If an argument has the wrong type, the job is dead at once. If one has an unknown name, the job is
+// retried like one whose task is unknown; see [Router]. Names are case-sensitive. Unknown fields within
+// an argument are ignored. A missing argument has its zero value, and a number in an interface is a
+// [encoding/json.Number]. If the result cannot be encoded, the worker logs that, and the job is done
+// with [ErrResultDropped].
 func (t Task[Args, Result]) Handle(run func(ctx context.Context, job *Job, args Args) (Result, error)) Route {
 	if run == nil {
 		return Route{name: t.name} // Router rejects it.
@@ -181,7 +184,11 @@ func (t Task[Args, Result]) Handle(run func(ctx context.Context, job *Job, args 
 	return Route{t.name, func(ctx context.Context, job *Job, encoded []byte) error {
 		var args Args
 		if err := t.parameters.decode(encoded, &args); err != nil {
-			return Permanent(fmt.Errorf("invalid arguments for task %q: %w", t.name, err))
+			err = fmt.Errorf("invalid arguments for task %q: %w", t.name, err)
+			if errors.Is(err, errUnknownArgument) {
+				return retryElsewhere(job, err)
+			}
+			return Permanent(err)
 		}
 		result, err := run(ctx, job, args)
 		if err == nil {

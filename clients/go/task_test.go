@@ -97,21 +97,16 @@ func TestUnfitJobsAreDeadAtOnce(t *testing.T) {
 	q := client.Queue(name)
 	send, ping := conclave.NewTask[letter, letter]("send", name), conclave.NewTask[none, none]("ping", name)
 	work(t, ctx, q, conclave.Router(send.Handle(echo), ping.Handle(echo)))
-	const notObject, noName, unfit, registered = "not a JSON object", `no name under "task"`, `invalid arguments for task "send"`, `["ping" "send"]`
+	const notObject, noName, unfit = "not a JSON object", `no name under "task"`, `invalid arguments for task "send"`
 	bodies := map[string][]string{
 		``: {notObject}, `null`: {notObject}, `["send"]`: {notObject}, `{"task": "send"} 1`: {notObject},
 		"{\"task\": \"send\", \"args\": {\"to\": \"\xff\"}}": {notObject},
 		`{}`: {noName}, `{"Task": "send"}`: {noName}, `{"task": 1}`: {noName}, `{"task": null}`: {noName},
-		`{"task": "send:all"}`:                                     {`unknown task "send:all"`, registered},
-		`{"task": "` + strings.Repeat("x", 2000) + `"}`:            {"unknown task", registered},
 		`{"task": "send", "args": ["ann"]}`:                        {unfit, notObject},
-		`{"task": "send", "args": {"cc": "bob"}}`:                  {unfit, `unknown argument "cc"`, `["pages" "to"]`},
-		`{"task": "send", "args": {"To": "ann"}}`:                  {unfit, `unknown argument "To"`},
 		`{"task": "send", "args": {"pages": "2"}}`:                 {unfit, "pages"},
 		`{"task": "send", "args": {"pages": 1.5}}`:                 {unfit, "pages"},
 		`{"task": "send", "args": {"pages": null }}`:               {unfit, `"pages" is null`},
 		`{"task": "send", "args": {"pages": 9223372036854775808}}`: {unfit, "pages"},
-		`{"task": "ping", "args": {"to": "ann"}}`:                  {`task "ping"`, `unknown argument "to"`},
 	}
 	for body, want := range bodies {
 		err := errOf(q.Result(ctx, put(t, ctx, q, body)))
@@ -119,6 +114,48 @@ func TestUnfitJobsAreDeadAtOnce(t *testing.T) {
 		contains(t, err, want...)
 	}
 	equal(t, attempts.Load(), int64(len(bodies)))
+}
+
+func TestUnknownNamesAreRetriedAfterAtLeastAMinute(t *testing.T) {
+	send, ping := conclave.NewTask[letter, letter]("send", "q"), conclave.NewTask[none, none]("ping", "q")
+	router := conclave.Router(send.Handle(echo), ping.Handle(echo))
+	const registered = `["ping" "send"]`
+	for body, want := range map[string][]string{
+		`{"task": "send:all"}`:                                   {`unknown task "send:all"`, registered},
+		`{"task": "` + strings.Repeat("x", 2000) + `"}`:          {"unknown task", `x"; the registered`, registered},
+		`{"task": "send", "args": {"cc": "bob"}}`:                {`invalid arguments for task "send"`, `unknown argument "cc"`, `["pages" "to"]`},
+		`{"task": "send", "args": {"To": "ann"}}`:                {`unknown argument "To"`},
+		`{"task": "send", "args": {"pages": null, "urgent": 1}}`: {`unknown argument "urgent"`},
+		`{"task": "ping", "args": {"to": "ann"}}`:                {`task "ping"`, `unknown argument "to"`},
+	} {
+		// No delay leaves it to the backoff, which by default is 64 s after the seventh attempt.
+		for number, delay := range map[uint32]time.Duration{1: time.Minute, 6: time.Minute, 7: 0} {
+			attempt := conclavetest.NewAttempt(conclave.NewJob{Body: []byte(body)})
+			attempt.Job.Attempt = number
+			outcome := attempt.Run(t.Context(), router)
+			equal(t, outcome.State, conclavetest.Failed)
+			equal(t, outcome.Delay, delay)
+			contains(t, outcome.Err, want...)
+			equal(t, len(outcome.Err.Error()) < 1024, true)
+			equal(t, errors.Is(outcome.Err, conclave.ErrUnknownTask), strings.HasPrefix(want[0], "unknown task"))
+		}
+	}
+}
+
+func TestOldWorkerLeavesANewTaskToANewOne(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	q, inGroup := client.Queue(name), func(job *conclave.NewJob) { job.Group = "ann" }
+	ping, send := conclave.NewTask[none, none]("ping", name, inGroup), conclave.NewTask[letter, letter]("send", name, inGroup)
+	stop := work(t, ctx, q, conclave.Router(ping.Handle(echo)))
+	added, behind := must(send.Enqueue(ctx, client, letter{To: "ann"}))(t), must(ping.Enqueue(ctx, client, none{}))(t)
+	contains(t, awaitStatus(t, ctx, q.Job(added), conclave.JobRetrying).Error, `unknown task "send"`)
+	awaitStatus(t, ctx, q.Job(behind), conclave.JobBlocked)
+	ok(t, stop())
+
+	drained := must(conclavetest.Drain(ctx, q, conclave.Router(ping.Handle(echo), send.Handle(echo))))(t)
+	equal(t, drained.Completed, 2)
+	equal(t, must(send.Result(ctx, client, added))(t), letter{To: "ann"})
 }
 
 type envelope struct {
@@ -156,7 +193,8 @@ func TestArgumentNamesFollowEncodingJSON(t *testing.T) {
 	q := shared.Client(t).Queue(name)
 	work(t, ctx, q, conclave.Router(conclave.NewTask[parcel, parcel]("post", name).Handle(echo)))
 	for args, want := range map[string]string{`{"Secret": ""}`: `"Secret"`, `{"to": ""}`: `"to"`} {
-		contains(t, errOf(q.Result(ctx, put(t, ctx, q, `{"task": "post", "args": `+args+`}`))), "JOB_DEAD", "unknown", want)
+		job := q.Job(put(t, ctx, q, `{"task": "post", "args": `+args+`}`))
+		contains(t, awaitStatus(t, ctx, job, conclave.JobRetrying).Error, "unknown", want)
 	}
 }
 
@@ -330,10 +368,12 @@ func TestMiddlewareSeesTasks(t *testing.T) {
 		return func(ctx context.Context, job *conclave.Job) error {
 			err := next(ctx, job)
 			seen <- "ran " + conclave.TaskName(job.Body)
-			if errors.Is(err, conclave.ErrUnknownTask) && job.Attempt == 1 {
+			if !errors.Is(err, conclave.ErrUnknownTask) {
+				return err
+			} else if job.Attempt == 1 {
 				return conclave.RetryAfter(0, err)
 			}
-			return err
+			return conclave.Permanent(err)
 		}
 	})
 	known, unknown := conclave.NewTask[none, string]("known", name), conclave.NewTask[none, none]("unknown", name)

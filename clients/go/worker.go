@@ -27,7 +27,8 @@ const (
 // ctx ends when the claim does: the job was cancelled, its attempt timed out, or the session was
 // lost. [context.Cause] tells which, or is [ErrClaimLost] if the reason did not arrive. Until all members
 // run 0.1.5, only the loss of the session ends it. A job may run more than once, so make its effects
-// idempotent.
+// idempotent. A handler that stops early must return an error, such as that of ctx, since nil completes a job
+// that is still claimed.
 //
 // A handler that still runs 2 s after its claim has ended is logged, and another job takes its slot.
 // A worker abandons up to 100 such handlers at a time, or as many as its [Concurrency].

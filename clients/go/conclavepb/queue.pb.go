@@ -75,7 +75,7 @@ func (x WaitJobResponse_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WaitJobResponse_Outcome.Descriptor instead.
 func (WaitJobResponse_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27, 0}
 }
 
 type WaitClaimResponse_State int32
@@ -134,7 +134,7 @@ func (x WaitClaimResponse_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WaitClaimResponse_State.Descriptor instead.
 func (WaitClaimResponse_State) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29, 0}
 }
 
 type ShowJobsRequest_Which int32
@@ -186,7 +186,7 @@ func (x ShowJobsRequest_Which) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ShowJobsRequest_Which.Descriptor instead.
 func (ShowJobsRequest_Which) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{56, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{57, 0}
 }
 
 type JobInfo_Status int32
@@ -256,7 +256,7 @@ func (x JobInfo_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JobInfo_Status.Descriptor instead.
 func (JobInfo_Status) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{64, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{65, 0}
 }
 
 type NewJob struct {
@@ -946,7 +946,13 @@ type TakenJob struct {
 	// attempt back, unless it has run ten times or has only one attempt.
 	LastAttempt bool `protobuf:"varint,6,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
 	// For a suspect: how many suspects its worker may hold, including this one.
-	SuspectLimit  uint32 `protobuf:"varint,7,opt,name=suspect_limit,json=suspectLimit,proto3" json:"suspect_limit,omitempty"`
+	SuspectLimit uint32 `protobuf:"varint,7,opt,name=suspect_limit,json=suspectLimit,proto3" json:"suspect_limit,omitempty"`
+	// The JSON text that an earlier attempt has saved; empty: none. Absent before apply version 10,
+	// and the worker must then send no progress.
+	Progress *string `protobuf:"bytes,8,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
+	// As in JobInfo.
+	Snoozes       uint32 `protobuf:"varint,9,opt,name=snoozes,proto3" json:"snoozes,omitempty"`
+	EnqueuedMs    uint64 `protobuf:"varint,10,opt,name=enqueued_ms,json=enqueuedMs,proto3" json:"enqueued_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1030,6 +1036,27 @@ func (x *TakenJob) GetSuspectLimit() uint32 {
 	return 0
 }
 
+func (x *TakenJob) GetProgress() string {
+	if x != nil && x.Progress != nil {
+		return *x.Progress
+	}
+	return ""
+}
+
+func (x *TakenJob) GetSnoozes() uint32 {
+	if x != nil {
+		return x.Snoozes
+	}
+	return 0
+}
+
+func (x *TakenJob) GetEnqueuedMs() uint64 {
+	if x != nil {
+		return x.EnqueuedMs
+	}
+	return 0
+}
+
 type JobClaim struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Number        uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
@@ -1100,7 +1127,10 @@ type FinishJobsRequest struct {
 	// Like `acks`, with a result.
 	Results []*JobResult `protobuf:"bytes,9,rep,name=results,proto3" json:"results,omitempty"`
 	// Like `releases`, but the jobs run again after a delay.
-	Snoozes       []*JobSnooze `protobuf:"bytes,10,rep,name=snoozes,proto3" json:"snoozes,omitempty"`
+	Snoozes []*JobSnooze `protobuf:"bytes,10,rep,name=snoozes,proto3" json:"snoozes,omitempty"`
+	// Saved before the rest of the request is applied, so a claim may also be in another list. At most
+	// 1,000, on top of the 1,000 other reports. Needs apply version 10; see TakenJob.progress.
+	Progress      []*JobProgress `protobuf:"bytes,11,rep,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1205,6 +1235,70 @@ func (x *FinishJobsRequest) GetSnoozes() []*JobSnooze {
 	return nil
 }
 
+func (x *FinishJobsRequest) GetProgress() []*JobProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+// How far a job has got. The value stays until the job is done, cancelled or replaced, and each
+// further attempt receives it. Saving it does not extend the claim.
+type JobProgress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If it has ended, it is listed as stale, but never fails the call. If the job was replaced during
+	// this claim, the value is ignored.
+	Claim *JobClaim `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
+	// JSON text of at most 1,024 bytes.
+	Value         string `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JobProgress) Reset() {
+	*x = JobProgress{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JobProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JobProgress) ProtoMessage() {}
+
+func (x *JobProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JobProgress.ProtoReflect.Descriptor instead.
+func (*JobProgress) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *JobProgress) GetClaim() *JobClaim {
+	if x != nil {
+		return x.Claim
+	}
+	return nil
+}
+
+func (x *JobProgress) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
 type JobResult struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Claim *JobClaim              `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
@@ -1219,7 +1313,7 @@ type JobResult struct {
 
 func (x *JobResult) Reset() {
 	*x = JobResult{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[10]
+	mi := &file_conclave_v1_queue_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1325,7 @@ func (x *JobResult) String() string {
 func (*JobResult) ProtoMessage() {}
 
 func (x *JobResult) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[10]
+	mi := &file_conclave_v1_queue_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1338,7 @@ func (x *JobResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobResult.ProtoReflect.Descriptor instead.
 func (*JobResult) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{10}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *JobResult) GetClaim() *JobClaim {
@@ -1278,7 +1372,7 @@ type JobSnooze struct {
 
 func (x *JobSnooze) Reset() {
 	*x = JobSnooze{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[11]
+	mi := &file_conclave_v1_queue_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1290,7 +1384,7 @@ func (x *JobSnooze) String() string {
 func (*JobSnooze) ProtoMessage() {}
 
 func (x *JobSnooze) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[11]
+	mi := &file_conclave_v1_queue_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1303,7 +1397,7 @@ func (x *JobSnooze) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobSnooze.ProtoReflect.Descriptor instead.
 func (*JobSnooze) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{11}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *JobSnooze) GetClaim() *JobClaim {
@@ -1335,7 +1429,7 @@ type JobNack struct {
 
 func (x *JobNack) Reset() {
 	*x = JobNack{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[12]
+	mi := &file_conclave_v1_queue_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1347,7 +1441,7 @@ func (x *JobNack) String() string {
 func (*JobNack) ProtoMessage() {}
 
 func (x *JobNack) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[12]
+	mi := &file_conclave_v1_queue_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1360,7 +1454,7 @@ func (x *JobNack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobNack.ProtoReflect.Descriptor instead.
 func (*JobNack) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{12}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *JobNack) GetClaim() *JobClaim {
@@ -1402,7 +1496,7 @@ type JobExtension struct {
 
 func (x *JobExtension) Reset() {
 	*x = JobExtension{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[13]
+	mi := &file_conclave_v1_queue_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1414,7 +1508,7 @@ func (x *JobExtension) String() string {
 func (*JobExtension) ProtoMessage() {}
 
 func (x *JobExtension) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[13]
+	mi := &file_conclave_v1_queue_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1427,7 +1521,7 @@ func (x *JobExtension) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobExtension.ProtoReflect.Descriptor instead.
 func (*JobExtension) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{13}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *JobExtension) GetClaim() *JobClaim {
@@ -1451,15 +1545,18 @@ type FinishJobsResponse struct {
 	// request had new jobs, the call fails instead.
 	Stale []*JobClaim `protobuf:"bytes,2,rep,name=stale,proto3" json:"stale,omitempty"`
 	// For the new jobs, as in PutJobsResponse.
-	Numbers       []uint64 `protobuf:"varint,3,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
-	Known         []uint64 `protobuf:"varint,4,rep,packed,name=known,proto3" json:"known,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Numbers []uint64 `protobuf:"varint,3,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
+	Known   []uint64 `protobuf:"varint,4,rep,packed,name=known,proto3" json:"known,omitempty"`
+	// There was no space for the progress of these claims, so their jobs keep the previous value. A
+	// request with new jobs may get an incomplete list.
+	ProgressDropped []*JobClaim `protobuf:"bytes,5,rep,name=progress_dropped,json=progressDropped,proto3" json:"progress_dropped,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *FinishJobsResponse) Reset() {
 	*x = FinishJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[14]
+	mi := &file_conclave_v1_queue_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1471,7 +1568,7 @@ func (x *FinishJobsResponse) String() string {
 func (*FinishJobsResponse) ProtoMessage() {}
 
 func (x *FinishJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[14]
+	mi := &file_conclave_v1_queue_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1484,7 +1581,7 @@ func (x *FinishJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishJobsResponse.ProtoReflect.Descriptor instead.
 func (*FinishJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{14}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FinishJobsResponse) GetHeader() *ResponseHeader {
@@ -1515,6 +1612,13 @@ func (x *FinishJobsResponse) GetKnown() []uint64 {
 	return nil
 }
 
+func (x *FinishJobsResponse) GetProgressDropped() []*JobClaim {
+	if x != nil {
+		return x.ProgressDropped
+	}
+	return nil
+}
+
 type WorkRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Request:
@@ -1528,7 +1632,7 @@ type WorkRequest struct {
 
 func (x *WorkRequest) Reset() {
 	*x = WorkRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[15]
+	mi := &file_conclave_v1_queue_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1540,7 +1644,7 @@ func (x *WorkRequest) String() string {
 func (*WorkRequest) ProtoMessage() {}
 
 func (x *WorkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[15]
+	mi := &file_conclave_v1_queue_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1553,7 +1657,7 @@ func (x *WorkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkRequest.ProtoReflect.Descriptor instead.
 func (*WorkRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{15}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *WorkRequest) GetRequest() isWorkRequest_Request {
@@ -1613,7 +1717,7 @@ type WorkStart struct {
 
 func (x *WorkStart) Reset() {
 	*x = WorkStart{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[16]
+	mi := &file_conclave_v1_queue_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1625,7 +1729,7 @@ func (x *WorkStart) String() string {
 func (*WorkStart) ProtoMessage() {}
 
 func (x *WorkStart) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[16]
+	mi := &file_conclave_v1_queue_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1638,7 +1742,7 @@ func (x *WorkStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkStart.ProtoReflect.Descriptor instead.
 func (*WorkStart) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{16}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *WorkStart) GetQueue() string {
@@ -1684,7 +1788,7 @@ type WorkResponse struct {
 
 func (x *WorkResponse) Reset() {
 	*x = WorkResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[17]
+	mi := &file_conclave_v1_queue_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1696,7 +1800,7 @@ func (x *WorkResponse) String() string {
 func (*WorkResponse) ProtoMessage() {}
 
 func (x *WorkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[17]
+	mi := &file_conclave_v1_queue_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1709,7 +1813,7 @@ func (x *WorkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkResponse.ProtoReflect.Descriptor instead.
 func (*WorkResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{17}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *WorkResponse) GetResponse() isWorkResponse_Response {
@@ -1793,7 +1897,7 @@ type LostClaims struct {
 
 func (x *LostClaims) Reset() {
 	*x = LostClaims{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[18]
+	mi := &file_conclave_v1_queue_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1805,7 +1909,7 @@ func (x *LostClaims) String() string {
 func (*LostClaims) ProtoMessage() {}
 
 func (x *LostClaims) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[18]
+	mi := &file_conclave_v1_queue_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1818,7 +1922,7 @@ func (x *LostClaims) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostClaims.ProtoReflect.Descriptor instead.
 func (*LostClaims) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{18}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LostClaims) GetClaims() []*JobClaim {
@@ -1841,7 +1945,7 @@ type WorkRefusal struct {
 
 func (x *WorkRefusal) Reset() {
 	*x = WorkRefusal{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[19]
+	mi := &file_conclave_v1_queue_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1853,7 +1957,7 @@ func (x *WorkRefusal) String() string {
 func (*WorkRefusal) ProtoMessage() {}
 
 func (x *WorkRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[19]
+	mi := &file_conclave_v1_queue_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1866,7 +1970,7 @@ func (x *WorkRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkRefusal.ProtoReflect.Descriptor instead.
 func (*WorkRefusal) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{19}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WorkRefusal) GetReason() string {
@@ -1894,7 +1998,7 @@ type ConfigureQueueRequest struct {
 
 func (x *ConfigureQueueRequest) Reset() {
 	*x = ConfigureQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[20]
+	mi := &file_conclave_v1_queue_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +2010,7 @@ func (x *ConfigureQueueRequest) String() string {
 func (*ConfigureQueueRequest) ProtoMessage() {}
 
 func (x *ConfigureQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[20]
+	mi := &file_conclave_v1_queue_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +2023,7 @@ func (x *ConfigureQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureQueueRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{20}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ConfigureQueueRequest) GetQueue() string {
@@ -1959,7 +2063,7 @@ type QueueSettings struct {
 
 func (x *QueueSettings) Reset() {
 	*x = QueueSettings{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[21]
+	mi := &file_conclave_v1_queue_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2075,7 @@ func (x *QueueSettings) String() string {
 func (*QueueSettings) ProtoMessage() {}
 
 func (x *QueueSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[21]
+	mi := &file_conclave_v1_queue_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2088,7 @@ func (x *QueueSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueSettings.ProtoReflect.Descriptor instead.
 func (*QueueSettings) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{21}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *QueueSettings) GetAttemptsMax() uint32 {
@@ -2055,7 +2159,7 @@ type SetQueuePolicyRequest struct {
 
 func (x *SetQueuePolicyRequest) Reset() {
 	*x = SetQueuePolicyRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[22]
+	mi := &file_conclave_v1_queue_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2067,7 +2171,7 @@ func (x *SetQueuePolicyRequest) String() string {
 func (*SetQueuePolicyRequest) ProtoMessage() {}
 
 func (x *SetQueuePolicyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[22]
+	mi := &file_conclave_v1_queue_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2080,7 +2184,7 @@ func (x *SetQueuePolicyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQueuePolicyRequest.ProtoReflect.Descriptor instead.
 func (*SetQueuePolicyRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{22}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SetQueuePolicyRequest) GetQueue() string {
@@ -2135,7 +2239,7 @@ type QueueOrdering struct {
 
 func (x *QueueOrdering) Reset() {
 	*x = QueueOrdering{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[23]
+	mi := &file_conclave_v1_queue_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2251,7 @@ func (x *QueueOrdering) String() string {
 func (*QueueOrdering) ProtoMessage() {}
 
 func (x *QueueOrdering) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[23]
+	mi := &file_conclave_v1_queue_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2264,7 @@ func (x *QueueOrdering) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueOrdering.ProtoReflect.Descriptor instead.
 func (*QueueOrdering) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{23}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *QueueOrdering) GetHaltOnDead() bool {
@@ -2210,7 +2314,7 @@ type QueuePolicy struct {
 
 func (x *QueuePolicy) Reset() {
 	*x = QueuePolicy{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	mi := &file_conclave_v1_queue_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2222,7 +2326,7 @@ func (x *QueuePolicy) String() string {
 func (*QueuePolicy) ProtoMessage() {}
 
 func (x *QueuePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	mi := &file_conclave_v1_queue_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2235,7 +2339,7 @@ func (x *QueuePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueuePolicy.ProtoReflect.Descriptor instead.
 func (*QueuePolicy) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{24}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *QueuePolicy) GetBackoffMsMax() uint64 {
@@ -2305,7 +2409,7 @@ type WaitJobRequest struct {
 
 func (x *WaitJobRequest) Reset() {
 	*x = WaitJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	mi := &file_conclave_v1_queue_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2317,7 +2421,7 @@ func (x *WaitJobRequest) String() string {
 func (*WaitJobRequest) ProtoMessage() {}
 
 func (x *WaitJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	mi := &file_conclave_v1_queue_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2330,7 +2434,7 @@ func (x *WaitJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitJobRequest.ProtoReflect.Descriptor instead.
 func (*WaitJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WaitJobRequest) GetNumber() uint64 {
@@ -2363,7 +2467,7 @@ type WaitJobResponse struct {
 
 func (x *WaitJobResponse) Reset() {
 	*x = WaitJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2375,7 +2479,7 @@ func (x *WaitJobResponse) String() string {
 func (*WaitJobResponse) ProtoMessage() {}
 
 func (x *WaitJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2388,7 +2492,7 @@ func (x *WaitJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitJobResponse.ProtoReflect.Descriptor instead.
 func (*WaitJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *WaitJobResponse) GetHeader() *ResponseHeader {
@@ -2437,7 +2541,7 @@ type WaitClaimRequest struct {
 
 func (x *WaitClaimRequest) Reset() {
 	*x = WaitClaimRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2449,7 +2553,7 @@ func (x *WaitClaimRequest) String() string {
 func (*WaitClaimRequest) ProtoMessage() {}
 
 func (x *WaitClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2462,7 +2566,7 @@ func (x *WaitClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimRequest.ProtoReflect.Descriptor instead.
 func (*WaitClaimRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WaitClaimRequest) GetClaim() *JobClaim {
@@ -2489,7 +2593,7 @@ type WaitClaimResponse struct {
 
 func (x *WaitClaimResponse) Reset() {
 	*x = WaitClaimResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2501,7 +2605,7 @@ func (x *WaitClaimResponse) String() string {
 func (*WaitClaimResponse) ProtoMessage() {}
 
 func (x *WaitClaimResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2514,7 +2618,7 @@ func (x *WaitClaimResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimResponse.ProtoReflect.Descriptor instead.
 func (*WaitClaimResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WaitClaimResponse) GetHeader() *ResponseHeader {
@@ -2543,7 +2647,7 @@ type WaitClaimsRequest struct {
 
 func (x *WaitClaimsRequest) Reset() {
 	*x = WaitClaimsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +2659,7 @@ func (x *WaitClaimsRequest) String() string {
 func (*WaitClaimsRequest) ProtoMessage() {}
 
 func (x *WaitClaimsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +2672,7 @@ func (x *WaitClaimsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimsRequest.ProtoReflect.Descriptor instead.
 func (*WaitClaimsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WaitClaimsRequest) GetClaims() []*JobClaim {
@@ -2596,7 +2700,7 @@ type WaitClaimsResponse struct {
 
 func (x *WaitClaimsResponse) Reset() {
 	*x = WaitClaimsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2608,7 +2712,7 @@ func (x *WaitClaimsResponse) String() string {
 func (*WaitClaimsResponse) ProtoMessage() {}
 
 func (x *WaitClaimsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2621,7 +2725,7 @@ func (x *WaitClaimsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimsResponse.ProtoReflect.Descriptor instead.
 func (*WaitClaimsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *WaitClaimsResponse) GetHeader() *ResponseHeader {
@@ -2649,7 +2753,7 @@ type EndedClaim struct {
 
 func (x *EndedClaim) Reset() {
 	*x = EndedClaim{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2765,7 @@ func (x *EndedClaim) String() string {
 func (*EndedClaim) ProtoMessage() {}
 
 func (x *EndedClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +2778,7 @@ func (x *EndedClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedClaim.ProtoReflect.Descriptor instead.
 func (*EndedClaim) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *EndedClaim) GetClaim() *JobClaim {
@@ -2700,7 +2804,7 @@ type ConfigureQueueResponse struct {
 
 func (x *ConfigureQueueResponse) Reset() {
 	*x = ConfigureQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2712,7 +2816,7 @@ func (x *ConfigureQueueResponse) String() string {
 func (*ConfigureQueueResponse) ProtoMessage() {}
 
 func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2725,7 +2829,7 @@ func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureQueueResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ConfigureQueueResponse) GetHeader() *ResponseHeader {
@@ -2746,14 +2850,17 @@ type RescheduleJobsRequest struct {
 	// Include claimed jobs; later reports from their workers are ignored.
 	Claimed bool `protobuf:"varint,4,opt,name=claimed,proto3" json:"claimed,omitempty"`
 	// Spares the jobs that are not dead, as in DeleteJobsRequest. Ignored before apply version 7.
-	DeadOnly      bool `protobuf:"varint,5,opt,name=dead_only,json=deadOnly,proto3" json:"dead_only,omitempty"`
+	DeadOnly bool `protobuf:"varint,5,opt,name=dead_only,json=deadOnly,proto3" json:"dead_only,omitempty"`
+	// Deletes their progress, so that they start from the beginning. Needs apply version 10, and in a
+	// channel call the name `Queue/Reschedule@10`.
+	ClearProgress bool `protobuf:"varint,6,opt,name=clear_progress,json=clearProgress,proto3" json:"clear_progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RescheduleJobsRequest) Reset() {
 	*x = RescheduleJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +2872,7 @@ func (x *RescheduleJobsRequest) String() string {
 func (*RescheduleJobsRequest) ProtoMessage() {}
 
 func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +2885,7 @@ func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsRequest.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RescheduleJobsRequest) GetNumbers() []uint64 {
@@ -2816,6 +2923,13 @@ func (x *RescheduleJobsRequest) GetDeadOnly() bool {
 	return false
 }
 
+func (x *RescheduleJobsRequest) GetClearProgress() bool {
+	if x != nil {
+		return x.ClearProgress
+	}
+	return false
+}
+
 type RescheduleJobsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -2827,7 +2941,7 @@ type RescheduleJobsResponse struct {
 
 func (x *RescheduleJobsResponse) Reset() {
 	*x = RescheduleJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2839,7 +2953,7 @@ func (x *RescheduleJobsResponse) String() string {
 func (*RescheduleJobsResponse) ProtoMessage() {}
 
 func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2852,7 +2966,7 @@ func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsResponse.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RescheduleJobsResponse) GetHeader() *ResponseHeader {
@@ -2881,7 +2995,7 @@ type RedriveQueueRequest struct {
 
 func (x *RedriveQueueRequest) Reset() {
 	*x = RedriveQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2893,7 +3007,7 @@ func (x *RedriveQueueRequest) String() string {
 func (*RedriveQueueRequest) ProtoMessage() {}
 
 func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2906,7 +3020,7 @@ func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueRequest.ProtoReflect.Descriptor instead.
 func (*RedriveQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RedriveQueueRequest) GetQueue() string {
@@ -2943,7 +3057,7 @@ type RedriveQueueResponse struct {
 
 func (x *RedriveQueueResponse) Reset() {
 	*x = RedriveQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2955,7 +3069,7 @@ func (x *RedriveQueueResponse) String() string {
 func (*RedriveQueueResponse) ProtoMessage() {}
 
 func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2968,7 +3082,7 @@ func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueResponse.ProtoReflect.Descriptor instead.
 func (*RedriveQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RedriveQueueResponse) GetHeader() *ResponseHeader {
@@ -3009,7 +3123,7 @@ type RankJobsRequest struct {
 
 func (x *RankJobsRequest) Reset() {
 	*x = RankJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3135,7 @@ func (x *RankJobsRequest) String() string {
 func (*RankJobsRequest) ProtoMessage() {}
 
 func (x *RankJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3148,7 @@ func (x *RankJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankJobsRequest.ProtoReflect.Descriptor instead.
 func (*RankJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RankJobsRequest) GetNumbers() []uint64 {
@@ -3055,7 +3169,7 @@ type RankJobsResponse struct {
 
 func (x *RankJobsResponse) Reset() {
 	*x = RankJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3067,7 +3181,7 @@ func (x *RankJobsResponse) String() string {
 func (*RankJobsResponse) ProtoMessage() {}
 
 func (x *RankJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3080,7 +3194,7 @@ func (x *RankJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankJobsResponse.ProtoReflect.Descriptor instead.
 func (*RankJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RankJobsResponse) GetHeader() *ResponseHeader {
@@ -3110,7 +3224,7 @@ type DeleteJobsRequest struct {
 
 func (x *DeleteJobsRequest) Reset() {
 	*x = DeleteJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3236,7 @@ func (x *DeleteJobsRequest) String() string {
 func (*DeleteJobsRequest) ProtoMessage() {}
 
 func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3249,7 @@ func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsRequest.ProtoReflect.Descriptor instead.
 func (*DeleteJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeleteJobsRequest) GetNumbers() []uint64 {
@@ -3163,7 +3277,7 @@ type DeleteJobsResponse struct {
 
 func (x *DeleteJobsResponse) Reset() {
 	*x = DeleteJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3289,7 @@ func (x *DeleteJobsResponse) String() string {
 func (*DeleteJobsResponse) ProtoMessage() {}
 
 func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3302,7 @@ func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsResponse.ProtoReflect.Descriptor instead.
 func (*DeleteJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeleteJobsResponse) GetHeader() *ResponseHeader {
@@ -3221,7 +3335,7 @@ type PurgeQueueRequest struct {
 
 func (x *PurgeQueueRequest) Reset() {
 	*x = PurgeQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3233,7 +3347,7 @@ func (x *PurgeQueueRequest) String() string {
 func (*PurgeQueueRequest) ProtoMessage() {}
 
 func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3246,7 +3360,7 @@ func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueRequest.ProtoReflect.Descriptor instead.
 func (*PurgeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PurgeQueueRequest) GetQueue() string {
@@ -3297,7 +3411,7 @@ type PurgeQueueResponse struct {
 
 func (x *PurgeQueueResponse) Reset() {
 	*x = PurgeQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3309,7 +3423,7 @@ func (x *PurgeQueueResponse) String() string {
 func (*PurgeQueueResponse) ProtoMessage() {}
 
 func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3322,7 +3436,7 @@ func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueResponse.ProtoReflect.Descriptor instead.
 func (*PurgeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PurgeQueueResponse) GetHeader() *ResponseHeader {
@@ -3373,7 +3487,7 @@ type ScheduleJobRequest struct {
 
 func (x *ScheduleJobRequest) Reset() {
 	*x = ScheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3385,7 +3499,7 @@ func (x *ScheduleJobRequest) String() string {
 func (*ScheduleJobRequest) ProtoMessage() {}
 
 func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3398,7 +3512,7 @@ func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*ScheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ScheduleJobRequest) GetName() string {
@@ -3454,7 +3568,7 @@ type ScheduleJobResponse struct {
 
 func (x *ScheduleJobResponse) Reset() {
 	*x = ScheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3466,7 +3580,7 @@ func (x *ScheduleJobResponse) String() string {
 func (*ScheduleJobResponse) ProtoMessage() {}
 
 func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3479,7 +3593,7 @@ func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*ScheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ScheduleJobResponse) GetHeader() *ResponseHeader {
@@ -3505,7 +3619,7 @@ type UnscheduleJobRequest struct {
 
 func (x *UnscheduleJobRequest) Reset() {
 	*x = UnscheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3517,7 +3631,7 @@ func (x *UnscheduleJobRequest) String() string {
 func (*UnscheduleJobRequest) ProtoMessage() {}
 
 func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3530,7 +3644,7 @@ func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *UnscheduleJobRequest) GetName() string {
@@ -3549,7 +3663,7 @@ type UnscheduleJobResponse struct {
 
 func (x *UnscheduleJobResponse) Reset() {
 	*x = UnscheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3561,7 +3675,7 @@ func (x *UnscheduleJobResponse) String() string {
 func (*UnscheduleJobResponse) ProtoMessage() {}
 
 func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3574,7 +3688,7 @@ func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UnscheduleJobResponse) GetHeader() *ResponseHeader {
@@ -3596,7 +3710,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3608,7 +3722,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3621,7 +3735,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListSchedulesRequest) GetAfter() string {
@@ -3651,7 +3765,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3663,7 +3777,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3676,7 +3790,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListSchedulesResponse) GetHeader() *ResponseHeader {
@@ -3713,7 +3827,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3725,7 +3839,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3738,7 +3852,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ScheduleInfo) GetSchedule() *ScheduleJobRequest {
@@ -3778,7 +3892,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3790,7 +3904,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3803,7 +3917,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListQueuesRequest) GetAfter() string {
@@ -3847,7 +3961,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3859,7 +3973,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3872,7 +3986,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{51}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListQueuesResponse) GetHeader() *ResponseHeader {
@@ -3935,14 +4049,16 @@ type QueueInfo struct {
 	// As in SetQueuePolicyRequest.
 	Unordered bool `protobuf:"varint,20,opt,name=unordered,proto3" json:"unordered,omitempty"`
 	// Ready jobs that are suspects. They may wait although workers have room; see TakenJob.
-	Suspects      uint64 `protobuf:"varint,21,opt,name=suspects,proto3" json:"suspects,omitempty"`
+	Suspects uint64 `protobuf:"varint,21,opt,name=suspects,proto3" json:"suspects,omitempty"`
+	// Done or cancelled jobs that are retained; see FindJobsRequest.finished.
+	Kept          uint64 `protobuf:"varint,22,opt,name=kept,proto3" json:"kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueueInfo) Reset() {
 	*x = QueueInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[52]
+	mi := &file_conclave_v1_queue_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3954,7 +4070,7 @@ func (x *QueueInfo) String() string {
 func (*QueueInfo) ProtoMessage() {}
 
 func (x *QueueInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[52]
+	mi := &file_conclave_v1_queue_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3967,7 +4083,7 @@ func (x *QueueInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueInfo.ProtoReflect.Descriptor instead.
 func (*QueueInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *QueueInfo) GetName() string {
@@ -4117,6 +4233,13 @@ func (x *QueueInfo) GetSuspects() uint64 {
 	return 0
 }
 
+func (x *QueueInfo) GetKept() uint64 {
+	if x != nil {
+		return x.Kept
+	}
+	return 0
+}
+
 type ShowBatchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4126,7 +4249,7 @@ type ShowBatchRequest struct {
 
 func (x *ShowBatchRequest) Reset() {
 	*x = ShowBatchRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[53]
+	mi := &file_conclave_v1_queue_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4138,7 +4261,7 @@ func (x *ShowBatchRequest) String() string {
 func (*ShowBatchRequest) ProtoMessage() {}
 
 func (x *ShowBatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[53]
+	mi := &file_conclave_v1_queue_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4151,7 +4274,7 @@ func (x *ShowBatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBatchRequest.ProtoReflect.Descriptor instead.
 func (*ShowBatchRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{53}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ShowBatchRequest) GetName() string {
@@ -4193,7 +4316,7 @@ type ShowBatchResponse struct {
 
 func (x *ShowBatchResponse) Reset() {
 	*x = ShowBatchResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[54]
+	mi := &file_conclave_v1_queue_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4328,7 @@ func (x *ShowBatchResponse) String() string {
 func (*ShowBatchResponse) ProtoMessage() {}
 
 func (x *ShowBatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[54]
+	mi := &file_conclave_v1_queue_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4218,7 +4341,7 @@ func (x *ShowBatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBatchResponse.ProtoReflect.Descriptor instead.
 func (*ShowBatchResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{54}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ShowBatchResponse) GetHeader() *ResponseHeader {
@@ -4315,14 +4438,16 @@ type QueueTotals struct {
 	// Job deaths. A redriven job can die again.
 	Dead uint64 `protobuf:"varint,4,opt,name=dead,proto3" json:"dead,omitempty"`
 	// Jobs that were cancelled or purged before they were done or dead.
-	Cancelled     uint64 `protobuf:"varint,5,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
+	Cancelled uint64 `protobuf:"varint,5,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
+	// Snoozes with a delay. Counted since apply version 10.
+	Snoozed       uint64 `protobuf:"varint,6,opt,name=snoozed,proto3" json:"snoozed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueueTotals) Reset() {
 	*x = QueueTotals{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[55]
+	mi := &file_conclave_v1_queue_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4334,7 +4459,7 @@ func (x *QueueTotals) String() string {
 func (*QueueTotals) ProtoMessage() {}
 
 func (x *QueueTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[55]
+	mi := &file_conclave_v1_queue_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4347,7 +4472,7 @@ func (x *QueueTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueTotals.ProtoReflect.Descriptor instead.
 func (*QueueTotals) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{55}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *QueueTotals) GetPut() uint64 {
@@ -4385,6 +4510,13 @@ func (x *QueueTotals) GetCancelled() uint64 {
 	return 0
 }
 
+func (x *QueueTotals) GetSnoozed() uint64 {
+	if x != nil {
+		return x.Snoozed
+	}
+	return 0
+}
+
 type ShowJobsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One job; 0: a queue's jobs.
@@ -4395,7 +4527,8 @@ type ShowJobsRequest struct {
 	After uint64 `protobuf:"varint,4,opt,name=after,proto3" json:"after,omitempty"`
 	// Maximum number of jobs, up to 1 MiB; 0: 1,000, which is also the cap.
 	Limit uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
-	// Truncate bodies to this many bytes; 0: no truncation.
+	// Truncate bodies to this many bytes; 0: no truncation. With `number`, members before 0.1.7
+	// ignore it.
 	BodyBytesMax uint32 `protobuf:"varint,6,opt,name=body_bytes_max,json=bodyBytesMax,proto3" json:"body_bytes_max,omitempty"`
 	// With NEXT: append the jobs awaiting their next attempt.
 	WithRetrying  bool `protobuf:"varint,7,opt,name=with_retrying,json=withRetrying,proto3" json:"with_retrying,omitempty"`
@@ -4405,7 +4538,7 @@ type ShowJobsRequest struct {
 
 func (x *ShowJobsRequest) Reset() {
 	*x = ShowJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[56]
+	mi := &file_conclave_v1_queue_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4417,7 +4550,7 @@ func (x *ShowJobsRequest) String() string {
 func (*ShowJobsRequest) ProtoMessage() {}
 
 func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[56]
+	mi := &file_conclave_v1_queue_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4430,7 +4563,7 @@ func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsRequest.ProtoReflect.Descriptor instead.
 func (*ShowJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{56}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ShowJobsRequest) GetNumber() uint64 {
@@ -4494,7 +4627,7 @@ type ShowJobsResponse struct {
 
 func (x *ShowJobsResponse) Reset() {
 	*x = ShowJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[57]
+	mi := &file_conclave_v1_queue_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4506,7 +4639,7 @@ func (x *ShowJobsResponse) String() string {
 func (*ShowJobsResponse) ProtoMessage() {}
 
 func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[57]
+	mi := &file_conclave_v1_queue_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4519,7 +4652,7 @@ func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsResponse.ProtoReflect.Descriptor instead.
 func (*ShowJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{57}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ShowJobsResponse) GetHeader() *ResponseHeader {
@@ -4563,16 +4696,23 @@ type FindJobsRequest struct {
 	BodyBytesMax uint32 `protobuf:"varint,9,opt,name=body_bytes_max,json=bodyBytesMax,proto3" json:"body_bytes_max,omitempty"`
 	// The job has exactly this group, batch or key; empty: any. A member before 0.1.4 rejects these
 	// three in JSON, but drops them from a gRPC call. So compare them with the returned jobs too.
-	Group         string `protobuf:"bytes,10,opt,name=group,proto3" json:"group,omitempty"`
-	Batch         string `protobuf:"bytes,11,opt,name=batch,proto3" json:"batch,omitempty"`
-	Key           string `protobuf:"bytes,12,opt,name=key,proto3" json:"key,omitempty"`
+	Group string `protobuf:"bytes,10,opt,name=group,proto3" json:"group,omitempty"`
+	Batch string `protobuf:"bytes,11,opt,name=batch,proto3" json:"batch,omitempty"`
+	Key   string `protobuf:"bytes,12,opt,name=key,proto3" json:"key,omitempty"`
+	// Searches the retained done and cancelled jobs instead, the last to finish first. They have only
+	// the first 100 bytes of their bodies. The only conditions allowed are `body`, `group` and `key`.
+	// Needs apply version 10, and in a channel call the name `Queue/Find@10`. An older member drops it
+	// from a gRPC call.
+	Finished bool `protobuf:"varint,13,opt,name=finished,proto3" json:"finished,omitempty"`
+	// With `finished`: empty in the first call, and then the previous response's.
+	Cursor        string `protobuf:"bytes,14,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FindJobsRequest) Reset() {
 	*x = FindJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[58]
+	mi := &file_conclave_v1_queue_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4584,7 +4724,7 @@ func (x *FindJobsRequest) String() string {
 func (*FindJobsRequest) ProtoMessage() {}
 
 func (x *FindJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[58]
+	mi := &file_conclave_v1_queue_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4597,7 +4737,7 @@ func (x *FindJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindJobsRequest.ProtoReflect.Descriptor instead.
 func (*FindJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{58}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *FindJobsRequest) GetQueue() string {
@@ -4684,23 +4824,39 @@ func (x *FindJobsRequest) GetKey() string {
 	return ""
 }
 
+func (x *FindJobsRequest) GetFinished() bool {
+	if x != nil {
+		return x.Finished
+	}
+	return false
+}
+
+func (x *FindJobsRequest) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
 type FindJobsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// Sorted by number. May be empty although the search continues.
+	// Sorted by number, or finished ones newest first. May be empty although the search continues.
 	Jobs  []*JobInfo `protobuf:"bytes,2,rep,name=jobs,proto3" json:"jobs,omitempty"`
 	After uint64     `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`
 	UpTo  uint64     `protobuf:"varint,4,opt,name=up_to,json=upTo,proto3" json:"up_to,omitempty"`
-	// How many jobs this step has examined, and how many the queue has, or dead ones.
-	Examined      uint64 `protobuf:"varint,5,opt,name=examined,proto3" json:"examined,omitempty"`
-	Total         uint64 `protobuf:"varint,6,opt,name=total,proto3" json:"total,omitempty"`
+	// How many jobs this step has examined, and how many the queue has, or dead or retained ones.
+	Examined uint64 `protobuf:"varint,5,opt,name=examined,proto3" json:"examined,omitempty"`
+	Total    uint64 `protobuf:"varint,6,opt,name=total,proto3" json:"total,omitempty"`
+	// Where a search of finished jobs continues; empty at its end.
+	Cursor        string `protobuf:"bytes,7,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FindJobsResponse) Reset() {
 	*x = FindJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[59]
+	mi := &file_conclave_v1_queue_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4712,7 +4868,7 @@ func (x *FindJobsResponse) String() string {
 func (*FindJobsResponse) ProtoMessage() {}
 
 func (x *FindJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[59]
+	mi := &file_conclave_v1_queue_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4725,7 +4881,7 @@ func (x *FindJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindJobsResponse.ProtoReflect.Descriptor instead.
 func (*FindJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{59}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *FindJobsResponse) GetHeader() *ResponseHeader {
@@ -4770,9 +4926,17 @@ func (x *FindJobsResponse) GetTotal() uint64 {
 	return 0
 }
 
+func (x *FindJobsResponse) GetCursor() string {
+	if x != nil {
+		return x.Cursor
+	}
+	return ""
+}
+
 type ChangeMatchingRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Needs at least one condition. Its `limit` is the most jobs to change, oldest first; 0: all.
+	// Needs at least one condition, and cannot have `finished`. Its `limit` is the most jobs to change,
+	// oldest first; 0: all.
 	Search *FindJobsRequest `protobuf:"bytes,1,opt,name=search,proto3" json:"search,omitempty"`
 	// Spares the matches that are not among these, such as those that a user has not seen. Empty:
 	// spares none.
@@ -4783,7 +4947,7 @@ type ChangeMatchingRequest struct {
 
 func (x *ChangeMatchingRequest) Reset() {
 	*x = ChangeMatchingRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[60]
+	mi := &file_conclave_v1_queue_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4795,7 +4959,7 @@ func (x *ChangeMatchingRequest) String() string {
 func (*ChangeMatchingRequest) ProtoMessage() {}
 
 func (x *ChangeMatchingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[60]
+	mi := &file_conclave_v1_queue_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4808,7 +4972,7 @@ func (x *ChangeMatchingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMatchingRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMatchingRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{60}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ChangeMatchingRequest) GetSearch() *FindJobsRequest {
@@ -4850,7 +5014,7 @@ type ChangeMatchingResponse struct {
 
 func (x *ChangeMatchingResponse) Reset() {
 	*x = ChangeMatchingResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[61]
+	mi := &file_conclave_v1_queue_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4862,7 +5026,7 @@ func (x *ChangeMatchingResponse) String() string {
 func (*ChangeMatchingResponse) ProtoMessage() {}
 
 func (x *ChangeMatchingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[61]
+	mi := &file_conclave_v1_queue_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4875,7 +5039,7 @@ func (x *ChangeMatchingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMatchingResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMatchingResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{61}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ChangeMatchingResponse) GetHeader() *ResponseHeader {
@@ -4960,7 +5124,7 @@ type RunScheduleRequest struct {
 
 func (x *RunScheduleRequest) Reset() {
 	*x = RunScheduleRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[62]
+	mi := &file_conclave_v1_queue_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5136,7 @@ func (x *RunScheduleRequest) String() string {
 func (*RunScheduleRequest) ProtoMessage() {}
 
 func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[62]
+	mi := &file_conclave_v1_queue_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5149,7 @@ func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
 func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{62}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RunScheduleRequest) GetName() string {
@@ -5021,7 +5185,7 @@ type RunScheduleResponse struct {
 
 func (x *RunScheduleResponse) Reset() {
 	*x = RunScheduleResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[63]
+	mi := &file_conclave_v1_queue_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5033,7 +5197,7 @@ func (x *RunScheduleResponse) String() string {
 func (*RunScheduleResponse) ProtoMessage() {}
 
 func (x *RunScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[63]
+	mi := &file_conclave_v1_queue_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5046,7 +5210,7 @@ func (x *RunScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleResponse.ProtoReflect.Descriptor instead.
 func (*RunScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{63}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RunScheduleResponse) GetHeader() *ResponseHeader {
@@ -5078,7 +5242,9 @@ type JobInfo struct {
 	Attempts uint32 `protobuf:"varint,3,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// The error from the last failed worker.
 	Error string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
-	Job   *Job   `protobuf:"bytes,5,opt,name=job,proto3" json:"job,omitempty"`
+	// A retained job has its queue, and from apply version 10 on also its group, its key and the first
+	// 100 bytes of its body, unless there was no space for them.
+	Job *Job `protobuf:"bytes,5,opt,name=job,proto3" json:"job,omitempty"`
 	// Time since it was enqueued.
 	AgeMs uint64 `protobuf:"varint,6,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	// Time until the delay or claim ends, or the dead job is deleted; absent: never.
@@ -5102,15 +5268,27 @@ type JobInfo struct {
 	// It was replaced during this claim, so `job` is what runs next.
 	Replaced bool `protobuf:"varint,16,opt,name=replaced,proto3" json:"replaced,omitempty"`
 	// As in TakenJob. While it is ready, it waits for a worker with few enough suspects.
-	Suspect       bool   `protobuf:"varint,17,opt,name=suspect,proto3" json:"suspect,omitempty"`
-	SuspectLimit  uint32 `protobuf:"varint,18,opt,name=suspect_limit,json=suspectLimit,proto3" json:"suspect_limit,omitempty"`
+	Suspect      bool   `protobuf:"varint,17,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	SuspectLimit uint32 `protobuf:"varint,18,opt,name=suspect_limit,json=suspectLimit,proto3" json:"suspect_limit,omitempty"`
+	// The JSON text that a worker has last saved; empty: none. See JobProgress.
+	Progress string `protobuf:"bytes,19,opt,name=progress,proto3" json:"progress,omitempty"`
+	// How often it was snoozed with a delay, since it was enqueued, redriven or replaced.
+	Snoozes uint32 `protobuf:"varint,20,opt,name=snoozes,proto3" json:"snoozes,omitempty"`
+	// For a job from before apply version 10, it is estimated from `age_ms`.
+	EnqueuedMs uint64 `protobuf:"varint,21,opt,name=enqueued_ms,json=enqueuedMs,proto3" json:"enqueued_ms,omitempty"`
+	// When it was last claimed.
+	StartedMs uint64 `protobuf:"varint,22,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
+	// When it became done, cancelled or dead.
+	FinishedMs uint64 `protobuf:"varint,23,opt,name=finished_ms,json=finishedMs,proto3" json:"finished_ms,omitempty"`
+	// The name of the claiming session; empty: none.
+	Worker        string `protobuf:"bytes,24,opt,name=worker,proto3" json:"worker,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JobInfo) Reset() {
 	*x = JobInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[64]
+	mi := &file_conclave_v1_queue_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5300,7 @@ func (x *JobInfo) String() string {
 func (*JobInfo) ProtoMessage() {}
 
 func (x *JobInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[64]
+	mi := &file_conclave_v1_queue_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5313,7 @@ func (x *JobInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobInfo.ProtoReflect.Descriptor instead.
 func (*JobInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{64}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *JobInfo) GetNumber() uint64 {
@@ -5264,6 +5442,48 @@ func (x *JobInfo) GetSuspectLimit() uint32 {
 	return 0
 }
 
+func (x *JobInfo) GetProgress() string {
+	if x != nil {
+		return x.Progress
+	}
+	return ""
+}
+
+func (x *JobInfo) GetSnoozes() uint32 {
+	if x != nil {
+		return x.Snoozes
+	}
+	return 0
+}
+
+func (x *JobInfo) GetEnqueuedMs() uint64 {
+	if x != nil {
+		return x.EnqueuedMs
+	}
+	return 0
+}
+
+func (x *JobInfo) GetStartedMs() uint64 {
+	if x != nil {
+		return x.StartedMs
+	}
+	return 0
+}
+
+func (x *JobInfo) GetFinishedMs() uint64 {
+	if x != nil {
+		return x.FinishedMs
+	}
+	return 0
+}
+
+func (x *JobInfo) GetWorker() string {
+	if x != nil {
+		return x.Worker
+	}
+	return ""
+}
+
 var File_conclave_v1_queue_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_queue_proto_rawDesc = "" +
@@ -5335,7 +5555,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\b_wait_ms\"r\n" +
 	"\x10TakeJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12)\n" +
-	"\x04jobs\x18\x02 \x03(\v2\x15.conclave.v1.TakenJobR\x04jobs\"\xd8\x01\n" +
+	"\x04jobs\x18\x02 \x03(\v2\x15.conclave.v1.TakenJobR\x04jobs\"\xc1\x02\n" +
 	"\bTakenJob\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x18\n" +
@@ -5343,10 +5563,16 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x03job\x18\x04 \x01(\v2\x10.conclave.v1.JobR\x03job\x12\x18\n" +
 	"\asuspect\x18\x05 \x01(\bR\asuspect\x12!\n" +
 	"\flast_attempt\x18\x06 \x01(\bR\vlastAttempt\x12#\n" +
-	"\rsuspect_limit\x18\a \x01(\rR\fsuspectLimit\"8\n" +
+	"\rsuspect_limit\x18\a \x01(\rR\fsuspectLimit\x12\x1f\n" +
+	"\bprogress\x18\b \x01(\tH\x00R\bprogress\x88\x01\x01\x12\x18\n" +
+	"\asnoozes\x18\t \x01(\rR\asnoozes\x12\x1f\n" +
+	"\venqueued_ms\x18\n" +
+	" \x01(\x04R\n" +
+	"enqueuedMsB\v\n" +
+	"\t_progress\"8\n" +
 	"\bJobClaim\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"\xe2\x03\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\x98\x04\n" +
 	"\x11FinishJobsRequest\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x03R\tsessionId\x122\n" +
@@ -5361,7 +5587,11 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\breleases\x18\b \x03(\v2\x15.conclave.v1.JobClaimR\breleases\x120\n" +
 	"\aresults\x18\t \x03(\v2\x16.conclave.v1.JobResultR\aresults\x120\n" +
 	"\asnoozes\x18\n" +
-	" \x03(\v2\x16.conclave.v1.JobSnoozeR\asnoozes\"j\n" +
+	" \x03(\v2\x16.conclave.v1.JobSnoozeR\asnoozes\x124\n" +
+	"\bprogress\x18\v \x03(\v2\x18.conclave.v1.JobProgressR\bprogress\"P\n" +
+	"\vJobProgress\x12+\n" +
+	"\x05claim\x18\x01 \x01(\v2\x15.conclave.v1.JobClaimR\x05claim\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"j\n" +
 	"\tJobResult\x12+\n" +
 	"\x05claim\x18\x01 \x01(\v2\x15.conclave.v1.JobClaimR\x05claim\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\fR\x06result\x12\x18\n" +
@@ -5378,12 +5608,13 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\fJobExtension\x12+\n" +
 	"\x05claim\x18\x01 \x01(\v2\x15.conclave.v1.JobClaimR\x05claim\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x02 \x01(\x04R\ttimeoutMs\"\xa6\x01\n" +
+	"timeout_ms\x18\x02 \x01(\x04R\ttimeoutMs\"\xe8\x01\n" +
 	"\x12FinishJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12+\n" +
 	"\x05stale\x18\x02 \x03(\v2\x15.conclave.v1.JobClaimR\x05stale\x12\x18\n" +
 	"\anumbers\x18\x03 \x03(\x04R\anumbers\x12\x14\n" +
-	"\x05known\x18\x04 \x03(\x04R\x05known\"\x82\x01\n" +
+	"\x05known\x18\x04 \x03(\x04R\x05known\x12@\n" +
+	"\x10progress_dropped\x18\x05 \x03(\v2\x15.conclave.v1.JobClaimR\x0fprogressDropped\"\x82\x01\n" +
 	"\vWorkRequest\x12.\n" +
 	"\x05start\x18\x01 \x01(\v2\x16.conclave.v1.WorkStartH\x00R\x05start\x128\n" +
 	"\x06finish\x18\x02 \x01(\v2\x1e.conclave.v1.FinishJobsRequestH\x00R\x06finishB\t\n" +
@@ -5499,13 +5730,14 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x05claim\x18\x01 \x01(\v2\x15.conclave.v1.JobClaimR\x05claim\x12:\n" +
 	"\x05state\x18\x02 \x01(\x0e2$.conclave.v1.WaitClaimResponse.StateR\x05state\"M\n" +
 	"\x16ConfigureQueueResponse\x123\n" +
-	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"\x9a\x01\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"\xc1\x01\n" +
 	"\x15RescheduleJobsRequest\x12\x18\n" +
 	"\anumbers\x18\x01 \x03(\x04R\anumbers\x12\x19\n" +
 	"\bdelay_ms\x18\x02 \x01(\x04R\adelayMs\x12\x15\n" +
 	"\x06due_ms\x18\x03 \x01(\x04R\x05dueMs\x12\x18\n" +
 	"\aclaimed\x18\x04 \x01(\bR\aclaimed\x12\x1b\n" +
-	"\tdead_only\x18\x05 \x01(\bR\bdeadOnly\"g\n" +
+	"\tdead_only\x18\x05 \x01(\bR\bdeadOnly\x12%\n" +
+	"\x0eclear_progress\x18\x06 \x01(\bR\rclearProgress\"g\n" +
 	"\x16RescheduleJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\anumbers\x18\x02 \x03(\x04R\anumbers\"V\n" +
@@ -5576,7 +5808,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x12ListQueuesResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12.\n" +
 	"\x06queues\x18\x02 \x03(\v2\x16.conclave.v1.QueueInfoR\x06queues\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\xd5\x05\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xe9\x05\n" +
 	"\tQueueInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\x04R\x05ready\x12\x18\n" +
@@ -5599,7 +5831,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x04held\x18\x12 \x01(\x04R\x04held\x12#\n" +
 	"\rhalted_groups\x18\x13 \x01(\x04R\fhaltedGroups\x12\x1c\n" +
 	"\tunordered\x18\x14 \x01(\bR\tunordered\x12\x1a\n" +
-	"\bsuspects\x18\x15 \x01(\x04R\bsuspectsB\x12\n" +
+	"\bsuspects\x18\x15 \x01(\x04R\bsuspects\x12\x12\n" +
+	"\x04kept\x18\x16 \x01(\x04R\x04keptB\x12\n" +
 	"\x10_oldest_ready_ms\"&\n" +
 	"\x10ShowBatchRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xeb\x02\n" +
@@ -5618,13 +5851,14 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"awaited_by\x18\n" +
 	" \x01(\x04R\tawaitedBy\x12\x14\n" +
 	"\x05stuck\x18\v \x01(\x04R\x05stuck\x12!\n" +
-	"\fstuck_behind\x18\f \x01(\x04R\vstuckBehind\"}\n" +
+	"\fstuck_behind\x18\f \x01(\x04R\vstuckBehind\"\x97\x01\n" +
 	"\vQueueTotals\x12\x10\n" +
 	"\x03put\x18\x01 \x01(\x04R\x03put\x12\x12\n" +
 	"\x04done\x18\x02 \x01(\x04R\x04done\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x12\n" +
 	"\x04dead\x18\x04 \x01(\x04R\x04dead\x12\x1c\n" +
-	"\tcancelled\x18\x05 \x01(\x04R\tcancelled\"\x96\x02\n" +
+	"\tcancelled\x18\x05 \x01(\x04R\tcancelled\x12\x18\n" +
+	"\asnoozed\x18\x06 \x01(\x04R\asnoozed\"\x96\x02\n" +
 	"\x0fShowJobsRequest\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x128\n" +
@@ -5640,7 +5874,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x10ShowJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x14.conclave.v1.JobInfoR\x04jobs\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x94\x03\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xc8\x03\n" +
 	"\x0fFindJobsRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12C\n" +
@@ -5654,17 +5888,20 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x05group\x18\n" +
 	" \x01(\tR\x05group\x12\x14\n" +
 	"\x05batch\x18\v \x01(\tR\x05batch\x12\x10\n" +
-	"\x03key\x18\f \x01(\tR\x03key\x1a:\n" +
+	"\x03key\x18\f \x01(\tR\x03key\x12\x1a\n" +
+	"\bfinished\x18\r \x01(\bR\bfinished\x12\x16\n" +
+	"\x06cursor\x18\x0e \x01(\tR\x06cursor\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xce\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe6\x01\n" +
 	"\x10FindJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x14.conclave.v1.JobInfoR\x04jobs\x12\x14\n" +
 	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x13\n" +
 	"\x05up_to\x18\x04 \x01(\x04R\x04upTo\x12\x1a\n" +
 	"\bexamined\x18\x05 \x01(\x04R\bexamined\x12\x14\n" +
-	"\x05total\x18\x06 \x01(\x04R\x05total\"g\n" +
+	"\x05total\x18\x06 \x01(\x04R\x05total\x12\x16\n" +
+	"\x06cursor\x18\a \x01(\tR\x06cursor\"g\n" +
 	"\x15ChangeMatchingRequest\x124\n" +
 	"\x06search\x18\x01 \x01(\v2\x1c.conclave.v1.FindJobsRequestR\x06search\x12\x18\n" +
 	"\anumbers\x18\x02 \x03(\x04R\anumbers\"\xb2\x02\n" +
@@ -5688,7 +5925,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x13RunScheduleResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1c\n" +
-	"\tduplicate\x18\x03 \x01(\bR\tduplicate\"\x9e\x05\n" +
+	"\tduplicate\x18\x03 \x01(\bR\tduplicate\"\xcd\x06\n" +
 	"\aJobInfo\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x123\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x1b.conclave.v1.JobInfo.StatusR\x06status\x12\x1a\n" +
@@ -5710,7 +5947,16 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\thalted_by\x18\x0f \x01(\x04R\bhaltedBy\x12\x1a\n" +
 	"\breplaced\x18\x10 \x01(\bR\breplaced\x12\x18\n" +
 	"\asuspect\x18\x11 \x01(\bR\asuspect\x12#\n" +
-	"\rsuspect_limit\x18\x12 \x01(\rR\fsuspectLimit\"i\n" +
+	"\rsuspect_limit\x18\x12 \x01(\rR\fsuspectLimit\x12\x1a\n" +
+	"\bprogress\x18\x13 \x01(\tR\bprogress\x12\x18\n" +
+	"\asnoozes\x18\x14 \x01(\rR\asnoozes\x12\x1f\n" +
+	"\venqueued_ms\x18\x15 \x01(\x04R\n" +
+	"enqueuedMs\x12\x1d\n" +
+	"\n" +
+	"started_ms\x18\x16 \x01(\x04R\tstartedMs\x12\x1f\n" +
+	"\vfinished_ms\x18\x17 \x01(\x04R\n" +
+	"finishedMs\x12\x16\n" +
+	"\x06worker\x18\x18 \x01(\tR\x06worker\"i\n" +
 	"\x06Status\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\t\n" +
 	"\x05READY\x10\x01\x12\v\n" +
@@ -5768,7 +6014,7 @@ func file_conclave_v1_queue_proto_rawDescGZIP() []byte {
 }
 
 var file_conclave_v1_queue_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
+var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
 var file_conclave_v1_queue_proto_goTypes = []any{
 	(WaitJobResponse_Outcome)(0),   // 0: conclave.v1.WaitJobResponse.Outcome
 	(WaitClaimResponse_State)(0),   // 1: conclave.v1.WaitClaimResponse.State
@@ -5784,209 +6030,213 @@ var file_conclave_v1_queue_proto_goTypes = []any{
 	(*TakenJob)(nil),               // 11: conclave.v1.TakenJob
 	(*JobClaim)(nil),               // 12: conclave.v1.JobClaim
 	(*FinishJobsRequest)(nil),      // 13: conclave.v1.FinishJobsRequest
-	(*JobResult)(nil),              // 14: conclave.v1.JobResult
-	(*JobSnooze)(nil),              // 15: conclave.v1.JobSnooze
-	(*JobNack)(nil),                // 16: conclave.v1.JobNack
-	(*JobExtension)(nil),           // 17: conclave.v1.JobExtension
-	(*FinishJobsResponse)(nil),     // 18: conclave.v1.FinishJobsResponse
-	(*WorkRequest)(nil),            // 19: conclave.v1.WorkRequest
-	(*WorkStart)(nil),              // 20: conclave.v1.WorkStart
-	(*WorkResponse)(nil),           // 21: conclave.v1.WorkResponse
-	(*LostClaims)(nil),             // 22: conclave.v1.LostClaims
-	(*WorkRefusal)(nil),            // 23: conclave.v1.WorkRefusal
-	(*ConfigureQueueRequest)(nil),  // 24: conclave.v1.ConfigureQueueRequest
-	(*QueueSettings)(nil),          // 25: conclave.v1.QueueSettings
-	(*SetQueuePolicyRequest)(nil),  // 26: conclave.v1.SetQueuePolicyRequest
-	(*QueueOrdering)(nil),          // 27: conclave.v1.QueueOrdering
-	(*QueuePolicy)(nil),            // 28: conclave.v1.QueuePolicy
-	(*WaitJobRequest)(nil),         // 29: conclave.v1.WaitJobRequest
-	(*WaitJobResponse)(nil),        // 30: conclave.v1.WaitJobResponse
-	(*WaitClaimRequest)(nil),       // 31: conclave.v1.WaitClaimRequest
-	(*WaitClaimResponse)(nil),      // 32: conclave.v1.WaitClaimResponse
-	(*WaitClaimsRequest)(nil),      // 33: conclave.v1.WaitClaimsRequest
-	(*WaitClaimsResponse)(nil),     // 34: conclave.v1.WaitClaimsResponse
-	(*EndedClaim)(nil),             // 35: conclave.v1.EndedClaim
-	(*ConfigureQueueResponse)(nil), // 36: conclave.v1.ConfigureQueueResponse
-	(*RescheduleJobsRequest)(nil),  // 37: conclave.v1.RescheduleJobsRequest
-	(*RescheduleJobsResponse)(nil), // 38: conclave.v1.RescheduleJobsResponse
-	(*RedriveQueueRequest)(nil),    // 39: conclave.v1.RedriveQueueRequest
-	(*RedriveQueueResponse)(nil),   // 40: conclave.v1.RedriveQueueResponse
-	(*RankJobsRequest)(nil),        // 41: conclave.v1.RankJobsRequest
-	(*RankJobsResponse)(nil),       // 42: conclave.v1.RankJobsResponse
-	(*DeleteJobsRequest)(nil),      // 43: conclave.v1.DeleteJobsRequest
-	(*DeleteJobsResponse)(nil),     // 44: conclave.v1.DeleteJobsResponse
-	(*PurgeQueueRequest)(nil),      // 45: conclave.v1.PurgeQueueRequest
-	(*PurgeQueueResponse)(nil),     // 46: conclave.v1.PurgeQueueResponse
-	(*ScheduleJobRequest)(nil),     // 47: conclave.v1.ScheduleJobRequest
-	(*ScheduleJobResponse)(nil),    // 48: conclave.v1.ScheduleJobResponse
-	(*UnscheduleJobRequest)(nil),   // 49: conclave.v1.UnscheduleJobRequest
-	(*UnscheduleJobResponse)(nil),  // 50: conclave.v1.UnscheduleJobResponse
-	(*ListSchedulesRequest)(nil),   // 51: conclave.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),  // 52: conclave.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),           // 53: conclave.v1.ScheduleInfo
-	(*ListQueuesRequest)(nil),      // 54: conclave.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),     // 55: conclave.v1.ListQueuesResponse
-	(*QueueInfo)(nil),              // 56: conclave.v1.QueueInfo
-	(*ShowBatchRequest)(nil),       // 57: conclave.v1.ShowBatchRequest
-	(*ShowBatchResponse)(nil),      // 58: conclave.v1.ShowBatchResponse
-	(*QueueTotals)(nil),            // 59: conclave.v1.QueueTotals
-	(*ShowJobsRequest)(nil),        // 60: conclave.v1.ShowJobsRequest
-	(*ShowJobsResponse)(nil),       // 61: conclave.v1.ShowJobsResponse
-	(*FindJobsRequest)(nil),        // 62: conclave.v1.FindJobsRequest
-	(*FindJobsResponse)(nil),       // 63: conclave.v1.FindJobsResponse
-	(*ChangeMatchingRequest)(nil),  // 64: conclave.v1.ChangeMatchingRequest
-	(*ChangeMatchingResponse)(nil), // 65: conclave.v1.ChangeMatchingResponse
-	(*RunScheduleRequest)(nil),     // 66: conclave.v1.RunScheduleRequest
-	(*RunScheduleResponse)(nil),    // 67: conclave.v1.RunScheduleResponse
-	(*JobInfo)(nil),                // 68: conclave.v1.JobInfo
-	nil,                            // 69: conclave.v1.NewJob.HeadersEntry
-	nil,                            // 70: conclave.v1.Job.HeadersEntry
-	nil,                            // 71: conclave.v1.FindJobsRequest.HeadersEntry
-	(*RequestNumber)(nil),          // 72: conclave.v1.RequestNumber
-	(*Guard)(nil),                  // 73: conclave.v1.Guard
-	(*ResponseHeader)(nil),         // 74: conclave.v1.ResponseHeader
+	(*JobProgress)(nil),            // 14: conclave.v1.JobProgress
+	(*JobResult)(nil),              // 15: conclave.v1.JobResult
+	(*JobSnooze)(nil),              // 16: conclave.v1.JobSnooze
+	(*JobNack)(nil),                // 17: conclave.v1.JobNack
+	(*JobExtension)(nil),           // 18: conclave.v1.JobExtension
+	(*FinishJobsResponse)(nil),     // 19: conclave.v1.FinishJobsResponse
+	(*WorkRequest)(nil),            // 20: conclave.v1.WorkRequest
+	(*WorkStart)(nil),              // 21: conclave.v1.WorkStart
+	(*WorkResponse)(nil),           // 22: conclave.v1.WorkResponse
+	(*LostClaims)(nil),             // 23: conclave.v1.LostClaims
+	(*WorkRefusal)(nil),            // 24: conclave.v1.WorkRefusal
+	(*ConfigureQueueRequest)(nil),  // 25: conclave.v1.ConfigureQueueRequest
+	(*QueueSettings)(nil),          // 26: conclave.v1.QueueSettings
+	(*SetQueuePolicyRequest)(nil),  // 27: conclave.v1.SetQueuePolicyRequest
+	(*QueueOrdering)(nil),          // 28: conclave.v1.QueueOrdering
+	(*QueuePolicy)(nil),            // 29: conclave.v1.QueuePolicy
+	(*WaitJobRequest)(nil),         // 30: conclave.v1.WaitJobRequest
+	(*WaitJobResponse)(nil),        // 31: conclave.v1.WaitJobResponse
+	(*WaitClaimRequest)(nil),       // 32: conclave.v1.WaitClaimRequest
+	(*WaitClaimResponse)(nil),      // 33: conclave.v1.WaitClaimResponse
+	(*WaitClaimsRequest)(nil),      // 34: conclave.v1.WaitClaimsRequest
+	(*WaitClaimsResponse)(nil),     // 35: conclave.v1.WaitClaimsResponse
+	(*EndedClaim)(nil),             // 36: conclave.v1.EndedClaim
+	(*ConfigureQueueResponse)(nil), // 37: conclave.v1.ConfigureQueueResponse
+	(*RescheduleJobsRequest)(nil),  // 38: conclave.v1.RescheduleJobsRequest
+	(*RescheduleJobsResponse)(nil), // 39: conclave.v1.RescheduleJobsResponse
+	(*RedriveQueueRequest)(nil),    // 40: conclave.v1.RedriveQueueRequest
+	(*RedriveQueueResponse)(nil),   // 41: conclave.v1.RedriveQueueResponse
+	(*RankJobsRequest)(nil),        // 42: conclave.v1.RankJobsRequest
+	(*RankJobsResponse)(nil),       // 43: conclave.v1.RankJobsResponse
+	(*DeleteJobsRequest)(nil),      // 44: conclave.v1.DeleteJobsRequest
+	(*DeleteJobsResponse)(nil),     // 45: conclave.v1.DeleteJobsResponse
+	(*PurgeQueueRequest)(nil),      // 46: conclave.v1.PurgeQueueRequest
+	(*PurgeQueueResponse)(nil),     // 47: conclave.v1.PurgeQueueResponse
+	(*ScheduleJobRequest)(nil),     // 48: conclave.v1.ScheduleJobRequest
+	(*ScheduleJobResponse)(nil),    // 49: conclave.v1.ScheduleJobResponse
+	(*UnscheduleJobRequest)(nil),   // 50: conclave.v1.UnscheduleJobRequest
+	(*UnscheduleJobResponse)(nil),  // 51: conclave.v1.UnscheduleJobResponse
+	(*ListSchedulesRequest)(nil),   // 52: conclave.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),  // 53: conclave.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),           // 54: conclave.v1.ScheduleInfo
+	(*ListQueuesRequest)(nil),      // 55: conclave.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),     // 56: conclave.v1.ListQueuesResponse
+	(*QueueInfo)(nil),              // 57: conclave.v1.QueueInfo
+	(*ShowBatchRequest)(nil),       // 58: conclave.v1.ShowBatchRequest
+	(*ShowBatchResponse)(nil),      // 59: conclave.v1.ShowBatchResponse
+	(*QueueTotals)(nil),            // 60: conclave.v1.QueueTotals
+	(*ShowJobsRequest)(nil),        // 61: conclave.v1.ShowJobsRequest
+	(*ShowJobsResponse)(nil),       // 62: conclave.v1.ShowJobsResponse
+	(*FindJobsRequest)(nil),        // 63: conclave.v1.FindJobsRequest
+	(*FindJobsResponse)(nil),       // 64: conclave.v1.FindJobsResponse
+	(*ChangeMatchingRequest)(nil),  // 65: conclave.v1.ChangeMatchingRequest
+	(*ChangeMatchingResponse)(nil), // 66: conclave.v1.ChangeMatchingResponse
+	(*RunScheduleRequest)(nil),     // 67: conclave.v1.RunScheduleRequest
+	(*RunScheduleResponse)(nil),    // 68: conclave.v1.RunScheduleResponse
+	(*JobInfo)(nil),                // 69: conclave.v1.JobInfo
+	nil,                            // 70: conclave.v1.NewJob.HeadersEntry
+	nil,                            // 71: conclave.v1.Job.HeadersEntry
+	nil,                            // 72: conclave.v1.FindJobsRequest.HeadersEntry
+	(*RequestNumber)(nil),          // 73: conclave.v1.RequestNumber
+	(*Guard)(nil),                  // 74: conclave.v1.Guard
+	(*ResponseHeader)(nil),         // 75: conclave.v1.ResponseHeader
 }
 var file_conclave_v1_queue_proto_depIdxs = []int32{
-	69,  // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
-	70,  // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
+	70,  // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
+	71,  // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
 	6,   // 2: conclave.v1.Job.awaited:type_name -> conclave.v1.BatchOutcome
-	72,  // 3: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	73,  // 3: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
 	4,   // 4: conclave.v1.PutJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	73,  // 5: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
-	74,  // 6: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	72,  // 7: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
-	74,  // 8: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	74,  // 5: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
+	75,  // 6: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	73,  // 7: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	75,  // 8: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
 	11,  // 9: conclave.v1.TakeJobsResponse.jobs:type_name -> conclave.v1.TakenJob
 	5,   // 10: conclave.v1.TakenJob.job:type_name -> conclave.v1.Job
-	72,  // 11: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	73,  // 11: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
 	12,  // 12: conclave.v1.FinishJobsRequest.acks:type_name -> conclave.v1.JobClaim
-	16,  // 13: conclave.v1.FinishJobsRequest.nacks:type_name -> conclave.v1.JobNack
-	17,  // 14: conclave.v1.FinishJobsRequest.extensions:type_name -> conclave.v1.JobExtension
+	17,  // 13: conclave.v1.FinishJobsRequest.nacks:type_name -> conclave.v1.JobNack
+	18,  // 14: conclave.v1.FinishJobsRequest.extensions:type_name -> conclave.v1.JobExtension
 	4,   // 15: conclave.v1.FinishJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	73,  // 16: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
+	74,  // 16: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
 	12,  // 17: conclave.v1.FinishJobsRequest.releases:type_name -> conclave.v1.JobClaim
-	14,  // 18: conclave.v1.FinishJobsRequest.results:type_name -> conclave.v1.JobResult
-	15,  // 19: conclave.v1.FinishJobsRequest.snoozes:type_name -> conclave.v1.JobSnooze
-	12,  // 20: conclave.v1.JobResult.claim:type_name -> conclave.v1.JobClaim
-	12,  // 21: conclave.v1.JobSnooze.claim:type_name -> conclave.v1.JobClaim
-	12,  // 22: conclave.v1.JobNack.claim:type_name -> conclave.v1.JobClaim
-	12,  // 23: conclave.v1.JobExtension.claim:type_name -> conclave.v1.JobClaim
-	74,  // 24: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	12,  // 25: conclave.v1.FinishJobsResponse.stale:type_name -> conclave.v1.JobClaim
-	20,  // 26: conclave.v1.WorkRequest.start:type_name -> conclave.v1.WorkStart
-	13,  // 27: conclave.v1.WorkRequest.finish:type_name -> conclave.v1.FinishJobsRequest
-	12,  // 28: conclave.v1.WorkStart.claims:type_name -> conclave.v1.JobClaim
-	10,  // 29: conclave.v1.WorkResponse.jobs:type_name -> conclave.v1.TakeJobsResponse
-	22,  // 30: conclave.v1.WorkResponse.lost:type_name -> conclave.v1.LostClaims
-	18,  // 31: conclave.v1.WorkResponse.finished:type_name -> conclave.v1.FinishJobsResponse
-	23,  // 32: conclave.v1.WorkResponse.refused:type_name -> conclave.v1.WorkRefusal
-	12,  // 33: conclave.v1.LostClaims.claims:type_name -> conclave.v1.JobClaim
-	25,  // 34: conclave.v1.ConfigureQueueRequest.settings:type_name -> conclave.v1.QueueSettings
-	28,  // 35: conclave.v1.SetQueuePolicyRequest.policy:type_name -> conclave.v1.QueuePolicy
-	25,  // 36: conclave.v1.SetQueuePolicyRequest.settings:type_name -> conclave.v1.QueueSettings
-	27,  // 37: conclave.v1.SetQueuePolicyRequest.ordering:type_name -> conclave.v1.QueueOrdering
-	74,  // 38: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	0,   // 39: conclave.v1.WaitJobResponse.outcome:type_name -> conclave.v1.WaitJobResponse.Outcome
-	12,  // 40: conclave.v1.WaitClaimRequest.claim:type_name -> conclave.v1.JobClaim
-	74,  // 41: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
-	1,   // 42: conclave.v1.WaitClaimResponse.state:type_name -> conclave.v1.WaitClaimResponse.State
-	12,  // 43: conclave.v1.WaitClaimsRequest.claims:type_name -> conclave.v1.JobClaim
-	74,  // 44: conclave.v1.WaitClaimsResponse.header:type_name -> conclave.v1.ResponseHeader
-	35,  // 45: conclave.v1.WaitClaimsResponse.ended:type_name -> conclave.v1.EndedClaim
-	12,  // 46: conclave.v1.EndedClaim.claim:type_name -> conclave.v1.JobClaim
-	1,   // 47: conclave.v1.EndedClaim.state:type_name -> conclave.v1.WaitClaimResponse.State
-	74,  // 48: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	74,  // 49: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	74,  // 50: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	74,  // 51: conclave.v1.RankJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	74,  // 52: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	74,  // 53: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	4,   // 54: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
-	74,  // 55: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	74,  // 56: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	74,  // 57: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
-	53,  // 58: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
-	47,  // 59: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
-	74,  // 60: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
-	56,  // 61: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
-	25,  // 62: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
-	28,  // 63: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
-	59,  // 64: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
-	27,  // 65: conclave.v1.QueueInfo.ordering:type_name -> conclave.v1.QueueOrdering
-	74,  // 66: conclave.v1.ShowBatchResponse.header:type_name -> conclave.v1.ResponseHeader
-	2,   // 67: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
-	74,  // 68: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	68,  // 69: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
-	71,  // 70: conclave.v1.FindJobsRequest.headers:type_name -> conclave.v1.FindJobsRequest.HeadersEntry
-	74,  // 71: conclave.v1.FindJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	68,  // 72: conclave.v1.FindJobsResponse.jobs:type_name -> conclave.v1.JobInfo
-	62,  // 73: conclave.v1.ChangeMatchingRequest.search:type_name -> conclave.v1.FindJobsRequest
-	74,  // 74: conclave.v1.ChangeMatchingResponse.header:type_name -> conclave.v1.ResponseHeader
-	72,  // 75: conclave.v1.RunScheduleRequest.number:type_name -> conclave.v1.RequestNumber
-	74,  // 76: conclave.v1.RunScheduleResponse.header:type_name -> conclave.v1.ResponseHeader
-	3,   // 77: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
-	5,   // 78: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
-	7,   // 79: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
-	9,   // 80: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
-	13,  // 81: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
-	19,  // 82: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
-	24,  // 83: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
-	37,  // 84: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
-	39,  // 85: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
-	43,  // 86: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
-	45,  // 87: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
-	47,  // 88: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
-	49,  // 89: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
-	51,  // 90: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
-	54,  // 91: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
-	60,  // 92: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
-	26,  // 93: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
-	43,  // 94: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
-	29,  // 95: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
-	31,  // 96: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
-	33,  // 97: conclave.v1.Queue.WaitClaims:input_type -> conclave.v1.WaitClaimsRequest
-	7,   // 98: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
-	13,  // 99: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
-	47,  // 100: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
-	57,  // 101: conclave.v1.Queue.ShowBatch:input_type -> conclave.v1.ShowBatchRequest
-	62,  // 102: conclave.v1.Queue.Find:input_type -> conclave.v1.FindJobsRequest
-	66,  // 103: conclave.v1.Queue.RunSchedule:input_type -> conclave.v1.RunScheduleRequest
-	41,  // 104: conclave.v1.Queue.Rank:input_type -> conclave.v1.RankJobsRequest
-	64,  // 105: conclave.v1.Queue.CancelMatching:input_type -> conclave.v1.ChangeMatchingRequest
-	64,  // 106: conclave.v1.Queue.RedriveMatching:input_type -> conclave.v1.ChangeMatchingRequest
-	8,   // 107: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
-	10,  // 108: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
-	18,  // 109: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
-	21,  // 110: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
-	36,  // 111: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
-	38,  // 112: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
-	40,  // 113: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
-	44,  // 114: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
-	46,  // 115: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
-	48,  // 116: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
-	50,  // 117: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
-	52,  // 118: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
-	55,  // 119: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
-	61,  // 120: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
-	36,  // 121: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
-	44,  // 122: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
-	30,  // 123: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
-	32,  // 124: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
-	34,  // 125: conclave.v1.Queue.WaitClaims:output_type -> conclave.v1.WaitClaimsResponse
-	8,   // 126: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
-	18,  // 127: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
-	48,  // 128: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
-	58,  // 129: conclave.v1.Queue.ShowBatch:output_type -> conclave.v1.ShowBatchResponse
-	63,  // 130: conclave.v1.Queue.Find:output_type -> conclave.v1.FindJobsResponse
-	67,  // 131: conclave.v1.Queue.RunSchedule:output_type -> conclave.v1.RunScheduleResponse
-	42,  // 132: conclave.v1.Queue.Rank:output_type -> conclave.v1.RankJobsResponse
-	65,  // 133: conclave.v1.Queue.CancelMatching:output_type -> conclave.v1.ChangeMatchingResponse
-	65,  // 134: conclave.v1.Queue.RedriveMatching:output_type -> conclave.v1.ChangeMatchingResponse
-	107, // [107:135] is the sub-list for method output_type
-	79,  // [79:107] is the sub-list for method input_type
-	79,  // [79:79] is the sub-list for extension type_name
-	79,  // [79:79] is the sub-list for extension extendee
-	0,   // [0:79] is the sub-list for field type_name
+	15,  // 18: conclave.v1.FinishJobsRequest.results:type_name -> conclave.v1.JobResult
+	16,  // 19: conclave.v1.FinishJobsRequest.snoozes:type_name -> conclave.v1.JobSnooze
+	14,  // 20: conclave.v1.FinishJobsRequest.progress:type_name -> conclave.v1.JobProgress
+	12,  // 21: conclave.v1.JobProgress.claim:type_name -> conclave.v1.JobClaim
+	12,  // 22: conclave.v1.JobResult.claim:type_name -> conclave.v1.JobClaim
+	12,  // 23: conclave.v1.JobSnooze.claim:type_name -> conclave.v1.JobClaim
+	12,  // 24: conclave.v1.JobNack.claim:type_name -> conclave.v1.JobClaim
+	12,  // 25: conclave.v1.JobExtension.claim:type_name -> conclave.v1.JobClaim
+	75,  // 26: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	12,  // 27: conclave.v1.FinishJobsResponse.stale:type_name -> conclave.v1.JobClaim
+	12,  // 28: conclave.v1.FinishJobsResponse.progress_dropped:type_name -> conclave.v1.JobClaim
+	21,  // 29: conclave.v1.WorkRequest.start:type_name -> conclave.v1.WorkStart
+	13,  // 30: conclave.v1.WorkRequest.finish:type_name -> conclave.v1.FinishJobsRequest
+	12,  // 31: conclave.v1.WorkStart.claims:type_name -> conclave.v1.JobClaim
+	10,  // 32: conclave.v1.WorkResponse.jobs:type_name -> conclave.v1.TakeJobsResponse
+	23,  // 33: conclave.v1.WorkResponse.lost:type_name -> conclave.v1.LostClaims
+	19,  // 34: conclave.v1.WorkResponse.finished:type_name -> conclave.v1.FinishJobsResponse
+	24,  // 35: conclave.v1.WorkResponse.refused:type_name -> conclave.v1.WorkRefusal
+	12,  // 36: conclave.v1.LostClaims.claims:type_name -> conclave.v1.JobClaim
+	26,  // 37: conclave.v1.ConfigureQueueRequest.settings:type_name -> conclave.v1.QueueSettings
+	29,  // 38: conclave.v1.SetQueuePolicyRequest.policy:type_name -> conclave.v1.QueuePolicy
+	26,  // 39: conclave.v1.SetQueuePolicyRequest.settings:type_name -> conclave.v1.QueueSettings
+	28,  // 40: conclave.v1.SetQueuePolicyRequest.ordering:type_name -> conclave.v1.QueueOrdering
+	75,  // 41: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	0,   // 42: conclave.v1.WaitJobResponse.outcome:type_name -> conclave.v1.WaitJobResponse.Outcome
+	12,  // 43: conclave.v1.WaitClaimRequest.claim:type_name -> conclave.v1.JobClaim
+	75,  // 44: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
+	1,   // 45: conclave.v1.WaitClaimResponse.state:type_name -> conclave.v1.WaitClaimResponse.State
+	12,  // 46: conclave.v1.WaitClaimsRequest.claims:type_name -> conclave.v1.JobClaim
+	75,  // 47: conclave.v1.WaitClaimsResponse.header:type_name -> conclave.v1.ResponseHeader
+	36,  // 48: conclave.v1.WaitClaimsResponse.ended:type_name -> conclave.v1.EndedClaim
+	12,  // 49: conclave.v1.EndedClaim.claim:type_name -> conclave.v1.JobClaim
+	1,   // 50: conclave.v1.EndedClaim.state:type_name -> conclave.v1.WaitClaimResponse.State
+	75,  // 51: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	75,  // 52: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	75,  // 53: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	75,  // 54: conclave.v1.RankJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	75,  // 55: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	75,  // 56: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	4,   // 57: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
+	75,  // 58: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	75,  // 59: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	75,  // 60: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
+	54,  // 61: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
+	48,  // 62: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
+	75,  // 63: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
+	57,  // 64: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
+	26,  // 65: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
+	29,  // 66: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
+	60,  // 67: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
+	28,  // 68: conclave.v1.QueueInfo.ordering:type_name -> conclave.v1.QueueOrdering
+	75,  // 69: conclave.v1.ShowBatchResponse.header:type_name -> conclave.v1.ResponseHeader
+	2,   // 70: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
+	75,  // 71: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	69,  // 72: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
+	72,  // 73: conclave.v1.FindJobsRequest.headers:type_name -> conclave.v1.FindJobsRequest.HeadersEntry
+	75,  // 74: conclave.v1.FindJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	69,  // 75: conclave.v1.FindJobsResponse.jobs:type_name -> conclave.v1.JobInfo
+	63,  // 76: conclave.v1.ChangeMatchingRequest.search:type_name -> conclave.v1.FindJobsRequest
+	75,  // 77: conclave.v1.ChangeMatchingResponse.header:type_name -> conclave.v1.ResponseHeader
+	73,  // 78: conclave.v1.RunScheduleRequest.number:type_name -> conclave.v1.RequestNumber
+	75,  // 79: conclave.v1.RunScheduleResponse.header:type_name -> conclave.v1.ResponseHeader
+	3,   // 80: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
+	5,   // 81: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
+	7,   // 82: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
+	9,   // 83: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
+	13,  // 84: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
+	20,  // 85: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
+	25,  // 86: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
+	38,  // 87: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
+	40,  // 88: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
+	44,  // 89: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
+	46,  // 90: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
+	48,  // 91: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
+	50,  // 92: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
+	52,  // 93: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
+	55,  // 94: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
+	61,  // 95: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
+	27,  // 96: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
+	44,  // 97: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
+	30,  // 98: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
+	32,  // 99: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
+	34,  // 100: conclave.v1.Queue.WaitClaims:input_type -> conclave.v1.WaitClaimsRequest
+	7,   // 101: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
+	13,  // 102: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
+	48,  // 103: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
+	58,  // 104: conclave.v1.Queue.ShowBatch:input_type -> conclave.v1.ShowBatchRequest
+	63,  // 105: conclave.v1.Queue.Find:input_type -> conclave.v1.FindJobsRequest
+	67,  // 106: conclave.v1.Queue.RunSchedule:input_type -> conclave.v1.RunScheduleRequest
+	42,  // 107: conclave.v1.Queue.Rank:input_type -> conclave.v1.RankJobsRequest
+	65,  // 108: conclave.v1.Queue.CancelMatching:input_type -> conclave.v1.ChangeMatchingRequest
+	65,  // 109: conclave.v1.Queue.RedriveMatching:input_type -> conclave.v1.ChangeMatchingRequest
+	8,   // 110: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
+	10,  // 111: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
+	19,  // 112: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
+	22,  // 113: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
+	37,  // 114: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
+	39,  // 115: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
+	41,  // 116: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
+	45,  // 117: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
+	47,  // 118: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
+	49,  // 119: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
+	51,  // 120: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
+	53,  // 121: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
+	56,  // 122: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
+	62,  // 123: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
+	37,  // 124: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
+	45,  // 125: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
+	31,  // 126: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
+	33,  // 127: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
+	35,  // 128: conclave.v1.Queue.WaitClaims:output_type -> conclave.v1.WaitClaimsResponse
+	8,   // 129: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
+	19,  // 130: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
+	49,  // 131: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
+	59,  // 132: conclave.v1.Queue.ShowBatch:output_type -> conclave.v1.ShowBatchResponse
+	64,  // 133: conclave.v1.Queue.Find:output_type -> conclave.v1.FindJobsResponse
+	68,  // 134: conclave.v1.Queue.RunSchedule:output_type -> conclave.v1.RunScheduleResponse
+	43,  // 135: conclave.v1.Queue.Rank:output_type -> conclave.v1.RankJobsResponse
+	66,  // 136: conclave.v1.Queue.CancelMatching:output_type -> conclave.v1.ChangeMatchingResponse
+	66,  // 137: conclave.v1.Queue.RedriveMatching:output_type -> conclave.v1.ChangeMatchingResponse
+	110, // [110:138] is the sub-list for method output_type
+	82,  // [82:110] is the sub-list for method input_type
+	82,  // [82:82] is the sub-list for extension type_name
+	82,  // [82:82] is the sub-list for extension extendee
+	0,   // [0:82] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_queue_proto_init() }
@@ -5996,31 +6246,32 @@ func file_conclave_v1_queue_proto_init() {
 	}
 	file_conclave_v1_session_proto_init()
 	file_conclave_v1_queue_proto_msgTypes[5].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[12].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[15].OneofWrappers = []any{
+	file_conclave_v1_queue_proto_msgTypes[7].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[13].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[16].OneofWrappers = []any{
 		(*WorkRequest_Start)(nil),
 		(*WorkRequest_Finish)(nil),
 	}
-	file_conclave_v1_queue_proto_msgTypes[17].OneofWrappers = []any{
+	file_conclave_v1_queue_proto_msgTypes[18].OneofWrappers = []any{
 		(*WorkResponse_Jobs)(nil),
 		(*WorkResponse_Lost)(nil),
 		(*WorkResponse_Finished)(nil),
 		(*WorkResponse_Refused)(nil),
 	}
-	file_conclave_v1_queue_proto_msgTypes[21].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[22].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[23].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[24].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[49].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[52].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[64].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[25].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[50].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[53].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[65].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_queue_proto_rawDesc), len(file_conclave_v1_queue_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   68,
+			NumMessages:   69,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -119,8 +119,9 @@ type QueueClient interface {
 	// Returns the progress of a batch. Linearizable. Members before 0.1.3 reject it as unimplemented.
 	ShowBatch(ctx context.Context, in *ShowBatchRequest, opts ...grpc.CallOption) (*ShowBatchResponse, error)
 	// Searches a queue's jobs by number, one bounded step per call: call again with the returned
-	// `after` and `up_to` until they are equal. Each step is linearizable. Members before 0.1.3 reject
-	// it as unimplemented, like the next one.
+	// `after` and `up_to` until they are equal, or in a search of finished jobs with the returned
+	// `cursor` until that is empty. Each step is linearizable. Members before 0.1.3 reject it as
+	// unimplemented, like the next one.
 	Find(ctx context.Context, in *FindJobsRequest, opts ...grpc.CallOption) (*FindJobsResponse, error)
 	// Enqueues a schedule's job now, without changing its run times. Fails with NOT_FOUND if there is
 	// no such schedule.
@@ -518,8 +519,9 @@ type QueueServer interface {
 	// Returns the progress of a batch. Linearizable. Members before 0.1.3 reject it as unimplemented.
 	ShowBatch(context.Context, *ShowBatchRequest) (*ShowBatchResponse, error)
 	// Searches a queue's jobs by number, one bounded step per call: call again with the returned
-	// `after` and `up_to` until they are equal. Each step is linearizable. Members before 0.1.3 reject
-	// it as unimplemented, like the next one.
+	// `after` and `up_to` until they are equal, or in a search of finished jobs with the returned
+	// `cursor` until that is empty. Each step is linearizable. Members before 0.1.3 reject it as
+	// unimplemented, like the next one.
 	Find(context.Context, *FindJobsRequest) (*FindJobsResponse, error)
 	// Enqueues a schedule's job now, without changing its run times. Fails with NOT_FOUND if there is
 	// no such schedule.

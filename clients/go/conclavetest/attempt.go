@@ -45,6 +45,7 @@ type Outcome struct {
 // Attempt is a claimed job that needs no cluster, for unit tests of handlers and middleware.
 type Attempt struct {
 	// Job is what the handler gets. Its Number, Token and Attempt are 1; a test may change its fields.
+	// Its SetProgress before Run stands for an earlier attempt, and its Progress afterwards is the handler's.
 	Job *conclave.Job
 
 	claim offline.Claim

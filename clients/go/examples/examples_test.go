@@ -2,6 +2,8 @@ package examples
 
 import (
 	"path/filepath"
+	"strings"
+	"syscall"
 	"testing"
 
 	"conclave.example/conclave/conclavetest"
@@ -17,6 +19,23 @@ func TestExamplesRunAndStopCleanly(t *testing.T) {
 	checkLeader(t, cluster, filepath.Join(programs, "standby"))
 	checkWorker(t, cluster, filepath.Join(programs, "worker"))
 	checkTasks(t, cluster, filepath.Join(programs, "tasks"))
+	checkExport(t, cluster, filepath.Join(programs, "export"))
+}
+
+func checkExport(t *testing.T, cluster *conclavetest.Cluster, program string) {
+	killed, caller := start(t, cluster, program, "work"), start(t, cluster, program, "start", "ann")
+	killed.await("exporting for ann after row 0\n")
+	caller.await(`claimed {"done":`)
+	killed.signal(syscall.SIGKILL)
+	killed.loseSession() // This saves the wait for its TTL.
+	next := start(t, cluster, program, "work")
+	next.await("exporting for ann after row ")
+	if strings.Contains(next.printed(), "after row 0\n") {
+		t.Fatal("the export did not resume")
+	}
+	caller.await("done \n")
+	ok(t, caller.command.Wait())
+	next.terminate()
 }
 
 func checkTasks(t *testing.T, cluster *conclavetest.Cluster, program string) {

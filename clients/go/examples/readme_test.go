@@ -12,14 +12,18 @@ func TestReadme(t *testing.T) {
 	t.Parallel()
 	blocks, directory := blocksOf(t, "../README.md", "go"), t.TempDir()
 	code, test := strings.Join(blocks[:len(blocks)-1], "\n"), blocks[len(blocks)-1]
+	code = strings.Replace(code, `"log"`, `"errors"; "log"; "time"`, 1) // The text tells the reader to add them.
 	runGo(t, "test", "-vet=off", "-count=1", write(t, directory, "main.go", code), write(t, directory, "main_test.go", test))
 
-	const chosen = `map[string]func(context.Context, *conclave.Client) error{"run": run, "lead": lead, "stamp": stamp}[os.Args[1]]`
+	const chosen = `map[string]func(context.Context, *conclave.Client) error{"run": run, "export": export, "lead": lead, "stamp": stamp}[os.Args[1]]`
 	app := build(t, strings.NewReplacer("= run(", "= "+chosen+"(", `"log"`, `"log"; "os"`).Replace(code))
 	cluster := conclavetest.Start(t, conclavetest.Options{})
 	checkWorker(t, cluster, app, "run")
 	checkLock(t, cluster, app, "run")
 	checkLeader(t, cluster, app, "lead")
+	exporter := start(t, cluster, app, "export")
+	exporter.await("done \n")
+	exporter.terminate()
 	start(t, cluster, app, "stamp").await("was issued")
 }
 
@@ -46,6 +50,7 @@ var (
 	handler                          conclave.Handler
 	mail, events, index, pages       conclave.Queue
 	address, account, document       string
+	number                           uint64
 	body, debit, text, first, second []byte
 	migrate, serve                   func(context.Context, uint64) error
 	processBatch, flush              func(context.Context, ...any) error

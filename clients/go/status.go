@@ -1,0 +1,140 @@
+package conclave
+
+// Job numbers are unique in the cluster, so a call with a bare number reaches every queue: a route that cancels
+// the export whose number is in its URL could cancel an invoice. A JobRef therefore looks the job up first, and
+// treats one of another queue as gone. There is no race, since a job never changes its queue.
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	pb "conclave.example/conclave/conclavepb"
+)
+
+// JobState tells where a job is in its life. Later releases may add states.
+type JobState string
+
+// The states of a job.
+const (
+	JobReady   JobState = "ready"
+	JobDelayed JobState = "delayed"
+	// JobBlocked means that the job is due, but waits for its group or for a batch.
+	JobBlocked JobState = "blocked"
+	// JobClaimed means that a worker has the job.
+	JobClaimed JobState = "claimed"
+	// JobRetrying means that an attempt has failed, and the job waits for the next.
+	JobRetrying  JobState = "retrying"
+	JobDead      JobState = "dead"
+	JobDone      JobState = "done"
+	JobCancelled JobState = "cancelled"
+	// JobUnknown is a state of a newer cluster.
+	JobUnknown JobState = "unknown"
+)
+
+var jobStates = map[pb.JobInfo_Status]JobState{
+	pb.JobInfo_READY: JobReady, pb.JobInfo_DELAYED: JobDelayed, pb.JobInfo_BLOCKED: JobBlocked, pb.JobInfo_CLAIMED: JobClaimed,
+	pb.JobInfo_RETRYING: JobRetrying, pb.JobInfo_DEAD: JobDead, pb.JobInfo_DONE: JobDone,
+}
+
+// JobStatus describes a job at one moment. What the cluster does not send is zero: until all members run
+// 0.1.7, that may be the snoozes, the progress, the times, and a finished job's group and key.
+type JobStatus struct {
+	Number uint64
+	Status JobState
+	// Attempts counts the job's claims, without those that were given back. Snoozes is as in [Job].
+	Attempts, Snoozes uint32
+	// Error is that of the last failed attempt.
+	Error      string
+	Group, Key string
+	// Progress is the last saved value of [Job.SetProgress], or nil. A job that is done or cancelled has none.
+	Progress json.RawMessage
+	// The times are by the cluster's clock. StartedAt is that of the latest attempt, and FinishedAt tells when
+	// the job became done, cancelled or dead.
+	EnqueuedAt, StartedAt, FinishedAt time.Time
+
+	_ struct{} // Literals must name their fields, so that more can be added.
+}
+
+// JobRef is a handle to one job of a queue. To it, a job of another queue is gone, and so is one that the user
+// may not read. Tenants that share a queue need a check of their own, for example of [JobStatus.Group].
+type JobRef struct {
+	queue  Queue
+	number uint64
+}
+
+// Job returns a handle to the job with this number. It makes no call.
+func (q Queue) Job(number uint64) JobRef { return JobRef{queue: q, number: number} }
+
+// Number returns the job's number.
+func (r JobRef) Number() uint64 { return r.number }
+
+// Status returns the job's current status, or nil if the job is gone. A job that is done or cancelled is gone
+// at once, unless it has [NewJob.KeepResult], as tasks do, or is done and has [NewJob.KeepKey].
+func (r JobRef) Status(ctx context.Context) (*JobStatus, error) {
+	if r.number == 0 { // The cluster would list jobs.
+		return nil, nil
+	}
+	request := &pb.ShowJobsRequest{Number: r.number, BodyBytesMax: 1}
+	response, err := pb.NewQueueClient(r.queue.scope.client.reading()).Show(ctx, request)
+	if isDeniedByCluster(err) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	} else if len(response.Jobs) == 0 || response.Jobs[0].Job.GetQueue() != r.queue.name {
+		return nil, nil
+	}
+	return statusOf(response.Jobs[0]), nil
+}
+
+// Result is like [Queue.Result], but fails with [ErrJobNotFound] for a job of another queue.
+func (r JobRef) Result(ctx context.Context) ([]byte, error) {
+	if status, err := r.Status(ctx); err != nil {
+		return nil, err
+	} else if status == nil {
+		return nil, errJobNotFound(r.number)
+	}
+	return r.queue.Result(ctx, r.number)
+}
+
+// Cancel is like [Queue.Cancel], but spares a job of another queue, and returns false for it.
+func (r JobRef) Cancel(ctx context.Context) (bool, error) {
+	if err := r.queue.rejectGuard("Cancel"); err != nil {
+		return false, err
+	} else if status, err := r.Status(ctx); status == nil {
+		return false, err
+	}
+	return r.queue.Cancel(ctx, r.number)
+}
+
+// isDeniedByCluster excludes a proxy's status 403, which says nothing about the job.
+func isDeniedByCluster(err error) bool {
+	failure, ok := errors.AsType[*Error](err)
+	return ok && failure.Reason == ErrPermissionDenied && failure.httpCode == 0
+}
+
+func statusOf(job *pb.JobInfo) *JobStatus {
+	return &JobStatus{
+		Number: job.Number, Status: stateOf(job), Attempts: job.Attempts, Snoozes: job.Snoozes, Error: job.Error,
+		Group: job.Job.GetGroup(), Key: job.Job.GetKey(), Progress: rawJSON(job.Progress),
+		EnqueuedAt: timeOf(job.EnqueuedMs), StartedAt: timeOf(job.StartedMs), FinishedAt: timeOf(job.FinishedMs),
+	}
+}
+
+func stateOf(job *pb.JobInfo) JobState {
+	if job.Cancelled {
+		return JobCancelled
+	} else if state, isKnown := jobStates[job.Status]; isKnown {
+		return state
+	}
+	return JobUnknown
+}
+
+// timeOf converts Unix milliseconds, where 0 means unset.
+func timeOf(ms uint64) time.Time {
+	if ms == 0 {
+		return time.Time{}
+	}
+	return time.UnixMilli(int64(ms))
+}
