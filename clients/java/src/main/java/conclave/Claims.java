@@ -3,7 +3,7 @@ package conclave;
 import com.fasterxml.jackson.databind.JsonNode;
 import java.util.HashMap;
 import java.util.HashSet;
-import java.util.LinkedHashSet;
+import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.Set;
 
@@ -15,15 +15,17 @@ final class Claims {
   private final Map<Map<String, Object>, Job> held = new HashMap<>();
 
   /** Those that may have overtaken the response of their take, oldest first. */
-  private final Set<Map<String, Object>> earlyEnds = new LinkedHashSet<>();
+  private final Map<Map<String, Object>, StopReason> earlyEnds = new LinkedHashMap<>();
 
   private final Set<Map<String, Object>> listed = new HashSet<>();
   private long listedUpTo;
 
   synchronized void add(Job job) {
     held.put(job.claim, job);
-    if (earlyEnds.remove(job.claim) || isUnlisted(job) || job.session.loss() != null) {
-      job.lose();
+    if (earlyEnds.containsKey(job.claim)) {
+      job.lose(earlyEnds.remove(job.claim));
+    } else if (isUnlisted(job) || job.session.loss() != null) {
+      job.lose(StopReason.LOST);
     }
   }
 
@@ -32,16 +34,22 @@ final class Claims {
     held.remove(job.claim);
   }
 
+  /** Whether the job is yet to be reported, and its claim is not known to have ended. */
+  synchronized boolean isHeld(Job job) {
+    return held.containsKey(job.claim) && !job.lost.isDone();
+  }
+
   synchronized void loseAll() {
-    held.values().forEach(Job::lose);
+    held.values().forEach(it -> it.lose(StopReason.LOST));
   }
 
   synchronized void onEnded(JsonNode event) {
     Map<String, Object> claim = Job.claimOf(event.path("claim"));
+    StopReason reason = StopReason.ofClaimEnd(event.path("reason").asText());
     if (held.containsKey(claim)) {
-      held.get(claim).lose();
-    } else if (earlyEnds.add(claim) && earlyEnds.size() > EARLY_ENDS_MAX) {
-      earlyEnds.remove(earlyEnds.iterator().next());
+      held.get(claim).lose(reason);
+    } else if (earlyEnds.putIfAbsent(claim, reason) == null && earlyEnds.size() > EARLY_ENDS_MAX) {
+      earlyEnds.remove(earlyEnds.keySet().iterator().next());
     }
   }
 
@@ -54,7 +62,7 @@ final class Claims {
     listedUpTo = upTo;
     listed.clear();
     attached.path("claims").forEach(it -> listed.add(Job.claimOf(it)));
-    held.values().stream().filter(this::isUnlisted).forEach(Job::lose);
+    held.values().stream().filter(this::isUnlisted).forEach(it -> it.lose(StopReason.LOST));
   }
 
   private boolean isUnlisted(Job job) {

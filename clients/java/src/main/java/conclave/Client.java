@@ -22,6 +22,7 @@ public final class Client implements AutoCloseable {
     initialize(
         ConclaveException.class, Diagnosis.class, Failure.class, Log.class, Loss.Reason.class);
     initialize(Callbacks.class, Grant.class, LogContext.class, TraceContext.class);
+    initialize(StopReason.class);
   }
 
   /** Code that calls a client. */

@@ -30,7 +30,7 @@ record Failure(String text, Throwable printable) {
       Pattern.compile("(javax?|jdk|sun|com\\.sun)\\..*|conclave\\.((junit|otel|spring)\\.)?[^.]+");
 
   static Failure of(Throwable thrown) throws InterruptedException {
-    if (thrown instanceof Permanent && thrown.getCause() == null) {
+    if (thrown instanceof UnknownName || thrown instanceof Permanent && thrown.getCause() == null) {
       // A verdict, whose text programs compare.
       return new Failure(Wire.cut(String.valueOf(thrown.getMessage()), BYTES_MAX), null);
     }

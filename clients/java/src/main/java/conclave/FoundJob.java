@@ -4,10 +4,9 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.util.Map;
-import java.util.stream.Stream;
 
 /** A job as a search saw it. */
-public final class FoundJob {
+public final class FoundJob extends JobStatus {
   /** Later versions may add statuses. */
   public enum Status {
     READY,
@@ -19,46 +18,28 @@ public final class FoundJob {
     RETRYING,
     CLAIMED,
     DEAD,
-    /** Found while its key is kept. */
+    /** Seen only while its key or its result is kept. */
     DONE,
     CANCELLED,
     /** A status that this client does not know. */
     UNKNOWN
   }
 
-  private final JsonNode info;
-
   FoundJob(JsonNode info) {
-    this.info = info;
+    super(info);
   }
 
-  public long number() {
-    return info.path("number").asLong();
-  }
-
-  public Status status() {
-    String name = info.path("cancelled").asBoolean() ? "CANCELLED" : info.path("status").asText();
-    return Stream.of(Status.values())
-        .filter(it -> it.name().equals(name))
-        .findAny()
-        .orElse(Status.UNKNOWN);
-  }
-
-  /** How often it was claimed. */
-  public int attempts() {
-    return info.path("attempts").asInt();
-  }
-
-  /** The error of the last failed attempt. Empty if it has none, like its group, batch and key. */
-  public String error() {
-    return info.path("error").asText();
-  }
-
+  /** A {@linkplain JobFilter#finished finished} job has only the first 100 bytes. */
   public byte[] body() {
     return Wire.bytes(info.at("/job/body"));
   }
 
-  /** The body as UTF-8. */
+  /** The size of the whole body, in bytes. */
+  public long bodySize() {
+    return info.path("body_bytes").asLong();
+  }
+
+  /** The body as UTF-8. If it ends inside a character, that becomes U+FFFD. */
   public String text() {
     return new String(body(), UTF_8);
   }
@@ -67,21 +48,9 @@ public final class FoundJob {
     return Wire.strings(info.at("/job/headers"));
   }
 
-  public String group() {
-    return info.at("/job/group").asText();
-  }
-
+  /** Empty if it has none. */
   public String batch() {
     return info.at("/job/batch").asText();
-  }
-
-  public String key() {
-    return info.at("/job/key").asText();
-  }
-
-  @Override
-  public String toString() {
-    return "job " + number() + " of " + info.at("/job/queue").asText() + ", " + status();
   }
 
   /** Whether it waits for a delay, a snooze or a backoff to end. */

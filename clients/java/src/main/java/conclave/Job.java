@@ -15,7 +15,10 @@ import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 
-/** A claimed job. What its handler sets here takes effect when the handler returns, atomically. */
+/**
+ * A claimed job. Except for its progress, what its handler sets here takes effect when the handler
+ * returns, atomically.
+ */
 public final class Job {
   private static final int RESULT_BYTES_MAX = 64 * 1024;
 
@@ -40,6 +43,12 @@ public final class Job {
   private byte[] result = {};
   private Guard guard;
 
+  /** The JSON that this attempt has last set, or null. */
+  private volatile String progress;
+
+  /** Guarded by {@link #interruption}, so that a handler sees both at once. */
+  private StopReason stopReason;
+
   Job(Session session, JsonNode taken) {
     this.session = session;
     this.taken = taken;
@@ -61,8 +70,35 @@ public final class Job {
     return taken.path("attempt").asInt();
   }
 
+  /**
+   * Whether the job is dead if this run fails. That can hold in several runs, after a snooze or a
+   * lost worker, and a job can die without its handler. So read it only where an error is caught.
+   */
+  public boolean isLastAttempt() {
+    return taken.path("last_attempt").asBoolean();
+  }
+
+  /** As in {@link JobStatus#snoozes}. */
+  public int snoozes() {
+    return taken.path("snoozes").asInt();
+  }
+
+  /** By the cluster's clock. Servers before 0.1.7 do not send it. */
+  public Optional<Instant> enqueuedAt() {
+    return Wire.instant(taken.path("enqueued_ms"));
+  }
+
   public String queue() {
     return taken.at("/job/queue").asText();
+  }
+
+  /** Empty if it has none, like its key. */
+  public String group() {
+    return taken.at("/job/group").asText();
+  }
+
+  public String key() {
+    return taken.at("/job/key").asText();
   }
 
   public byte[] body() {
@@ -80,9 +116,7 @@ public final class Job {
 
   /** The run time for which a schedule enqueued it. */
   public Optional<Instant> scheduledFor() {
-    return Optional.of(taken.at("/job/scheduled_ms").asLong())
-        .filter(it -> it != 0)
-        .map(Instant::ofEpochMilli);
+    return Wire.instant(taken.at("/job/scheduled_ms"));
   }
 
   /**
@@ -102,7 +136,51 @@ public final class Job {
 
   /** Whether it was cancelled, timed out, lost its session or outlasted a stop. Makes no call. */
   public boolean isCancelled() {
-    return interruption.isRequested() || session.loss() != null;
+    return stopReason().isPresent();
+  }
+
+  /**
+   * Nothing until the handler is told to stop, and from then on always the same reason. Whether the
+   * handler then returns or throws, it neither completes nor fails the job. Makes no call.
+   */
+  public Optional<StopReason> stopReason() {
+    boolean isSessionLost = session.loss() != null;
+    synchronized (interruption) {
+      if (stopReason == null && isSessionLost) {
+        stopReason = StopReason.LOST;
+      }
+      return Optional.ofNullable(stopReason);
+    }
+  }
+
+  /**
+   * The last value of {@link #setProgress}, at first the one that an earlier attempt has saved.
+   * Jackson reads it from its JSON, so the type may be a record, {@code Long} or {@code Object}. It
+   * is empty if there is none, or if it is null. Makes no call.
+   *
+   * @throws IllegalArgumentException if it does not fit the type
+   */
+  public <T> Optional<T> progress(Class<T> type) {
+    String json = Objects.requireNonNullElse(progress, taken.path("progress").asText());
+    return ProgressFormat.decode(json, type);
+  }
+
+  /**
+   * Says how far the job has got, for {@link JobRef#status} and for the next attempt. It never
+   * waits, and any thread may call it. The latest value is saved about once a second, and with a
+   * failure, a snooze or a stop. So after a crash, the job repeats its last steps.
+   *
+   * <p>If the cluster has no space for it, or has not finished its upgrade to 0.1.7, the value is
+   * not saved, which is logged once per session.
+   *
+   * @throws IllegalArgumentException unless Jackson can write it as at most 1,024 bytes of JSON
+   */
+  public void setProgress(Object value) {
+    String json = ProgressFormat.encode(value);
+    if (!json.equals(progress)) {
+      progress = json;
+      session.progress.add(this);
+    }
   }
 
   /**
@@ -152,9 +230,33 @@ public final class Job {
   }
 
   /** Its claim has ended, so its handler is interrupted or never starts. */
-  void lose() {
+  void lose(StopReason reason) {
     lost.complete(null);
-    interruption.request();
+    stop(reason);
+  }
+
+  /** Interrupts its handler. The first reason wins, and a lost session counts as an earlier one. */
+  void stop(StopReason reason) {
+    StopReason first = stopReason().orElse(reason);
+    synchronized (interruption) {
+      stopReason = Objects.requireNonNullElse(stopReason, first);
+      interruption.request();
+    }
+  }
+
+  /** If not, the cluster would reject a request that has progress. */
+  boolean canSaveProgress() {
+    return taken.hasNonNull("progress");
+  }
+
+  /** The latest values of those jobs that have set one, for a request. Null if there is none. */
+  static List<Map<String, Object>> progressOf(Collection<Job> jobs) {
+    List<Map<String, Object>> updates =
+        jobs.stream()
+            .filter(it -> it.progress != null && it.canSaveProgress())
+            .map(it -> Wire.object("claim", it.claim, "value", it.progress))
+            .toList();
+    return updates.isEmpty() ? null : updates;
   }
 
   ConclaveException staleError() {
@@ -172,15 +274,18 @@ public final class Job {
         check(trace.send(followUps, jobs -> report(session, Wire.with(body, "jobs", jobs))));
   }
 
-  /** The error must be valid Unicode, as that of {@link Failure} is. */
-  void fail(String error, boolean isDead) throws InterruptedException {
-    var nack = Wire.object("claim", claim, "error", error, "dead", isDead);
-    check(giveUp(session, Wire.object("nacks", List.of(nack))));
+  /**
+   * The error must be valid Unicode, as that of {@link Failure} is. The delay is in milliseconds,
+   * or null for the queue's backoff.
+   */
+  void fail(String error, boolean isDead, Long delay) throws InterruptedException {
+    var nack = Wire.object("claim", claim, "error", error, "dead", isDead, "delay_ms", delay);
+    check(giveUp(List.of(this), Wire.object("nacks", List.of(nack))));
   }
 
   void snooze(long millis) throws InterruptedException {
     var snooze = Wire.object("claim", claim, "delay_ms", millis);
-    isSnoozed = check(giveUp(session, Wire.object("snoozes", List.of(snooze))));
+    isSnoozed = check(giveUp(List.of(this), Wire.object("snoozes", List.of(snooze))));
   }
 
   /** Gives back jobs of one session as if never claimed, so that a suspect remains one. */
@@ -188,14 +293,18 @@ public final class Job {
     if (!jobs.isEmpty()) {
       Session session = jobs.iterator().next().session;
       jobs.forEach(session.claims::remove);
-      giveUp(session, Wire.object("releases", jobs.stream().map(it -> it.claim).toList()));
+      giveUp(jobs, Wire.object("releases", jobs.stream().map(it -> it.claim).toList()));
     }
   }
 
-  private static JsonNode giveUp(Session session, Map<String, Object> body)
+  /** Ends claims of one session, with their latest progress, which may not have arrived yet. */
+  private static JsonNode giveUp(Collection<Job> jobs, Map<String, Object> body)
       throws InterruptedException {
+    Session session = jobs.iterator().next().session;
     try {
-      return report(session, body);
+      JsonNode reported = report(session, Wire.with(body, "progress", progressOf(jobs)));
+      session.progress.noteDropped(reported);
+      return reported;
     } catch (ConclaveException e) {
       // Denied only if the session no longer has the claim.
       if (!e.is("PERMISSION_DENIED")) {

@@ -53,6 +53,15 @@ public final class JobFilter {
     return fields.containsKey("dead_only") ? this : with("dead_only", true);
   }
 
+  /**
+   * Selects among the done and cancelled jobs that are kept for {@link NewJob#keepResult}, instead
+   * of the others. Only {@link JobQueue#find} accepts it, and only with {@link #group}, {@link
+   * #key} and {@link #body}, which sees the first 100 bytes. Needs servers of version 0.1.7.
+   */
+  public JobFilter finished() {
+    return isFinished() ? this : with("finished", true);
+  }
+
   public JobFilter group(String group) {
     return with("group", nonEmpty("group", group));
   }
@@ -63,6 +72,10 @@ public final class JobFilter {
 
   public JobFilter key(String key) {
     return with("key", nonEmpty("key", key));
+  }
+
+  boolean isFinished() {
+    return fields.containsKey("finished");
   }
 
   private JobFilter with(String field, Object value) {

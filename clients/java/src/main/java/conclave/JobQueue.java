@@ -17,6 +17,8 @@ public final class JobQueue {
   private static final long POLL = 45_000;
 
   private static final int FOUND_PER_CALL = 1000;
+  private static final String GONE =
+      " does not exist, or is finished and was put without keepResult";
 
   final Client client;
   final String name;
@@ -53,13 +55,19 @@ public final class JobQueue {
     return new Worker(this, concurrency, Objects.requireNonNull(handler));
   }
 
+  /** The job with this number, if it is in this queue. Makes no call. */
+  public JobRef job(long number) {
+    return new JobRef(this, number);
+  }
+
   /**
    * Waits for the result of a job with {@link NewJob#keepResult}, through its attempts and outages.
+   * The job may be in any queue, so use {@link #job} for a number that comes from outside.
    *
    * @throws JobFailedException if it has none
    */
   public byte[] result(long number) throws InterruptedException {
-    return resultOf(number, awaitOutcome(number, Time.FOREVER));
+    return awaitResult(number, Time.FOREVER);
   }
 
   /**
@@ -70,12 +78,13 @@ public final class JobQueue {
    *     timeout
    */
   public byte[] result(long number, Duration wait) throws InterruptedException {
-    return resultOf(number, awaitOutcome(number, Time.millis(wait)));
+    return awaitResult(number, Time.millis(wait));
   }
 
   /**
    * Deletes a job. If it is running, its handler is interrupted. A job that is done keeps its key
-   * and its result.
+   * and its result. The job may be in any queue, so use {@link #job} for a number that comes from
+   * outside.
    */
   public void cancel(long number) throws InterruptedException {
     tryCancel(number);
@@ -90,22 +99,24 @@ public final class JobQueue {
     return !client.transport.call("queue/cancel", body).path("numbers").isEmpty();
   }
 
-  /** The oldest {@code limit} matches among the jobs that the queue has when the search begins. */
+  /**
+   * The oldest {@code limit} matches among the jobs that the queue has when the search begins. With
+   * {@link JobFilter#finished}, they are those that finished last, newest first.
+   */
   public List<FoundJob> find(JobFilter filter, int limit) throws InterruptedException {
     if (limit < 1) {
       throw new IllegalArgumentException("the limit must be positive");
     }
     var jobs = new ArrayList<FoundJob>();
-    long after = 0, upTo = 0;
-    do {
+    Optional<Map<String, Object>> position = Optional.of(Map.of());
+    while (position.isPresent() && jobs.size() < limit) {
       int count = Math.min(limit - jobs.size(), FOUND_PER_CALL);
-      var body =
-          Wire.with(filter.fields, "queue", name, "after", after, "up_to", upTo, "limit", count);
+      var body = Wire.with(filter.fields, "queue", name, "limit", count);
+      body.putAll(position.get());
       JsonNode found = Wire.callNew(() -> client.transport.call("queue/find", body));
       found.path("jobs").forEach(it -> jobs.add(new FoundJob(it)));
-      after = found.path("after").asLong();
-      upTo = found.path("up_to").asLong();
-    } while (after < upTo && jobs.size() < limit);
+      position = positionAfter(filter, found);
+    }
     return jobs;
   }
 
@@ -115,7 +126,7 @@ public final class JobQueue {
    * a failure, such as the loss of its member, call it again for the rest. Needs servers of version
    * 0.1.5.
    *
-   * @throws IllegalArgumentException if the filter has no condition
+   * @throws IllegalArgumentException if the filter has no condition, or is for finished jobs
    */
   public long cancelMatching(JobFilter filter) throws InterruptedException {
     return MatchingCall.run(this, "queue/cancel_matching", filter).changed();
@@ -125,7 +136,8 @@ public final class JobQueue {
    * Requeues the matching dead jobs as if never attempted, oldest first. It fails like {@link
    * #cancelMatching}.
    *
-   * @throws IllegalArgumentException if the filter has no condition; {@link JobFilter#dead} is one
+   * @throws IllegalArgumentException if the filter has no condition, or is for finished jobs;
+   *     {@link JobFilter#dead} is a condition
    */
   public Redriven redriveMatching(JobFilter filter) throws InterruptedException {
     MatchingCall call = MatchingCall.run(this, "queue/redrive_matching", filter);
@@ -250,6 +262,27 @@ public final class JobQueue {
     return first.path("name").asText().equals(name) ? first : MissingNode.getInstance();
   }
 
+  /** The fields with which a search continues after this step, or nothing at its end. */
+  private static Optional<Map<String, Object>> positionAfter(JobFilter filter, JsonNode step) {
+    if (filter.isFinished()) {
+      String cursor = step.path("cursor").asText();
+      return cursor.isEmpty() ? Optional.empty() : Optional.of(Wire.object("cursor", cursor));
+    }
+    long after = step.path("after").asLong();
+    long upTo = step.path("up_to").asLong();
+    return after < upTo
+        ? Optional.of(Wire.object("after", after, "up_to", upTo))
+        : Optional.empty();
+  }
+
+  byte[] awaitResult(long number, long wait) throws InterruptedException {
+    return resultOf(number, awaitOutcome(number, wait));
+  }
+
+  static JobFailedException notFound(long number) {
+    return new JobFailedException("NOT_FOUND", "job " + number + GONE);
+  }
+
   private static byte[] resultOf(long number, JsonNode job) {
     String outcome =
         job.path("result_dropped").asBoolean() ? "RESULT_DROPPED" : job.path("outcome").asText();
@@ -264,7 +297,7 @@ public final class JobQueue {
               case "DEAD" -> " is dead: " + job.path("error").asText();
               case "CANCELLED" -> " was cancelled";
               case "RESULT_DROPPED" -> " is done, but its result was dropped";
-              default -> " does not exist, or is finished and was put without keepResult";
+              default -> GONE;
             });
   }
 

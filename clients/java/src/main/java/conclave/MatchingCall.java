@@ -31,6 +31,8 @@ final class MatchingCall {
       throws InterruptedException {
     if (filter.fields.isEmpty()) {
       throw new IllegalArgumentException("the filter has no condition");
+    } else if (filter.isFinished()) {
+      throw new IllegalArgumentException("finished jobs cannot be cancelled or redriven");
     }
     var call = new MatchingCall(queue, method, filter);
     Wire.callNew(call::send);

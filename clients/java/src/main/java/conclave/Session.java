@@ -31,6 +31,7 @@ final class Session {
   final Request.Numbers numbers = new Request.Numbers();
   final Holdings holdings = new Holdings(this);
   final Claims claims = new Claims();
+  final ProgressSender progress = new ProgressSender(this);
   final Pins pins;
 
   /** Thousands of virtual threads may release at once, and must not need a platform thread each. */

@@ -78,7 +78,8 @@ public record Task<A extends Record, R>(
 
   /**
    * Waits for the result, like {@link JobQueue#result(long)}. One that does not fit the type throws
-   * a {@link ConclaveException} with the reason {@code INVALID_RESULT}.
+   * a {@link ConclaveException} with the reason {@code INVALID_RESULT}. The job may be in any
+   * queue, so check a number that comes from outside with {@link JobQueue#job} first.
    */
   public R result(Client client, long number) throws InterruptedException {
     return decodeResult(number, client.queue(queue).result(number));
@@ -96,7 +97,9 @@ public record Task<A extends Record, R>(
   }
 
   /**
-   * A handler that runs these tasks. A job that fits none is dead at once, and its error says why.
+   * A handler that runs these tasks. An unknown task or argument name fails the attempt, since a
+   * newer worker may know it. With the default backoff, the retry waits for at least a minute. A
+   * job that does not fit in any other way is dead at once. Its error says why.
    */
   public static Worker.Handler router(Route... routes) {
     var byName = new TreeMap<String, Route>();
@@ -108,7 +111,7 @@ public record Task<A extends Record, R>(
     return job -> {
       TaskFormat.Call call = TaskFormat.parse(job.body());
       if (!byName.containsKey(call.task())) {
-        throw new Permanent(
+        throw new UnknownName(
             "unknown task " + call.task() + "; registered: " + String.join(", ", byName.keySet()));
       }
       setResult(job, byName.get(call.task()).body.run(call, job));

@@ -28,6 +28,7 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import com.fasterxml.jackson.databind.type.LogicalType;
 import com.fasterxml.jackson.databind.util.TokenBuffer;
 import java.io.IOException;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -168,13 +169,14 @@ final class TaskFormat {
     BeanDescription read = ARGUMENTS.getDeserializationConfig().introspect(record);
     var unknown = new TreeSet<String>();
     arguments.fieldNames().forEachRemaining(unknown::add);
+    var missing = new ArrayList<String>();
     try {
       for (BeanPropertyDefinition it : read.findProperties()) {
         if (it.hasConstructorParameter() && !unknown.remove(it.getName())) {
           if (it.getMetadata().hasDefaultValue()) {
             arguments.set(it.getName(), RESULT_READER.readTree(it.getMetadata().getDefaultValue()));
           } else if (!isOmittable(record, it.getName())) {
-            throw new Permanent(task + ": missing argument " + it.getName());
+            missing.add(it.getName());
           }
         }
       }
@@ -182,8 +184,11 @@ final class TaskFormat {
         // An annotation can make a record write more than its components.
         written(record).findProperties().forEach(it -> unknown.remove(it.getName()));
       }
+      // In this order, since an argument that a newer release has renamed is both.
       if (!unknown.isEmpty()) {
-        throw new Permanent(task + ": unknown argument " + String.join(", ", unknown));
+        throw new UnknownName(task + ": unknown argument " + String.join(", ", unknown));
+      } else if (!missing.isEmpty()) {
+        throw new Permanent(task + ": missing argument " + missing.get(0));
       }
       return ARGUMENTS.treeToValue(arguments, type);
     } catch (JsonProcessingException e) {

@@ -9,12 +9,14 @@ import com.fasterxml.jackson.databind.node.MissingNode;
 import java.nio.ByteBuffer;
 import java.nio.CharBuffer;
 import java.nio.charset.CodingErrorAction;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Base64;
 import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 
 /** The JSON of requests, responses and errors. */
 final class Wire {
@@ -70,6 +72,11 @@ final class Wire {
 
   static byte[] bytes(JsonNode base64) {
     return Base64.getDecoder().decode(base64.asText());
+  }
+
+  /** A time in Unix milliseconds, where 0 means none. */
+  static Optional<Instant> instant(JsonNode millis) {
+    return Optional.of(millis.asLong()).filter(it -> it != 0).map(Instant::ofEpochMilli);
   }
 
   static Map<String, String> strings(JsonNode object) {

@@ -22,8 +22,8 @@ public final class Worker {
 
   /**
    * Returning completes the job. Whatever it throws fails the attempt, except for {@link Permanent}
-   * and {@link Snooze}. It is interrupted if the job {@linkplain Job#isCancelled is cancelled}, and
-   * its outcome is then ignored. A job may run more than once.
+   * and {@link Snooze}. It is interrupted once the job has a {@link Job#stopReason}, and its
+   * outcome is then ignored. A job may run more than once.
    */
   @FunctionalInterface
   public interface Handler {
@@ -136,7 +136,7 @@ public final class Worker {
         throw queue.client.transport.overdue(true);
       }
     } finally {
-      running.forEach(it -> it.interruption.request());
+      running.forEach(it -> it.stop(StopReason.SHUTDOWN));
     }
   }
 
@@ -210,7 +210,7 @@ public final class Worker {
     var givenBack = Background.completeAfter(patience, cleanedUp.copy());
     var settled = CompletableFuture.allOf(idle, givenBack);
     Time.await(CompletableFuture.anyOf(settled, overdue), Time.FOREVER);
-    running.forEach(it -> it.interruption.request());
+    running.forEach(it -> it.stop(StopReason.SHUTDOWN));
     Time.await(settled, 2 * GRACE);
     if (!cleanedUp.isDone()) {
       queue.client.giveUpOnCleanups();
@@ -270,7 +270,7 @@ public final class Worker {
       } catch (ConclaveException e) {
         throw e;
       } catch (RuntimeException | Error e) {
-        job.fail("failed to report the outcome: " + e.getClass().getName(), false);
+        job.fail("failed to report the outcome: " + e.getClass().getName(), false, null);
         Log.warn("failed to report the outcome of " + job, e);
       }
     } catch (RuntimeException | Error e) {
@@ -316,8 +316,9 @@ public final class Worker {
   private static void fail(Job job, Throwable thrown) throws InterruptedException {
     job.failure = thrown;
     Failure failure = Failure.of(thrown);
+    Long delay = thrown instanceof UnknownName ? UnknownName.delayAfter(job.attempt()) : null;
     try {
-      job.fail(failure.text(), thrown instanceof Permanent);
+      job.fail(failure.text(), thrown instanceof Permanent, delay);
     } finally {
       // Last, since a logger may block.
       failure.log(job + (thrown instanceof Permanent ? " failed permanently" : " failed"));

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static org.junit.jupiter.api.Assertions.fail;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
 import java.io.File;
@@ -60,6 +61,26 @@ class ReadmeTest {
     process.toHandle().destroy();
     process.waitFor();
     assertEquals(List.of(0L, 0L), List.of(mail.stats().claimed(), mail.stats().dead()));
+  }
+
+  @Test
+  void theExportResumesAfterAKillAndAfterSigterm(TestCluster cluster, Client client)
+      throws Exception {
+    JobQueue exports = client.queue("exports");
+    assertEquals("READY: no progress yet", start(cluster, "Follower"));
+    assertEquals(0, process.waitFor());
+    JobRef export = exports.job(exports.find(new JobFilter(), 1).get(0).number());
+    assertEquals("starting after row 0", start(cluster, "Exporter"));
+    Checks.eventually(() -> exportedRows(export) > 0);
+    process.destroyForcibly().waitFor();
+    revokeProgram(client);
+    long saved = exportedRows(export);
+    assertEquals("starting after row " + saved, start(cluster, "Exporter"));
+    Checks.eventually(() -> exportedRows(export) > saved);
+    process.toHandle().destroy();
+    process.waitFor();
+    assertEquals("SHUTDOWN after row " + exportedRows(export), process.inputReader().readLine());
+    assertEquals(1, exports.stats().ready());
   }
 
   @Test
@@ -123,6 +144,11 @@ class ReadmeTest {
     process.destroy();
     process.waitFor();
     assertTrue(client.tryLock("billing/invoices", Duration.ZERO).isEmpty());
+  }
+
+  private static long exportedRows(JobRef export) throws InterruptedException {
+    JobStatus status = export.status().orElseThrow();
+    return status.progress(JsonNode.class).map(it -> it.get("done").asLong()).orElse(0L);
   }
 
   /** The program must step down by itself, and lead again after each event. */

@@ -12,6 +12,7 @@ import com.fasterxml.jackson.annotation.JsonInclude;
 import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.databind.JsonNode;
 import conclave.junit.ConclaveExtension;
+import conclave.junit.TestCluster;
 import java.math.BigDecimal;
 import java.math.BigInteger;
 import java.time.DayOfWeek;
@@ -361,6 +362,53 @@ class TasksTest {
   }
 
   @Test
+  void anOldWorkerLeavesANewTaskToANewOne(Client client) throws Exception {
+    var send = new Task<>("send", "deployment", Nothing.class, String.class);
+    JobQueue queue = client.queue(send.queue());
+    long first = queue.put(send.job(new Nothing()).group("ann"));
+    long second = queue.put(PING.job(new Nothing()).queue(queue.name).group("ann"));
+    var old = run(queue.worker(2, ROUTER)::run);
+    eventually(() -> queue.stats().retrying() == 1);
+    old.assertInterruptible();
+    assertEquals(
+        "unknown task send; registered: echo, ping",
+        queue.job(first).status().orElseThrow().error());
+    assertEquals(FoundJob.Status.BLOCKED, queue.job(second).status().orElseThrow().status());
+    Worker.Handler current =
+        Task.router(send.handle((nothing, job) -> "sent"), PING.handle((nothing, job) -> null));
+    assertEquals(2, Testing.drain(queue, current).completed());
+    assertEquals("sent", send.result(client, first));
+  }
+
+  @Test
+  void anUnknownNameWaitsAMinuteUntilTheBackoffIsLonger(TestCluster cluster) throws Exception {
+    var causes =
+        Map.of(
+            "{'task': 'send'}", "unknown task send; registered: echo, ping",
+            "{'task': 'echo', 'args': {'to': 'a', 'cc': 'b'}}", "task echo: unknown argument cc",
+            "{'task': 'echo', 'args': {'renamed': 'a'}}", "task echo: unknown argument renamed");
+    for (var it : causes.entrySet()) {
+      try (var relay = new Relay(cluster);
+          Client client = relay.settings().connect()) {
+        var delays = new CopyOnWriteArrayList<String>();
+        relay.edit(
+            request -> {
+              if (request.contains("\"nacks\"")) {
+                JsonNode body = Wire.decode(request.substring(request.indexOf('{')));
+                delays.add(body.at("/nacks/0/delay_ms").asText());
+              }
+              return request;
+            });
+        JobQueue queue = client.queue("unknown");
+        long number = queue.put(NewJob.of(it.getKey().replace('\'', '"')).attempts(8));
+        Testing.drain(queue, ROUTER);
+        assertEquals(List.of("60000", "60000", "60000", "60000", "60000", "60000", "", ""), delays);
+        assertEquals(it.getValue(), queue.job(number).status().orElseThrow().error());
+      }
+    }
+  }
+
+  @Test
   void aJobThatDoesNotFitIsDeadAtOnce(Client client) throws Exception {
     JobQueue queue = client.queue("misfits");
     var working = run(queue.worker(2, ROUTER)::run);
@@ -368,10 +416,8 @@ class TasksTest {
         Map.of(
             "", "not a task",
             "{'task': 'ping'} x", "not a task",
-            "{'task': 'send'}", "unknown task send; registered: echo, ping",
             "{'task': 'ping', 'args': []}", "ping: args is not an object",
             "{'task': 'echo'}", "echo: missing argument to",
-            "{'task': 'echo', 'args': {'to': 'a', 'cc': 'b'}}", "echo: unknown argument cc",
             "{'task': 'echo', 'args': {'to': 1}}", "echo: invalid arguments",
             "{'task': 'echo', 'args': {'to': 'a', 'copies': '2'}}", "copies",
             "{'task': 'echo', 'args': {'to': 'a', 'copies': 2.5}}", "copies",

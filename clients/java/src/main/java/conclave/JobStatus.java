@@ -1,0 +1,82 @@
+package conclave;
+
+import com.fasterxml.jackson.databind.JsonNode;
+import java.time.Instant;
+import java.util.Optional;
+import java.util.stream.Stream;
+
+/**
+ * What had become of a job when it was read. Its times are by the cluster's clock. Servers before
+ * 0.1.7 send no times, progress or snoozes, and no group or key of a finished job.
+ */
+public sealed class JobStatus permits FoundJob {
+  final JsonNode info;
+
+  JobStatus(JsonNode info) {
+    this.info = info;
+  }
+
+  public long number() {
+    return info.path("number").asLong();
+  }
+
+  public FoundJob.Status status() {
+    String name = info.path("cancelled").asBoolean() ? "CANCELLED" : info.path("status").asText();
+    return Stream.of(FoundJob.Status.values())
+        .filter(it -> it.name().equals(name))
+        .findAny()
+        .orElse(FoundJob.Status.UNKNOWN);
+  }
+
+  /** How often it was claimed. */
+  public int attempts() {
+    return info.path("attempts").asInt();
+  }
+
+  /** How often it was snoozed with a delay, since it was enqueued, redriven or replaced. */
+  public int snoozes() {
+    return info.path("snoozes").asInt();
+  }
+
+  /** The error of the last failed attempt. Empty if it has none, like its group and key. */
+  public String error() {
+    return info.path("error").asText();
+  }
+
+  public String group() {
+    return info.at("/job/group").asText();
+  }
+
+  public String key() {
+    return info.at("/job/key").asText();
+  }
+
+  /**
+   * The last saved value of {@link Job#setProgress}, read as by {@link Job#progress}. A done or
+   * cancelled job has none.
+   *
+   * @throws IllegalArgumentException if it does not fit the type
+   */
+  public <T> Optional<T> progress(Class<T> type) {
+    return ProgressFormat.decode(info.path("progress").asText(), type);
+  }
+
+  public Optional<Instant> enqueuedAt() {
+    return Wire.instant(info.path("enqueued_ms"));
+  }
+
+  /** When its latest attempt began. */
+  public Optional<Instant> startedAt() {
+    return Wire.instant(info.path("started_ms"));
+  }
+
+  /** When it became done, cancelled or dead. */
+  public Optional<Instant> finishedAt() {
+    return Wire.instant(info.path("finished_ms"));
+  }
+
+  @Override
+  public String toString() {
+    return "job " + number() + " of " + info.at("/job/queue").asText() + ", " + status();
+  }
+}

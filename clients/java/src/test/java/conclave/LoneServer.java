@@ -1,0 +1,45 @@
+package conclave;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.nio.file.Path;
+import java.util.List;
+import java.util.Map;
+
+/** A real server with flags that {@code conclave dev} does not pass on. */
+final class LoneServer implements AutoCloseable {
+  private final String endpoint;
+  private final Process process;
+
+  LoneServer(Path directory, String... flags) throws IOException {
+    String peer;
+    try (ServerSocket first = freePort();
+        ServerSocket second = freePort()) {
+      endpoint = "127.0.0.1:" + first.getLocalPort();
+      peer = "http://127.0.0.1:" + second.getLocalPort();
+    }
+    String binary = System.getenv().getOrDefault("CONCLAVE_BINARY", "conclave");
+    var builder = new ProcessBuilder(binary, "serve", "--name=lone", "--members=lone=" + peer);
+    builder.command().add("--data-dir=" + directory.resolve("data"));
+    builder.command().add("--listen-client-urls=http://" + endpoint);
+    builder.command().addAll(List.of(flags));
+    builder.environment().keySet().removeIf(it -> it.matches("(CONCLAVE|ETCD)_.*"));
+    process =
+        builder.redirectErrorStream(true).redirectOutput(directory.resolve("log").toFile()).start();
+  }
+
+  /** The client's calls wait for the server to start. */
+  Client connect() {
+    return new Settings(Map.of()).endpoints(endpoint).connect();
+  }
+
+  @Override
+  public void close() {
+    process.destroyForcibly().onExit().join();
+  }
+
+  private static ServerSocket freePort() throws IOException {
+    return new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1"));
+  }
+}
