@@ -11,6 +11,7 @@ const RECEIVED = new Set([
   "BatchOutcome",
   "FoundJob",
   "Job",
+  "JobStatus",
   "Leader",
   "Loss",
   "QueueSettings",

@@ -1,4 +1,4 @@
-import type { Claim, ClaimedJob } from "./job.js";
+import type { Claim, ClaimedJob, Stop } from "./job.js";
 
 /** A claim has ended other than by the session's own report. */
 export interface ClaimEnded {
@@ -13,8 +13,11 @@ export interface ClaimList {
 }
 
 const EARLY_MAX = 1024;
-const WHY: Record<string, string> = { CANCELLED: "was cancelled", TIMED_OUT: "has timed out" };
-const GONE = "is no longer claimed";
+const WHY: Record<string, Stop> = {
+  CANCELLED: { reason: "cancelled", text: "was cancelled" },
+  TIMED_OUT: { reason: "timed_out", text: "has timed out" },
+};
+const GONE: Stop = { reason: "lost", text: "is no longer claimed" };
 
 const keyOf = ({ number, token }: Claim): string => `${number}/${token}`;
 
@@ -22,7 +25,7 @@ const keyOf = ({ number, token }: Claim): string => `${number}/${token}`;
 export class Claims {
   readonly #jobs = new Map<string, ClaimedJob>();
   /** Why claims have ended whose take may not have responded yet, oldest first. */
-  readonly #early = new Map<string, string>();
+  readonly #early = new Map<string, Stop>();
   /** The newest list, which may have overtaken a take too. */
   #list = { keys: new Set<string>(), upTo: 0n };
 
@@ -53,7 +56,7 @@ export class Claims {
   }
 
   loseAll(): void {
-    for (const job of this.#jobs.values()) job.cancel("has lost its session");
+    for (const job of this.#jobs.values()) job.cancel({ reason: "lost", text: "has lost its session" });
     this.#jobs.clear();
   }
 
@@ -62,7 +65,7 @@ export class Claims {
   }
 
   /** The job's own report also ends its claim, so the news counts only if that report fails. */
-  #end(job: ClaimedJob, why: string): void {
+  #end(job: ClaimedJob, why: Stop): void {
     const cancel = (): unknown => this.#jobs.delete(keyOf(job.claim)) && job.cancel(why);
     if (job.isReporting) void job.isReported().then((isReported) => isReported || cancel());
     else cancel();

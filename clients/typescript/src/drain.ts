@@ -7,8 +7,9 @@ import { checkOptions, rejectUnknown, requireFunction } from "./arguments.js";
 import type { CallOptions } from "./engine.js";
 import { describe, invalid, Snooze } from "./errors.js";
 import type { ClaimedJob } from "./job.js";
+import type { JobInfo } from "./job-status.js";
 import type { Queue } from "./queue.js";
-import { type JobInfo, scanJobs } from "./search.js";
+import { scanJobs } from "./search.js";
 import { onAbort } from "./signals.js";
 import { type Handler, Worker } from "./worker.js";
 

@@ -40,7 +40,7 @@ export class Permanent extends Error {
   override name = "Permanent";
 }
 
-/** Throw it in a handler to run the job again after a delay, without using an attempt. */
+/** Throw it in a handler to run the job again after a delay, without using an attempt. A negative one is 1 ms. */
 export class Snooze extends Error {
   override name = "Snooze";
 
@@ -52,10 +52,15 @@ export class Snooze extends Error {
 /** Ends a handler whose follow-up jobs found no space. That is no failure of its job. */
 export class GivenBack extends ClaimLost {}
 
+/** A job names a task or an argument that this worker lacks. A newer worker may have it, so the job is retried. */
+export class UnknownName extends Error {
+  override name = "UnknownName";
+}
+
 // A process may load this package both as an ES module and as CommonJS, so `instanceof` looks for a mark that
 // both copies share. It also never throws, whatever a handler has thrown.
 const failures = { ConclaveError, Unavailable, SessionLost, LockLost, ClaimLost, WaitTimeout, JobFailed };
-for (const [name, kind] of Object.entries({ ...failures, Permanent, Snooze, GivenBack })) {
+for (const [name, kind] of Object.entries({ ...failures, Permanent, Snooze, GivenBack, UnknownName })) {
   const mark = Symbol.for(`conclave.${name}`);
   NAMES.set(kind, name);
   Object.defineProperty(kind.prototype, mark, { value: true });
@@ -101,10 +106,15 @@ export function safely<T>(read: () => T): T | undefined {
   }
 }
 
+/** Whether the message says it all, so that the error's class and stack would only distract. */
+export function isSelfExplanatory(error: unknown): boolean {
+  return error instanceof Permanent || error instanceof UnknownName;
+}
+
 /** Describes any thrown value, even one that cannot be converted to a string. */
 export function describe(error: unknown): string {
   const message = (): string => String((error as Partial<Error>).message ?? "");
-  const text = safely(() => (error instanceof Permanent && message()) || String(error));
+  const text = safely(() => (isSelfExplanatory(error) && message()) || String(error));
   if (text !== undefined && text !== "[object Object]") return text;
   // The values of a plain object's other fields may be secret.
   const fields = text && safely(() => Object.keys(error as object).join(", "));

@@ -1,7 +1,7 @@
 // The text with which a failed attempt is recorded.
 
 import { StringDecoder } from "node:string_decoder";
-import { describe, Permanent, safely } from "./errors.js";
+import { describe, isSelfExplanatory, safely } from "./errors.js";
 
 // What the cluster keeps.
 const BYTES_MAX = 1024;
@@ -20,7 +20,7 @@ export function describeFailure(error: unknown): string {
   const causes = causesOf(error);
   const lines = [{ prefix: "", text: summary([error, ...causes.slice(0, 3)]) }];
   // Programs compare the text that a handler has chosen.
-  if (causes.length > 0 || !(error instanceof Permanent)) lines.push(...code(error), ...places(error, FRAMES_MAX));
+  if (causes.length > 0 || !isSelfExplanatory(error)) lines.push(...code(error), ...places(error, FRAMES_MAX));
   for (const cause of [...causes.slice(0, 2), ...causes.slice(2).slice(-1)]) {
     lines.push({ prefix: "caused by: ", text: describe(cause) }, ...code(cause), ...places(cause, 1));
   }

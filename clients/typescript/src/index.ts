@@ -16,7 +16,9 @@ export {
   WaitTimeout,
 } from "./errors.js";
 export type { Grant, WaitOptions } from "./grant.js";
-export type { BatchOutcome, Job } from "./job.js";
+export type { BatchOutcome, Job, StopReason } from "./job.js";
+export type { JobRef } from "./job-ref.js";
+export type { JobStatus } from "./job-status.js";
 export type { Leadership, Slot } from "./leadership.js";
 export type { Lock, LockMode, LockNames, LockOptions } from "./lock.js";
 export type { JobOptions, NewJob } from "./new-job.js";

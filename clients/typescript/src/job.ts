@@ -6,10 +6,11 @@ import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { ClaimLost, GivenBack, hasReason, invalid } from "./errors.js";
 import { encodeJobs, type NewJob } from "./new-job.js";
+import { decodeProgress, encodeProgress, type Reported } from "./progress.js";
 import type { Session } from "./session.js";
 import { abortable, pause, settles } from "./signals.js";
 import { currentTrace, sendTraced, type Trace, traceOf } from "./tracing.js";
-import { type Data, encode, encodeGuard, type Guard, millis } from "./wire.js";
+import { type Data, decodeDate, encode, encodeGuard, type Guard, millis } from "./wire.js";
 
 /** What had become of a batch's jobs when it stopped holding a job. */
 export interface BatchOutcome {
@@ -20,12 +21,27 @@ export interface BatchOutcome {
   readonly cancelled: number;
 }
 
+/**
+ * Why a handler is told to stop. `timed_out` is for `attemptTimeoutMs`, and `shutdown` for the timeout of
+ * `Worker.stop`. `lost` is for any other end of the claim or the session, and for one whose cause the client has missed.
+ */
+export type StopReason = "cancelled" | "timed_out" | "lost" | "shutdown";
+
 /** A claimed job. */
 export interface Job {
   readonly queue: string;
   readonly number: bigint;
   /** Counts from 1. */
   readonly attempt: number;
+  /**
+   * Whether the job is dead if this run fails. That can be true in several runs, as after a snooze, and a job can
+   * also die without its handler. So read it only where you catch an error.
+   */
+  readonly lastAttempt: boolean;
+  /** How often it was snoozed with a delay. Only a cluster of 0.1.7 counts that. */
+  readonly snoozes: number;
+  /** By the cluster's clock; `undefined` if the server is older than 0.1.7. */
+  readonly enqueuedAt: Date | undefined;
   readonly body: Buffer;
   readonly headers: Readonly<Record<string, string>>;
   /** Empty if it has none, like `key`. */
@@ -37,6 +53,23 @@ export interface Job {
   readonly awaited: ReadonlyMap<string, BatchOutcome>;
   /** Aborted with `ClaimLost` when the job is cancelled, times out or loses its session, or a stop times out. */
   readonly signal: AbortSignal;
+  /**
+   * `undefined` until `signal` is aborted, and then never changes. A handler that returns after that does not
+   * complete its job.
+   */
+  readonly stopReason: StopReason | undefined;
+  /** A copy of the last value of `setProgress`, at first from an earlier attempt; `undefined` if there is none. */
+  readonly progress: unknown;
+  /**
+   * Sets a JSON value of up to 1,024 bytes, which `JobRef.status` shows and the next attempt receives. It never waits:
+   * the latest value is saved about once a second, if the handler yields to the event loop, and also when the job
+   * fails, snoozes or is given back. So after a crash, a job repeats its last steps. It does not extend the claim.
+   *
+   * Throws `INVALID_ARGUMENT` if the value is too large, or if JSON cannot represent it, as with `undefined`, `NaN` or
+   * a `Map`. Nothing is saved once the claim has ended. If the cluster has no space, or has not finished its upgrade
+   * to 0.1.7, the value is not saved either, which is logged once per session.
+   */
+  setProgress(value: unknown): void;
   /**
    * Completes the job, and atomically enqueues others. The handler's return value is then ignored.
    * Rejects with `ClaimLost` or `SessionLost` if the claim has ended. A second later, the handler no
@@ -59,6 +92,12 @@ export interface Claim {
 
 export interface TakenJob extends Claim {
   attempt: number;
+  last_attempt?: boolean;
+  /** Absent if the cluster cannot save progress yet, and empty if the job has none. */
+  progress?: string;
+  /** Members before 0.1.7 omit it, and the next. */
+  snoozes?: number;
+  enqueued_ms?: string;
   job: Pick<Job, "queue" | "headers" | "group" | "key"> & {
     body: string;
     scheduled_ms: string;
@@ -71,6 +110,12 @@ export interface Result {
   claim: Claim;
   result: string;
   dropped: boolean;
+}
+
+/** Why a handler is told to stop. `text` follows the job's name in the error. */
+export interface Stop {
+  reason: StopReason;
+  text: string;
 }
 
 type ReportKind = "completed" | "failed" | "snoozed";
@@ -90,7 +135,9 @@ const SPACE_WAIT = 30_000;
 
 /** Sends reports, and returns the claims among them that had ended. */
 export async function sendReports(session: Session, body: object, signal?: AbortSignal): Promise<Claim[]> {
-  return (await session.ask<{ stale: Claim[] }>("/v1/queue/complete", body, signal)).stale;
+  const response = await session.ask<Reported>("/v1/queue/complete", body, signal);
+  session.progress.warnIfDropped(response);
+  return response.stale;
 }
 
 /** Gives back jobs that have not started, with their attempts. That leaves a suspect a suspect. */
@@ -103,6 +150,9 @@ export class ClaimedJob implements Job {
   readonly queue: string;
   readonly number: bigint;
   readonly attempt: number;
+  readonly lastAttempt: boolean;
+  readonly snoozes: number;
+  readonly enqueuedAt: Date | undefined;
   readonly body: Buffer;
   readonly headers: Readonly<Record<string, string>>;
   readonly group: string;
@@ -120,7 +170,13 @@ export class ClaimedJob implements Job {
   #trace: Trace | undefined;
   /** The timeout of the claim as it was last set. */
   #timeoutMs: number | undefined;
-  #isCancelled = false;
+  #stopReason: StopReason | undefined;
+  /** As far as is known here. A claim outlasts a `shutdown`, until its handler ends. */
+  #isClaimed = true;
+  /** As in `TakenJob`. */
+  readonly #takenProgress: string | undefined;
+  /** The JSON text that this attempt has last set. */
+  #newProgress: string | undefined;
   #report?: Promise<void>;
   #reportedAs?: ReportKind;
 
@@ -130,12 +186,16 @@ export class ClaimedJob implements Job {
     ({ queue: this.queue, headers: this.headers, group: this.group, key: this.key } = job);
     this.number = BigInt(number);
     this.attempt = attempt;
+    this.lastAttempt = taken.last_attempt ?? false;
+    this.snoozes = taken.snoozes ?? 0;
+    this.enqueuedAt = decodeDate(taken.enqueued_ms);
     this.body = Buffer.from(job.body, "base64");
-    this.scheduledFor = job.scheduled_ms === "0" ? undefined : new Date(Number(job.scheduled_ms));
+    this.scheduledFor = decodeDate(job.scheduled_ms);
     for (const { batch, done, dead, cancelled } of job.awaited ?? []) {
       this.awaited.set(batch, { done: Number(done), dead: Number(dead), cancelled: Number(cancelled) });
     }
     this.#claim = { number, token };
+    this.#takenProgress = taken.progress;
     this.#session = session;
     this.#results = results;
     this.#runner = runner;
@@ -149,6 +209,15 @@ export class ClaimedJob implements Job {
     return this.#ended.signal;
   }
 
+  get stopReason(): StopReason | undefined {
+    this.#session.check();
+    return this.#stopReason;
+  }
+
+  get progress(): unknown {
+    return decodeProgress(this.#newProgress ?? this.#takenProgress);
+  }
+
   get claim(): Claim {
     return this.#claim;
   }
@@ -158,7 +227,7 @@ export class ClaimedJob implements Job {
   }
 
   get isCancelled(): boolean {
-    return this.#isCancelled;
+    return this.#stopReason !== undefined;
   }
 
   /** Whether a report was accepted or is in flight. */
@@ -185,10 +254,17 @@ export class ClaimedJob implements Job {
     return this.#context.runInAsyncScope(spans ? () => spans.process(this, handle) : handle);
   }
 
-  cancel(why: string): void {
-    this.#isCancelled = true;
-    this.#context.runInAsyncScope(() => this.#ended.abort(new ClaimLost(`${this} ${why}`, "STALE_CLAIMS")));
+  cancel({ reason, text }: Stop): void {
+    this.#stopReason ??= reason;
+    if (reason !== "shutdown") this.#endClaim();
+    this.#context.runInAsyncScope(() => this.#ended.abort(new ClaimLost(`${this} ${text}`, "STALE_CLAIMS")));
     this.#onEnd();
+  }
+
+  setProgress(value: unknown): void {
+    this.#newProgress = encodeProgress(value);
+    if (this.#takenProgress === undefined) this.#session.progress.warnOfOldCluster();
+    else if (this.#isClaimed) this.#session.progress.set(this.#claim, this.#newProgress);
   }
 
   async complete(result: Data = "", options: Parameters<Job["complete"]>[1] = {}): Promise<void> {
@@ -238,12 +314,12 @@ export class ClaimedJob implements Job {
     return this.#send("completed", () => this.#results.add(report, report.result.length + 100));
   }
 
-  fail(error: string, dead: boolean): Promise<void> {
-    return this.#sendAlone("failed", { nacks: [{ claim: this.#claim, error, dead }] });
+  /** Without `delayMs`, the queue's backoff applies. */
+  fail(error: string, dead: boolean, delayMs?: number): Promise<void> {
+    return this.#sendAlone("failed", { nacks: [{ claim: this.#claim, error, dead, delay_ms: delayMs }] });
   }
 
   snooze(delayMs: number): Promise<void> {
-    warnOfSeconds(this.#runner.engine.logger, "Snooze", { delayMs });
     return this.#sendAlone("snoozed", { snoozes: [{ claim: this.#claim, delay_ms: delayMs }] });
   }
 
@@ -264,7 +340,15 @@ export class ClaimedJob implements Job {
     return { claim: this.#claim, result: dropped ? "" : encode(result), dropped };
   }
 
-  #sendAlone(kind: ReportKind, body: object): Promise<void> {
+  #endClaim(): void {
+    this.#isClaimed = false;
+    this.#session.progress.forget(this.#claim);
+  }
+
+  /** It carries the latest progress, since it may overtake the request that has that value. */
+  #sendAlone(kind: ReportKind, report: object): Promise<void> {
+    const hasProgress = this.#takenProgress !== undefined && this.#newProgress !== undefined;
+    const body = hasProgress ? { ...report, progress: [{ claim: this.#claim, value: this.#newProgress }] } : report;
     // A session needs no permission to give up a claim that it holds.
     const denied = (error: unknown): boolean | Promise<never> =>
       hasReason(error, "PERMISSION_DENIED") || Promise.reject(error);
@@ -274,7 +358,9 @@ export class ClaimedJob implements Job {
   async #send(kind: ReportKind, isStale: () => Promise<boolean>): Promise<void> {
     if (this.#report) throw new ClaimLost(`${this} is already reported`, "STALE_CLAIMS");
     const send = async (): Promise<void> => {
-      if (await isStale()) throw new ClaimLost(`${this} is no longer claimed`, "STALE_CLAIMS");
+      const wasStale = await isStale();
+      this.#endClaim();
+      if (wasStale) throw new ClaimLost(`${this} is no longer claimed`, "STALE_CLAIMS");
       this.#reportedAs = kind;
     };
     this.#report = send().catch((error) => {

@@ -1,10 +1,10 @@
-import { checkOptions, ignoreIndex, onlySignal, rejectUnknown, requireString } from "./arguments.js";
+import { checkOptions, ignoreIndex, onlySignal, requireString } from "./arguments.js";
 import { Batcher } from "./batcher.js";
-import { now } from "./clock.js";
 import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
-import { invalid, JobFailed, WaitTimeout } from "./errors.js";
+import { invalid } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
+import { JobRef } from "./job-ref.js";
 import { encodeOptions, type JobOptions, type WireJob } from "./new-job.js";
 import {
   decodeSettings,
@@ -15,21 +15,15 @@ import {
   type QueueSettings,
   type QueueStats,
 } from "./queue-info.js";
+import { awaitResult, checkWait } from "./result.js";
 import { changeJobs, type FoundJob, findJobs, type JobFilter, type Redriven } from "./search.js";
 import { currentTrace, enqueueTraced } from "./tracing.js";
-import { type Data, encode, encodeGuard, encodeNumber, type Guard, millis, withOptional } from "./wire.js";
+import { type Data, encode, encodeGuard, encodeNumber, type Guard, withOptional } from "./wire.js";
 import { type Handler, Worker, type WorkOptions } from "./worker.js";
 
 export interface PutOptions extends CallOptions {
   /** Enqueues only while this grant is held, and otherwise rejects with `LockLost`. */
   guard?: Guard;
-}
-
-interface WaitResponse {
-  outcome: "PENDING" | "DONE" | "DEAD" | "CANCELLED" | "NOT_FOUND";
-  result: string;
-  result_dropped: boolean;
-  error: string;
 }
 
 const MERGED_BYTES_MAX = 8000;
@@ -86,44 +80,41 @@ export class Queue {
     return new Worker(this.#engine, this.name, handler, options);
   }
 
+  /** The job with this number, if it belongs to this queue. It makes no call. */
+  job(number: bigint): JobRef {
+    return new JobRef(this, number);
+  }
+
   /**
    * Waits for the result of a job that has `keepResultMs`. Rejects with `JobFailed` if it has none.
    * Without that option, a job that finishes during the wait gives an empty result.
+   * **It reaches the jobs of every queue.** For a number from a user, call `job(number).result()`.
    */
   async result(number: bigint, options: WaitOptions = {}, ...rest: never[]): Promise<Buffer> {
-    const { signal, waitMs, ...unknown } = checkOptions(ignoreIndex(options, rest));
-    rejectUnknown(unknown);
-    warnOfSeconds(this.#engine.logger, "result", { waitMs });
-    const [{ transport }, encoded] = [this.#engine, encodeNumber(number)];
-    return this.#engine.wait(signal, millis(waitMs) ?? Infinity, "", async (ms, it) => {
-      const end = now() + ms;
-      const body = (): object => ({
-        number: encoded,
-        wait_ms: Math.ceil(Math.min(Math.max(end - now(), 0), 45_000)),
-      });
-      do {
-        const job = await transport[ms > 0 ? "wait" : "call"]<WaitResponse>("/v1/queue/wait", body, it);
-        if (job.outcome !== "PENDING") return decodeResult(number, job);
-      } while (now() < end);
-      throw new WaitTimeout(`job ${number} is not finished`, "WAIT_TIMED_OUT");
-    });
+    return awaitResult(this.#engine, number, checkWait(this.#engine, ignoreIndex(options, rest)));
   }
 
-  /** Deletes a job. If it is running, its signal is aborted. A job that is done keeps its key and its result. */
+  /**
+   * Deletes a job. If it is running, its signal is aborted. A job that is done keeps its key and its result.
+   * **It reaches the jobs of every queue.** For a number from a user, call `job(number).cancel()`.
+   */
   async cancel(number: bigint, options: CallOptions = {}, ...rest: never[]): Promise<void> {
     await this.tryCancel(number, ignoreIndex(options, rest));
   }
 
   /**
    * Like `cancel`, and returns false if the job is done or gone. It is also gone if this call has deleted it, lost
-   * the response and tried again.
+   * the response and tried again. It too reaches the jobs of every queue.
    */
   async tryCancel(number: bigint, options: CallOptions = {}): Promise<boolean> {
     const [body, signal] = [{ numbers: [encodeNumber(number)] }, onlySignal(options)];
     return (await this.#engine.call<{ numbers: string[] }>("/v1/queue/cancel", body, signal)).numbers.length > 0;
   }
 
-  /** Yields the matching jobs, oldest first, among those that the queue has when the search begins. */
+  /**
+   * Yields the matching jobs, oldest first, among those that the queue has when the search begins.
+   * With `finished`, it yields the kept jobs, the last to finish first.
+   */
   async *find(filter: JobFilter = {}, options: CallOptions = {}): AsyncGenerator<FoundJob, void> {
     yield* findJobs(this.#engine, this.name, filter, options);
   }
@@ -188,12 +179,4 @@ export class Queue {
  */
 function mayMerge({ key, replace, group, batch, after }: JobOptions): boolean {
   return !(key || replace || group || batch || after?.length);
-}
-
-function decodeResult(number: bigint, { outcome, result, result_dropped, error }: WaitResponse): Buffer {
-  if (outcome === "DONE" && !result_dropped) return Buffer.from(result, "base64");
-  if (outcome === "DONE") throw new JobFailed(`job ${number} is done, but its result was dropped`, "RESULT_DROPPED");
-  if (outcome === "DEAD") throw new JobFailed(`job ${number} is dead: ${error}`, outcome);
-  if (outcome === "CANCELLED") throw new JobFailed(`job ${number} was cancelled`, outcome);
-  throw new JobFailed(`job ${number} does not exist, or is finished and was put without keepResultMs`, outcome);
 }

@@ -1,12 +1,18 @@
 // Turns the end of a handler into the report of its job.
 
 import { types } from "node:util";
-import { ClaimLost, describe, GivenBack, Permanent, SessionLost, Snooze, safely } from "./errors.js";
+import { warnOfSeconds } from "./durations.js";
+import { ClaimLost, describe, GivenBack, Permanent, SessionLost, Snooze, safely, UnknownName } from "./errors.js";
 import { describeFailure } from "./failure.js";
 import type { ClaimedJob } from "./job.js";
 import { stringifyJson } from "./json.js";
 import type { Logger } from "./settings.js";
 import { type Data, isData } from "./wire.js";
+
+// A job with an unknown task waits at least this long, so that its attempts outlast a rolling deployment.
+const UNKNOWN_NAME_DELAY = 60_000;
+// After later attempts the default backoff is longer, since it starts at a second and doubles.
+const UNKNOWN_NAME_ATTEMPT_MAX = 6;
 
 export type Outcome = { value: unknown } | { error: unknown };
 
@@ -36,10 +42,20 @@ function isLost(error: unknown): boolean {
 }
 
 function fail(job: ClaimedJob, error: unknown, logger: Logger): Promise<void> {
-  const delayMs = error instanceof Snooze ? (safely(() => Math.ceil(error.delayMs)) ?? -1) : -1;
-  if (Number.isSafeInteger(delayMs) && delayMs >= 0) return job.snooze(delayMs);
+  const snooze = error instanceof Snooze ? safely(() => snoozeMs(error, logger)) : undefined;
+  if (snooze !== undefined) return job.snooze(snooze);
   logger.warn(`${job} ${error instanceof Permanent ? "is dead" : "failed"}`, error);
-  return job.fail(describeFailure(error), error instanceof Permanent);
+  const isDelayed = error instanceof UnknownName && job.attempt <= UNKNOWN_NAME_ATTEMPT_MAX;
+  return job.fail(describeFailure(error), error instanceof Permanent, isDelayed ? UNKNOWN_NAME_DELAY : undefined);
+}
+
+/** The delay to send, unless it is invalid. A time that has passed gives 1 ms, since zero would not be counted. */
+function snoozeMs(snooze: Snooze, logger: Logger): number | undefined {
+  const delayMs = Math.ceil(snooze.delayMs);
+  if (snooze.delayMs < 0) return 1;
+  if (!Number.isSafeInteger(delayMs)) return undefined;
+  warnOfSeconds(logger, "Snooze", { delayMs });
+  return delayMs;
 }
 
 async function succeed(job: ClaimedJob, value: unknown, logger: Logger): Promise<void> {

@@ -3,6 +3,7 @@
 import { onlySignal, rejectUnknown, requireObject } from "./arguments.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
+import { decodeStatus, type JobInfo, type JobStatus } from "./job-status.js";
 import { type Data, encode, isData, rejectTooOld } from "./wire.js";
 
 /** All conditions must hold. One that is empty, `undefined` or `null` is rejected, since it would match every job. */
@@ -19,22 +20,23 @@ export interface JobFilter {
   group?: string;
   batch?: string;
   key?: string;
+  /**
+   * Searches the kept jobs instead, which are done or cancelled and have `keepResultMs`. It is only for `find`, and
+   * allows only `group`, `key` and `body`, of which such a job has the first 100 bytes. Before the cluster has
+   * finished its upgrade to 0.1.7, the search rejects with `UPGRADE_UNFINISHED`. `false` is no condition.
+   */
+  finished?: boolean;
 }
 
 /** A job as a search saw it. */
-export interface FoundJob {
-  readonly number: bigint;
-  /** A job that is `DONE` is found while its key is kept. */
-  readonly status: "READY" | "DELAYED" | "BLOCKED" | "RETRYING" | "CLAIMED" | "DEAD" | "DONE" | "CANCELLED" | "UNKNOWN";
-  /** How often it was claimed. */
-  readonly attempts: number;
-  /** The error of the last failed attempt. Empty if it has none, like `group`, `batch` and `key`. */
-  readonly error: string;
+export interface FoundJob extends JobStatus {
+  /** A kept job has at most the first 100 bytes, which may end inside a character. */
   readonly body: Buffer;
+  /** The size of the whole body. */
+  readonly bodyBytes: number;
   readonly headers: Readonly<Record<string, string>>;
-  readonly group: string;
+  /** Empty if it has none. */
   readonly batch: string;
-  readonly key: string;
 }
 
 export interface Redriven {
@@ -42,13 +44,6 @@ export interface Redriven {
   readonly count: number;
   /** The other matches, ascending: another job has their key, or they are no longer dead. */
   readonly skipped: readonly bigint[];
-}
-
-export interface JobInfo extends Pick<FoundJob, "status" | "attempts" | "error"> {
-  number: string;
-  cancelled: boolean;
-  left_ms?: string;
-  job: Pick<FoundJob, "headers" | "group" | "batch" | "key"> & { body: string };
 }
 
 type Conditions = Omit<JobFilter, "dead"> & { dead_only?: true };
@@ -59,15 +54,16 @@ interface Changed {
   done: boolean;
 }
 
-/** Yields the matches, oldest first. */
+/** Yields the matches, oldest first, or finished ones newest first. */
 export async function* findJobs(
   engine: Engine,
   queue: string,
   filter: JobFilter,
   options: CallOptions,
 ): AsyncGenerator<FoundJob, void> {
-  for await (const job of scanJobs(engine, { queue, ...encodeFilter(filter) }, onlySignal(options)))
-    yield decodeJob(job);
+  const search = { queue, ...encodeFilter(filter) };
+  const scan = search.finished ? scanFinished : scanJobs;
+  for await (const job of scan(engine, search, onlySignal(options))) yield decodeJob(job);
 }
 
 /** Takes all steps of an encoded search. */
@@ -81,6 +77,17 @@ export async function* scanJobs(engine: Engine, search: object, signal?: AbortSi
   } while (BigInt(body.after) < BigInt(body.up_to));
 }
 
+/** Takes all steps of an encoded search of finished jobs. */
+async function* scanFinished(engine: Engine, search: object, signal?: AbortSignal): AsyncGenerator<JobInfo, void> {
+  type Step = { jobs: JobInfo[]; cursor: string };
+  let cursor = "";
+  do {
+    const step: Step = await engine.call<Step>("/v1/queue/find", { ...search, cursor }, signal).catch(rejectTooOld);
+    cursor = step.cursor;
+    yield* step.jobs;
+  } while (cursor);
+}
+
 /** Has the cluster change all matches, and adds up its responses. */
 export async function changeJobs(
   engine: Engine,
@@ -90,6 +97,7 @@ export async function changeJobs(
   options: CallOptions,
 ): Promise<Redriven> {
   const [conditions, signal] = [encodeFilter(filter), onlySignal(options)];
+  if (conditions.finished) throw invalid("finished jobs cannot be cancelled or redriven");
   if (Object.values(conditions).every((it) => it === undefined)) throw invalid("the filter has no condition");
   const [path, body] = [`/v1/queue/${action}_matching`, { search: { queue, ...conditions } }];
   const total = { count: 0, skipped: [] as bigint[] };
@@ -105,7 +113,7 @@ export async function changeJobs(
 /** Leaves out what is not set, which older members may not know. */
 function encodeFilter(filter: JobFilter): Conditions {
   requireObject("the filter", filter);
-  const { body, error, headers, dead, group, batch, key, ...unknown } = filter;
+  const { body, error, headers, dead, group, batch, key, finished, ...unknown } = filter;
   rejectUnknown(unknown);
   const isText = (it: unknown): boolean => typeof it === "string" && it !== "";
   const values = typeof headers === "object" ? Object.values(headers ?? {}) : [];
@@ -117,15 +125,17 @@ function encodeFilter(filter: JobFilter): Conditions {
     group: isText(group),
     batch: isText(batch),
     key: isText(key),
+    finished: typeof finished === "boolean",
   };
   for (const [name, isValid] of Object.entries(validity)) {
     if (name in filter && !isValid) throw invalid(`the condition ${name} is empty, or has the wrong type`);
   }
-  return { body: body && encode(body), error, headers, group, batch, key, dead_only: dead || undefined };
+  const flags = { dead_only: dead || undefined, finished: finished || undefined };
+  return { body: body && encode(body), error, headers, group, batch, key, ...flags };
 }
 
-function decodeJob({ number, status, cancelled, attempts, error, job }: JobInfo): FoundJob {
-  const { headers, group, batch, key } = job;
-  const fields = { attempts, error, body: Buffer.from(job.body, "base64"), headers, group, batch, key };
-  return { number: BigInt(number), status: cancelled ? "CANCELLED" : status, ...fields };
+function decodeJob(info: JobInfo): FoundJob {
+  const { body, headers, batch } = info.job;
+  const bodyBytes = Number(info.body_bytes);
+  return { ...decodeStatus(info), body: Buffer.from(body, "base64"), bodyBytes, headers, batch };
 }

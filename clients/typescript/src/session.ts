@@ -6,6 +6,7 @@ import { describe, hasReason, type Loss, SessionLost, Unavailable } from "./erro
 import { decodeLoss, Holdings, type SessionEvent } from "./holdings.js";
 import { Lease } from "./lease.js";
 import type { Pin } from "./pin.js";
+import { ProgressSender } from "./progress.js";
 import type { Logger } from "./settings.js";
 import { backoff, pause, scoped } from "./signals.js";
 import type { Body, Transport } from "./transport.js";
@@ -18,6 +19,7 @@ const REJECTED_EARLY = ["", "PERMISSION_DENIED", "LOGIN_NEEDED", "LOGIN_OVER", "
 export class Session {
   readonly holdings = new Holdings();
   readonly claims = new Claims();
+  readonly progress: ProgressSender;
   /** By the name of their safe point. */
   readonly pins = new Map<string, Pin>();
   /** Releases, reports and cancellations that continue without their callers. */
@@ -36,6 +38,7 @@ export class Session {
     readonly id: string,
     readonly lease: Lease,
   ) {
+    this.progress = new ProgressSender(this, logger);
     void this.#followEvents();
   }
 

@@ -1,7 +1,7 @@
 import { TextDecoder, types } from "node:util";
 import { checkOptions, ignoreIndex, requireBoolean, requireFunction, requireString } from "./arguments.js";
 import type { Client } from "./client.js";
-import { describe, invalid, Permanent } from "./errors.js";
+import { describe, invalid, Permanent, UnknownName } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
 import type { Job } from "./job.js";
 import { parseJson, rejectLosses, stringifyJson } from "./json.js";
@@ -16,7 +16,8 @@ export interface TaskOptions<A> extends JobOptions {
   queue?: string;
   /**
    * Checks the arguments after their trip through JSON, and returns them or throws; for example, the
-   * `parse` of a Zod schema. An argument that is missing from what it returns is rejected as unknown.
+   * `parse` of a Zod schema. An argument that is missing from what it returns is rejected as unknown, and
+   * a worker then leaves the job to be retried. If it throws, the job is dead, so let it drop unknown arguments.
    * An integer is a `bigint` if it is beyond `Number.MAX_SAFE_INTEGER`, and otherwise a `number`.
    */
   parse(args: Record<string, unknown>): A;
@@ -76,7 +77,10 @@ export class Task<A extends object, R = unknown> {
     return queue.put(body, { ...rest, guard, signal });
   }
 
-  /** Waits for the result, whose type is not checked. Rejects with `JobFailed` if there is none. */
+  /**
+   * Waits for the result, whose type is not checked. Rejects with `JobFailed` if there is none. **It reaches the jobs
+   * of every task and queue.** For a number from a user, check `client.queue(task.queue).job(number).status()` first.
+   */
   async result(client: Client, number: bigint, options?: WaitOptions): Promise<R> {
     return parseJson((await queueOf(client, this.queue).result(number, options)).toString() || "null");
   }
@@ -87,6 +91,7 @@ export class Task<A extends object, R = unknown> {
       try {
         return this.#check(args);
       } catch (cause) {
+        if (cause instanceof UnknownName) throw new UnknownName(this.#misfit(cause));
         throw new Permanent(this.#misfit(cause), { cause });
       }
     };
@@ -120,7 +125,7 @@ export class Task<A extends object, R = unknown> {
   #check(args: Record<string, unknown>): A {
     const parsed = this.#parse(args);
     const unknown = Object.keys(args).find((name) => !Object.hasOwn(parsed, name));
-    if (unknown !== undefined) throw new Permanent(`unknown argument ${JSON.stringify(unknown)}`);
+    if (unknown !== undefined) throw new UnknownName(`unknown argument ${JSON.stringify(unknown)}`);
     return parsed;
   }
 
@@ -129,7 +134,11 @@ export class Task<A extends object, R = unknown> {
   }
 }
 
-/** The handler that runs these tasks. Any other job, or one whose arguments do not fit, is dead at once. */
+/**
+ * The handler that runs these tasks. An unknown task or argument fails the attempt, since a newer worker may know it.
+ * The job is retried after a minute, or from its seventh attempt on after the queue's backoff. A job that is no task,
+ * or whose arguments `parse` rejects, is dead at once.
+ */
 export function router(...routes: Route[]): Handler {
   if (routes.some((it) => typeof it?.run !== "function")) throw invalid("each route must come from task.handle");
   const byName = new Map(routes.map((it) => [it.name, it]));
@@ -139,7 +148,7 @@ export function router(...routes: Route[]): Handler {
     const route = byName.get(task);
     if (!route) {
       const known = [...byName.keys()].sort().join(", ");
-      throw new Permanent(`unknown task ${JSON.stringify(task.slice(0, 200))}; this worker has: ${known}`);
+      throw new UnknownName(`unknown task ${JSON.stringify(task.slice(0, 200))}; this worker has: ${known}`);
     }
     const value = await route.run(args, job);
     // The worker would store text and bytes as they are. In a task's JSON, bytes are base64.

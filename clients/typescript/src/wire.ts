@@ -105,6 +105,11 @@ export function encodeGuard(guard: Guard | undefined): object | undefined {
   return { name: guard.name, token: String(guard.token), allow_shared: guard.allowShared };
 }
 
+/** Zero means "unset". */
+export function decodeDate(unixMs = "0"): Date | undefined {
+  return unixMs === "0" ? undefined : new Date(Number(unixMs));
+}
+
 /** Rounds up, since zero often means "none". */
 export function millis(ms: number | undefined): number | undefined {
   if (ms === undefined) return undefined;

@@ -5,7 +5,16 @@ import { now } from "./clock.js";
 import { warnOfSeconds } from "./durations.js";
 import { type Engine, STOP_TIMEOUT } from "./engine.js";
 import { describe, invalid, WaitTimeout } from "./errors.js";
-import { ClaimedJob, type Job, type Result, type Runner, release, sendReports, type TakenJob } from "./job.js";
+import {
+  ClaimedJob,
+  type Job,
+  type Result,
+  type Runner,
+  release,
+  type Stop,
+  sendReports,
+  type TakenJob,
+} from "./job.js";
 import { type Outcome, report } from "./report.js";
 import type { Session } from "./session.js";
 import { abortable, onAbort, pause, settles } from "./signals.js";
@@ -37,6 +46,7 @@ const STRAGGLERS_MAX = 64;
 // How long the handlers of one take may block the event loop, and with it the reports of finished jobs.
 const BLOCKING_MAX = 50;
 const TAKE = "/v1/queue/take";
+const SHUTDOWN: Stop = { reason: "shutdown", text: "was interrupted, since its worker is stopping" };
 
 /** Within a handler, and in what it has started: whether its worker is stopping, and has to wait for it. */
 const isHoldingUp = new AsyncLocalStorage<() => boolean>();
@@ -92,7 +102,8 @@ export class Worker implements AsyncDisposable {
   /**
    * Takes no more jobs, waits for those that run, and gives back those that have not started. After `timeoutMs`
    * it aborts the signals of running jobs, and returns within 3 seconds even without a server. Each such job is
-   * given back when its handler ends. Without a timeout, it waits 5 seconds for a server to take back the others.
+   * given back with its progress when its handler ends. Without a timeout, it waits 5 seconds for a server to take
+   * back the others.
    *
    * A handler may await it. If that handler's own worker is stopping, the call waits only a second for running jobs,
    * since they may be waiting for it. They are still reported when they end, and `done` resolves after that.
@@ -255,7 +266,7 @@ export class Worker implements AsyncDisposable {
   async #finish(): Promise<void> {
     const finished = Promise.all(this.#running.values());
     await abortable(finished, this.#overdue.signal).catch(() => {
-      for (const job of this.#running.keys()) job.cancel("was interrupted, since its worker is stopping");
+      for (const job of this.#running.keys()) job.cancel(SHUTDOWN);
       return settles(finished, 1.5 * GRACE);
     });
     await this.#givenBack();

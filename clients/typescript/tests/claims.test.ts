@@ -75,8 +75,12 @@ test("renewals end the claims that they lack, and no others", async (t) => {
   const next = hold(queue);
   await queue.put("");
   const kept = await next();
-  await catchUp(queue, next);
-  assert.equal(kept.signal.aborted, false);
+  await queue.put("");
+  const cancelled = await next();
+  await queue.cancel(cancelled.number);
+  await aborted(cancelled.signal);
+  // A renewal does not tell why a claim has ended.
+  assert.deepEqual([cancelled.stopReason, kept.signal.aborted], ["lost", false]);
   await kept.complete();
 });
 

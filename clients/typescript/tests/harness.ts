@@ -1,6 +1,10 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { type AddressInfo, createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { after, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
@@ -26,6 +30,15 @@ export async function eventually<T>(what: string, probe: () => T | Promise<T>): 
 
 export async function aborted(signal: AbortSignal): Promise<void> {
   await eventually("an aborted signal", () => signal.aborted);
+}
+
+/** Two local addresses that were free a moment ago. */
+async function freeAddresses(): Promise<string[]> {
+  const servers = [1, 2].map(() => createServer().listen(0, "127.0.0.1"));
+  await Promise.all(servers.map((it) => once(it, "listening")));
+  const addresses = servers.map((it) => `127.0.0.1:${(it.address() as AddressInfo).port}`);
+  await Promise.all(servers.map((it) => once(it.close(), "close")));
+  return addresses;
 }
 
 /** A child process and its output. */
@@ -62,6 +75,20 @@ export class Cluster {
     const cluster = await testing.Cluster.start({ binary: BINARY, ...options });
     after(() => cluster.close());
     return new Cluster(cluster.environment);
+  }
+
+  /** A server that ends with the test. It is founded at the previous apply version, and holds the upgrade. */
+  static async startHeld(t: TestContext): Promise<Cluster> {
+    const [directory, [client, peer]] = [mkdtempSync(join(tmpdir(), "conclave-test-")), await freeAddresses()];
+    const urls = [`--listen-client-urls=http://${client}`, `--listen-peer-urls=http://${peer}`];
+    const flags = ["--name=a", `--members=a=http://${peer}`, `--data-dir=${directory}`, "--hold-upgrade"];
+    const server = new Program(BINARY, ["serve", ...urls, ...flags], {});
+    t.after(async () => {
+      server.child.kill("SIGKILL");
+      await server.exited;
+      rmSync(directory, { recursive: true });
+    });
+    return new Cluster({ CONCLAVE_ENDPOINTS: client });
   }
 
   get endpoint(): string {

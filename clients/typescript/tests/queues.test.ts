@@ -250,12 +250,13 @@ test("tasks use the common format, and jobs that do not fit are dead at once", a
   for (const [body, message] of Object.entries({
     null: /not a task/,
     '{"task": "idle", "args": []}': /not a task/,
-    '{"task": "toString"}': /unknown task "toString"; this worker has: idle, send/,
+    '{"task": "send"}': /"send".*must be a string/,
     '{"task": "send", "args": {"to": 1}}': /"send".*must be a string/,
-    '{"task": "send", "args": {"to": "", "cc": ""}}': /"send".*unknown argument "cc"/,
   })) {
     await assert.rejects(run(body), { reason: "DEAD", message });
   }
+  const inherited = await queue.put('{"task": "toString"}', { attempts: 1 });
+  await assert.rejects(queue.result(inherited), { message: /unknown task "toString"; this worker has: idle, send/ });
   // @ts-expect-error: the type checker rejects it too.
   await assert.rejects(send.enqueue(client, { to: 1 }), { reason: "INVALID_ARGUMENT" });
 });

@@ -1,0 +1,57 @@
+// What the cluster tells about a job.
+
+import { decodeProgress } from "./progress.js";
+import { decodeDate } from "./wire.js";
+
+/** What has become of a job. Its progress, its snoozes and its times need a cluster of 0.1.7. */
+export interface JobStatus {
+  readonly number: bigint;
+  /** A job is `DONE` or `CANCELLED` only while it is kept, for its result or its key. */
+  readonly status: "READY" | "DELAYED" | "BLOCKED" | "RETRYING" | "CLAIMED" | "DEAD" | "DONE" | "CANCELLED" | "UNKNOWN";
+  /** How often it was claimed. */
+  readonly attempts: number;
+  /** How often it was snoozed with a delay, since it was enqueued, redriven or replaced. */
+  readonly snoozes: number;
+  /** The error of the last failed attempt. Empty if it has none, like `group` and `key`. */
+  readonly error: string;
+  readonly group: string;
+  readonly key: string;
+  /** The JSON value that a worker has last saved, or `undefined`. A job that is done or cancelled has none. */
+  readonly progress: unknown;
+  /** By the cluster's clock, like the next two. */
+  readonly enqueuedAt: Date | undefined;
+  /** When its latest attempt began. */
+  readonly startedAt: Date | undefined;
+  /** When it became done, cancelled or dead. */
+  readonly finishedAt: Date | undefined;
+}
+
+export interface JobInfo extends Pick<JobStatus, "status" | "attempts" | "error"> {
+  number: string;
+  cancelled: boolean;
+  left_ms?: string;
+  body_bytes: string;
+  job: Record<"queue" | "body" | "group" | "batch" | "key", string> & { headers: Record<string, string> };
+  /** Members before 0.1.7 omit it, and those that follow. */
+  progress?: string;
+  snoozes?: number;
+  enqueued_ms?: string;
+  started_ms?: string;
+  finished_ms?: string;
+}
+
+export function decodeStatus(info: JobInfo): JobStatus {
+  return {
+    number: BigInt(info.number),
+    status: info.cancelled ? "CANCELLED" : info.status,
+    attempts: info.attempts,
+    snoozes: info.snoozes ?? 0,
+    error: info.error,
+    group: info.job.group,
+    key: info.job.key,
+    progress: decodeProgress(info.progress),
+    enqueuedAt: decodeDate(info.enqueued_ms),
+    startedAt: decodeDate(info.started_ms),
+    finishedAt: decodeDate(info.finished_ms),
+  };
+}
