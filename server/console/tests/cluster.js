@@ -216,6 +216,10 @@ export class Cluster {
     return { number, token };
   }
 
+  setProgress(claim, value) {
+    return this.call("v1/queue/finish", { progress: [{ claim, value }] });
+  }
+
   /** Claims up to 1,000 jobs, and fails each with what `report` returns for its position. */
   async failJobs(queue, report) {
     const { jobs } = await this.call("v1/queue/take", { queue, max: 1000, timeout_ms: 3_600_000 });

@@ -104,6 +104,32 @@ test("names, bodies and errors of jobs stay text", async ({ ui, cluster }) => {
   await expect(ui.main).toContainText("1 MiB, binary");
 });
 
+test("tasks, their arguments, progress and workers stay text", async ({ ui, cluster }) => {
+  const worker = await cluster.session(NAME);
+  const run = async (body, progress, more) => {
+    await cluster.putJob("mail", body, { result_kept_ms: 600_000, ...more });
+    const claim = await cluster.claim("mail", worker);
+    await cluster.setProgress(claim, JSON.stringify(progress));
+    return claim;
+  };
+  const task = JSON.stringify({ task: MARKUP, args: { [MARKUP]: LONGEST } });
+  const done = await run(task, null, { group: NAME, key: NAME });
+  await cluster.call("v1/queue/complete", { results: [{ claim: done, result: base64(task) }] });
+  const claims = [
+    await run(task, NAME, { group: NAME }),
+    await run(LONGEST, { done: 1e300, total: 1e301, [MARKUP]: NAME }, { headers: { task: LONGEST } }),
+    await run("[".repeat(MIB / 4) + "]".repeat(MIB / 4), { done: MARKUP, total: 5 }),
+  ];
+  for (const [page, params] of [
+    ["queue", { name: "mail" }],
+    ["queue", { name: "mail", state: "finished" }],
+    ...[done, ...claims].map(({ number }) => ["job", { number }]),
+  ]) {
+    await ui.open(page, params);
+    await assertText(ui);
+  }
+});
+
 test("an error's line breaks and colors are not shown as escapes", async ({ ui, cluster }) => {
   const number = await cluster.putJob("mail", "");
   await cluster.failJobs("mail", () => ({ dead: true, error: "\x1b[1;31mrefused\x1b[0m\r\n\tat send\n  at main\n" }));

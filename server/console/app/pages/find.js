@@ -5,14 +5,13 @@ import { messageOf } from "../api.js";
 import { html } from "../html.js";
 import { href } from "../route.js";
 import { toBase64, utf8 } from "../text/bytes.js";
-import { count, counted, duration } from "../text/format.js";
-import { button, link, mono, name, named, prose } from "../widgets/basics.js";
+import { count, counted } from "../text/format.js";
+import { button, link, name, named, prose } from "../widgets/basics.js";
 import { field } from "../widgets/dialog.js";
 import { checkbox, filters } from "../widgets/filters.js";
-import { card, empty, findings, header, panel, table } from "../widgets/layout.js";
-import { preview } from "../widgets/value.js";
-import { jobState, lastError } from "./job.js";
-import { JobSearch } from "./job-search.js";
+import { card, empty, findings, header, panel } from "../widgets/layout.js";
+import { canFindFinished, JobSearch } from "./job-search.js";
+import { jobTable } from "./job-table.js";
 import { matchButtons } from "./match-actions.js";
 
 /** @type {Page<JobSearch>} */
@@ -38,18 +37,19 @@ export const find = {
 };
 
 /** @type {(params: Params) => RequestOf<"queue/find">} */
-const requestOf = ({ name: queue, body = "", header = "", error, group, batch, key, dead }) => {
+const requestOf = ({ name: queue, body = "", header = "", error, group, batch, key, dead, finished }) => {
   if (!queue) throw new Error("the URL names no queue");
   const [, label, value] = /^([^=]+)=(.*)$/s.exec(header) ?? [];
   if (header && !label) throw new Error("a header is written as NAME=VALUE");
   const headers = label ? { [label]: value } : {};
   // Members before 0.1.4 reject these fields, even if they are empty.
   const exact = { group: group || undefined, batch: batch || undefined, key: key || undefined };
-  return { queue, body: toBase64(utf8(body)), headers, error, ...exact, dead_only: Boolean(dead) };
+  const which = { dead_only: Boolean(dead), finished: finished ? true : undefined };
+  return { queue, body: toBase64(utf8(body)), headers, error, ...exact, ...which };
 };
 
 /** @type {(params: Params) => View} */
-export const findForm = ({ name: queue, body, header, error, group, batch, key, dead }) =>
+export const findForm = ({ name: queue, body, header, error, group, batch, key, dead, finished }) =>
   filters("Search", (entered) => href("find", { name: queue, ...entered }), [
     field("Body contains", "body", { value: body, isOptional: true }),
     field("Has the header", "header", { value: header, hint: "customer=42", pattern: "[^=]+=.*", isOptional: true }),
@@ -58,6 +58,7 @@ export const findForm = ({ name: queue, body, header, error, group, batch, key, 
     field("Batch", "batch", { value: batch, isOptional: true }),
     field("Key", "key", { value: key, isOptional: true }),
     checkbox("Only dead jobs", "dead", Boolean(dead)),
+    canFindFinished() && checkbox("Finished jobs", "finished", Boolean(finished)),
   ]);
 
 /** @type {(search: JobSearch) => View} */
@@ -79,16 +80,10 @@ const progress = (search) => {
 };
 
 /** @type {(search: JobSearch) => View} */
-const results = ({ jobs, matches, state }) => {
+const results = ({ jobs, foundMs, matches, state }) => {
   if (jobs.length === 0) return empty(state === "finished" ? "No job matches" : "Nothing found so far");
   return [
-    table(jobs, (it) => it.number, [
-      ["Job", (it) => [link("job", { number: it.number }, mono(it.number)), " ", jobState(it)], "medium"],
-      ["Body", (it) => preview(it.job.body)],
-      ["Last error", lastError],
-      ["Attempts", (it) => count(it.attempts), "number"],
-      ["Age", (it) => duration(it.age_ms), "number"],
-    ]),
+    jobTable(jobs, foundMs),
     matches.length > jobs.length && html`<p class="caption">And ${count(matches.length - jobs.length)} more.</p>`,
   ];
 };

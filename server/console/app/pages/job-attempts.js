@@ -2,12 +2,14 @@
 
 import { html } from "../html.js";
 import { count } from "../text/format.js";
-import { badge, muted, named, prose } from "../widgets/basics.js";
+import { badge, muted, named, prose, sessionLink } from "../widgets/basics.js";
 import { card, table } from "../widgets/layout.js";
-import { actionBadge, byCaller, holderOf, idOf, loadEvents, timeOf } from "./events.js";
+import { actionBadge, byCaller, holderOf, idOf, loadEvents, past, timeOf } from "./events.js";
 import { gapNotes, gapsOf, isEndUnknown } from "./gaps.js";
 
 /** @import { Event, Events } from "./events.js" */
+
+/** A row of the table. @typedef {{id: string, attempt: View, worker: View, time: View, cause?: View}} Row */
 
 const EVENTS_SHOWN = 100;
 
@@ -39,22 +41,44 @@ const startedMs = ({ events, now_ms }, info) => {
 export const attemptsView = (list, info) => {
   if (!list) return undefined;
   const gaps = gapsOf(list, startedMs(list, info), finishedMs(list));
-  if (list.events.length + gaps.length === 0) return undefined;
+  const rows = list.events.map((it) => eventRow(it, list.now_ms));
+  if (info?.status === "CLAIMED") rows.unshift(runningRow(info, list.now_ms));
+  if (rows.length + gaps.length === 0) return undefined;
   return card("Attempts", [
     gapNotes(gaps),
-    list.events.length > 0 && attemptTable(list),
+    rows.length > 0 && attemptTable(rows),
     list.next !== "0" && html`<p class="caption">Only the last ${EVENTS_SHOWN} events are shown.</p>`,
   ]);
 };
 
-/** @type {(list: Events) => View} */
-const attemptTable = ({ events, now_ms }) =>
-  table(events, idOf, [
-    ["Attempt", (it) => [it.attempt > 0 && `${count(it.attempt)} `, outcome(it)], "medium"],
-    ["Worker", (it) => it.attempt > 0 && holderOf(it), "wide"],
-    ["Time", (it) => timeOf(it, now_ms), "time"],
-    ["Error or cause", cause, "text"],
-  ]);
+/** @type {(rows: Row[]) => View} */
+const attemptTable = (rows) => {
+  /** @type {import("../widgets/layout.js").Column<Row>[]} */
+  const columns = [
+    ["Attempt", (it) => it.attempt, "medium"],
+    ["Worker", (it) => it.worker, "wide"],
+    ["Time", (it) => it.time, "time"],
+    ["Error or cause", (it) => it.cause, "text"],
+  ];
+  return html`<div class="attempts">${table(rows, (it) => it.id, columns)}</div>`;
+};
+
+/** The history has an attempt only once it has ended. @type {(info: Api<"JobInfo">, nowMs: string) => Row} */
+const runningRow = ({ attempts, session_id, worker, started_ms = "0" }, nowMs) => ({
+  id: "running",
+  attempt: [`${count(attempts)} `, badge("good", "running")],
+  worker: sessionLink(session_id, worker),
+  time: started_ms !== "0" && ["since ", past(started_ms, nowMs)],
+});
+
+/** @type {(event: Event, nowMs: string) => Row} */
+const eventRow = (it, nowMs) => ({
+  id: idOf(it),
+  attempt: [it.attempt > 0 && `${count(it.attempt)} `, outcome(it)],
+  worker: it.attempt > 0 && holderOf(it),
+  time: timeOf(it, nowMs),
+  cause: cause(it),
+});
 
 /** @type {(event: Event) => View} */
 const outcome = (it) => (isCertain(it) ? actionBadge(it) : badge("neutral", `perhaps ${it.action}`));

@@ -1,10 +1,15 @@
 // A search of a queue's jobs. It runs in steps, independently of the page's polls.
 
 import { callIfKnown, isUnknownField } from "../api.js";
+import { isSince, now } from "../member.js";
 import { redraw } from "../poller.js";
 
 const JOBS_KEPT = 100;
 const PREVIEW_BYTES = 200;
+const FINISHED_SINCE_VERSION = 10;
+
+/** Whether the cluster can search finished jobs. */
+export const canFindFinished = () => isSince(FINISHED_SINCE_VERSION);
 
 /** @typedef {Pick<Api<"JobInfo">, "number" | "status" | "cancelled" | "halted_by">} Match */
 
@@ -13,6 +18,8 @@ const matchOf = ({ number, status, cancelled, halted_by }) => ({ number, status,
 
 /** One step of a search. @type {(request: RequestOf<"queue/find">) => Promise<Api<"FindJobsResponse">>} */
 export const findJobs = async (request) => {
+  if (request.finished && !canFindFinished())
+    throw new Error("finished jobs can be listed once all members run 0.1.7 or later, and the upgrade is finished");
   const found = await callIfKnown("queue/find", request).catch((error) => {
     if (!isUnknownField(error)) throw error;
     throw new Error("searching by group, batch or key needs a member that runs 0.1.4 or later");
@@ -30,9 +37,12 @@ export class JobSearch {
   total = 0;
   /** The first matches. @type {Api<"JobInfo">[]} */
   jobs = [];
+  /** When the last of those was found, on the member's clock. */
+  foundMs = 0;
   /** All matches, as they were when found. @type {Match[]} */
   matches = [];
-  #cursor = { after: "0", up_to: "0" };
+  /** Where the next step begins. @type {RequestOf<"queue/find">} */
+  #cursor = {};
   /** Identifies the loop that may continue. */
   #round = 0;
   request;
@@ -58,7 +68,7 @@ export class JobSearch {
 
   restart() {
     Object.assign(this, { examined: 0, jobs: [], matches: [] });
-    this.#cursor = { after: "0", up_to: "0" };
+    this.#cursor = {};
     this.resume();
   }
 
@@ -81,13 +91,14 @@ export class JobSearch {
   }
 
   /** @param {Api<"FindJobsResponse">} found */
-  #add({ jobs, after, up_to, examined, total }) {
+  #add({ jobs, after, up_to, cursor, examined, total }) {
+    if (jobs.length > 0 && this.jobs.length < JOBS_KEPT) this.foundMs = now();
     this.jobs.push(...jobs.slice(0, JOBS_KEPT - this.jobs.length));
     this.matches.push(...jobs.map(matchOf));
     this.examined += Number(examined);
     // Jobs that were examined may have left the queue since.
     this.total = Math.max(Number(total), this.examined);
-    this.#cursor = { after, up_to };
-    if (after === up_to) this.state = "finished";
+    this.#cursor = this.request.finished ? { cursor } : { after, up_to };
+    if (this.request.finished ? cursor === "" : after === up_to) this.state = "finished";
   }
 }

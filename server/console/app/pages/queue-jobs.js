@@ -6,13 +6,16 @@
 
 import { call } from "../api.js";
 import { PAGE_SIZE } from "../paging.js";
+import { canFindFinished, findJobs } from "./job-search.js";
 import { isUnfinished } from "./queue-actions.js";
 
-/** @typedef {Pick<Api<"ShowJobsResponse">, "jobs" | "more">} JobList */
+/** Only a list of finished jobs has a `cursor`, where it continues. @typedef {Pick<Api<"ShowJobsResponse">, "jobs" | "more"> & {cursor?: string}} JobList */
 
 const PREVIEW_BYTES = 200;
 /** How many jobs each update examines for blocked ones. */
 const EXAMINED_MAX = 1000;
+/** How many steps of a search each update may take to fill a page of finished jobs. */
+const STEPS_MAX = 4;
 
 /** The states that the API lists: each one's name in URLs, its label, and its field of the queue's counts. */
 export const STATES = /** @type {const} */ ([
@@ -27,6 +30,9 @@ export const STATES = /** @type {const} */ ([
 export const unfinishedCount = (queue) =>
   STATES.reduce((sum, [, , field]) => sum + Number(queue[field]), Number(queue.blocked));
 
+/** How many finished jobs can be listed. @type {(queue: Api<"QueueInfo">) => number} */
+export const finishedCount = (queue) => (canFindFinished() ? Number(queue.kept) : 0);
+
 /** @type {(queue: string, state: string, after?: string, limit?: number) => Promise<JobList>} */
 export const loadJobs = (queue, state, after, limit = PAGE_SIZE) => {
   const request = { queue, after, limit, body_bytes_max: PREVIEW_BYTES };
@@ -36,6 +42,19 @@ export const loadJobs = (queue, state, after, limit = PAGE_SIZE) => {
     state
   ];
   return call("inspect/jobs", { ...request, status });
+};
+
+/** At most one page, the last to finish first. @type {(queue: string, cursor?: string) => Promise<JobList>} */
+export const loadFinished = async (queue, cursor = "") => {
+  const jobs = [];
+  for (let step = 0; step < STEPS_MAX && jobs.length < PAGE_SIZE; step++) {
+    const limit = PAGE_SIZE - jobs.length;
+    const found = await findJobs({ queue, finished: true, cursor, limit });
+    jobs.push(...found.jobs);
+    cursor = found.cursor;
+    if (cursor === "") break;
+  }
+  return { jobs, more: cursor !== "", cursor };
 };
 
 /** At most one page. @type {(queue: Api<"QueueInfo">) => Promise<JobList>} */

@@ -1,19 +1,19 @@
 import { mayWrite } from "../access.js";
 import { call } from "../api.js";
 import { html, nothing } from "../html.js";
+import { now } from "../member.js";
 import { changed } from "../route.js";
 import { count, counted, duration, quoted, rounded, size } from "../text/format.js";
-import { button, link, mono, name, sessionLink } from "../widgets/basics.js";
+import { button, link, name } from "../widgets/basics.js";
 import { chart } from "../widgets/chart.js";
-import { card, columns, empty, facts, findings, header, pager, panel, table } from "../widgets/layout.js";
-import { preview } from "../widgets/value.js";
+import { card, columns, empty, facts, findings, header, pager, panel } from "../widgets/layout.js";
 import { findForm } from "./find.js";
-import { jobState, lastError } from "./job.js";
-import { loadBatches, obstacleSummary } from "./job-obstacles.js";
-import { jobButtons, pause, purge, putJob } from "./queue-actions.js";
+import { loadBatches } from "./job-obstacles.js";
+import { jobTable } from "./job-table.js";
+import { pause, purge, putJob } from "./queue-actions.js";
 import { changesView, loadChanges } from "./queue-changes.js";
 import { queueFindings } from "./queue-findings.js";
-import { loadJobs, loadUnfinished, STATES, unfinishedCount } from "./queue-jobs.js";
+import { finishedCount, loadFinished, loadJobs, loadUnfinished, STATES, unfinishedCount } from "./queue-jobs.js";
 import { follow, remember, samplesOf } from "./queue-samples.js";
 import { orderingText } from "./queues.js";
 
@@ -22,11 +22,11 @@ import { orderingText } from "./queues.js";
 
 /** What the tabs without pages say if there are more jobs. @type {Record<string, string | undefined>} */
 const OMISSIONS = {
-  ready: "These run next. The rest are under “All”.",
+  ready: "These run next. The first tab also lists the rest.",
   unfinished: "Some unfinished jobs are not listed here. Use the other tabs, or search for a group.",
 };
 
-/** @type {Page<{info?: Api<"QueueInfo">, state: string, list: JobList, batches: Batches, changes?: import("./events.js").Events}>} */
+/** @type {Page<{info?: Api<"QueueInfo">, state: string, list: JobList, nowMs: number, batches: Batches, changes?: import("./events.js").Events}>} */
 export const queue = {
   section: "queues",
   title: (params) => params.name ?? "Queue",
@@ -40,10 +40,10 @@ export const queue = {
     follow(queue);
     const [info] = queues;
     state ??= info && info.done !== "0" ? "unfinished" : "all";
-    const list = await (state === "unfinished" && info ? loadUnfinished(info) : loadJobs(queue, state, after));
-    return { info, state, list, changes, batches: await loadBatches(list.jobs) };
+    const list = await loadTab(queue, info, state, after);
+    return { info, state, list, nowMs: now(), changes, batches: await loadBatches(list.jobs) };
   },
-  view({ info, state, list, batches, changes }, { name: id = "" }) {
+  view({ info, state, list, nowMs, batches, changes }, { name: id = "" }) {
     const controls = info && [
       info.settings.paused ? undefined : button("Pause", () => pause(id)),
       button("Purge", () => purge(info), { kind: "risky" }),
@@ -59,18 +59,25 @@ export const queue = {
         panel(empty("This queue has no jobs", "To put one:", `conclave queue put ${quoted(id)} hello`)),
         changesView(id, changes),
       ];
-    const next = list.more && !OMISSIONS[state] ? changed({ state, after: list.jobs.at(-1)?.number }) : undefined;
+    const after = list.cursor ?? list.jobs.at(-1)?.number;
+    const next = list.more && !OMISSIONS[state] ? changed({ state, after }) : undefined;
     return [
       heading,
       findings(queueFindings(info)),
       charts(id),
-      panel(findForm({ name: id })),
-      panel([tabs(info, state), jobList(list, state, batches)]),
+      panel(findForm({ name: id, finished: state === "finished" ? "yes" : undefined })),
+      panel([tabs(info, state), jobList(list, state, nowMs, batches)]),
       pager(next),
       changesView(id, changes),
       card("Settings", settings(info)),
     ];
   },
+};
+
+/** @type {(queue: string, info: Api<"QueueInfo"> | undefined, state: string, after?: string) => Promise<JobList>} */
+const loadTab = (queue, info, state, after) => {
+  if (state === "finished") return loadFinished(queue, after);
+  return state === "unfinished" && info ? loadUnfinished(info) : loadJobs(queue, state, after);
 };
 
 /** @type {(id: string) => View} */
@@ -102,29 +109,27 @@ const tabs = (info, current) => {
   /** @type {(state: string, label: string, jobs: number | string) => View} */
   const tab = (state, label, jobs) =>
     html`<a href=${changed({ state: state === "unfinished" ? undefined : state, after: undefined })} aria-current=${state === current ? "page" : nothing}>${label} <span>${count(jobs)}</span></a>`;
+  const finished = finishedCount(info);
+  // The list of all jobs has only those finished ones that keep their keys.
+  const all = finished > 0 && info.done === "0" ? "Unfinished" : "All";
   return html`
     <nav class="tabs" aria-label="Jobs by state">
       ${info.done !== "0" && tab("unfinished", "Unfinished", unfinishedCount(info))}
-      ${tab("all", "All", unfinishedCount(info) + Number(info.done))}
+      ${tab("all", all, unfinishedCount(info) + Number(info.done))}
       ${STATES.map(([state, label, field]) => tab(state, label, info[field]))}
+      ${(finished > 0 || current === "finished") && tab("finished", "Finished", finished)}
     </nav>`;
 };
 
-/** @type {(list: JobList, state: string, batches: Batches) => View} */
-const jobList = ({ jobs, more }, state, batches) => {
-  if (jobs.length === 0 && !more)
-    return empty(state === "all" ? "No jobs" : `No ${state} jobs`, "A job is listed until it is done.");
+/** @type {(list: JobList, state: string, nowMs: number, batches: Batches) => View} */
+const jobList = ({ jobs, more }, state, nowMs, batches) => {
+  if (jobs.length === 0 && !more) {
+    const hint =
+      state === "finished" ? "A job is listed for as long as its result is kept." : "A job is listed until it is done.";
+    return empty(state === "all" ? "No jobs" : `No ${state} jobs`, hint);
+  }
   return [
-    table(jobs, (it) => it.number, [
-      ["Job", (it) => [link("job", { number: it.number }, mono(it.number)), " ", jobState(it)], "medium"],
-      ["Body", (it) => preview(it.job.body)],
-      state === "running"
-        ? ["Worker", (it) => sessionLink(it.session_id)]
-        : ["Details", (it) => [obstacleSummary(it, batches), lastError(it)]],
-      ["Attempts", (it) => count(it.attempts), "number"],
-      ["Age", (it) => duration(it.age_ms), "number"],
-      ["Actions", jobButtons, "buttons"],
-    ]),
+    jobTable(jobs, nowMs, { batches, hasButtons: true }),
     more && OMISSIONS[state] && html`<p class="caption">${OMISSIONS[state]}</p>`,
   ];
 };
@@ -150,5 +155,6 @@ const settings = (info) => {
     ["Size", size(bytes) + (Number(settings.bytes_max) ? ` of ${size(settings.bytes_max)}` : "")],
     ["Idle workers", count(waiting)],
     ["Done so far", count(totals.done)],
+    ["Snoozes so far", Number(totals.snoozed) > 0 && count(totals.snoozed)],
   ]);
 };

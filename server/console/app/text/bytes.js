@@ -38,6 +38,15 @@ export const decode = (bytes) => {
   }
 };
 
+/** Like `decode`, for bytes that may end inside a character, which is dropped. @type {(bytes: Uint8Array) => string | undefined} */
+export const textStart = (bytes) => {
+  try {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes, { stream: true });
+  } catch {
+    return undefined;
+  }
+};
+
 /** @type {(byte: number) => string} */
 const hex = (byte) => byte.toString(16).padStart(2, "0");
 

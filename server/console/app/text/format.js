@@ -2,6 +2,13 @@
 
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const moment = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
+const clock = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
+const dayAndClock = new Intl.DateTimeFormat(undefined, {
+  month: "short",
+  day: "numeric",
+  hour: "numeric",
+  minute: "2-digit",
+});
 
 /** An exact integer with separators. @type {(value: string | number | bigint) => string} */
 export const count = (value) => BigInt(value).toLocaleString("en");
@@ -29,6 +36,16 @@ export const duration = (millis) => {
   if (d) return both(`${d} d`, h % 24, "h");
   if (h) return both(`${h} h`, min % 60, "min");
   return min ? both(`${min} min`, s % 60, "s") : `${s} s`;
+};
+
+/** Like `duration`, with tenths below ten seconds. @type {(millis: number) => string} */
+export const exactDuration = (millis) =>
+  millis >= 1000 && millis < 10_000 ? `${Math.floor(millis / 100) / 10} s` : duration(Math.max(millis, 0));
+
+/** Such as "14:02", with the day unless that is today. @type {(unixMillis: number, nowMs: number) => string} */
+export const shortTime = (unixMillis, nowMs) => {
+  const isToday = new Date(unixMillis).toDateString() === new Date(nowMs).toDateString();
+  return (isToday ? clock : dayAndClock).format(unixMillis);
 };
 
 /** In the browser's time zone, which it names. @type {(unixMillis: string) => string} */

@@ -1,7 +1,8 @@
 import { html } from "../html.js";
-import { decode, escaped, fromBase64, hexDump, toBase64, unescaped, utf8, visible } from "../text/bytes.js";
+import { decode, escaped, fromBase64, hexDump, textStart, toBase64, unescaped, utf8, visible } from "../text/bytes.js";
 import { diffLines } from "../text/diff.js";
 import { clipped, counted, size } from "../text/format.js";
+import { indented } from "../text/json.js";
 import { button, mono, muted, name } from "./basics.js";
 import { choice } from "./dialog.js";
 
@@ -13,22 +14,46 @@ const DIFF_LINES_SHOWN = 400;
 const CONTEXT = 3;
 const LINES = "\n\t";
 
-/** The beginning of a value, on one line. @type {(base64: string) => View} */
-export const preview = (base64) => {
+/**
+ * The beginning of a value, on one line. `isCut` says that this is only its beginning.
+ * @type {(base64: string, options?: {isCut?: boolean}) => View}
+ */
+export const preview = (base64, { isCut = false } = {}) => {
   if (!base64) return muted("empty");
   const bytes = fromBase64(base64.slice(0, 400));
-  return mono(name((decode(bytes) ?? escaped(bytes, LINES)).replace(/[\n\t]+/g, " ").trim()));
+  const text = isCut ? textStart(bytes) : decode(bytes);
+  return mono(name((text ?? escaped(bytes, LINES)).replace(/[\n\t]+/g, " ").trim()));
 };
 
-/** A value as text, or else as a hex dump. @type {(base64: string | undefined, label: string) => View} */
-export const valueView = (base64, label) => {
+/** @type {(text: string, label: string, kind?: string) => View} */
+const block = (text, label, kind = "") =>
+  html`<pre class="value ${kind}" tabindex="0" role="region" aria-label=${label}>${visible(clipped(text, TEXT_SHOWN), LINES)}</pre>`;
+
+/** JSON text, indented. @type {(text: string, label: string) => View} */
+export const jsonView = (text, label) => block(indented(text, TEXT_SHOWN), label);
+
+/** The beginning that remains of a value of `total` bytes. @type {(base64: string, total: string, label: string) => View} */
+export const remainderView = (base64, total, label) => {
   const bytes = fromBase64(base64);
-  const text = decode(bytes);
+  const text = textStart(bytes);
+  return [
+    text === undefined ? block(hexDump(bytes), label, "hex") : block(`${text}…`, label),
+    html`<p class="caption">Only the first ${size(bytes.length)} of ${size(total)} are kept.</p>`,
+  ];
+};
+
+/**
+ * A value as text, or else as a hex dump. The download is never indented.
+ * @type {(base64: string | undefined, label: string, options?: {indentsJson?: boolean}) => View}
+ */
+export const valueView = (base64, label, { indentsJson = false } = {}) => {
+  const bytes = fromBase64(base64);
+  const decoded = decode(bytes);
+  const text = decoded && indentsJson ? indented(decoded, TEXT_SHOWN) : decoded;
   const isCut = text === undefined ? bytes.length > BYTES_SHOWN : text.length > TEXT_SHOWN;
-  const shown =
-    text === undefined ? hexDump(bytes.subarray(0, BYTES_SHOWN)) : visible(clipped(text, TEXT_SHOWN), LINES);
+  const shown = text === undefined ? block(hexDump(bytes.subarray(0, BYTES_SHOWN)), label, "hex") : block(text, label);
   return html`
-    ${bytes.length > 0 ? html`<pre class=${text === undefined ? "value hex" : "value"} tabindex="0" role="region" aria-label=${label}>${shown}</pre>` : undefined}
+    ${bytes.length > 0 && shown}
     <div class="caption">
       <span>${bytes.length ? `${size(bytes.length)}, ${text === undefined ? "binary" : "text"}` : "Empty"}${isCut ? "; only the beginning is shown" : ""}</span>
       ${bytes.length > 0 ? button("Download", () => download(bytes), { about: label }) : undefined}
