@@ -19,8 +19,8 @@ test("rows name the task and its arguments, and show other bodies as they are", 
     ['{"task":"shop.clean","args":{"a":1},"positional":["x,y"],"secret":"s"}', 'shop.clean "x,y", a: 1'],
     ['{"task":"no_args"}', "no_args"],
     // A list loads 200 bytes, which end inside a character here.
-    [task("cut", { text: `a${"é".repeat(200)}` }), /^\s*cut\s+text: "aé+\s*$/],
-    [celery, "tasks.add 2, 3, round: true", { headers: { task: "tasks.add" } }],
+    [task("cut", { text: `a${"é".repeat(200)}` }), /^\s*cut\s+text: "aé+…\s*$/],
+    [celery, "tasks.add 2, 3, round: true…", { headers: { task: "tasks.add" } }],
     ['{"id":7,"task":"buy milk"}', '{"id":7,"task":"buy milk"}'],
     ['{"task":7}', '{"task":7}'],
     ["uploads/4.jpg", "uploads/4.jpg"],
@@ -110,7 +110,7 @@ test("finished jobs are listed in pages, the last first, and are searched", asyn
   await ui.follow("Finished 1,101");
   await expect(column(ui, "Time").first()).toHaveText(/cancelled at .*\d:\d\d/);
   await cluster.call("v1/queue/complete", { results: [{ claim: slow, result: base64(`{"id":${BIG}}`) }] });
-  await expect(column(ui, "Task")).toHaveText([/first\s+text: "é+\s*$/, "unwanted", ...Array(48).fill("filler")]);
+  await expect(column(ui, "Task")).toHaveText([/first\s+text: "é+…\s*$/, "unwanted", ...Array(48).fill("filler")]);
   await expect(column(ui, "Time").first()).toHaveText(/took \d.*, at .*\d:\d\d/);
   await ui.audit();
   const firstPage = await column(ui, "Job").allInnerTexts();

@@ -210,6 +210,8 @@ test("conclave dev --demo fills every page, from its own files alone", async ({ 
       await expect(ui.main.locator("tbody tr").first()).toBeVisible();
       await ui.audit();
     }
+    await ui.open("queue", { name: "exports" });
+    await expect(ui.row("running").first()).toContainText(/export_orders.*\d+%.*exporter-\d/s);
     expect(ui.errors).toEqual([]);
   } finally {
     if (dev.kill()) await once(dev, "exit");

@@ -57,8 +57,11 @@ export const findForm = ({ name: queue, body, header, error, group, batch, key, 
     field("Group", "group", { value: group, isOptional: true }),
     field("Batch", "batch", { value: batch, isOptional: true }),
     field("Key", "key", { value: key, isOptional: true }),
-    checkbox("Only dead jobs", "dead", Boolean(dead)),
-    canFindFinished() && checkbox("Finished jobs", "finished", Boolean(finished)),
+    html`
+      <div class="checks">
+        ${checkbox("Only dead jobs", "dead", Boolean(dead))}
+        ${canFindFinished() && checkbox("Finished jobs", "finished", Boolean(finished))}
+      </div>`,
   ]);
 
 /** @type {(search: JobSearch) => View} */

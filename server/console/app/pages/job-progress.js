@@ -19,7 +19,7 @@ const bar = ({ progress, status }) => {
     <div class="job-bar ${status === "CLAIMED" ? "info" : "neutral"}">
       <progress aria-label="Progress" max="100" value=${percent}></progress>
       <strong>${percent}%</strong>
-      <span class="line muted">${amount(done)} of ${amount(total)}</span>
+      <span class="one-line muted">${amount(done)} of ${amount(total)}</span>
     </div>`;
 };
 
@@ -28,7 +28,7 @@ const amount = (number) => (/^\d+$/.test(number) ? count(number) : Number(number
 
 /** For a job's row. @type {(info: Api<"JobInfo">) => View} */
 export const progressSummary = (info) =>
-  info.progress && (bar(info) ?? html`<div class="line">${mono(excerpt(info.progress))}</div>`);
+  info.progress && (bar(info) ?? html`<div class="one-line">${mono(excerpt(info.progress))}</div>`);
 
 /** For a job's page. @type {(info: Api<"JobInfo">) => View} */
 export const progressCard = (info) => {

@@ -25,7 +25,7 @@ export const jobTable = (jobs, nowMs, { batches = new Map(), hasButtons = false 
     ["Job", (it) => [link("job", { number: it.number }, mono(it.number)), " ", jobState(it)], "medium"],
     ["Task", taskSummary],
     jobs.some((it) => it.job.group) && ["Group", (it) => searchLink(it, "group"), "short"],
-    (hasUnfinished || jobs.some((it) => it.snoozes)) && ["Details", (it) => details(it, batches), "text"],
+    (hasUnfinished || jobs.some((it) => it.snoozes)) && ["Details", (it) => details(it, batches)],
     ["Attempts", (it) => count(it.attempts), "number"],
     ["Time", (it) => timeSummary(it, nowMs), "time"],
     hasButtons && hasUnfinished && ["Actions", jobButtons, "buttons"],
@@ -38,7 +38,7 @@ export const jobTable = (jobs, nowMs, { batches = new Map(), hasButtons = false 
 const details = (info, batches) => {
   const { status, session_id, worker, error, snoozes } = info;
   if (status === "CLAIMED")
-    return [progressSummary(info), html`<div class="line">${sessionLink(session_id, worker)}</div>`];
+    return [progressSummary(info), html`<div class="one-line">${sessionLink(session_id, worker)}</div>`];
   return [
     progressSummary(info),
     obstacleSummary(info, batches),

@@ -42,9 +42,11 @@ const celeryArguments = (string) => {
 export const taskSummary = (info) => {
   const task = taskOf(info.job);
   if (!task) return hasBody(info) && preview(info.job.body, { isCut: isBodyCut(info) });
+  // A number that was cut off must not look complete.
+  const args = task.args && isBodyCut(info) ? `${task.args}…` : task.args;
   return html`
-    <div class="line"><strong>${name(task.name)}</strong></div>
-    ${task.args && html`<div class="line muted">${mono(name(task.args))}</div>`}`;
+    <div class="one-line"><strong>${name(task.name)}</strong></div>
+    ${args && html`<div class="one-line muted">${mono(name(args))}</div>`}`;
 };
 
 /** A finished job keeps no body before apply version 10, or without space. @type {(info: Api<"JobInfo">) => boolean} */

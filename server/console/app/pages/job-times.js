@@ -10,8 +10,11 @@ const timesOf = ({ enqueued_ms = "0", started_ms = "0", finished_ms = "0" }) => 
   finished: Number(finished_ms),
 });
 
-/** For a time that is still changing, milliseconds would only flicker. @type {(millis: string | number) => string} */
-const roughly = (millis) => duration(Math.max(1000, Number(millis)));
+/** One unit, and at least a second, for an interval that is still changing. @type {(millis: string | number) => string} */
+const roughly = (millis) =>
+  duration(Math.max(1000, Number(millis)))
+    .split(" ", 2)
+    .join(" ");
 
 /** The time that matters in the job's state, for its row. @type {(info: Api<"JobInfo">, nowMs: number) => string} */
 export const timeSummary = (info, nowMs) => {

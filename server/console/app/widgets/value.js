@@ -22,7 +22,7 @@ export const preview = (base64, { isCut = false } = {}) => {
   if (!base64) return muted("empty");
   const bytes = fromBase64(base64.slice(0, 400));
   const text = isCut ? textStart(bytes) : decode(bytes);
-  return mono(name((text ?? escaped(bytes, LINES)).replace(/[\n\t]+/g, " ").trim()));
+  return mono(name((text ?? escaped(bytes, LINES)).replace(/[\n\t]+/g, " ").trim() + (isCut ? "…" : "")));
 };
 
 /** @type {(text: string, label: string, kind?: string) => View} */

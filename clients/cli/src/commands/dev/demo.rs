@@ -11,12 +11,15 @@ use conclave_client::{
     Client, Delete, Error, Job, KeyRange, LockRequest, NewInstance, NewJob, Next, Put,
     QueueSettings, Rule, Session, SessionOptions,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::sleep};
 
 const RESULTS_KEPT: Duration = Duration::from_secs(300);
 /// How long a resolved deadlock stays resolved.
 const DEADLOCK_PAUSE: Duration = Duration::from_secs(30);
+/// An export takes a hundred steps, and so about half a minute.
+const EXPORT_ROWS: u64 = 50_000;
+const EXPORT_STEP_ROWS: u64 = 500;
 
 /// What a program does in its session.
 #[derive(Clone, Copy)]
@@ -24,16 +27,20 @@ enum Role {
     Shop,
     Mailer,
     Resizer,
+    Accountant,
+    Exporter,
     Deployer,
     Trainer,
     Scheduler,
     Transfer,
 }
 
-const PROGRAMS: [(&str, Role, usize); 7] = [
+const PROGRAMS: [(&str, Role, usize); 9] = [
     ("shop", Role::Shop, 3),
     ("mailer", Role::Mailer, 2),
     ("resizer", Role::Resizer, 1),
+    ("accountant", Role::Accountant, 1),
+    ("exporter", Role::Exporter, 2),
     ("deployer", Role::Deployer, 3),
     ("trainer", Role::Trainer, 3),
     ("scheduler", Role::Scheduler, 3),
@@ -170,6 +177,15 @@ async fn keep_running(client: Client, name: String, role: Role, n: usize) -> Inf
                         .run(resize)
                         .await
                 }
+                Role::Accountant => request_exports(&session).await,
+                Role::Exporter => {
+                    session
+                        .queue("exports")
+                        .worker()
+                        .concurrency(2)
+                        .run(export)
+                        .await
+                }
                 Role::Deployer => hold(|| session.lock("deploy")).await,
                 Role::Trainer => hold(|| session.lock("gpus").limit(4).permits(2)).await,
                 Role::Scheduler => lead(&session, n).await,
@@ -218,6 +234,43 @@ async fn resize(job: Job) -> Result<(), &'static str> {
     } else {
         Ok(())
     }
+}
+
+/// The key limits each customer to one unfinished export.
+async fn request_exports(session: &Session) -> Result<(), Error> {
+    loop {
+        for customer in ["acme", "globex", "initech"] {
+            let body = format!(r#"{{"task":"export_orders","args":{{"customer":"{customer}"}}}}"#);
+            let job = NewJob::new(body)
+                .group(customer)
+                .key(customer)
+                .keep_result(RESULTS_KEPT);
+            session.queue("exports").put(job).await?;
+            pause(3_000).await;
+        }
+    }
+}
+
+/// Reports its progress. One customer's exports fail halfway, and then resume from there.
+async fn export(job: Job) -> Result<Next, String> {
+    let saved: Option<Value> = job
+        .progress()
+        .and_then(|text| serde_json::from_str(&text).ok());
+    let mut done = saved.and_then(|it| it["done"].as_u64()).unwrap_or(0);
+    while done < EXPORT_ROWS {
+        pause(300).await;
+        done += EXPORT_STEP_ROWS;
+        let progress = json!({"done": done, "total": EXPORT_ROWS});
+        job.set_progress(progress.to_string())
+            .map_err(|error| error.to_string())?;
+        if job.group() == "globex" && done == EXPORT_ROWS / 2 {
+            return Err("the database closed the connection".to_owned());
+        }
+    }
+    let file = format!("exports/{}.csv", job.number());
+    Ok(Next::result(
+        json!({"file": file, "rows": done}).to_string(),
+    ))
 }
 
 async fn hold(request: impl Fn() -> LockRequest) -> Result<(), Error> {
