@@ -241,10 +241,13 @@ def free_port() -> int:
 
 @contextmanager
 def server(binary: str, directory: Path, port: int, *flags: str) -> Iterator[None]:
-    """A member that is killed at the end, and can be started again on the same port."""
+    """A member that is killed at the end, and can be started again on the same port.
+
+    `{peer}` in a flag stands for its peer URL.
+    """
     url, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{free_port()}"
     command = [binary, "serve", f"--data-dir={directory}", f"--listen-client-urls={url}"]
-    command += [f"--listen-peer-urls={peer}", *flags]
+    command += [f"--listen-peer-urls={peer}", *(it.replace("{peer}", peer) for it in flags)]
     with subprocess.Popen(command, env={}, stderr=subprocess.DEVNULL) as process:
         try:
             with connect(url, timeout=WAIT) as client:

@@ -20,7 +20,8 @@ from conclave import Client
 from conclave.testing import Cluster
 
 GUIDE = (Path(__file__).parents[3] / "docs/integrations/django.md").read_text("utf-8")
-SETTINGS, TASKS, USE, ON_COMMIT, TEST = re.findall(r"^```python\n(.*?)^```", GUIDE, re.M | re.S)
+BLOCKS = re.findall(r"^```python\n(.*?)^```", GUIDE, re.M | re.S)
+SETTINGS, TASKS, USE, ON_COMMIT, PROGRESS, TEST = BLOCKS
 
 MORE_TASKS = """
 import asyncio, os, pathlib, time
@@ -49,6 +50,15 @@ def break_connection():
     timezone.activate("Asia/Kolkata")
     User.objects.count()
     connection.connection.close()
+
+@task
+async def resume():
+    job = conclave.tasks.current()
+    seen = [*(job.progress or []), [job.attempt, job.snoozes, job.last_attempt]]
+    job.set_progress(seen)
+    if len(seen) < 3:
+        raise OSError if job.snoozes else conclave.Snooze(600)
+    return seen
 
 @task
 def hold():
@@ -82,7 +92,7 @@ class Project:
         self._package = "django_tasks" if python == sys.executable else "django.tasks"
         self._run("-m", "django", "startproject", "shop", ".")
         self.configure(SETTINGS + f"TASKS['default']['OPTIONS'] = {{'queue_prefix': {prefix!r}}}")
-        (directory / "shop/tasks.py").write_text(self._adapt(TASKS + MORE_TASKS))
+        (directory / "shop/tasks.py").write_text(self._adapt(TASKS + PROGRESS + MORE_TASKS))
 
     def configure(self, settings: str) -> None:
         with (self.directory / "shop/settings.py").open("a") as file:
@@ -201,16 +211,22 @@ def test_a_result_is_the_first_call_or_its_task_is_gone(project: Project) -> Non
 
 def test_only_tasks_run(project: Project, client: Client, cluster: Cluster) -> None:
     queue = client.queue(project.queue)
-    cases = {
+    unknown = {
         '{"task": "this.x"}': "its module is in no installed app",
         '{"task": "os.getpid"}': "the module has no such @task",
         '{"task": "shop.gone.x"}': "No module named 'shop.gone'",
-        '{"task": "shop.tasks.fail", "args": {"x": 1}}': "missing a required argument",
-        '{"task": "shop.tasks.fail", "priority": 1000}': "priority",
+        '{"task": "shop.tasks.fail", "args": {"x": 1}}': "unexpected keyword argument 'x'",
+        '{"task": "shop.tasks.fail", "positional": [1, 2]}': "too many positional arguments",
         '{"task": ""}': "unknown task",
+    }
+    cases = {
+        '{"task": "shop.tasks.fail"}': "missing a required argument",
+        '{"task": "shop.tasks.fail", "priority": 1000}': "priority",
         "[]": "the body is not a task",
     }
     numbers = [queue.put(body) for body in cases]
+    retried = [queue.put(body, attempts=3) for body in unknown]
+    queue.configure(backoff=0.001)
     foreign = queue.put(
         '{"task": "shop.tasks.text", "args": {"given": 0, "length": 1}}', keep_result=60
     )
@@ -218,6 +234,25 @@ def test_only_tasks_run(project: Project, client: Client, cluster: Cluster) -> N
     for number, message in zip(numbers, cases.values(), strict=True):
         with pytest.raises(Exception, match=f"(?s)is dead: .*{message}"):
             queue.result(number, wait=0)
+    for number, message in zip(retried, unknown.values(), strict=True):
+        assert (status := queue.job(number).status()) and message in status.error
+        assert (status.status, status.attempts) == ("retrying", 1)
+
+
+def test_progress_and_snoozes(project: Project) -> None:
+    project.migrate()
+    project.configure("TASKS['default']['OPTIONS'] |= {'attempts': 2}")
+    project.shell(f"""
+        from conclave.testing import drain as run_all
+        for name in "ann", "bob":
+            User.objects.create(username=name)
+        resumed, reminded = resume.enqueue(), remind_all.enqueue()
+        assert len(run_all(backend).errors) == 1
+        resumed.refresh(), reminded.refresh()
+        assert resumed.return_value == [[1, 0, False], [1, 1, False], [2, 1, True]], resumed
+        assert reminded.status == "SUCCESSFUL"
+        assert len(backend.client.queue({project.queue!r}).find(finished=True, body="welcome")) == 2
+    """)
 
 
 def test_attempts_and_a_lost_worker(project: Project, client: Client) -> None:
@@ -226,7 +261,8 @@ def test_attempts_and_a_lost_worker(project: Project, client: Client) -> None:
     held, failed = project.shell("print(hold.enqueue().id, fail.enqueue('x').id)").split()
     with project.worker():
         until((project.directory / "started").exists)
-        assert project.shell(f"print(backend.get_result({held!r}).status)") == "RUNNING"
+        shown = f"it = backend.get_result({held!r}); print(it.status, bool(it.started_at))"
+        assert project.shell(shown) == "RUNNING True"
     (project.directory / "go").touch()
     with project.worker() as worker:
         client.queue(project.queue).result(int(held.partition("-")[0]), wait=WAIT)

@@ -3,10 +3,11 @@
 import asyncio
 import enum
 import json
+import math
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import suppress
+from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -18,9 +19,10 @@ import pydantic
 import pytest
 from harness import WAIT, cli, post, run, until
 
+import conclave
 from conclave import Client, InvalidArgument, JobFailed, LockLost, WaitTimeout
 from conclave.tasks import App, Permanent, Result, Snooze, current
-from conclave.testing import Cluster
+from conclave.testing import Cluster, drain
 
 if TYPE_CHECKING:
     from fractions import Fraction
@@ -214,7 +216,6 @@ def test_a_bad_job_is_dead_at_once_and_the_worker_continues(
         b"to ann": "the body is not a task",
         b"\xff": "the body is not a task",
         b'{"task":"send","args":{"to":' + b"[" * 100_000: "the body is not a task",
-        b'{"task":"os.system","args":{}}': "unknown task 'os.system'; this worker has: send",
         b'{"task":"send"}': "task 'send': missing a required argument: 'to'",
         b'{"task":"send","args":{"to":1}}': "task 'send': argument 'to': Expected `str`",
     }
@@ -226,6 +227,71 @@ def test_a_bad_job_is_dead_at_once_and_the_worker_continues(
         [job] = post(cluster.endpoints[0], "/v1/queue/show", number=number)["jobs"]
         assert (job["status"], job["attempts"]) == ("DEAD", 1)
         assert job["error"].startswith(message)
+
+
+def test_an_old_worker_leaves_what_it_does_not_know_to_a_new_one(
+    app: App, cluster: Cluster, client: Client, name: str
+) -> None:
+    new, queue = App(cluster.endpoints), client.queue(name)
+
+    @app.task(queue=name, name="send")
+    def old_send(to: str) -> str:
+        return to
+
+    @new.task(queue=name)
+    def send(address: str) -> str:
+        return address
+
+    @new.task(queue=name, group="ann")
+    async def added() -> str:
+        return "added"
+
+    with closing(new):
+        results = [added.enqueue(), send.enqueue("ann")]
+        old_send.using(group="ann").enqueue("behind")
+        app.work(drain=True)
+        assert [(it.status, it.attempts, it.error) for it in queue.find()] == [
+            ("retrying", 1, "unknown task 'added'; this worker has: send"),
+            ("retrying", 1, "task 'send': unknown argument 'address'"),
+            ("blocked", 0, ""),
+        ]
+        cli(cluster, "queue", "reschedule", *(str(it.number) for it in results))
+        new.work(drain=True)
+        assert [it.get(timeout=0) for it in results] == ["added", "ann"]
+
+
+def test_an_unknown_task_waits_a_minute_until_the_backoff_is_longer(
+    app: App, cluster: Cluster, client: Client, name: str
+) -> None:
+    app.task(queue=name, name="known")(lambda: None)
+    client.queue(name).configure(backoff=3600)
+    number, waits = client.queue(name).put('{"task": "added"}'), []
+    for _ in range(7):
+        app.work(drain=True)
+        [job] = post(cluster.endpoints[0], "/v1/queue/show", number=number)["jobs"]
+        waits.append(math.ceil(int(job["left_ms"]) / 60_000))
+        post(cluster.endpoints[0], "/v1/queue/reschedule", numbers=[number])
+    assert waits == [1] * 6 + [60]
+
+
+@pytest.mark.parametrize("is_inline", [False, True], ids=["worker", "inline"])
+def test_a_task_knows_its_job(app: App, name: str, is_inline: bool) -> None:
+    @app.task(queue=name, group="ann", key="k", attempts=1)
+    def export() -> list[object]:
+        job = current()
+        earlier = job.progress
+        job.set_progress({"done": 1})
+        with pytest.raises(InvalidArgument):
+            job.set_progress("x" * 1024)
+        if not is_inline and not job.snoozes:
+            raise conclave.Snooze(600)
+        assert job.enqueued_at and job.last_attempt and job.stop_reason is None
+        return [earlier, job.progress, job.group, job.key]
+
+    with app.inline() if is_inline else nullcontext():
+        result = export.enqueue()
+    assert drain(app).errors == []
+    assert result.get(timeout=0) == [None if is_inline else {"done": 1}, {"done": 1}, "ann", "k"]
 
 
 def test_registration_rejects_what_cannot_work() -> None:

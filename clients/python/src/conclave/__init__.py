@@ -9,6 +9,7 @@ from ._blocking import (
     Election,
     Grant,
     Job,
+    JobRef,
     Keys,
     Leadership,
     Queue,
@@ -22,14 +23,16 @@ from ._blocking import (
     Stream,
     connect,
 )
+from ._claims import StopReason
 from ._counting import Passage, SequenceKey
 from ._deadlines import deadline
 from ._elections import Leader
-from ._jobs import BatchOutcome, JobOptions, NewJob, Submitted
+from ._job_refs import JobStatus
+from ._jobs import BatchOutcome, JobOptions, NewJob, Snooze, Submitted
 from ._keys import Event, KeyValue
 from ._locks import LockSpec
 from ._queue_settings import QueueSettings
-from ._queues import BatchProgress, QueueStats
+from ._queues import BatchProgress, QueueStats, QueueTotals
 from ._searches import JobConditions, JobInfo, Matches
 from ._services import Instance
 from ._settings import Options
@@ -77,6 +80,8 @@ __all__ = [
     "JobFailed",
     "JobInfo",
     "JobOptions",
+    "JobRef",
+    "JobStatus",
     "KeyValue",
     "Keys",
     "Leader",
@@ -94,6 +99,7 @@ __all__ = [
     "QueueFull",
     "QueueSettings",
     "QueueStats",
+    "QueueTotals",
     "Registration",
     "SafePoint",
     "Sequence",
@@ -104,6 +110,8 @@ __all__ = [
     "Slot",
     "SlotMember",
     "Slots",
+    "Snooze",
+    "StopReason",
     "Stream",
     "Submitted",
     "Unauthenticated",

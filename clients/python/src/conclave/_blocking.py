@@ -10,6 +10,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, 
 
 from . import _spans, aio
 from ._blocks import begin, paired
+from ._claims import StopReason
 from ._deadlines import current_deadline, no_deadline
 from ._decorators import Function, within, within_async
 from ._elections import Candidacy
@@ -342,6 +343,21 @@ class Job(Blocking[aio.Job], JobFields):
         """Whether the job was cancelled, timed out or lost its session. Makes no call."""
         return self._inner.cancelled
 
+    @property
+    def stop_reason(self) -> StopReason | None:
+        """Why the handler should stop, or None. It never changes once it is set. Makes no call.
+
+        It is `cancelled`, `timed_out`, `shutdown` if the worker waits no longer, or else `lost`.
+        A handler that returns after it was set does not complete its job.
+        """
+        return self._inner.stop_reason
+
+    @property
+    def progress(self) -> Any:
+        """A copy of the last value that this or an earlier attempt has set, or None."""
+        return self._inner.progress
+
+    set_progress = handle(aio.Job.set_progress, lambda _: None)
     wait_cancelled = blocking(aio.Job.wait_cancelled)
     complete = blocking(aio.Job.complete)
     fail = blocking(aio.Job.fail)
@@ -351,6 +367,24 @@ class Job(Blocking[aio.Job], JobFields):
 
 def _jobs(jobs: list[aio.Job]) -> list[Job]:
     return [Job(job) for job in jobs]
+
+
+class JobRef(Blocking[aio.JobRef]):
+    """A job of one queue. Any other job, and one that the user may not read, counts as gone.
+
+    A job that is done or cancelled is gone at once, unless it has `keep_result`.
+    """
+
+    def __init__(self, inner: aio.JobRef) -> None:
+        super().__init__(inner)
+        self.number = inner.number
+
+    status = blocking(aio.JobRef.status)
+    result = blocking(aio.JobRef.result)
+    cancel = blocking(aio.JobRef.cancel)
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
 
 
 class Queue(Blocking[aio.Queue]):
@@ -367,6 +401,7 @@ class Queue(Blocking[aio.Queue]):
         return self._inner._submit_blocking(NewJob(self._inner.name, body, **options), guard)
 
     take = wrapping(aio.Queue.take, _jobs)
+    job = handle(aio.Queue.job, JobRef)
     result = blocking(aio.Queue.result)
     cancel = blocking(aio.Queue.cancel)
     find = blocking(aio.Queue.find)
@@ -390,7 +425,7 @@ class Queue(Blocking[aio.Queue]):
 
         Returning completes the job, and any exception fails it. Bytes or text become the result,
         and other values do as JSON. Threads cannot be interrupted, so a long handler should check
-        `job.cancelled`. After `stop_timeout` that is set, and this returns within 2 seconds, even
+        `job.stop_reason`. After `stop_timeout` that is set, and this returns within 2 seconds, even
         without a server. Each of those jobs is given back once its handler has ended.
         """
         _check_blocking(handler)

@@ -3,6 +3,7 @@
 import traceback
 from contextlib import suppress
 
+from ._task_format import UnknownName
 from .errors import Permanent
 
 # What the cluster keeps.
@@ -17,7 +18,7 @@ _AT, _CUT = "  at ", "..."
 def describe(error: BaseException) -> str:
     """The class and the message."""
     try:
-        if type(error) is Permanent and str(error):
+        if type(error) in (Permanent, UnknownName) and str(error):
             return str(error)
         return f"{type(error).__name__}: {error}"
     except BaseException:
@@ -28,7 +29,7 @@ def explain(error: BaseException) -> str:
     """Like `describe`, with further lines for where it was raised and for its causes."""
     try:
         # It is raised on purpose, and programs compare its text.
-        is_verdict = isinstance(error, Permanent) and error.__cause__ is None
+        is_verdict = isinstance(error, Permanent | UnknownName) and error.__cause__ is None
         further = [] if is_verdict else _origin(error, FRAMES_MAX)
         return _fit([describe(error), *further], BYTES_MAX)
     except BaseException:

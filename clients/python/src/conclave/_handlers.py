@@ -16,7 +16,8 @@ from typing import NamedTuple, Protocol
 
 from . import _spans
 from ._error_text import explain
-from ._jobs import GivenBack, Job
+from ._jobs import GivenBack, Job, Snooze
+from ._task_format import UnknownName, unknown_delay
 from ._tasks import log
 from ._threads import Callback, Threads
 from .errors import Permanent
@@ -29,6 +30,7 @@ class Outcome(NamedTuple):
     error: str | None = None
     is_permanent: bool = False
     snooze: float | None = None
+    retry_delay: float | None = None
 
 
 CANCELLED = Outcome(error="the handler was cancelled")
@@ -79,7 +81,7 @@ class ThreadHandlers:
         def run() -> Callback:
             try:
                 with _spans.tracing.attempt(job):
-                    outcome = self._outcomes.returned(job, self._handler(job))
+                    outcome = self._outcomes.returned(job, _call(self._handler, job))
             except BaseException as error:
                 outcome = self._outcomes.raised(job, error)
             return lambda: report(outcome)
@@ -127,7 +129,7 @@ class TaskHandlers:
             nonlocal outcome
             try:
                 with _spans.tracing.attempt(job):
-                    outcome = self._outcomes.returned(job, await self._handler(job))
+                    outcome = self._outcomes.returned(job, await _acall(self._handler, job))
             except (asyncio.CancelledError, GeneratorExit):
                 raise
             except BaseException as error:
@@ -148,7 +150,9 @@ class TaskHandlers:
         # A second cancellation would interrupt the handler's cleanup.
         if job in self._tasks and job not in self._interrupted:
             self._interrupted.add(job)
-            self._tasks[job].cancel()
+            if self._tasks[job].cancel():
+                # Any other cause has been noted already.
+                job._note_stop("shutdown")
 
 
 class MixedHandlers:
@@ -167,6 +171,21 @@ class MixedHandlers:
 
     def close(self) -> None:
         self._threads.close()
+
+
+def _call(handler: Callable[[Job], object], job: Job) -> object:
+    """A snooze is no failure, so it must not leave the attempt's span as an exception."""
+    try:
+        return handler(job)
+    except Snooze as snooze:
+        return Outcome(snooze=snooze.delay)
+
+
+async def _acall(handler: Callable[[Job], Awaitable[object]], job: Job) -> object:
+    try:
+        return await handler(job)
+    except Snooze as snooze:
+        return Outcome(snooze=snooze.delay)
 
 
 class _Outcomes:
@@ -198,8 +217,12 @@ class _Outcomes:
         with suppress(BaseException):
             if isinstance(error, Permanent):
                 log.error("%s is dead: %r", repr(job), str(error), exc_info=error.__cause__)
+            elif isinstance(error, UnknownName):
+                log.warning("%s failed: %r", repr(job), str(error))
             elif not isinstance(error, GivenBack):
                 log.warning("%s failed", repr(job), exc_info=error)
+        if isinstance(error, UnknownName):
+            return Outcome(error=explain(error), retry_delay=unknown_delay(job.attempt))
         return Outcome(error=explain(error), is_permanent=isinstance(error, Permanent))
 
 

@@ -4,12 +4,14 @@ import asyncio
 import itertools
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple, TypedDict, Unpack
 
-from ._claims import claim_of, encode_claim
+from ._claims import StopReason, claim_of, encode_claim
 from ._clock import sleep
 from ._engine import Engine, Resource, remote
+from ._job_state import time_of
+from ._progress import Progress
 from ._session import Session
 from ._tasks import RETRY_PAUSE, log
 from ._tracing import send_traced, trace_of
@@ -21,7 +23,6 @@ from ._wire import (
     decode,
     encode,
     encode_guard,
-    from_unix_millis,
     millis,
     needing_upgrade,
     present,
@@ -38,6 +39,25 @@ SPACE_WAIT = 30.0
 
 class GivenBack(ClaimLost):
     """Ends a handler whose follow-up jobs found no space. That is no failure of its job."""
+
+
+class Snooze(Exception):
+    """Raise it in a handler or task to run again after `delay`, without using an attempt.
+
+    A negative delay, as from a time that has just passed, becomes a millisecond.
+    """
+
+    def __init__(self, delay: Seconds) -> None:
+        super().__init__(delay)
+        self.delay = _snooze_delay(delay, "Snooze: delay")
+
+
+def _snooze_delay(delay: Seconds, option: str) -> float:
+    # Not zero, which only gives a job back, and is not counted as a snooze.
+    if isinstance(delay, int | float | timedelta) and seconds(delay) < 0:
+        return 0.001
+    millis(delay, option)
+    return seconds(delay)
 
 
 class JobOptions(TypedDict, total=False):
@@ -152,6 +172,11 @@ class JobFields:
     `scheduled_for` is the run time, in UTC, for which a schedule enqueued the job, or else None.
     `awaited` has the outcome of each batch in `after`, by name. A batch that had finished before
     the job was enqueued, or before all members ran 0.1.4, is absent.
+
+    `last_attempt` says that the job is dead if this run reports a failure. It can be true in
+    several runs, and a job can die without its handler, so read it only where you catch an error.
+    `snoozes` counts the job's snoozes with a delay, and `enqueued_at` is in UTC. Members before
+    0.1.7 leave them 0 and None.
     """
 
     def __init__(self, taken: Json) -> None:
@@ -166,8 +191,10 @@ class JobFields:
         self.group: str = job["group"]
         self.key: str = job["key"]
         self.batch: str = job.get("batch", "")
-        scheduled = int(job.get("scheduled_ms", 0))
-        self.scheduled_for: datetime | None = from_unix_millis(scheduled) if scheduled else None
+        self.scheduled_for: datetime | None = time_of(job, "scheduled_ms")
+        self.last_attempt: bool = taken.get("last_attempt", False)
+        self.snoozes: int = taken.get("snoozes", 0)
+        self.enqueued_at: datetime | None = time_of(taken, "enqueued_ms")
         self.awaited: dict[str, BatchOutcome] = {
             it["batch"]: BatchOutcome(
                 done=int(it["done"]), dead=int(it["dead"]), cancelled=int(it["cancelled"])
@@ -199,7 +226,11 @@ class Job(Resource, JobFields):
         self._reports = 0
         self._reporting: set[asyncio.Task[None]] = set()
         self._ended: asyncio.Future[None] = engine.loop.create_future()
-        self._is_claimed = True
+        # Why the claim has ended. The handler is not told while its own report may be the cause.
+        self._claim_end: StopReason | None = None
+        # The first one counts. Several threads append, and a lock could deadlock a signal handler.
+        self._stop_reasons: list[StopReason] = []
+        self._progress = Progress(taken.get("progress"))
         session.claims.add(self._id, self._on_claim_ended)
         if session.loss:
             session.claims.end(self._id)
@@ -208,6 +239,36 @@ class Job(Resource, JobFields):
     def cancelled(self) -> bool:
         """Whether the job was cancelled, timed out or lost its session. Makes no call."""
         return self._ended.done() or self._session.loss is not None
+
+    @property
+    def stop_reason(self) -> StopReason | None:
+        """Why the handler should stop, or None. It never changes once it is set. Makes no call.
+
+        It is `cancelled`, `timed_out`, `shutdown` if the worker waits no longer, or else `lost`.
+        A handler that returns after it was set does not complete its job.
+        """
+        if not self._stop_reasons and self._session.loss:
+            self._stop_reasons.append("lost")
+        return self._stop_reasons[0] if self._stop_reasons else None
+
+    @property
+    def progress(self) -> Any:
+        """A copy of the last value that this or an earlier attempt has set, or None."""
+        return self._progress.get()
+
+    def set_progress(self, value: object) -> None:
+        """Sets a JSON value that `JobRef.status` shows and the next attempt receives. Never waits.
+
+        It is saved about a second later, and with a failure, snooze or release. So after a crash,
+        the job repeats its last steps. A cluster that lacks space, or is older than 0.1.7, does not
+        save it, which is logged once. Raises `InvalidArgument` for more than 1,024 bytes or a NaN,
+        and `TypeError` for a type that JSON lacks.
+        """
+        engine, progress = self._engine, self._progress
+        progress.set(value)
+        if not progress.is_queued:
+            progress.is_queued = True
+            engine.post(self._session.progress.add, self._id, progress)
 
     @remote
     async def wait_cancelled(self, timeout: Seconds | None = None) -> bool:
@@ -249,8 +310,11 @@ class Job(Resource, JobFields):
 
     @remote
     async def snooze(self, delay: Seconds = 0) -> None:
-        """Gives the job back to run after `delay` seconds, without using an attempt."""
-        await self._snooze(seconds(delay, "snooze: delay"))
+        """Gives the job back to run after `delay` seconds, without using an attempt.
+
+        A negative delay becomes a millisecond.
+        """
+        await self._snooze(_snooze_delay(delay, "snooze: delay"))
 
     @remote
     async def extend(self, timeout: Seconds) -> None:
@@ -268,15 +332,21 @@ class Job(Resource, JobFields):
     async def _snooze(self, delay: float) -> None:
         await self._finish({"snoozes": [{"claim": self._claim, "delay_ms": millis(delay)}]})
 
-    def _cancel(self) -> None:
+    def _note_stop(self, reason: StopReason) -> None:
+        """Runs on any thread."""
+        if self.stop_reason is None:
+            self._stop_reasons.append(reason)
+
+    def _cancel(self, reason: StopReason) -> None:
+        self._note_stop(reason)
         if not self._ended.done():
             self._ended.set_result(None)
 
     def _on_claim_ended(self) -> None:
-        self._is_claimed = False
+        self._claim_end = self._claim_end or self._session.claims.pop_reason(self._id)
         # The worker's own report also ends the claim. If that fails, this is called again.
         if not self._reports or self._session.loss:
-            self._cancel()
+            self._cancel(self._claim_end)
 
     async def _complete(
         self, result: bytes | None, then: Iterable[NewJob] = (), guard: Fence | None = None
@@ -295,6 +365,8 @@ class Job(Resource, JobFields):
         return self._reports > 0
 
     async def _finish(self, body: Json) -> None:
+        if "results" not in body and (update := self._progress.update(self._id)):
+            body = body | {"progress": [update]}
         # Shielded, since a report that is dropped halfway would leave the job claimed.
         self._reports += 1
         report = self._engine.cleanups.spawn(self._report_last(body))
@@ -307,7 +379,7 @@ class Job(Resource, JobFields):
             await self._report(body)
         except Error as error:
             self._reports -= 1
-            if not self._is_claimed:
+            if self._claim_end:
                 self._on_claim_ended()
             # Only follow-up jobs and guards need a permission while the session holds the claim.
             if isinstance(error, PermissionDenied) and not body.keys() & {"jobs", "guard"}:
@@ -325,6 +397,7 @@ class Job(Resource, JobFields):
         else:
             with needing_upgrade("these job options"):
                 response = await self._execute(body)
+            self._session.progress.note_dropped(response)
         if self._id in map(claim_of, response["stale"]):
             self._session.claims.end(self._id)
             raise self._lost()

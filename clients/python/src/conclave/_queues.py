@@ -1,9 +1,9 @@
 """Job queues."""
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Unpack
 
@@ -14,6 +14,8 @@ from ._clock import now
 from ._deadlines import no_deadline
 from ._engine import Engine, Link, Remote, remote
 from ._handlers import TaskHandlers, check_handler
+from ._job_refs import JobRef
+from ._job_state import no_result
 from ._jobs import Job, JobOptions, NewJob, Submitted, submitted
 from ._queue_settings import QueueSettings, decode_settings
 from ._searches import JobConditions, JobInfo, Matches, Search
@@ -35,12 +37,27 @@ from ._wire import (
     seconds,
 )
 from ._worker import GRACE, Worker
-from .errors import Error, JobFailed, PermissionDenied, WaitTimeout
+from .errors import Error, PermissionDenied, WaitTimeout
 
 # Jobs with these fields, or with a key that others may have, get a request of their own. Keys and
 # batches are judged per request, so its other jobs could change the result. And a shared request is
 # retried after a caller has left, so that caller's job could overtake a later one of its group.
 UNMERGED = ("replace", "group", "batch", "after")
+
+
+@dataclass(frozen=True, kw_only=True)
+class QueueTotals:
+    """How often each event has happened in a queue."""
+
+    put: int = 0
+    done: int = 0
+    failed: int = 0
+    """Attempts that failed, timed out or lost their worker."""
+    dead: int = 0
+    """A redriven job can die again."""
+    cancelled: int = 0
+    snoozed: int = 0
+    """Snoozes with a delay, since all members run 0.1.7."""
 
 
 @dataclass(frozen=True)
@@ -57,6 +74,10 @@ class QueueStats:
     """Jobs that wait for a batch. They also count as blocked or delayed."""
     halted_groups: int = 0
     """Groups that a dead job blocks."""
+    # Equality ignores the rest, since programs for 0.1.6 compare with values that lack it.
+    kept: int = field(default=0, compare=False)
+    """Done or cancelled jobs that `find(finished=True)` lists."""
+    totals: QueueTotals = field(default=QueueTotals(), compare=False)
 
 
 @dataclass(frozen=True)
@@ -194,9 +215,19 @@ class Queue(Remote):
             if engine.is_closed:
                 await handlers.cancel_all(GRACE)
 
+    def job(self, number: int) -> JobRef:
+        """This queue's job of that number, for its status or result or to cancel it. Makes no call.
+
+        A number of another queue looks like a job that is gone.
+        """
+        return JobRef(self, number)
+
     @remote
     async def result(self, number: int, *, wait: Seconds | None = None) -> bytes:
-        """Waits for the result of a job with `keep_result`. Raises `JobFailed` if it has none."""
+        """Waits for the result of a job with `keep_result`. Raises `JobFailed` if it has none.
+
+        The job may be in any queue. `job(number).result()` sees only this one.
+        """
         transport = self._engine.transport
 
         async def call(wait: float | None) -> Json:
@@ -227,6 +258,7 @@ class Queue(Remote):
         """Deletes a job, and tells its worker if it has one. Returns whether it was unfinished.
 
         A job that is done keeps its key and its result, once all members run 0.1.4.
+        The job may be in any queue. `job(number).cancel()` sees only this one.
         """
         body = {"numbers": [number]}
         response = await self._engine.transport.call("/v1/queue/cancel", body, idempotent=False)
@@ -234,13 +266,21 @@ class Queue(Remote):
 
     @remote
     async def find(
-        self, *, limit: int | None = None, **conditions: Unpack[JobConditions]
+        self,
+        *,
+        limit: int | None = None,
+        finished: bool = False,
+        **conditions: Unpack[JobConditions],
     ) -> list[JobInfo]:
         """The jobs that meet all `JobConditions`, oldest first, and at most `limit`.
 
         That includes jobs that are done and keep their key.
+
+        With `finished`, it searches the done and cancelled jobs that `keep_result` keeps instead,
+        the last to finish first. Only `group`, `key` and `body` are allowed then, and `body` sees
+        the first 100 bytes. That fails with `UPGRADE_UNFINISHED` until all members run 0.1.7.
         """
-        return await Search(self._engine.transport, self.name, conditions).find(limit)
+        return await Search(self._engine.transport, self.name, conditions).find(limit, finished)
 
     @remote
     async def cancel_matching(self, **conditions: Unpack[JobConditions]) -> Matches:
@@ -376,11 +416,14 @@ class Queue(Remote):
     @remote
     async def stats(self) -> QueueStats:
         """Counts the jobs. Linearizable."""
-        info = await self._info()
-        return QueueStats(**{name: int(info.get(name, 0)) for name in QueueStats.__annotations__})
+        info = await self._info(with_idle=True)
+        totals = QueueTotals(**_counts(info.get("totals") or {}, QueueTotals.__annotations__))
+        counts = _counts(info, QueueStats.__annotations__.keys() - {"totals"})
+        return QueueStats(**counts, totals=totals)
 
-    async def _info(self) -> Json:
-        response = await self._engine.transport.call("/v1/queue/list", {"queue": self.name})
+    async def _info(self, **fields: object) -> Json:
+        body = {"queue": self.name} | fields
+        response = await self._engine.transport.call("/v1/queue/list", body)
         return next((it for it in response["queues"] if it["name"] == self.name), {})
 
 
@@ -393,6 +436,10 @@ async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list
 
     put.submitted = await send_traced(put.trace, put.jobs, submit)
     return put.submitted
+
+
+def _counts(message: Json, names: Iterable[str]) -> dict[str, int]:
+    return {name: int(message.get(name, 0)) for name in names}
 
 
 def _may_merge(job: Json, guard: Fence | None, key_is_unique: bool) -> bool:
@@ -439,9 +486,4 @@ def _result(number: int, job: Json) -> bytes:
     if job["outcome"] == "DONE" and not job["result_dropped"]:
         return decode(job["result"])
     reason = "RESULT_DROPPED" if job["outcome"] == "DONE" else job["outcome"]
-    why = {
-        "DEAD": f"is dead: {job['error']}",
-        "CANCELLED": "was cancelled",
-        "RESULT_DROPPED": "is done, but its result was dropped",
-    }.get(reason, "does not exist, or is finished and was put without keep_result")
-    raise JobFailed(f"job {number} {why}", reason)
+    raise no_result(number, reason, job["error"])

@@ -1,9 +1,11 @@
 """Searches a queue, and cancels or redrives the matches."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import TypedDict
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, TypedDict
 
+from ._job_state import state_of
 from ._transport import Transport
 from ._wire import Data, Json, decode, encode, invalid, needing_upgrade
 
@@ -29,21 +31,32 @@ class JobConditions(TypedDict, total=False):
 
 @dataclass(frozen=True, kw_only=True)
 class JobInfo:
-    """A job that a search has found."""
+    """A job that a search has found. `JobStatus` describes the fields that both have."""
 
     number: int
     status: str
-    """`ready`, `delayed`, `blocked`, `claimed`, `retrying`, `dead`, or `done` with a kept key."""
+    """`ready`, `delayed`, `blocked`, `claimed`, `retrying`, `dead`, `done` or `cancelled`."""
     attempts: int
     """How often it was claimed."""
     error: str
     """That of the last failed attempt."""
     body: bytes
+    """A finished job has at most the first 100 bytes, which may end inside a character."""
     headers: dict[str, str]
     priority: int
     group: str
     batch: str
     key: str
+    # Equality ignores the rest, since programs for 0.1.6 compare with values that lack it.
+    body_bytes: int = field(default=0, compare=False)
+    """The size of the whole body."""
+    snoozes: int = field(default=0, compare=False)
+    progress: Any = field(default=None, compare=False)
+    enqueued_at: datetime | None = field(default=None, compare=False)
+    started_at: datetime | None = field(default=None, compare=False)
+    finished_at: datetime | None = field(default=None, compare=False)
+    worker: str = field(default="", compare=False)
+    """The name of the session that has claimed it."""
 
 
 @dataclass(frozen=True)
@@ -72,10 +85,12 @@ class Search:
         if "headers" in conditions:
             self._conditions["headers"] = dict(conditions["headers"])
 
-    async def find(self, limit: int | None) -> list[JobInfo]:
+    async def find(self, limit: int | None, finished: bool) -> list[JobInfo]:
         if limit is not None and limit < 1:
             raise invalid("the limit must be positive")
-        return list(map(_job_info, await self.scan(limit)))
+        # An old member rejects the field whatever its value.
+        found = await (self.scan(limit, finished=True) if finished else self.scan(limit))
+        return list(map(_job_info, found))
 
     async def scan(self, limit: int | None = None, **fields: object) -> list[Json]:
         """The matches as the cluster describes them. `fields` are added to the requests."""
@@ -85,9 +100,10 @@ class Search:
             with needing_upgrade("this search"):
                 step = await self._transport.call("/v1/queue/find", request)
             found += step["jobs"]
-            if step["after"] == step["up_to"] or (limit and len(found) >= limit):
+            rest = _rest(step, "finished" in request)
+            if not rest or (limit and len(found) >= limit):
                 return found[:limit]
-            request |= {"after": step["after"], "up_to": step["up_to"]}
+            request |= rest
 
     async def cancel(self) -> Matches:
         return await self._change("/v1/queue/cancel_matching")
@@ -107,21 +123,27 @@ class Search:
         return Matches(_numbers(steps, "numbers"), _numbers(steps, "skipped"))
 
 
-def _numbers(steps: list[Json], field: str) -> list[int]:
-    return sorted(int(number) for step in steps for number in step[field])
+def _rest(step: Json, finished: bool) -> Json:
+    """The fields that continue a search after this step; none at its end."""
+    if finished:
+        return {"cursor": step["cursor"]} if step["cursor"] else {}
+    if step["after"] == step["up_to"]:
+        return {}
+    return {"after": step["after"], "up_to": step["up_to"]}
+
+
+def _numbers(steps: list[Json], name: str) -> list[int]:
+    return sorted(int(number) for step in steps for number in step[name])
 
 
 def _job_info(info: Json) -> JobInfo:
     job = info["job"]
     return JobInfo(
-        number=int(info["number"]),
-        status="cancelled" if info["cancelled"] else info["status"].lower(),
-        attempts=info["attempts"],
-        error=info["error"],
+        **state_of(info),
         body=decode(job["body"]),
+        body_bytes=int(info["body_bytes"]),
         headers=job["headers"],
         priority=job["priority"],
-        group=job["group"],
         batch=job.get("batch", ""),
-        key=job["key"],
+        worker=info.get("worker", ""),
     )

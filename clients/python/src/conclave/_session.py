@@ -15,6 +15,7 @@ from ._clock import now, sleep
 from ._holdings import Holding, Holdings, loss_of
 from ._losses import LossCallbacks
 from ._pools import Pool
+from ._progress import ProgressSaver
 from ._requests import Request, Requests
 from ._tasks import STOP_POLL, Interrupted, Scopes, Tasks, log, wait_for, warn_soon
 from ._transport import RENEW, Transport
@@ -61,6 +62,10 @@ class Session:
         self._closing: asyncio.Task[None] | None = None
         self._calls = Scopes()
         self._tasks = Tasks()
+        # With a request ID, an attempt that arrives late cannot overwrite a newer value.
+        self.progress = ProgressSaver(
+            lambda body: self.execute("/v1/queue/complete", body), self.claims, self._tasks
+        )
         self._tasks.spawn(self._keep_alive()).add_done_callback(self._on_renewals_ended)
         self._tasks.spawn(self._follow_events())
 

@@ -8,8 +8,19 @@ from ._wire import invalid
 from .errors import Permanent
 
 KEEP_RESULT = 3600
+# Long enough that a job outlasts a rolling deployment, even with few attempts.
+UNKNOWN_DELAY = 60.0
 _LISTED_MAX = 20
 _BODY_BYTES_MAX = 1 << 20
+
+
+class UnknownName(Exception):
+    """A job names a task or an argument that this worker lacks, but that a newer one may have."""
+
+
+def unknown_delay(attempt: int) -> float | None:
+    """The delay after `UnknownName`. None once the default backoff, 64 s by then, is longer."""
+    return UNKNOWN_DELAY if attempt < 7 else None
 
 
 class Call(msgspec.Struct):
@@ -41,9 +52,9 @@ def malformed(error: Exception) -> Permanent:
     return Permanent(f'the body is not a task like {{"task": NAME, "args": {{...}}}}: {error}')
 
 
-def unknown_task(name: str, known: Iterable[str], is_scheduled: bool) -> Permanent:
+def unknown_task(name: str, known: Iterable[str], is_scheduled: bool) -> UnknownName:
     names = sorted(known)
     more = ", ..." if len(names) > _LISTED_MAX else ""
     hint = " (`conclave queue unschedule` removes its schedule)" if is_scheduled else ""
     listed = ", ".join(names[:_LISTED_MAX]) + more
-    return Permanent(f"unknown task {name[:200]!r}{hint}; this worker has: {listed}")
+    return UnknownName(f"unknown task {name[:200]!r}{hint}; this worker has: {listed}")

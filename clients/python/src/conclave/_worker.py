@@ -163,7 +163,7 @@ class Worker:
                 self._deadline = min(self._deadline, now())
         self._is_overdue, self.overdue = True, self._running
         for job in self.overdue:
-            job._cancel()
+            job._cancel("shutdown")
         end = min(self._deadline + 2 * GRACE, now() + CLEANUP_TIMEOUT)
         await self._tasks.join(end - now())
         await self._engine.settle(timeout=end - now())
@@ -263,9 +263,12 @@ class Worker:
             if outcome is CANCELLED:
                 log.warning("%s failed: %s", repr(job), outcome.error)
             self.failures += 1
-            await job.fail(outcome.error, dead=outcome.is_permanent)
+            await job.fail(outcome.error, delay=outcome.retry_delay, dead=outcome.is_permanent)
         elif outcome.snooze is not None:
             await job._snooze(outcome.snooze)
+        elif job.stop_reason:
+            # The handler has caught its cancellation, and may have skipped work.
+            await job._release()
         else:
             await _complete(job, outcome.result)
 

@@ -1,16 +1,18 @@
 """The asyncio API: the same as the blocking one, with `await` and `async with`."""
 
+from ._claims import StopReason
 from ._client import Client, Session, connect
 from ._counting import Barrier, Counter, Passage, Sequence, SequenceKey
 from ._deadlines import deadline
 from ._elections import Election, Leader, Leadership
 from ._grants import Contention
+from ._job_refs import JobRef, JobStatus
 from ._jobs import BatchOutcome, Job, JobOptions, NewJob, Submitted
 from ._keys import Event, Keys, KeyValue
 from ._locks import Grant, LockSpec
 from ._membership import Slot
 from ._queue_settings import QueueSettings
-from ._queues import BatchProgress, Queue, QueueStats
+from ._queues import BatchProgress, Queue, QueueStats, QueueTotals
 from ._safe_points import SafePoint
 from ._searches import JobConditions, JobInfo, Matches
 from ._services import Instance, Registration, Service
@@ -35,6 +37,8 @@ __all__ = [
     "JobConditions",
     "JobInfo",
     "JobOptions",
+    "JobRef",
+    "JobStatus",
     "KeyValue",
     "Keys",
     "Leader",
@@ -47,6 +51,7 @@ __all__ = [
     "Queue",
     "QueueSettings",
     "QueueStats",
+    "QueueTotals",
     "Registration",
     "SafePoint",
     "Sequence",
@@ -56,6 +61,7 @@ __all__ = [
     "Slot",
     "SlotMember",
     "Slots",
+    "StopReason",
     "Stream",
     "Submitted",
     "connect",

@@ -15,6 +15,7 @@ from django.utils import timezone
 from .._app_links import app_client
 from .._blocking import Client
 from .._handlers import BlockingHandlers, Handlers, ThreadHandlers
+from .._job_state import time_of
 from .._serving import Workload
 from .._settings import resolve
 from .._task_format import KEEP_RESULT, check_size
@@ -127,7 +128,8 @@ class Backend(BaseTaskBackend):
         elif status == "DEAD" or (attempts and info["error"]):
             _records.decode_failure(result, info["error"], attempts, status == "DEAD")
         if status == "CLAIMED":
-            result.record_attempt(attempts, f"{int(info['session_id']):x}", None)
+            session = f"{int(info['session_id']):x}"
+            result.record_attempt(attempts, session, time_of(info, "started_ms"))
             result.update(status=TaskResultStatus.RUNNING)
         return result
 

@@ -23,7 +23,7 @@ from ._task import Task
 P = ParamSpec("P")
 R = TypeVar("R")
 
-# Not "default", which is Django's: each worker would make the other's jobs dead.
+# Not "default", which is Django's: each worker would fail the other's jobs.
 DEFAULT_QUEUE = "tasks"
 # A failing run blocks the later ones, for half a day with a queue's default.
 PERIODIC_ATTEMPTS = 3

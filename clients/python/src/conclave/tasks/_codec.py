@@ -66,6 +66,12 @@ class Codec:
             self._check_round_trip(name, named[name], self._decode(name, value))
         return check_size(self._name, _encoder.encode(Call(self._name, encoded)))
 
+    def unknown_argument(self, call: Call) -> str | None:
+        """The name of an argument for which the function has no parameter, if there is one."""
+        if self._keywords:
+            return None
+        return next((it for it in call.args or () if it not in self._signature.parameters), None)
+
     def decode_arguments(self, call: Call) -> dict[str, object]:
         named = call.args or {}
         self.bind((), named)

@@ -6,13 +6,15 @@ import functools
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from .._jobs import JobOptions, NewJob, Submitted
 from .._task_format import decode_call
 from .._wire import Fence, Seconds, invalid
 from ..errors import JobFailed
-from ._running import Context, Function, running
+from ._context import Context, running
+from ._running import Function
 
 if TYPE_CHECKING:
     from ._app import App
@@ -33,7 +35,11 @@ class TaskOptions(JobOptions, total=False):
 
 
 class Result(Generic[R]):
-    """An enqueued task. `Task.result` recreates it from `number`, in any process."""
+    """An enqueued task. `Task.result` recreates it from `number`, in any process.
+
+    `get` and `cancel` reach the job of that number in any queue. For a number from a user, such as
+    one in a URL, use `Queue.job`, which sees only one queue and also has the job's status.
+    """
 
     def __init__(self, task: "Task[..., Any]", job: Submitted, inline: bytes | None = None) -> None:
         self.number = job.number
@@ -157,7 +163,7 @@ class Task(Generic[P, R]):
     def result(self, number: int) -> Result[R]: ...
 
     def result(self, number: int) -> Result[Any]:
-        """The result of the job with this number. Makes no call."""
+        """The result of the job with this number, in any queue and of any task. Makes no call."""
         if (inline := self._app._inline) is None:
             return Result(self, Submitted(number, False))
         if not 1 <= number <= len(inline):
@@ -181,4 +187,13 @@ class Task(Generic[P, R]):
             return Result(self, Submitted(len(results), False), result)
 
     def _inline_context(self) -> Context:
-        return Context(0, 1, self.queue, dict(self._options.get("headers", {})))
+        return Context(
+            number=0,
+            attempt=1,
+            queue=self.queue,
+            headers=dict(self._options.get("headers", {})),
+            group=self._options.get("group") or "",
+            key=self._options.get("key") or "",
+            last_attempt=True,
+            enqueued_at=datetime.now(UTC),
+        )

@@ -1,0 +1,105 @@
+"""Looks up one job of a queue by its number.
+
+Numbers are unique in the whole cluster, and they often come from a URL. A route for the queue
+`exports` must not show or cancel job 7 if that belongs to `billing`.
+
+So each call first reads the job, and treats one of another queue as gone. There is no race, since
+a job never changes its queue.
+"""
+
+import math
+import operator
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING, Any
+
+from ._clock import now
+from ._engine import Remote, remote
+from ._job_state import no_result, state_of
+from ._wire import Json, Seconds, millis, seconds
+from .errors import Error, PermissionDenied
+
+if TYPE_CHECKING:
+    from ._queues import Queue
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobStatus:
+    """What has become of a job. Times are in UTC, and None if unknown or still to come."""
+
+    number: int
+    status: str
+    """`ready`, `delayed`, `blocked`, `claimed`, `retrying`, `dead`, `done` or `cancelled`."""
+    attempts: int
+    """How often it was claimed, apart from snoozes and releases."""
+    snoozes: int
+    """How often it was snoozed with a delay."""
+    error: str
+    """That of the last failed attempt."""
+    group: str
+    """Like `key`, it is empty for a finished job that was kept before 0.1.7, or without space."""
+    key: str
+    progress: Any
+    """The last saved value of `Job.set_progress`, or None. A done or cancelled job has none."""
+    enqueued_at: datetime | None
+    started_at: datetime | None
+    """The start of the latest attempt."""
+    finished_at: datetime | None
+    """When it became done, cancelled or dead."""
+
+
+class JobRef(Remote):
+    """A job of one queue. Any other job, and one that the user may not read, counts as gone.
+
+    A job that is done or cancelled is gone at once, unless it has `keep_result`.
+    """
+
+    def __init__(self, queue: "Queue", number: int) -> None:
+        super().__init__(queue._source)
+        self._queue = queue
+        self.number = operator.index(number)
+
+    @remote
+    async def status(self) -> JobStatus | None:
+        """The job's status, or None if it is gone. Linearizable."""
+        info = await self._show()
+        return JobStatus(**state_of(info)) if info else None
+
+    @remote
+    async def result(self, wait: Seconds | None = None) -> bytes:
+        """Waits for the result of a job with `keep_result`.
+
+        Raises `JobFailed` if it has none or is gone, and `WaitTimeout` after `wait` seconds.
+        """
+        millis(wait, "result: wait or timeout")
+        limit, began = seconds(wait), now()
+        # As in the wait itself, an outage ends this call only once `wait` has passed.
+        patience = math.inf if limit is None else max(limit, self._engine.settings.timeout)
+        if not await self._show(patience):
+            raise no_result(self.number, "NOT_FOUND")
+        left = None if limit is None else max(limit - (now() - began), 0)
+        return await self._queue.result(self.number, wait=left)
+
+    @remote
+    async def cancel(self) -> bool:
+        """Deletes the job, and tells its worker if it has one. Returns whether it was unfinished.
+
+        A job that is done keeps its key and its result.
+        """
+        return await self._show() is not None and await self._queue.cancel(self.number)
+
+    def __repr__(self) -> str:
+        return f"<JobRef {self.number} of {self._queue.name!r}>"
+
+    async def _show(self, retry_timeout: float | None = None) -> Json | None:
+        # Zero would ask for a list of jobs.
+        if not 0 < self.number < 2**64:
+            return None
+        body = {"number": str(self.number), "body_bytes_max": 1}
+        try:
+            response = await self._engine.call("/v1/queue/show", body, retry_timeout)
+        except Error as error:
+            if isinstance(error, PermissionDenied) or error.reason == "NOT_FOUND":
+                return None
+            raise
+        return next((it for it in response["jobs"] if it["job"]["queue"] == self._queue.name), None)

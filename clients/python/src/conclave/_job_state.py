@@ -1,0 +1,39 @@
+"""Decodes what the cluster says about a job. Members before 0.1.7 omit some of the fields."""
+
+from datetime import datetime
+
+from ._progress import decode_progress
+from ._wire import Json, from_unix_millis
+from .errors import JobFailed
+
+
+def state_of(info: Json) -> Json:
+    """The fields that `JobStatus` and `JobInfo` share."""
+    return {
+        "number": int(info["number"]),
+        "status": "cancelled" if info["cancelled"] else info["status"].lower(),
+        "attempts": info["attempts"],
+        "snoozes": info.get("snoozes", 0),
+        "error": info["error"],
+        "group": info["job"]["group"],
+        "key": info["job"]["key"],
+        "progress": decode_progress(info.get("progress")),
+        "enqueued_at": time_of(info, "enqueued_ms"),
+        "started_at": time_of(info, "started_ms"),
+        "finished_at": time_of(info, "finished_ms"),
+    }
+
+
+def time_of(message: Json, field: str) -> datetime | None:
+    """A field in Unix milliseconds, where zero means unset."""
+    milliseconds = int(message.get(field, 0))
+    return from_unix_millis(milliseconds) if milliseconds else None
+
+
+def no_result(number: int, reason: str, error: str = "") -> JobFailed:
+    why = {
+        "DEAD": f"is dead: {error}",
+        "CANCELLED": "was cancelled",
+        "RESULT_DROPPED": "is done, but its result was dropped",
+    }.get(reason, "does not exist, or is finished and was put without keep_result")
+    return JobFailed(f"job {number} {why}", reason)
