@@ -32,7 +32,7 @@ from ._jobs import BatchOutcome, JobOptions, NewJob, Snooze, Submitted
 from ._keys import Event, KeyValue
 from ._locks import LockSpec
 from ._queue_settings import QueueSettings
-from ._queues import BatchProgress, QueueStats, QueueTotals
+from ._queues import BatchProgress, QueueStats
 from ._searches import JobConditions, JobInfo, Matches
 from ._services import Instance
 from ._settings import Options
@@ -99,7 +99,6 @@ __all__ = [
     "QueueFull",
     "QueueSettings",
     "QueueStats",
-    "QueueTotals",
     "Registration",
     "SafePoint",
     "Sequence",

@@ -1,9 +1,9 @@
 """Job queues."""
 
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Unpack
 
@@ -45,21 +45,6 @@ from .errors import Error, PermissionDenied, WaitTimeout
 UNMERGED = ("replace", "group", "batch", "after")
 
 
-@dataclass(frozen=True, kw_only=True)
-class QueueTotals:
-    """How often each event has happened in a queue."""
-
-    put: int = 0
-    done: int = 0
-    failed: int = 0
-    """Attempts that failed, timed out or lost their worker."""
-    dead: int = 0
-    """A redriven job can die again."""
-    cancelled: int = 0
-    snoozed: int = 0
-    """Snoozes with a delay, since all members run 0.1.7."""
-
-
 @dataclass(frozen=True)
 class QueueStats:
     """The numbers of a queue's jobs in each state."""
@@ -74,10 +59,6 @@ class QueueStats:
     """Jobs that wait for a batch. They also count as blocked or delayed."""
     halted_groups: int = 0
     """Groups that a dead job blocks."""
-    # Equality ignores the rest, since programs for 0.1.6 compare with values that lack it.
-    kept: int = field(default=0, compare=False)
-    """Done or cancelled jobs that `find(finished=True)` lists."""
-    totals: QueueTotals = field(default=QueueTotals(), compare=False)
 
 
 @dataclass(frozen=True)
@@ -416,14 +397,11 @@ class Queue(Remote):
     @remote
     async def stats(self) -> QueueStats:
         """Counts the jobs. Linearizable."""
-        info = await self._info(with_idle=True)
-        totals = QueueTotals(**_counts(info.get("totals") or {}, QueueTotals.__annotations__))
-        counts = _counts(info, QueueStats.__annotations__.keys() - {"totals"})
-        return QueueStats(**counts, totals=totals)
+        info = await self._info()
+        return QueueStats(**{name: int(info.get(name, 0)) for name in QueueStats.__annotations__})
 
-    async def _info(self, **fields: object) -> Json:
-        body = {"queue": self.name} | fields
-        response = await self._engine.transport.call("/v1/queue/list", body)
+    async def _info(self) -> Json:
+        response = await self._engine.transport.call("/v1/queue/list", {"queue": self.name})
         return next((it for it in response["queues"] if it["name"] == self.name), {})
 
 
@@ -436,10 +414,6 @@ async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list
 
     put.submitted = await send_traced(put.trace, put.jobs, submit)
     return put.submitted
-
-
-def _counts(message: Json, names: Iterable[str]) -> dict[str, int]:
-    return {name: int(message.get(name, 0)) for name in names}
 
 
 def _may_merge(job: Json, guard: Fence | None, key_is_unique: bool) -> bool:

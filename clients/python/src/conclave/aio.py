@@ -12,7 +12,7 @@ from ._keys import Event, Keys, KeyValue
 from ._locks import Grant, LockSpec
 from ._membership import Slot
 from ._queue_settings import QueueSettings
-from ._queues import BatchProgress, Queue, QueueStats, QueueTotals
+from ._queues import BatchProgress, Queue, QueueStats
 from ._safe_points import SafePoint
 from ._searches import JobConditions, JobInfo, Matches
 from ._services import Instance, Registration, Service
@@ -51,7 +51,6 @@ __all__ = [
     "Queue",
     "QueueSettings",
     "QueueStats",
-    "QueueTotals",
     "Registration",
     "SafePoint",
     "Sequence",
