@@ -165,6 +165,11 @@ def test_an_async_handler_that_returns_at_a_shutdown_keeps_its_job(
 
 
 def test_the_first_stop_reason_stays(cluster: Cluster, other: Client, name: str) -> None:
+    # Until the session's stream of events has begun, an end has no cause.
+    other.queue(name).put("x")
+    [first] = other.queue(name).take()
+    assert other.queue(name).job(first.number).cancel() and first.wait_cancelled(WAIT)
+
     other.put_jobs([NewJob(name, "x"), NewJob(name, "x", attempt_timeout=0.1), NewJob(name, "x")])
     jobs = cancelled, late, last = other.queue(name).take(3)
     other.queue(name).job(cancelled.number).cancel()
