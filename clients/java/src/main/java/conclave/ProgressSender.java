@@ -17,8 +17,8 @@ final class ProgressSender {
   /** Readers ask about this often, and a crash repeats about this much work. */
   private static final long PAUSE = 1_000;
 
-  /** The cluster's limit. */
-  private static final int JOBS_PER_REQUEST = 1000;
+  /** Escaping can triple a value, and nginx by default rejects a request of more than 1 MiB. */
+  private static final int JOBS_PER_REQUEST = 300;
 
   private final Session session;
   private final Set<Job> changed = new LinkedHashSet<>();

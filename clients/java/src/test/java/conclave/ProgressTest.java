@@ -63,6 +63,18 @@ class ProgressTest {
   }
 
   @Test
+  void largeValuesFitTheDefaultLimitOfNginx(TestCluster cluster, @TempDir Path directory)
+      throws Exception {
+    try (var nginx = new Nginx(directory, cluster.settings().servers().get(0).port);
+        Client client = cluster.settings().endpoints("127.0.0.1:" + nginx.port).connect()) {
+      JobQueue queue = client.queue("proxied");
+      // Each has 4 bytes in UTF-8, and up to 12 in a request.
+      claim(queue, 1000).forEach(it -> it.setProgress("😀".repeat(255)));
+      eventually(() -> withProgress(queue) == 1000);
+    }
+  }
+
+  @Test
   void theNextRunResumesAfterAFailureASnoozeAndADeath(Client client) throws Exception {
     JobQueue queue = client.queue("resumed");
     JobRef ref = queue.job(queue.put(""));
