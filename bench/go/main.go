@@ -17,6 +17,7 @@ var commands = map[string]func(arguments []string){
 	"latency":    benchLatency,
 	"locks":      benchLocks,
 	"pages":      benchPages,
+	"progress":   benchProgress,
 	"queue":      benchQueue,
 	"shared":     benchShared,
 	"timestamps": benchTimestamps,
