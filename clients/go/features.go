@@ -12,12 +12,10 @@ const (
 	featureOrdering
 	// featureOutcomes: EvenIfFailed and unordered groups.
 	featureOutcomes
-	// featureFinishedSearch: the search of finished jobs.
-	featureFinishedSearch
 )
 
 // applyVersions has the features that a member can reject only by a version in the name of a call.
-var applyVersions = map[feature]string{featureOrdering: "6", featureOutcomes: "7", featureFinishedSearch: "10"}
+var applyVersions = map[feature]string{featureOrdering: "6", featureOutcomes: "7"}
 
 // needing returns a connection that sends a method of the queue service only on a channel, under a name
 // that members without the feature reject. The feature must be in applyVersions.

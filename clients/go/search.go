@@ -170,14 +170,12 @@ func (q Queue) searchToChange(method string, conditions []Condition) (*pb.FindJo
 
 // scan steps through a search until it is complete or visit returns false.
 func (q Queue) scan(ctx context.Context, search *pb.FindJobsRequest, visit func(*pb.JobInfo) bool) error {
-	conn := q.scope.client.reading()
-	if search.Finished {
-		conn = conn.needing(featureFinishedSearch, "Find")
-	}
 	for {
-		step, err := pb.NewQueueClient(conn).Find(ctx, search)
+		step, err := pb.NewQueueClient(q.scope.client.reading()).Find(ctx, search)
 		if err != nil {
 			return err
+		} else if step.Finished != search.Finished { // An old member has dropped the field.
+			return memberTooOld()
 		}
 		for _, job := range step.Jobs {
 			if hasLabels(job.Job, search) && !visit(job) {

@@ -1128,8 +1128,9 @@ type FinishJobsRequest struct {
 	Results []*JobResult `protobuf:"bytes,9,rep,name=results,proto3" json:"results,omitempty"`
 	// Like `releases`, but the jobs run again after a delay.
 	Snoozes []*JobSnooze `protobuf:"bytes,10,rep,name=snoozes,proto3" json:"snoozes,omitempty"`
-	// Saved before the rest of the request is applied, so a claim may also be in another list. At most
-	// 1,000, on top of the 1,000 other reports. Needs apply version 10; see TakenJob.progress.
+	// Saved before the other reports are applied, so a claim may also be in another list. A call that
+	// fails saves none. At most 1,000, on top of the 1,000 other reports. Needs apply version 10; see
+	// TakenJob.progress.
 	Progress      []*JobProgress `protobuf:"bytes,11,rep,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4700,9 +4701,9 @@ type FindJobsRequest struct {
 	Batch string `protobuf:"bytes,11,opt,name=batch,proto3" json:"batch,omitempty"`
 	Key   string `protobuf:"bytes,12,opt,name=key,proto3" json:"key,omitempty"`
 	// Searches the retained done and cancelled jobs instead, the last to finish first. They have only
-	// the first 100 bytes of their bodies. The only conditions allowed are `body`, `group` and `key`.
-	// Needs apply version 10, and in a channel call the name `Queue/Find@10`. An older member drops it
-	// from a gRPC call.
+	// the first 100 bytes of their bodies, and come without their results. The only conditions allowed
+	// are `body`, `group` and `key`. Needs apply version 10. An older member drops it from a gRPC call,
+	// so check the response's `finished`.
 	Finished bool `protobuf:"varint,13,opt,name=finished,proto3" json:"finished,omitempty"`
 	// With `finished`: empty in the first call, and then the previous response's.
 	Cursor        string `protobuf:"bytes,14,opt,name=cursor,proto3" json:"cursor,omitempty"`
@@ -4849,7 +4850,9 @@ type FindJobsResponse struct {
 	Examined uint64 `protobuf:"varint,5,opt,name=examined,proto3" json:"examined,omitempty"`
 	Total    uint64 `protobuf:"varint,6,opt,name=total,proto3" json:"total,omitempty"`
 	// Where a search of finished jobs continues; empty at its end.
-	Cursor        string `protobuf:"bytes,7,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	Cursor string `protobuf:"bytes,7,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// The request's `finished`, if the member knows that field.
+	Finished      bool `protobuf:"varint,8,opt,name=finished,proto3" json:"finished,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4931,6 +4934,13 @@ func (x *FindJobsResponse) GetCursor() string {
 		return x.Cursor
 	}
 	return ""
+}
+
+func (x *FindJobsResponse) GetFinished() bool {
+	if x != nil {
+		return x.Finished
+	}
+	return false
 }
 
 type ChangeMatchingRequest struct {
@@ -5893,7 +5903,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x06cursor\x18\x0e \x01(\tR\x06cursor\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe6\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x02\n" +
 	"\x10FindJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x04jobs\x18\x02 \x03(\v2\x14.conclave.v1.JobInfoR\x04jobs\x12\x14\n" +
@@ -5901,7 +5911,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x05up_to\x18\x04 \x01(\x04R\x04upTo\x12\x1a\n" +
 	"\bexamined\x18\x05 \x01(\x04R\bexamined\x12\x14\n" +
 	"\x05total\x18\x06 \x01(\x04R\x05total\x12\x16\n" +
-	"\x06cursor\x18\a \x01(\tR\x06cursor\"g\n" +
+	"\x06cursor\x18\a \x01(\tR\x06cursor\x12\x1a\n" +
+	"\bfinished\x18\b \x01(\bR\bfinished\"g\n" +
 	"\x15ChangeMatchingRequest\x124\n" +
 	"\x06search\x18\x01 \x01(\v2\x1c.conclave.v1.FindJobsRequestR\x06search\x12\x18\n" +
 	"\anumbers\x18\x02 \x03(\x04R\anumbers\"\xb2\x02\n" +

@@ -279,7 +279,7 @@ impl Error {
         matches!(self, Error::Server { reason, .. } if reason == "NO_SPACE")
     }
 
-    fn older_server(cause: &str) -> Error {
+    pub(crate) fn older_server(cause: &str) -> Error {
         Error::Server {
             reason: UPGRADE_UNFINISHED.to_owned(),
             message: older_server_message(cause),

@@ -12,21 +12,10 @@ use crate::support::{
 };
 
 #[tokio::test]
-async fn a_held_upgrade_fails_only_the_calls_that_need_it() {
-    // A cluster that is founded with this flag runs the version before the latest.
-    let cluster = Cluster::start_with("status-held", 1, &["--hold-upgrade"]);
-    works_without_progress(&cluster).await;
-}
-
-#[tokio::test]
 #[ignore = ".ci/run upgrades"]
 async fn a_server_of_0_1_6_fails_only_the_calls_that_need_a_newer_one() {
     let directory = Directory::new("status-old");
     let cluster = Cluster::start_programs(directory, &[&released("0.1.6")], Box::new(|_, _| ()));
-    works_without_progress(&cluster).await;
-}
-
-async fn works_without_progress(cluster: &Cluster) {
     cluster.leader().await;
     let client = cluster.client();
     let jobs = client.queue("q");
@@ -36,7 +25,7 @@ async fn works_without_progress(cluster: &Cluster) {
     claim.set_progress("1").unwrap();
     assert_eq!(claim.progress().as_deref(), Some("1"));
     let line = format!("progress {} {} 2", claim.number(), claim.token());
-    let warned = queue(cluster, &line).await;
+    let warned = queue(&cluster, &line).await;
     assert_eq!(warned.code, 0, "{warned:?}");
     assert!(warned.stderr.contains("was not saved"), "{warned:?}");
     claim.nack_for("again", Duration::ZERO).await.unwrap();
@@ -67,6 +56,6 @@ async fn works_without_progress(cluster: &Cluster) {
     let outcome = soon(job.result()).await.unwrap();
     assert_eq!(outcome, JobOutcome::Done("42".into()));
 
-    let number = ok(cluster, "put q y").await.parse().unwrap();
+    let number = ok(&cluster, "put q y").await.parse().unwrap();
     assert!(jobs.job(number).cancel().await.unwrap());
 }

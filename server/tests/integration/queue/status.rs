@@ -170,7 +170,7 @@ async fn a_search_of_finished_jobs_continues_at_its_cursor_and_rejects_other_con
         let step = step.into_inner();
         let found = &step.jobs[0];
         assert_eq!((found.number, found.body_bytes), (number, 5_000));
-        assert_eq!(step.total, 3);
+        assert_eq!((step.total, step.finished), (3, true));
         request.cursor = step.cursor;
     }
     assert_eq!(request.cursor, "");

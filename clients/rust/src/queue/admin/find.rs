@@ -11,16 +11,8 @@ use super::{
 };
 use crate::{
     error::Error,
-    transport::{
-        CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header,
-        multiplexer::{Renamed, named_calls},
-    },
+    transport::{CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header},
 };
-
-named_calls! {
-    long
-    "Queue/Find": FindJobsRequest => FindJobsResponse,
-}
 
 impl_with_header! {
     Native, v1: FindJobsResponse,
@@ -151,19 +143,18 @@ impl JobSearch {
 
     async fn call(&self) -> Result<v1::FindJobsResponse, Error> {
         let transport = self.queues.transport()?;
-        if self.request.finished {
-            let call = || Renamed(Some("Queue/Find@10"), self.request.clone());
-            let attempt = || transport.call(LIST_TIMEOUT, call());
-            let found = transport.retry_until_response(CALL_TIMEOUT, attempt).await;
-            return found.map_err(Error::of_read);
-        }
         let call = |line| {
             let request = self.request.clone();
             let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
             async move { client.find(request).await }
         };
         let found = transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-        found.map_err(Error::of_newer_call)
+        let found = found.map_err(Error::of_newer_call)?;
+        // An older member drops the field, and searches the unfinished jobs.
+        if found.finished != self.request.finished {
+            return Err(Error::older_server(""));
+        }
+        Ok(found)
     }
 
     fn is_complete(&self) -> bool {

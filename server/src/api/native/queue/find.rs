@@ -40,6 +40,7 @@ pub(crate) async fn find(
         examined: found.examined as u64,
         total: found.total as u64,
         cursor: found.cursor.map(|it| it.to_string()).unwrap_or_default(),
+        finished: search.finished,
         jobs: found.jobs.into_iter().map(job_info).collect(),
     })
 }
