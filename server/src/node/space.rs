@@ -46,6 +46,15 @@ impl ServiceContext {
             .any(|(stopped, _)| *stopped > Stopped::LargeQueues)
     }
 
+    /// Whether the disks of a majority are so full that they admit no jobs.
+    pub(crate) fn are_most_disks_full(&self) -> bool {
+        let effects = self.handle.space_effects();
+        let stops_jobs = |(stopped, cause): &Restriction| {
+            *stopped >= Stopped::Jobs && matches!(cause, Cause::Disks(_))
+        };
+        effects.discards_for.is_some() && effects.now.iter().any(stops_jobs)
+    }
+
     /// A better text for an error, if it is due to a lack of space. Also `None` if this member knows of
     /// no such lack, since the leader has other settings or newer reports.
     pub(crate) fn explain_space(&self, error: &ApiError) -> Option<String> {
@@ -110,7 +119,7 @@ fn after_upgrade(restriction @ (stopped, cause): &Restriction, status: &Status) 
 fn discarding(cause: &Cause, status: &Status) -> SpaceNotice {
     SpaceNotice {
         kind: "results".to_owned(),
-        summary: "for lack of space, schedules skip their runs while their queue is full, and results and error texts may be dropped".to_owned(),
+        summary: "for lack of space, schedules skip their runs while their queue is full, and results, progress and error texts may be dropped".to_owned(),
         remedy: "once there is room, make up for a run with `conclave queue run-schedule`".to_owned(),
         ..current(&(Stopped::Jobs, cause.clone()), status)
     }

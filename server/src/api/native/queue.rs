@@ -283,7 +283,7 @@ pub(crate) async fn finish(
     };
     let updates = std::mem::take(&mut request.progress);
     let mut finish = reports(request)?;
-    let mut progress_dropped = progress::add(&mut finish, updates)?;
+    let mut progress_dropped = progress::add(context, &mut finish, updates)?;
     // The report goes ahead even if no room comes, since a worker may take `OVERLOADED` for a failure
     // of its job.
     bodies::wait_for_room(context, &finish.jobs).await;

@@ -12,7 +12,7 @@ use conclave_client::Put;
 use conclave_harness::{Cluster, Directory, Process};
 use conclave_proto::{
     etcd::etcdserverpb::{DefragmentRequest, maintenance_client::MaintenanceClient},
-    v1::{FinishJobsRequest, JobClaim, JobResult},
+    v1::{FinishJobsRequest, JobClaim, JobProgress, JobResult},
 };
 use conclave_testkit::{eventually, ready};
 use futures_util::future::join_all;
@@ -157,6 +157,43 @@ async fn a_member_goes_on_while_another_program_has_filled_its_disk() {
     checkpoint(&cluster, [0]).await;
     drain(&cluster, 5..10).await;
     assert!(cluster.is_running(0));
+}
+
+#[tokio::test]
+#[ignore = ".ci/run space"]
+async fn progress_does_not_use_up_the_log_on_a_full_disk() {
+    let Some(cluster) = start_with_a_small_disk(1) else {
+        return;
+    };
+    let queue = queue(&cluster).await;
+    queue.put("x").await.unwrap();
+    let claim = queue.take().await.unwrap().remove(0);
+    let (number, token) = (claim.number(), claim.token());
+    let update = JobProgress {
+        claim: Some(JobClaim { number, token }),
+        value: "1".repeat(1_000),
+    };
+    let dropped = async || {
+        let report = FinishJobsRequest {
+            progress: vec![update.clone(); 1_000],
+            ..FinishJobsRequest::default()
+        };
+        let response = stub(&cluster, 0).finish(report).await.unwrap();
+        response.into_inner().progress_dropped.len()
+    };
+    assert_eq!(dropped().await, 0);
+
+    eventually("dropped values", || async {
+        leave_free(&cluster, 0, 0);
+        (dropped().await == 1_000).then_some(())
+    })
+    .await;
+    // If they were logged, these would be more than the log has allocated.
+    for _ in 0..100 {
+        assert_eq!(dropped().await, 1_000);
+    }
+    assert_a_lock_is_granted(&cluster).await;
+    claim.ack().await.unwrap();
 }
 
 #[tokio::test]

@@ -6,14 +6,15 @@ use prost::Message as _;
 use serde::de::IgnoredAny;
 
 use super::convert::claim;
-use crate::node::status::Invalid;
+use crate::node::{context::ServiceContext, status::Invalid};
 
 /// What a value adds to a command beyond its own encoding: a tag and a length.
 const FRAMING_BYTES: usize = 3;
 
-/// Adds progress to a command. Returns the claims whose values the command is too large for, since
-/// those must not fail the rest of the report.
+/// Adds progress to a command. Returns the claims whose values it has no room for, since those must
+/// not fail the rest of the report.
 pub(super) fn add(
+    context: &ServiceContext,
     finish: &mut internal::QueueFinish,
     updates: Vec<v1::JobProgress>,
 ) -> Result<Vec<v1::JobClaim>, Invalid> {
@@ -24,7 +25,7 @@ pub(super) fn add(
         let many = "progress: at most 1,000 values are allowed per call";
         return Err(Invalid::Argument(many));
     }
-    let mut room = limits::JOBS_PUT_BYTES_MAX.saturating_sub(finish.encoded_len());
+    let mut room = room(context, finish);
     for update in updates {
         validate(&update.value)?;
         match room.checked_sub(update.encoded_len() + FRAMING_BYTES) {
@@ -39,6 +40,16 @@ pub(super) fn add(
         }
     }
     Ok(dropped)
+}
+
+/// The bytes that are left in a command for progress.
+fn room(context: &ServiceContext, finish: &internal::QueueFinish) -> usize {
+    match finish.encoded_len() {
+        // Applying would drop the values too, but only after they had been logged. Other reports end
+        // when the queues have drained, whereas these would use up the log that locks need.
+        0 if context.are_most_disks_full() => 0,
+        bytes => limits::JOBS_PUT_BYTES_MAX.saturating_sub(bytes),
+    }
 }
 
 fn validate(value: &str) -> Result<(), Invalid> {
