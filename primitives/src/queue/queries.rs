@@ -392,15 +392,20 @@ pub(super) fn describe_status(
     job.snoozes = state.snoozes;
     job.started_ms = state.started_ms;
     job.finished_ms = state.finished_ms;
-    job.enqueued_ms = or(job.enqueued_ms, estimated_date_ms(view, job.put_ms));
+    job.enqueued_ms = enqueued_ms(job, job.put_ms, view);
 }
 
-/// The wall-clock time of a past log time, for jobs that have stored none. It is too late by as long
-/// as the cluster has had no leader since, because log time then stands still.
+/// When a job was enqueued. One from before apply version 10 has only the log time of that, which
+/// stands still without a leader. The estimate from it can be too late, so the later times bound it.
 #[inline]
-fn estimated_date_ms(view: View<'_>, log_time: LogTime) -> u64 {
-    let age_ms = view.now.saturating_sub(log_time);
-    view.date_ms().saturating_sub(age_ms)
+fn enqueued_ms(job: &Job, put_ms: LogTime, view: View<'_>) -> u64 {
+    if job.enqueued_ms != 0 {
+        return job.enqueued_ms;
+    }
+    let estimate_ms = view
+        .date_ms()
+        .saturating_sub(view.now.saturating_sub(put_ms));
+    estimate_ms.min(or(job.started_ms, or(job.finished_ms, u64::MAX)))
 }
 
 fn finished_info(view: View<'_>, number: JobNumber) -> Option<JobInfo> {
@@ -417,7 +422,7 @@ fn finished_info(view: View<'_>, number: JobNumber) -> Option<JobInfo> {
         body_bytes = summary.body_bytes as usize;
         job = summary::added_to(job, summary);
     }
-    job.enqueued_ms = or(job.enqueued_ms, estimated_date_ms(view, finished.put_ms));
+    job.enqueued_ms = enqueued_ms(&job, finished.put_ms, view);
     Some(JobInfo {
         number,
         status,

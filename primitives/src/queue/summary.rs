@@ -3,7 +3,7 @@
 //! Support is asked why a customer's export of yesterday was empty. The job is gone, but its summary
 //! has the customer as its group, the task's name at the start of its body, and its times.
 //!
-//! Applying cannot read a [payload](super::payload) from disk. So a put copies the start of such a
+//! Applying cannot read a [payload] from disk. So a put copies the start of such a
 //! body into the job's record, if the job is to be retained. If a queue begins to retain jobs only
 //! later, its older jobs with large bodies are remembered without them.
 

@@ -10,7 +10,7 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{
     Job, JobClaim, JobNack, JobProgress, JobResult, JobSnooze, NewJob, Queue, QueueCommand,
-    QueueConfigure, QueueDelete, QueueDisk, QueueFinish, QueuePolicy, QueueRedrive,
+    QueueConfigure, QueueDelete, QueueDisk, QueueFinish, QueuePolicy, QueuePurge, QueueRedrive,
     QueueReschedule, QueueTake, RaiseApplyVersion, command::Body, queue_command::Command,
 };
 
@@ -130,6 +130,15 @@ impl Driver {
         self.pass(delay_ms + 1);
     }
 
+    fn cancel_claimed(&mut self, claim: JobClaim) {
+        let cancel = QueueDelete {
+            numbers: vec![claim.number],
+            claimed: true,
+            ..QueueDelete::default()
+        };
+        self.try_queue(Command::Delete(cancel)).unwrap();
+    }
+
     fn redrive_all(&mut self) {
         let redrive = QueueRedrive {
             queue: "q".to_owned(),
@@ -139,12 +148,16 @@ impl Driver {
     }
 
     fn set_policy(&mut self, policy: QueuePolicy) {
+        self.configure_q(Queue {
+            policy: Some(policy),
+            ..Queue::default()
+        });
+    }
+
+    fn configure_q(&mut self, settings: Queue) {
         let configure = QueueConfigure {
             queue: "q".to_owned(),
-            settings: Some(Queue {
-                policy: Some(policy),
-                ..Queue::default()
-            }),
+            settings: Some(settings),
         };
         self.try_queue(Command::Configure(configure)).unwrap();
     }
@@ -259,12 +272,30 @@ fn progress_ends_with_its_job_even_if_it_is_saved_in_the_same_report() {
     let claim = driver.start(job("q", 0));
     driver.report(saving(claim, "1"));
     assert_eq!(driver.progress_records(), 1);
-    let cancel = QueueDelete {
-        numbers: vec![claim.number],
-        claimed: true,
-        ..QueueDelete::default()
+    driver.cancel_claimed(claim);
+    assert_eq!(driver.progress_records(), 0);
+}
+
+#[test]
+fn progress_ends_with_a_job_that_is_purged_or_has_been_dead_for_too_long() {
+    let mut driver = driver();
+    driver.configure_q(Queue {
+        dead_ms_max: Some(HOUR_MS),
+        ..Queue::default()
+    });
+    let claims = [job("q", 0), job("q", 0)].map(|job| driver.start(job));
+    for (claim, is_dead) in claims.into_iter().zip([true, false]) {
+        driver.report(saving(claim, "1"));
+        driver.fail(claim, is_dead);
+    }
+    assert_eq!(driver.progress_records(), 2);
+    driver.pass(HOUR_MS + 1);
+    assert_eq!(driver.progress_records(), 1);
+    let purge = QueuePurge {
+        queue: "q".to_owned(),
+        ..QueuePurge::default()
     };
-    driver.try_queue(Command::Delete(cancel)).unwrap();
+    driver.try_queue(Command::Purge(purge)).unwrap();
     assert_eq!(driver.progress_records(), 0);
 }
 
@@ -451,6 +482,20 @@ fn a_retained_job_remembers_the_start_of_a_body_on_disk_if_it_was_to_be_retained
     assert_eq!(remembered, [(0, 5_000), (100, 5_000), (100, 200)]);
     let job = driver.job(claims[1].number).unwrap().job;
     assert_eq!((&*job.group, &*job.key), ("acme", "k"));
+}
+
+#[test]
+fn a_job_that_is_retained_only_for_its_worker_remembers_nothing() {
+    let mut driver = driver();
+    let claims = [job("q", 50), job("q", 50)].map(|job| driver.start(job));
+    driver.cancel_claimed(claims[0]);
+    driver.set_policy(QueuePolicy {
+        result_kept_ms: Some(HOUR_MS),
+        ..QueuePolicy::default()
+    });
+    driver.cancel_claimed(claims[1]);
+    let bodies = claims.map(|claim| driver.job(claim.number).unwrap().job.body.len());
+    assert_eq!(bodies, [0, 50]);
 }
 
 #[test]

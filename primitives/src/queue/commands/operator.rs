@@ -171,7 +171,8 @@ impl Commands<'_, '_> {
                 job.result_kept_ms = 0;
             }
             // Retain a claimed job for a while, or its worker could not tell the cancellation from an
-            // ack.
+            // ack. That needs none of its data, which may be personal.
+            let is_remembered = job.result_kept_ms != 0;
             if status.is_claimed() && self.has_policies() {
                 job.result_kept_ms = job.result_kept_ms.max(limits::CANCELLED_CLAIM_KEPT_MS);
             }
@@ -180,7 +181,7 @@ impl Commands<'_, '_> {
                 cancelled: true,
                 ..FinishedJob::default()
             };
-            self.keep_finished(number, &job, end);
+            self.keep_finished(number, &job, end, is_remembered);
         }
         self.leave_batch(number, Exit::Cancelled);
         // Allowed above the quota, since a cancellation writes less than it deletes.
