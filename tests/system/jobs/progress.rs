@@ -52,7 +52,7 @@ async fn ten_thousand_updates_of_many_jobs_make_a_few_requests() {
             claim.set_progress(value(step)).unwrap();
         }
     }
-    for claim in [&claims[0], &claims[1_199]] {
+    for claim in [&claims[0], &claims[999], &claims[1_199]] {
         saved(&client, claim.number(), &value(9)).await;
     }
     // A later change starts a new round, which has only that value.

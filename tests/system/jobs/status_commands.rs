@@ -4,7 +4,7 @@ use std::fs;
 
 use conclave_harness::Cluster;
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::support::queues::{ok, queue, stats};
 
@@ -47,7 +47,7 @@ async fn progress_is_saved_shown_handed_on_and_cleared() {
     let stale = queue(&cluster, &format!("progress {claim} 2")).await;
     assert_eq!(stale.code, 75, "{stale:?}");
     let shown = json(&cluster, "show 1").await;
-    assert_eq!(shown["progress"], json!({ "done": u64::MAX }));
+    assert_eq!(shown["progress"], value);
     assert_eq!(shown["snoozes"], 1);
     assert_eq!(stats(&cluster, "q").await["totals"]["snoozed"], 1);
     assert!(ok(&cluster, "stats q").await.contains("1 snoozed"));
@@ -104,7 +104,7 @@ async fn a_command_knows_its_job_and_resumes_after_a_snooze_a_kill_and_a_failure
     let killed = work("4s");
     conclave_harness::reported(&killed, "hanging").await;
     let running = json(&cluster, "show 1").await;
-    assert_ne!(running["worker"], "");
+    assert_ne!(running["worker"].as_str().unwrap(), "");
     killed.signal(Signal::KILL);
 
     let _second = work("1m");
@@ -120,7 +120,7 @@ async fn finished_jobs_are_found_and_shown_with_the_start_of_their_bodies() {
     let none = queue(&cluster, "find q --finished").await;
     assert!(none.code == 0 && none.stderr.contains("--keep-result"));
     ok(&cluster, "create q --keep-result 1h").await;
-    let long = "x".repeat(300);
+    let long = format!("x{}x", "é".repeat(149));
     ok(&cluster, &format!("put q {long} --group acme --unique k")).await;
     ok(&cluster, &format!("ack {}", take(&cluster).await)).await;
     ok(&cluster, "put q short --group other").await;
@@ -154,14 +154,15 @@ async fn finished_jobs_are_found_and_shown_with_the_start_of_their_bodies() {
     let table = ok(&cluster, "find q --finished --group acme").await;
     let row = table.lines().nth(1).unwrap();
     assert!(
-        row.contains(" acme ") && row.ends_with("x... (300 bytes)"),
+        row.contains(" acme ") && row.ends_with("é... (300 bytes)"),
         "{table}"
     );
 
     let shown = ok(&cluster, "show 1").await;
-    let start = format!("{}... (300 bytes)", &long[..100]);
+    let start = format!("{}... (300 bytes)", &long[..99]);
     assert_eq!(field(&shown, "body"), Some(&start[..]));
     let done = json(&cluster, "show 1").await;
+    assert_eq!(done["body"], long[..99]);
     assert_eq!(done["body_bytes"], 300);
     for time in ["enqueued", "started", "finished"] {
         assert!(field(&shown, time).is_some(), "{shown}");

@@ -176,8 +176,8 @@ pub(crate) struct PutArgs {
     /// Count the dead jobs of the --after batches as finished.
     #[arg(long, requires = "after")]
     pub(crate) even_if_failed: bool,
-    /// Maximum attempts before the job is dead-lettered; by default the queue's. Above 1, a job that
-    /// crashes its worker may still run up to ten times.
+    /// Maximum attempts before the job is dead-lettered; by default the queue's. With 2 to 9, a job that
+    /// crashes its worker may run up to ten times.
     #[arg(long, value_name = "N", value_parser = flags::positive)]
     pub(crate) attempts: Option<u32>,
     /// A header for the worker.
@@ -383,8 +383,8 @@ pub(crate) struct ScheduleArgs {
     /// Replace the job with the --unique key instead of skipping; if it is running, run it again.
     #[arg(long, requires = "key")]
     pub(crate) replace: bool,
-    /// Maximum attempts before a job is dead-lettered; by default the queue's. Above 1, a job that
-    /// crashes its worker may still run up to ten times.
+    /// Maximum attempts before a job is dead-lettered; by default the queue's. With 2 to 9, a job that
+    /// crashes its worker may run up to ten times.
     #[arg(long, value_name = "N", value_parser = flags::positive)]
     pub(crate) attempts: Option<u32>,
     /// Enqueue a job for each run missed while the cluster was down.
@@ -405,8 +405,8 @@ pub(crate) struct OneSchedule {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// Maximum attempts before a job is dead-lettered; by default 25. Above 1, a job that crashes its
-    /// worker may still run up to ten times.
+    /// Maximum attempts before a job is dead-lettered; by default 25. With 2 to 9, a job that crashes its
+    /// worker may run up to ten times.
     #[arg(long, value_name = "N")]
     pub(crate) attempts: Option<u32>,
     /// Initial retry delay, doubled after each further failure; by default 1s.

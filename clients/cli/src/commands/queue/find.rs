@@ -87,12 +87,12 @@ pub(super) async fn run(
         list(search, &args, format).await?
     };
     if tally.total == 0 && args.finished {
-        let queue = output::plain(queue);
         output::report_line(&format!(
             "`{queue}` has no finished jobs; only --keep-result keeps them"
         ));
     } else if tally.total == 0 && queues.queue(queue).await?.is_none() {
-        output::report_line(&unknown(queue));
+        let hint = "--finished searches the jobs that it has kept";
+        output::report_line(&format!("{}; {hint}", unknown(queue)));
     } else if tally.has_more {
         output::report_line(&format!(
             "stopped at match {}; raise -n for more",

@@ -118,7 +118,6 @@ pub(super) fn stats(info: &QueueInfo, obstacles: &Obstacles, format: Format) -> 
         ("retrying", info.retrying.to_string()),
         ("claimed", info.claimed.to_string()),
         ("dead", info.dead.to_string()),
-        ("finished and kept", info.kept.to_string()),
         ("workers waiting", info.waiting.to_string()),
         ("jobs at most", settings.jobs_max().to_string()),
         ("bytes", format!("{}{bytes_max}", info.bytes)),
@@ -143,6 +142,9 @@ pub(super) fn stats(info: &QueueInfo, obstacles: &Obstacles, format: Format) -> 
              {snoozed} snoozed"
         );
         lines.push(("in total", all));
+    }
+    if info.kept != 0 {
+        lines.push(("finished and kept", info.kept.to_string()));
     }
     if let Some(oldest_ms) = info.oldest_ready_ms {
         lines.insert(1, ("oldest", duration::show(oldest_ms)));
@@ -384,13 +386,9 @@ fn time_value(ms: u64) -> Option<u64> {
     (ms != 0).then_some(ms)
 }
 
-/// A job's progress as the value that it encodes, or `null`.
-fn progress_value(json: &str) -> Value {
-    if json.is_empty() {
-        return Value::Null;
-    }
-    // A number may be too large for this parser.
-    serde_json::from_str(json).unwrap_or_else(|_| json.into())
+/// A job's progress for JSON. It stays text, since parsing it would round large numbers.
+fn progress_value(json: &str) -> Option<&str> {
+    (!json.is_empty()).then_some(json)
 }
 
 fn listed(headers: &HashMap<String, String>) -> String {
@@ -481,7 +479,7 @@ fn job_value(info: &JobInfo) -> Value {
         "finished_ms": time_value(info.finished_ms),
         "body_bytes": info.body_bytes,
     });
-    put_bytes(&mut value, "body", &job.body);
+    put_bytes(&mut value, "body", whole_chars(&job.body, info.body_bytes));
     if info.status() == JobStatus::Done {
         put_bytes(&mut value, "result", &info.result);
     }
@@ -598,8 +596,18 @@ fn short(start: &[u8], bytes: u64) -> String {
 /// Shows what is known of a body of this size. A kept job has only its start.
 fn body(start: &[u8], bytes: u64) -> String {
     if (start.len() as u64) < bytes {
-        format!("{}... ({bytes} bytes)", shown(start))
+        format!("{}... ({bytes} bytes)", shown(whole_chars(start, bytes)))
     } else {
         shown(start)
+    }
+}
+
+/// The start of a body of this size, without a last character that was cut in two.
+fn whole_chars(start: &[u8], bytes: u64) -> &[u8] {
+    match str::from_utf8(start) {
+        Err(cut) if cut.error_len().is_none() && (start.len() as u64) < bytes => {
+            &start[..cut.valid_up_to()]
+        }
+        _ => start,
     }
 }

@@ -1,22 +1,19 @@
 //! Checks JSON text. This crate cannot depend on `serde_json` without a cargo feature, but must
-//! accept no value that the server rejects. So it accepts exactly what `serde_json` can read.
+//! accept no value that the server rejects. Like the server, it checks only the grammar. The
+//! caller limits the length, and with it the depth of the recursion.
 //!
 //! Each function consumes a prefix of its text and returns the rest, or `None` if it is invalid.
 
-/// How many arrays and objects `serde_json` nests.
-const DEPTH_MAX: usize = 127;
-
 pub(super) fn is_valid(text: &str) -> bool {
-    value(text, 0) == Some("")
+    value(text) == Some("")
 }
 
 /// Also consumes the blanks around the value.
-fn value(text: &str, depth: usize) -> Option<&str> {
+fn value(text: &str) -> Option<&str> {
     let text = blanks(text);
     let rest = match text.as_bytes().first()? {
-        b'[' | b'{' if depth == DEPTH_MAX => None,
-        b'[' => items(&text[1..], ']', |text| value(text, depth + 1)),
-        b'{' => items(&text[1..], '}', |text| field(text, depth + 1)),
+        b'[' => items(&text[1..], ']', value),
+        b'{' => items(&text[1..], '}', field),
         b'"' => string(text),
         b't' => text.strip_prefix("true"),
         b'f' => text.strip_prefix("false"),
@@ -40,9 +37,9 @@ fn items(mut text: &str, close: char, item: impl Fn(&str) -> Option<&str>) -> Op
     }
 }
 
-fn field(text: &str, depth: usize) -> Option<&str> {
+fn field(text: &str) -> Option<&str> {
     let after_name = blanks(string(blanks(text))?);
-    value(after_name.strip_prefix(':')?, depth)
+    value(after_name.strip_prefix(':')?)
 }
 
 fn string(text: &str) -> Option<&str> {
@@ -61,22 +58,8 @@ fn escape(text: &str) -> Option<&str> {
     if let Some(rest) = text.strip_prefix('\\')?.strip_prefix(simple) {
         return Some(rest);
     }
-    // Surrogates must come in pairs.
-    match code_unit(text)? {
-        (0xd800..0xdc00, rest) => match code_unit(rest)? {
-            (0xdc00..0xe000, rest) => Some(rest),
-            _ => None,
-        },
-        (0xdc00..0xe000, _) => None,
-        (_, rest) => Some(rest),
-    }
-}
-
-/// Also returns the value of `\uXXXX`.
-fn code_unit(text: &str) -> Option<(u32, &str)> {
     let (hex, rest) = text.strip_prefix("\\u")?.split_at_checked(4)?;
-    let add = |unit, digit: char| Some(unit * 16 + digit.to_digit(16)?);
-    Some((hex.chars().try_fold(0, add)?, rest))
+    hex.bytes().all(|it| it.is_ascii_hexdigit()).then_some(rest)
 }
 
 fn number(text: &str) -> Option<&str> {
@@ -88,8 +71,7 @@ fn number(text: &str) -> Option<&str> {
     if let Some(exponent) = rest.strip_prefix(['e', 'E']) {
         rest = digits(exponent.strip_prefix(['+', '-']).unwrap_or(exponent))?;
     }
-    let number: f64 = text[..text.len() - rest.len()].parse().ok()?;
-    number.is_finite().then_some(rest)
+    Some(rest)
 }
 
 /// Consumes at least one digit.
@@ -112,7 +94,7 @@ mod tests {
     const DOCUMENT: &str = r#"{"a": [1, -0.5e+3, true, {}], "b\n\ud83d\ude00": {"c": null}}"#;
 
     fn assert_agrees(text: &str) {
-        let expected = serde_json::from_str::<serde_json::Value>(text).is_ok();
+        let expected = serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok();
         assert_eq!(is_valid(text), expected, "{text:?}");
     }
 
@@ -123,13 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn the_limits_are_those_of_serde_json() {
+    fn neither_numbers_nor_nesting_have_a_limit() {
         for text in ["", " ", "null", "1e308", "1e309", "1e-999", "01", "[1,]"] {
             assert_agrees(text);
         }
-        for depth in DEPTH_MAX - 1..=DEPTH_MAX + 1 {
-            assert_agrees(&("[".repeat(depth) + &"]".repeat(depth)));
-        }
+        assert_agrees(&("[".repeat(512) + &"]".repeat(512)));
+        assert_agrees(&"[".repeat(1_024));
     }
 
     #[test]
