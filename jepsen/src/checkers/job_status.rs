@@ -276,6 +276,7 @@ impl JobStatus {
             Response::FollowedUp if !ends_a_stale_claim => BTreeSet::new(),
             Response::Full => return Ok(()),
             Response::Failed(_) if ends_a_stale_claim => return Ok(()),
+            Response::Failed(why) => return broken(PROGRESS, format!("a report failed: {why}")),
             response => {
                 let what = format!("a report with the stale claims {expected:?} got {response:?}");
                 return broken(PROGRESS, what);

@@ -170,7 +170,10 @@ impl Status {
         let end = end_of(finish);
         let values = finish.progress.iter();
         let progress = Vec::from_iter(values.map(|it| (claim_in(it.claim), it.value.clone())));
-        let first = progress.first().map(|it| it.0).or(end.map(|it| it.0))?;
+        let first = progress
+            .first()
+            .map(|it| it.0)
+            .or_else(|| end.map(|it| it.0))?;
         if !self.numbers.contains(&first.number) {
             return None;
         }
@@ -230,7 +233,7 @@ fn end_of(finish: &QueueFinish) -> Option<(Claim, End)> {
         .releases
         .first()
         .map(|it| (claim(it), End::GivenBack));
-    released.or(finish.acks.first().map(|it| (claim(it), End::Done)))
+    released.or_else(|| finish.acks.first().map(|it| (claim(it), End::Done)))
 }
 
 fn response_to(finish: &QueueFinish, body: &AnswerBody<Coordinator>) -> Response {
