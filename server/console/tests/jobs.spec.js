@@ -31,6 +31,14 @@ test("rows name the task and its arguments, and show other bodies as they are", 
   await expect(column(ui, "Task")).toHaveText(cases.map(([, shown]) => shown));
 });
 
+test("a long task name keeps its end, where the tasks of one module differ", async ({ ui, cluster }) => {
+  await cluster.putJob("mail", task("shop.billing.tasks.generate_monthly_invoices"), { group: "acme" });
+  await ui.open("queue", { name: "mail" });
+  const [cell, name] = [column(ui, "Task"), column(ui, "Task").getByText("invoices")];
+  const right = (it) => it.getBoundingClientRect().right;
+  expect(await name.evaluate(right)).toBeLessThanOrEqual(await cell.evaluate(right));
+});
+
 test("a job shows its progress, its worker and its times, from its start to its death", async ({ ui, cluster }) => {
   await cluster.call("v1/queue/configure", { queue: "exports", settings: { attempts_max: 5 } });
   const worker = await cluster.session("exporter-1");
@@ -68,6 +76,15 @@ test("a job shows its progress, its worker and its times, from its start to its 
   await expect(ui.card("Progress")).toContainText(/99%.*The next attempt receives/s);
   await ui.follow("acme");
   await expect(column(ui, "Time")).toHaveText(/died \d.* ago/);
+});
+
+test("a bar's percentage is rounded down, but not by the error of a fraction", async ({ ui, cluster }) => {
+  for (const value of ['{"done":0.29,"total":1}', '{"done":999999,"total":1000000}', '{"done":5,"total":4}']) {
+    await cluster.putJob("mail", "");
+    await cluster.setProgress(await cluster.claim("mail"), value);
+  }
+  await ui.open("queue", { name: "mail" });
+  await expect(column(ui, "Details")).toContainText(["29% 0.29 of 1", "99% 999,999 of", "100% 5 of 4"]);
 });
 
 test("other progress is shown as text, and snoozes are counted", async ({ ui, cluster }) => {
@@ -154,5 +171,24 @@ test("what a member before 0.1.7 does not send is left out", async ({ ui, cluste
   await expect(ui.main).not.toContainText(/Enqueued|Progress|NaN|undefined/);
   await ui.open("queue", { name: "mail", state: "finished" });
   await expect(ui.main).toContainText("once all members run 0.1.7");
+  await ui.page.unrouteAll({ behavior: "wait" });
+});
+
+test("a job that ran before the upgrade to 0.1.7 is not shown as waiting", async ({ ui, cluster }) => {
+  await ui.page.route(/queue\/show$/, async (route) => {
+    const unknown = (field, value) => (["started_ms", "finished_ms"].includes(field) ? "0" : value);
+    await route.fulfill({ json: JSON.parse(await (await route.fetch()).text(), unknown) });
+  });
+  const running = await cluster.putJob("mail", "");
+  await cluster.claim("mail");
+  const cancelled = await cluster.putJob("mail", "", KEPT);
+  await cluster.call("v1/queue/cancel", { numbers: [cancelled] });
+  for (const number of [running, cancelled]) {
+    await ui.open("job", { number });
+    await expect(ui.main).not.toContainText("waiting for");
+    await expect(ui.main).toContainText(/Age\s*\d/);
+  }
+  await ui.open("job", { number: await cluster.putJob("mail", "") });
+  await expect(ui.main).toContainText("waiting for");
   await ui.page.unrouteAll({ behavior: "wait" });
 });

@@ -13,8 +13,7 @@ const bar = ({ progress, status }) => {
   const [done = "", total = ""] = [fields.get("done"), fields.get("total")];
   const isAmount = (/** @type {string} */ text) => /^\d/.test(text) && Number.isFinite(Number(text));
   if (!isAmount(done) || !isAmount(total) || Number(total) === 0) return undefined;
-  // Rounded down, so that 100% means all.
-  const percent = Math.min(Math.floor((100 * Number(done)) / Number(total)), 100);
+  const percent = percentOf(Number(done), Number(total));
   return html`
     <div class="job-bar ${status === "CLAIMED" ? "info" : "neutral"}">
       <progress aria-label="Progress" max="100" value=${percent}></progress>
@@ -22,6 +21,9 @@ const bar = ({ progress, status }) => {
       <span class="one-line muted">${amount(done)} of ${amount(total)}</span>
     </div>`;
 };
+
+/** Rounded down, so that 100% means all. The addend corrects 100 * 0.29, which is 28.999…. @type {(done: number, total: number) => number} */
+const percentOf = (done, total) => Math.min(Math.floor(100 * (done / total) + 1e-12), 100);
 
 /** @type {(number: string) => string} */
 const amount = (number) => (/^\d+$/.test(number) ? count(number) : Number(number).toLocaleString("en"));

@@ -45,7 +45,7 @@ export const taskSummary = (info) => {
   // A number that was cut off must not look complete.
   const args = task.args && isBodyCut(info) ? `${task.args}…` : task.args;
   return html`
-    <div class="one-line"><strong>${name(task.name)}</strong></div>
+    <div class="task-name"><strong>${name(task.name, 80)}</strong></div>
     ${args && html`<div class="one-line muted">${mono(name(args))}</div>`}`;
 };
 

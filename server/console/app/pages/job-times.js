@@ -2,6 +2,7 @@
 
 import { html } from "../html.js";
 import { dateTime, duration, exactDuration, shortTime } from "../text/format.js";
+import { isUnfinished } from "./queue-actions.js";
 
 /** In Unix milliseconds; 0: not yet, or unknown. @type {(info: Api<"JobInfo">) => {enqueued: number, started: number, finished: number}} */
 const timesOf = ({ enqueued_ms = "0", started_ms = "0", finished_ms = "0" }) => ({
@@ -9,6 +10,13 @@ const timesOf = ({ enqueued_ms = "0", started_ms = "0", finished_ms = "0" }) => 
   started: Number(started_ms),
   finished: Number(finished_ms),
 });
+
+/** False if the job started or ended before apply version 10, which would look as if it had not. @type {(info: Api<"JobInfo">) => boolean} */
+export const hasTimes = (info) => {
+  const { enqueued, started, finished } = timesOf(info);
+  const hasEnded = info.status === "DEAD" || !isUnfinished(info);
+  return enqueued > 0 && (started > 0 || info.attempts === 0) && (finished > 0 || !hasEnded);
+};
 
 /** One unit, and at least a second, for an interval that is still changing. @type {(millis: string | number) => string} */
 const roughly = (millis) =>
@@ -32,8 +40,8 @@ export const timeSummary = (info, nowMs) => {
 
 /** The job's times on a line, with the intervals between them. @type {(info: Api<"JobInfo">, nowMs: number) => View} */
 export const timeLine = (info, nowMs) => {
+  if (!hasTimes(info)) return undefined;
   const { enqueued, started, finished } = timesOf(info);
-  if (!enqueued) return undefined;
   const end = info.status === "DEAD" ? "Died" : info.cancelled ? "Cancelled" : "Finished";
   return html`
     <ol class="job-times" aria-label="Times">

@@ -10,7 +10,7 @@ import { loadBatches, obstacles } from "./job-obstacles.js";
 import { progressCard } from "./job-progress.js";
 import { canFindFinished } from "./job-search.js";
 import { hasBody, isBodyCut, taskOf } from "./job-task.js";
-import { timeLine } from "./job-times.js";
+import { hasTimes, timeLine } from "./job-times.js";
 import { isUnfinished, jobButtons } from "./queue-actions.js";
 
 /** Each status's tone and label, and what `left_ms` means for it. @type {Record<Api<"JobInfo">["status"], [Tone, string, string]>} */
@@ -99,7 +99,7 @@ const summary = (info, attemptsMax) => {
     ["Worker", isRunning && sessionLink(info.session_id, info.worker)],
     ["Snoozed", info.snoozes > 0 && counted(info.snoozes, "time")],
     ["Replaced", info.replaced && "Runs again with the body below"],
-    ["Age", !Number(info.enqueued_ms) && duration(info.age_ms)],
+    ["Age", !hasTimes(info) && duration(info.age_ms)],
     [STATES[info.status][2], info.left_ms && duration(info.left_ms)],
     ["Priority", job.priority !== 0 && count(job.priority)],
     ["Group", searchLink(info, "group")],
