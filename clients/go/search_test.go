@@ -162,7 +162,7 @@ type oldMember struct {
 }
 
 func (m oldMember) Find(ctx context.Context, search *pb.FindJobsRequest) (*pb.FindJobsResponse, error) {
-	search.Group, search.Batch, search.Key = "", "", ""
+	search.Group, search.Batch, search.Key, search.Finished = "", "", "", false
 	return m.real.Find(ctx, search)
 }
 

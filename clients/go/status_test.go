@@ -187,7 +187,7 @@ func TestSearchOfFinishedJobsTakesSeveralSteps(t *testing.T) {
 	same(t, slices.Sorted(slices.Values(found(t, ctx, q, conclave.Finished()))), numbers...)
 }
 
-func TestFinishedIsNeverSentWhereAnOldMemberWouldDropIt(t *testing.T) {
+func TestOldMemberThatDropsFinishedFindsAndChangesNothing(t *testing.T) {
 	ctx, name := begin(t)
 	member := faltering{calls: new(atomic.Int32), end: func(context.Context) error { return nil }}
 	q := connect(t, conclave.Config{Endpoints: []string{serveAs(t, member)}}).Queue(name)
@@ -195,11 +195,10 @@ func TestFinishedIsNeverSentWhereAnOldMemberWouldDropIt(t *testing.T) {
 	is(t, errOf(q.RedriveMatching(ctx, conclave.Finished(), conclave.InGroup("ann"))), conclave.ErrInvalid)
 	equal(t, member.calls.Load(), 0)
 
-	// This one has no channel, but would answer a unary search.
 	old := serveAs(t, oldMember{real: pb.NewQueueClient(shared.Client(t).Conn())})
 	q = connect(t, conclave.Config{Endpoints: []string{old}}).Queue(name)
 	ok(t, findError(ctx, q))
-	equal(t, findError(ctx, q, conclave.Finished()) != nil, true)
+	is(t, findError(ctx, q, conclave.Finished()), conclave.ErrUpgradeUnfinished)
 }
 
 func TestOnlyTheSearchOfFinishedJobsFailsBeforeTheUpgrade(t *testing.T) {
