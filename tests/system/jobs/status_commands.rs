@@ -118,7 +118,8 @@ async fn a_command_knows_its_job_and_resumes_after_a_snooze_a_kill_and_a_failure
 async fn finished_jobs_are_found_and_shown_with_the_start_of_their_bodies() {
     let cluster = Cluster::ready("command-finished", 1).await;
     let none = queue(&cluster, "find q --finished").await;
-    assert!(none.code == 0 && none.stderr.contains("--keep-result"));
+    assert_eq!(none.code, 0, "{none:?}");
+    assert!(none.stderr.contains("--keep-result"), "{none:?}");
     ok(&cluster, "create q --keep-result 1h").await;
     let long = format!("x{}x", "é".repeat(149));
     ok(&cluster, &format!("put q {long} --group acme --unique k")).await;

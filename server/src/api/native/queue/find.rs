@@ -29,8 +29,10 @@ pub(crate) async fn find(
     let search = search(request)?;
     let (header, found) = step(context, &search, range).await?;
     // After the read, so that this member has caught up. Older jobs have no summary, so the search
-    // would miss them all, and an older member could not continue it.
-    if search.finished && context.handle.status().apply_version < JOB_STATUS_SINCE {
+    // would miss them all, and an older member could not continue it. A new cluster that has
+    // yet to agree on a version has no jobs.
+    let is_older = || (1..JOB_STATUS_SINCE).contains(&context.handle.status().apply_version);
+    if search.finished && is_older() {
         return Err(ApiError::NotRun(NotRun::UpgradeUnfinished));
     }
     Ok(v1::FindJobsResponse {
