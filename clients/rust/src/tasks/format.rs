@@ -52,12 +52,12 @@ impl Call {
         let task = self.task;
         let reject =
             |name: &str| Rejection::Unknown(format!("task {task:?}: unknown argument {name:?}"));
-        match (A::deserialize(Value::Null), self.args.keys().next()) {
+        let surplus = match (A::deserialize(Value::Null), self.args.keys().next()) {
             (Ok(unit), None) => return Ok(unit),
             // The task has no arguments, as opposed to optional ones.
-            (Ok(_), Some(name)) if size_of::<A>() == 0 => return Err(reject(name)),
-            _ => {}
-        }
+            (Ok(_), Some(name)) if size_of::<A>() == 0 => Some(name.clone()),
+            _ => None,
+        };
         let mut unknown = None;
         let mut note = |path: Path<'_>| {
             if let Path::Map {
@@ -70,7 +70,8 @@ impl Call {
         };
         let args = serde_ignored::Deserializer::new(Value::Object(self.args), &mut note);
         let args = serde_path_to_error::deserialize(args);
-        match unknown.or_else(|| denied_name(args.as_ref().err()?)) {
+        let denied = || denied_name(args.as_ref().err()?).or(surplus);
+        match unknown.or_else(denied) {
             Some(name) => Err(reject(&name)),
             None => args.map_err(|error| {
                 Rejection::Invalid(format!("task {task:?}: bad arguments: {error}"))
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_argument_is_recognized_for_every_type() {
+    fn an_unknown_argument_is_told_from_other_errors() {
         #[derive(Debug, Deserialize, PartialEq)]
         #[serde(deny_unknown_fields)]
         struct Strict {
@@ -159,7 +160,7 @@ mod tests {
             r#"task "a": unknown argument "cc""#.to_owned(),
         ));
         assert_eq!(decode::<Mail>(body).err(), unknown);
-        assert_eq!(decode::<Option<Mail>>(body).err(), unknown);
+        assert!(decode::<serde::de::IgnoredAny>(body).is_ok());
         assert_eq!(decode::<()>(body).err(), unknown);
         assert_eq!(decode::<Strict>(body).err(), unknown);
         let nested = decode::<Strict>(r#"{"task":"a","args":{"inner":{"cc":1}}}"#);
