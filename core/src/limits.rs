@@ -371,9 +371,11 @@ pub const JOB_AWAITED_MAX: usize = 16;
 pub const JOB_RESULT_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a job's progress: enough for a cursor and some counts, and little enough to be written
 /// to the log every second for each running job.
+#[doc(hidden)]
 pub const JOB_PROGRESS_BYTES_MAX: usize = 1_024;
 /// Bytes of its body that a retained job remembers. That shows the name of a task, which all clients
 /// write first, and the start of its arguments. Changing it needs a new apply version.
+#[doc(hidden)]
 pub const JOB_BODY_KEPT_BYTES: usize = 100;
 /// Retained jobs and results may use 1/n of the quota, so that finished work leaves most of it to
 /// waiting jobs and keys. Changing it needs a new apply version.

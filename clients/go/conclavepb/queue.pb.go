@@ -4052,7 +4052,10 @@ type QueueInfo struct {
 	// Ready jobs that are suspects. They may wait although workers have room; see TakenJob.
 	Suspects uint64 `protobuf:"varint,21,opt,name=suspects,proto3" json:"suspects,omitempty"`
 	// Done or cancelled jobs that are retained; see FindJobsRequest.finished.
-	Kept          uint64 `protobuf:"varint,22,opt,name=kept,proto3" json:"kept,omitempty"`
+	Kept uint64 `protobuf:"varint,22,opt,name=kept,proto3" json:"kept,omitempty"`
+	// The total of the snoozes with a delay, since apply version 10. It is not in `totals`, since
+	// released Rust programs name all the fields of that message.
+	Snoozed       uint64 `protobuf:"varint,23,opt,name=snoozed,proto3" json:"snoozed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4237,6 +4240,13 @@ func (x *QueueInfo) GetSuspects() uint64 {
 func (x *QueueInfo) GetKept() uint64 {
 	if x != nil {
 		return x.Kept
+	}
+	return 0
+}
+
+func (x *QueueInfo) GetSnoozed() uint64 {
+	if x != nil {
+		return x.Snoozed
 	}
 	return 0
 }
@@ -4439,9 +4449,7 @@ type QueueTotals struct {
 	// Job deaths. A redriven job can die again.
 	Dead uint64 `protobuf:"varint,4,opt,name=dead,proto3" json:"dead,omitempty"`
 	// Jobs that were cancelled or purged before they were done or dead.
-	Cancelled uint64 `protobuf:"varint,5,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
-	// Snoozes with a delay. Counted since apply version 10.
-	Snoozed       uint64 `protobuf:"varint,6,opt,name=snoozed,proto3" json:"snoozed,omitempty"`
+	Cancelled     uint64 `protobuf:"varint,5,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4507,13 +4515,6 @@ func (x *QueueTotals) GetDead() uint64 {
 func (x *QueueTotals) GetCancelled() uint64 {
 	if x != nil {
 		return x.Cancelled
-	}
-	return 0
-}
-
-func (x *QueueTotals) GetSnoozed() uint64 {
-	if x != nil {
-		return x.Snoozed
 	}
 	return 0
 }
@@ -5818,7 +5819,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x12ListQueuesResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12.\n" +
 	"\x06queues\x18\x02 \x03(\v2\x16.conclave.v1.QueueInfoR\x06queues\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\xe9\x05\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\x83\x06\n" +
 	"\tQueueInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\x04R\x05ready\x12\x18\n" +
@@ -5842,7 +5843,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\rhalted_groups\x18\x13 \x01(\x04R\fhaltedGroups\x12\x1c\n" +
 	"\tunordered\x18\x14 \x01(\bR\tunordered\x12\x1a\n" +
 	"\bsuspects\x18\x15 \x01(\x04R\bsuspects\x12\x12\n" +
-	"\x04kept\x18\x16 \x01(\x04R\x04keptB\x12\n" +
+	"\x04kept\x18\x16 \x01(\x04R\x04kept\x12\x18\n" +
+	"\asnoozed\x18\x17 \x01(\x04R\asnoozedB\x12\n" +
 	"\x10_oldest_ready_ms\"&\n" +
 	"\x10ShowBatchRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xeb\x02\n" +
@@ -5861,14 +5863,13 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"awaited_by\x18\n" +
 	" \x01(\x04R\tawaitedBy\x12\x14\n" +
 	"\x05stuck\x18\v \x01(\x04R\x05stuck\x12!\n" +
-	"\fstuck_behind\x18\f \x01(\x04R\vstuckBehind\"\x97\x01\n" +
+	"\fstuck_behind\x18\f \x01(\x04R\vstuckBehind\"}\n" +
 	"\vQueueTotals\x12\x10\n" +
 	"\x03put\x18\x01 \x01(\x04R\x03put\x12\x12\n" +
 	"\x04done\x18\x02 \x01(\x04R\x04done\x12\x16\n" +
 	"\x06failed\x18\x03 \x01(\x04R\x06failed\x12\x12\n" +
 	"\x04dead\x18\x04 \x01(\x04R\x04dead\x12\x1c\n" +
-	"\tcancelled\x18\x05 \x01(\x04R\tcancelled\x12\x18\n" +
-	"\asnoozed\x18\x06 \x01(\x04R\asnoozed\"\x96\x02\n" +
+	"\tcancelled\x18\x05 \x01(\x04R\tcancelled\"\x96\x02\n" +
 	"\x0fShowJobsRequest\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x128\n" +

@@ -155,6 +155,6 @@ const settings = (info) => {
     ["Size", size(bytes) + (Number(settings.bytes_max) ? ` of ${size(settings.bytes_max)}` : "")],
     ["Idle workers", count(waiting)],
     ["Done so far", count(totals.done)],
-    ["Snoozes so far", Number(totals.snoozed) > 0 && count(totals.snoozed)],
+    ["Snoozes so far", Number(info.snoozed) > 0 && count(info.snoozed)],
   ]);
 };

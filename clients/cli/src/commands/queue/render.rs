@@ -135,8 +135,8 @@ pub(super) fn stats(info: &QueueInfo, obstacles: &Obstacles, format: Format) -> 
             failed,
             dead,
             cancelled,
-            snoozed,
         } = totals;
+        let snoozed = info.snoozed;
         let all = format!(
             "{put} put, {done} done, {failed} failed, {dead} dead, {cancelled} cancelled, \
              {snoozed} snoozed"
@@ -244,7 +244,7 @@ fn queue(info: &QueueInfo, obstacles: &Obstacles) -> Value {
             "failed": totals.failed,
             "dead": totals.dead,
             "cancelled": totals.cancelled,
-            "snoozed": totals.snoozed,
+            "snoozed": info.snoozed,
         },
     })
 }

@@ -286,8 +286,8 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
             failed: totals.failed,
             dead: totals.dead,
             cancelled: totals.cancelled,
-            snoozed: settings.snoozed,
         }),
+        snoozed: settings.snoozed,
         at_concurrency_limit: queue.at_concurrency_limit,
         at_rate_limit: queue.at_rate_limit,
         ordering: settings.ordering.map(|ordering| v1::QueueOrdering {
