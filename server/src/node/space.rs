@@ -46,13 +46,11 @@ impl ServiceContext {
             .any(|(stopped, _)| *stopped > Stopped::LargeQueues)
     }
 
-    /// Whether the disks of a majority are so full that they admit no jobs.
-    pub(crate) fn are_most_disks_full(&self) -> bool {
-        let effects = self.handle.space_effects();
-        let stops_jobs = |(stopped, cause): &Restriction| {
-            *stopped >= Stopped::Jobs && matches!(cause, Cause::Disks(_))
-        };
-        effects.discards_for.is_some() && effects.now.iter().any(stops_jobs)
+    /// Whether keys are stopped because no majority of the disks has room.
+    pub(crate) fn do_disks_stop_keys(&self) -> bool {
+        let now = self.handle.space_effects().now;
+        now.iter()
+            .any(|it| matches!(it, (Stopped::Keys, Cause::Disks(_))))
     }
 
     /// A better text for an error, if it is due to a lack of space. Also `None` if this member knows of

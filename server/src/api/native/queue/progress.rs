@@ -47,7 +47,7 @@ fn room(context: &ServiceContext, finish: &internal::QueueFinish) -> usize {
     match finish.encoded_len() {
         // Applying would drop the values too, but only after they had been logged. Other reports end
         // when the queues have drained, whereas these would use up the log that locks need.
-        0 if context.are_most_disks_full() => 0,
+        0 if context.do_disks_stop_keys() => 0,
         bytes => limits::JOBS_PUT_BYTES_MAX.saturating_sub(bytes),
     }
 }
