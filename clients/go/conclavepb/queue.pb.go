@@ -1549,7 +1549,8 @@ type FinishJobsResponse struct {
 	Numbers []uint64 `protobuf:"varint,3,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
 	Known   []uint64 `protobuf:"varint,4,rep,packed,name=known,proto3" json:"known,omitempty"`
 	// There was no space for the progress of these claims, so their jobs keep the previous value. A
-	// request with new jobs may get an incomplete list.
+	// request with new jobs may get an incomplete list. While the disks are full, it includes the
+	// stale claims of a request that has only progress.
 	ProgressDropped []*JobClaim `protobuf:"bytes,5,rep,name=progress_dropped,json=progressDropped,proto3" json:"progress_dropped,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -5254,7 +5255,8 @@ type JobInfo struct {
 	// The error from the last failed worker.
 	Error string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
 	// A retained job has its queue, and from apply version 10 on also its group, its key and the first
-	// 100 bytes of its body, unless there was no space for them.
+	// 100 bytes of its body, unless there was no space for them, or it is retained only because it was
+	// cancelled while it ran.
 	Job *Job `protobuf:"bytes,5,opt,name=job,proto3" json:"job,omitempty"`
 	// Time since it was enqueued.
 	AgeMs uint64 `protobuf:"varint,6,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`

@@ -35,6 +35,16 @@ pub(super) fn of(job: &Job, state: &JobState, finished_ms: u64) -> JobSummary {
     }
 }
 
+/// A job without the data that may be personal, for retaining it although it has not asked for that.
+pub(super) fn anonymous(job: Job) -> Job {
+    Job {
+        queue: job.queue,
+        put_ms: job.put_ms,
+        enqueued_ms: job.enqueued_ms,
+        ..Job::default()
+    }
+}
+
 /// Adds a summary to what else is left of its job.
 pub(super) fn added_to(rest: Job, summary: JobSummary) -> Job {
     Job {

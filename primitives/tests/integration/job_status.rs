@@ -485,7 +485,7 @@ fn a_retained_job_remembers_the_start_of_a_body_on_disk_if_it_was_to_be_retained
 }
 
 #[test]
-fn a_job_that_is_retained_only_for_its_worker_remembers_nothing() {
+fn a_job_that_is_retained_only_for_its_worker_remembers_only_its_times() {
     let mut driver = driver();
     let claims = [job("q", 50), job("q", 50)].map(|job| driver.start(job));
     driver.cancel_claimed(claims[0]);
@@ -496,6 +496,8 @@ fn a_job_that_is_retained_only_for_its_worker_remembers_nothing() {
     driver.cancel_claimed(claims[1]);
     let bodies = claims.map(|claim| driver.job(claim.number).unwrap().job.body.len());
     assert_eq!(bodies, [0, 50]);
+    let job = driver.job(claims[0].number).unwrap().job;
+    assert_eq!((job.started_ms, job.finished_ms), (EPOCH_MS, EPOCH_MS));
 }
 
 #[test]

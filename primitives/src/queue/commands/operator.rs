@@ -22,7 +22,7 @@ use crate::{
         index::{JobNumber, jobs_of_queue::QueueIndex},
         space::Growth,
         status::{Stage, Status},
-        stored, suspects,
+        stored, summary, suspects,
     },
 };
 
@@ -171,9 +171,11 @@ impl Commands<'_, '_> {
                 job.result_kept_ms = 0;
             }
             // Retain a claimed job for a while, or its worker could not tell the cancellation from an
-            // ack. That needs none of its data, which may be personal.
-            let is_remembered = job.result_kept_ms != 0;
+            // ack.
             if status.is_claimed() && self.has_policies() {
+                if job.result_kept_ms == 0 {
+                    job = summary::anonymous(job);
+                }
                 job.result_kept_ms = job.result_kept_ms.max(limits::CANCELLED_CLAIM_KEPT_MS);
             }
             self.totals.of(&queue).cancelled += 1;
@@ -181,7 +183,7 @@ impl Commands<'_, '_> {
                 cancelled: true,
                 ..FinishedJob::default()
             };
-            self.keep_finished(number, &job, end, is_remembered);
+            self.keep_finished(number, &job, end);
         }
         self.leave_batch(number, Exit::Cancelled);
         // Allowed above the quota, since a cancellation writes less than it deletes.

@@ -145,7 +145,7 @@ impl Commands<'_, '_> {
             result_dropped: ack.dropped,
             ..FinishedJob::default()
         };
-        self.keep_finished(number, &job, end, true);
+        self.keep_finished(number, &job, end);
         if job.key.is_empty() || job.key_kept_ms == 0 {
             return false;
         }

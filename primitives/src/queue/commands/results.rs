@@ -84,13 +84,12 @@ impl Commands<'_, '_> {
         number: JobNumber,
         job: &Job,
         end: FinishedJob,
-        with_summary: bool,
     ) {
         if job.result_kept_ms == 0 {
             return;
         }
         let state = self.state(number);
-        let has_summary = with_summary && self.has_version(JOB_STATUS_SINCE);
+        let has_summary = self.has_version(JOB_STATUS_SINCE);
         let mut finished = FinishedJob {
             queue: job.queue.clone(),
             attempts: state.attempts,
