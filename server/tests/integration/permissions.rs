@@ -293,6 +293,11 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
         OWNER,
     ),
     (
+        "conclave.v1.Queue/Finish",
+        r#"{"progress":[{"claim":{"number":"JOB"},"value":"1"}]}"#,
+        OWNER,
+    ),
+    (
         "conclave.v1.Queue/Declare",
         r#"{"name":"NAME","every_ms":"9000000","job":{"queue":"NAME"}}"#,
         BY_NAME,
