@@ -45,7 +45,9 @@ impl KeptSearch {
     /// `after` has the jobs that are retained after the last step.
     pub(crate) fn ended(&self, after: &Groups) -> Verdict {
         for (number, group) in &self.before {
-            if after.contains_key(number) && self.matches(group) && !self.listed.contains(number) {
+            // A job without a summary has its group only for as long as its key is retained.
+            let is_match = after.get(number).is_some_and(|it| self.matches(it));
+            if is_match && self.matches(group) && !self.listed.contains(number) {
                 return broken(NAME, format!("job {number} was not listed"));
             }
         }
@@ -70,5 +72,6 @@ mod tests {
         assert!(search.listed(3, "b").is_err());
         assert!(search.ended(&kept).is_err());
         assert_eq!(search.ended(&[(1, "a".to_owned())].into()), Ok(()));
+        assert_eq!(search.ended(&[(2, String::new())].into()), Ok(()));
     }
 }
