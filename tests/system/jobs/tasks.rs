@@ -181,9 +181,9 @@ async fn an_old_worker_leaves_a_new_task_and_its_group_to_a_new_worker() {
     for attempt in 1..=7 {
         let info = failed(&wave, attempt).await;
         assert!(info.error.starts_with("unknown task \"wave\""), "{info:?}");
-        assert!(info.left_ms() > 33_000, "longer than the backoff: {info:?}");
-        let is_backoff = info.left_ms() > 60_000;
-        assert_eq!(is_backoff, attempt == 7, "{info:?}");
+        // The worker's minute, and then the queue's backoff.
+        let seconds = if attempt < 7 { 30..=60 } else { 61..=7_200 };
+        assert!(seconds.contains(&(info.left_ms() / 1_000)), "{info:?}");
         if attempt < 7 {
             ok(&cluster, &format!("reschedule {}", wave.number())).await;
         }
