@@ -3,7 +3,6 @@
 import asyncio
 import enum
 import json
-import math
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
@@ -269,7 +268,7 @@ def test_an_unknown_task_waits_a_minute_until_the_backoff_is_longer(
     for _ in range(7):
         app.work(drain=True)
         [job] = post(cluster.endpoints[0], "/v1/queue/show", number=number)["jobs"]
-        waits.append(math.ceil(int(job["left_ms"]) / 60_000))
+        waits.append(round(int(job["left_ms"]) / 60_000))
         post(cluster.endpoints[0], "/v1/queue/reschedule", numbers=[number])
     assert waits == [1] * 6 + [60]
 
