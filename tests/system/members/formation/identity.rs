@@ -255,7 +255,7 @@ async fn two_clusters_with_several_voters_go_on_but_are_reported() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/run upgrades"]
+#[ignore = ".ci/run older_upgrades"]
 async fn servers_of_0_1_5_that_are_split_fail_the_check_and_stop_once_upgraded() {
     let mut cluster = servers("identity-split", 2);
     (0..2).for_each(|node| cluster.install(node, &released("0.1.5")));
@@ -271,7 +271,7 @@ async fn servers_of_0_1_5_that_are_split_fail_the_check_and_stop_once_upgraded()
 }
 
 #[tokio::test]
-#[ignore = ".ci/run upgrades"]
+#[ignore = ".ci/run older_upgrades"]
 async fn servers_of_0_1_5_and_current_ones_found_and_replace_each_other() {
     let mut cluster = servers("identity-mixed", 3);
     (0..2).for_each(|node| cluster.install(node, &released("0.1.5")));
