@@ -514,19 +514,9 @@ mod tests {
         assert!(are_all_seen, "{unseen:?}");
     }
 
-    #[test]
-    fn jobs_resume_time_out_and_are_found_across_an_upgrade_and_at_the_quota() {
-        let mix = Mix::from_iter([Workload::Status, Workload::Alarms]);
-        let mut unseen = vec![
-            "job_resumed",
-            "progress_dropped",
-            "progress_stale",
-            "progress_of_old_body",
-            "timeout_wait_lengthened",
-            "kept_job_found",
-            "upgraded_to_progress",
-        ];
-        let are_all_seen = (1..=20).any(|seed| {
+    /// Runs at most this many seeds, without a violation, until each operation has occurred.
+    fn assert_all_occur(mix: Mix, seeds: u64, mut unseen: Vec<&str>) {
+        let are_all_seen = (1..=seeds).any(|seed| {
             let outcome = World::new(seed, 40, mix, false).run();
             assert_eq!(outcome.violation, None, "seed {seed}");
             let missing = outcome.tally.missing();
@@ -537,9 +527,24 @@ mod tests {
     }
 
     #[test]
+    fn jobs_resume_time_out_and_are_found_across_an_upgrade_and_at_the_quota() {
+        let mix = Mix::from_iter([Workload::Status, Workload::Alarms]);
+        let operations = vec![
+            "job_resumed",
+            "progress_dropped",
+            "progress_stale",
+            "progress_of_old_body",
+            "timeout_wait_lengthened",
+            "kept_job_found",
+            "upgraded_to_progress",
+        ];
+        assert_all_occur(mix, 20, operations);
+    }
+
+    #[test]
     fn candidates_move_preempt_and_are_forced_out_and_slots_move() {
         let mix = Mix::from_iter([Workload::Succession, Workload::Slots]);
-        let mut unseen = vec![
+        let operations = vec![
             "candidate_moved",
             "leader_preempted",
             "leader_forced_out",
@@ -548,14 +553,7 @@ mod tests {
             "slot_moved",
             "slots_even",
         ];
-        let are_all_seen = (1..=10).any(|seed| {
-            let outcome = World::new(seed, 40, mix, false).run();
-            assert_eq!(outcome.violation, None, "seed {seed}");
-            let missing = outcome.tally.missing();
-            unseen.retain(|it| missing.contains(it));
-            unseen.is_empty()
-        });
-        assert!(are_all_seen, "{unseen:?}");
+        assert_all_occur(mix, 10, operations);
     }
 
     #[test]
