@@ -44,6 +44,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_transport(false)
         .codec_path("crate::codec::Codec")
         .bytes(".")
+        // Rarely set, and it would make every decoded job larger.
+        .boxed(".conclave.internal.JobObstacles.group")
         .compile_fds(descriptors)?;
     Ok(())
 }
