@@ -75,7 +75,7 @@ func (x WaitJobResponse_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WaitJobResponse_Outcome.Descriptor instead.
 func (WaitJobResponse_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33, 0}
 }
 
 type WaitClaimResponse_State int32
@@ -134,7 +134,7 @@ func (x WaitClaimResponse_State) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use WaitClaimResponse_State.Descriptor instead.
 func (WaitClaimResponse_State) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35, 0}
 }
 
 type ShowJobsRequest_Which int32
@@ -186,7 +186,7 @@ func (x ShowJobsRequest_Which) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ShowJobsRequest_Which.Descriptor instead.
 func (ShowJobsRequest_Which) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{57, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{63, 0}
 }
 
 type JobInfo_Status int32
@@ -204,7 +204,7 @@ const (
 	JobInfo_DEAD     JobInfo_Status = 5
 	// Only its key or result remains.
 	JobInfo_DONE JobInfo_Status = 6
-	// Due, but see `held_for`, `behind` and `halted_by`.
+	// Due, but see `held_for`, `behind`, `halted_by` and `group_info`.
 	JobInfo_BLOCKED JobInfo_Status = 7
 )
 
@@ -256,7 +256,7 @@ func (x JobInfo_Status) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use JobInfo_Status.Descriptor instead.
 func (JobInfo_Status) EnumDescriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{65, 0}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{71, 0}
 }
 
 type NewJob struct {
@@ -802,7 +802,12 @@ type TakeJobsRequest struct {
 	WaitMs *uint64 `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	// The claims expire after this time unless extended; 0: only with the session, or after 30 s
 	// without a request ID.
-	TimeoutMs     uint64 `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	TimeoutMs uint64 `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	// In place of `queue`, which must then be empty: up to 100 distinct names. The call claims what it
+	// can from the first, and then from the next, until it has `max` jobs. If it gets none, it waits in
+	// all of them, and the first queue that has jobs for it ends the wait. It needs write permission
+	// for every one. Needs apply version 10, and in a channel call the name `Queue/Take@10`.
+	Queues        []string `protobuf:"bytes,7,rep,name=queues,proto3" json:"queues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -879,10 +884,18 @@ func (x *TakeJobsRequest) GetTimeoutMs() uint64 {
 	return 0
 }
 
+func (x *TakeJobsRequest) GetQueues() []string {
+	if x != nil {
+		return x.Queues
+	}
+	return nil
+}
+
 type TakeJobsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// On a retry, only the jobs that the call still has claimed.
+	// In the order in which they were claimed. On a retry, only the jobs that the call still has
+	// claimed.
 	Jobs          []*TakenJob `protobuf:"bytes,2,rep,name=jobs,proto3" json:"jobs,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1364,9 +1377,15 @@ func (x *JobResult) GetDropped() bool {
 }
 
 type JobSnooze struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Claim         *JobClaim              `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
-	DelayMs       uint64                 `protobuf:"varint,2,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Claim   *JobClaim              `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
+	DelayMs uint64                 `protobuf:"varint,2,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	// Pauses the job's whole group instead of delaying the job. `delay_ms` is then raised to one second
+	// or cut to 24 hours. An ordered job keeps its place, and an unordered one goes behind the jobs
+	// that already wait. This always needs write permission for the queue. It is an ordinary snooze,
+	// with the same range, if the job has no group, if there is no space for the pause, or before apply
+	// version 10. In a channel call it needs the name `METHOD@10`.
+	Group         bool `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1413,6 +1432,13 @@ func (x *JobSnooze) GetDelayMs() uint64 {
 		return x.DelayMs
 	}
 	return 0
+}
+
+func (x *JobSnooze) GetGroup() bool {
+	if x != nil {
+		return x.Group
+	}
+	return false
 }
 
 type JobNack struct {
@@ -2154,7 +2180,11 @@ type SetQueuePolicyRequest struct {
 	// priorities apply within a group. Applies to jobs enqueued from now on. A group's older, ordered
 	// jobs go before them only while they are ready. Not with `halt_on_dead`. Absent: unchanged.
 	// Turning it on needs apply version 7, like NewJob.even_if_failed.
-	Unordered     *bool `protobuf:"varint,5,opt,name=unordered,proto3,oneof" json:"unordered,omitempty"`
+	Unordered *bool `protobuf:"varint,5,opt,name=unordered,proto3,oneof" json:"unordered,omitempty"`
+	// The rate of each group that has none of its own. It also applies to jobs that already wait.
+	// Turning it on can fail with QUEUE_FULL. Needs apply version 10, and in a channel call the name
+	// `Queue/SetPolicy@10`.
+	GroupRate     *GroupRate `protobuf:"bytes,6,opt,name=group_rate,json=groupRate,proto3" json:"group_rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2224,6 +2254,511 @@ func (x *SetQueuePolicyRequest) GetUnordered() bool {
 	return false
 }
 
+func (x *SetQueuePolicyRequest) GetGroupRate() *GroupRate {
+	if x != nil {
+		return x.GroupRate
+	}
+	return nil
+}
+
+// How fast the jobs of one group may start. The fields have the meanings and limits that they have
+// in QueuePolicy. In a request, absent fields are unchanged.
+type GroupRate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RateMax       *uint32                `protobuf:"varint,1,opt,name=rate_max,json=rateMax,proto3,oneof" json:"rate_max,omitempty"`
+	RatePeriodMs  *uint64                `protobuf:"varint,2,opt,name=rate_period_ms,json=ratePeriodMs,proto3,oneof" json:"rate_period_ms,omitempty"`
+	BurstMax      *uint32                `protobuf:"varint,3,opt,name=burst_max,json=burstMax,proto3,oneof" json:"burst_max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupRate) Reset() {
+	*x = GroupRate{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupRate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupRate) ProtoMessage() {}
+
+func (x *GroupRate) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupRate.ProtoReflect.Descriptor instead.
+func (*GroupRate) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *GroupRate) GetRateMax() uint32 {
+	if x != nil && x.RateMax != nil {
+		return *x.RateMax
+	}
+	return 0
+}
+
+func (x *GroupRate) GetRatePeriodMs() uint64 {
+	if x != nil && x.RatePeriodMs != nil {
+		return *x.RatePeriodMs
+	}
+	return 0
+}
+
+func (x *GroupRate) GetBurstMax() uint32 {
+	if x != nil && x.BurstMax != nil {
+		return *x.BurstMax
+	}
+	return 0
+}
+
+// Absent fields are unchanged.
+type ConfigureGroupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Queue string                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// 1 to 1,024 bytes.
+	Group string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
+	// A paused group starts no job, but accepts puts, and its running jobs go on. False ends any pause,
+	// and nothing else shortens one.
+	Paused *bool `protobuf:"varint,3,opt,name=paused,proto3,oneof" json:"paused,omitempty"`
+	// Only if `paused` is true: how long the pause lasts. Absent: until a resume. 0 pauses nothing.
+	PauseMs *uint64 `protobuf:"varint,4,opt,name=pause_ms,json=pauseMs,proto3,oneof" json:"pause_ms,omitempty"`
+	// The group's own rate, in place of its queue's `group_rate`. A `rate_max` of 0 removes it, and a
+	// period or burst is kept only together with it.
+	Rate *GroupRate `protobuf:"bytes,5,opt,name=rate,proto3" json:"rate,omitempty"`
+	// Its own concurrency, in place of QueueOrdering.group_concurrency; 0 removes it. It also applies to
+	// jobs that already wait, unless they were enqueued with `halt_on_dead`.
+	Concurrency   *uint32 `protobuf:"varint,6,opt,name=concurrency,proto3,oneof" json:"concurrency,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfigureGroupRequest) Reset() {
+	*x = ConfigureGroupRequest{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfigureGroupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfigureGroupRequest) ProtoMessage() {}
+
+func (x *ConfigureGroupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfigureGroupRequest.ProtoReflect.Descriptor instead.
+func (*ConfigureGroupRequest) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *ConfigureGroupRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ConfigureGroupRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ConfigureGroupRequest) GetPaused() bool {
+	if x != nil && x.Paused != nil {
+		return *x.Paused
+	}
+	return false
+}
+
+func (x *ConfigureGroupRequest) GetPauseMs() uint64 {
+	if x != nil && x.PauseMs != nil {
+		return *x.PauseMs
+	}
+	return 0
+}
+
+func (x *ConfigureGroupRequest) GetRate() *GroupRate {
+	if x != nil {
+		return x.Rate
+	}
+	return nil
+}
+
+func (x *ConfigureGroupRequest) GetConcurrency() uint32 {
+	if x != nil && x.Concurrency != nil {
+		return *x.Concurrency
+	}
+	return 0
+}
+
+type ConfigureGroupResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfigureGroupResponse) Reset() {
+	*x = ConfigureGroupResponse{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfigureGroupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfigureGroupResponse) ProtoMessage() {}
+
+func (x *ConfigureGroupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfigureGroupResponse.ProtoReflect.Descriptor instead.
+func (*ConfigureGroupResponse) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *ConfigureGroupResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+type ListGroupsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Queue string                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
+	// Only this group.
+	Group      string `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
+	PausedOnly bool   `protobuf:"varint,3,opt,name=paused_only,json=pausedOnly,proto3" json:"paused_only,omitempty"`
+	// Maximum number of results; 0: 1,000, which is also the cap.
+	Limit uint32 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	// Lists the groups with the most waiting jobs, in that order. Otherwise they are sorted by name.
+	ByBacklog bool `protobuf:"varint,5,opt,name=by_backlog,json=byBacklog,proto3" json:"by_backlog,omitempty"`
+	// Lists the groups after this name; not with `by_backlog`.
+	After         string `protobuf:"bytes,6,opt,name=after,proto3" json:"after,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListGroupsRequest) Reset() {
+	*x = ListGroupsRequest{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListGroupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListGroupsRequest) ProtoMessage() {}
+
+func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
+func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *ListGroupsRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ListGroupsRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ListGroupsRequest) GetPausedOnly() bool {
+	if x != nil {
+		return x.PausedOnly
+	}
+	return false
+}
+
+func (x *ListGroupsRequest) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *ListGroupsRequest) GetByBacklog() bool {
+	if x != nil {
+		return x.ByBacklog
+	}
+	return false
+}
+
+func (x *ListGroupsRequest) GetAfter() string {
+	if x != nil {
+		return x.After
+	}
+	return ""
+}
+
+type ListGroupsResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Groups []*GroupInfo           `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
+	// Whether more results follow.
+	More bool `protobuf:"varint,3,opt,name=more,proto3" json:"more,omitempty"`
+	// How many groups the queue has in all, or how many paused ones with `paused_only`.
+	Total         uint64 `protobuf:"varint,4,opt,name=total,proto3" json:"total,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListGroupsResponse) Reset() {
+	*x = ListGroupsResponse{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListGroupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListGroupsResponse) ProtoMessage() {}
+
+func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
+func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *ListGroupsResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ListGroupsResponse) GetGroups() []*GroupInfo {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *ListGroupsResponse) GetMore() bool {
+	if x != nil {
+		return x.More
+	}
+	return false
+}
+
+func (x *ListGroupsResponse) GetTotal() uint64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+type GroupInfo struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Jobs that are neither claimed nor dead.
+	Waiting uint64 `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	Claimed uint64 `protobuf:"varint,3,opt,name=claimed,proto3" json:"claimed,omitempty"`
+	Dead    uint64 `protobuf:"varint,4,opt,name=dead,proto3" json:"dead,omitempty"`
+	// Time since its next job was enqueued; absent: it has none, or only unordered ones that are not due.
+	NextAgeMs *uint64 `protobuf:"varint,5,opt,name=next_age_ms,json=nextAgeMs,proto3,oneof" json:"next_age_ms,omitempty"`
+	// The dead job that halts it; 0: none.
+	HaltedBy uint64 `protobuf:"varint,6,opt,name=halted_by,json=haltedBy,proto3" json:"halted_by,omitempty"`
+	Paused   bool   `protobuf:"varint,7,opt,name=paused,proto3" json:"paused,omitempty"`
+	// Its next job waits only for the group's rate.
+	AtRateLimit bool `protobuf:"varint,8,opt,name=at_rate_limit,json=atRateLimit,proto3" json:"at_rate_limit,omitempty"`
+	// While it is paused or at its rate: the time until it is served again. Absent for a pause without
+	// an end.
+	LeftMs *uint64 `protobuf:"varint,9,opt,name=left_ms,json=leftMs,proto3,oneof" json:"left_ms,omitempty"`
+	// Its own rate, with all three fields; absent: none.
+	Rate *GroupRate `protobuf:"bytes,10,opt,name=rate,proto3" json:"rate,omitempty"`
+	// Its own concurrency; 0: none.
+	Concurrency uint32 `protobuf:"varint,11,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
+	// Its own rate, or else its queue's `group_rate`; absent: it has neither.
+	EffectiveRate *GroupRate `protobuf:"bytes,12,opt,name=effective_rate,json=effectiveRate,proto3" json:"effective_rate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GroupInfo) Reset() {
+	*x = GroupInfo{}
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GroupInfo) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GroupInfo) ProtoMessage() {}
+
+func (x *GroupInfo) ProtoReflect() protoreflect.Message {
+	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GroupInfo.ProtoReflect.Descriptor instead.
+func (*GroupInfo) Descriptor() ([]byte, []int) {
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *GroupInfo) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *GroupInfo) GetWaiting() uint64 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+func (x *GroupInfo) GetClaimed() uint64 {
+	if x != nil {
+		return x.Claimed
+	}
+	return 0
+}
+
+func (x *GroupInfo) GetDead() uint64 {
+	if x != nil {
+		return x.Dead
+	}
+	return 0
+}
+
+func (x *GroupInfo) GetNextAgeMs() uint64 {
+	if x != nil && x.NextAgeMs != nil {
+		return *x.NextAgeMs
+	}
+	return 0
+}
+
+func (x *GroupInfo) GetHaltedBy() uint64 {
+	if x != nil {
+		return x.HaltedBy
+	}
+	return 0
+}
+
+func (x *GroupInfo) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
+func (x *GroupInfo) GetAtRateLimit() bool {
+	if x != nil {
+		return x.AtRateLimit
+	}
+	return false
+}
+
+func (x *GroupInfo) GetLeftMs() uint64 {
+	if x != nil && x.LeftMs != nil {
+		return *x.LeftMs
+	}
+	return 0
+}
+
+func (x *GroupInfo) GetRate() *GroupRate {
+	if x != nil {
+		return x.Rate
+	}
+	return nil
+}
+
+func (x *GroupInfo) GetConcurrency() uint32 {
+	if x != nil {
+		return x.Concurrency
+	}
+	return 0
+}
+
+func (x *GroupInfo) GetEffectiveRate() *GroupRate {
+	if x != nil {
+		return x.EffectiveRate
+	}
+	return nil
+}
+
 // How the groups of a queue are run.
 type QueueOrdering struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2241,7 +2776,7 @@ type QueueOrdering struct {
 
 func (x *QueueOrdering) Reset() {
 	*x = QueueOrdering{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2253,7 +2788,7 @@ func (x *QueueOrdering) String() string {
 func (*QueueOrdering) ProtoMessage() {}
 
 func (x *QueueOrdering) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[24]
+	mi := &file_conclave_v1_queue_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2266,7 +2801,7 @@ func (x *QueueOrdering) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueOrdering.ProtoReflect.Descriptor instead.
 func (*QueueOrdering) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{24}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *QueueOrdering) GetHaltOnDead() bool {
@@ -2316,7 +2851,7 @@ type QueuePolicy struct {
 
 func (x *QueuePolicy) Reset() {
 	*x = QueuePolicy{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +2863,7 @@ func (x *QueuePolicy) String() string {
 func (*QueuePolicy) ProtoMessage() {}
 
 func (x *QueuePolicy) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[25]
+	mi := &file_conclave_v1_queue_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +2876,7 @@ func (x *QueuePolicy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueuePolicy.ProtoReflect.Descriptor instead.
 func (*QueuePolicy) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{25}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *QueuePolicy) GetBackoffMsMax() uint64 {
@@ -2411,7 +2946,7 @@ type WaitJobRequest struct {
 
 func (x *WaitJobRequest) Reset() {
 	*x = WaitJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2423,7 +2958,7 @@ func (x *WaitJobRequest) String() string {
 func (*WaitJobRequest) ProtoMessage() {}
 
 func (x *WaitJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[26]
+	mi := &file_conclave_v1_queue_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2436,7 +2971,7 @@ func (x *WaitJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitJobRequest.ProtoReflect.Descriptor instead.
 func (*WaitJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{26}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *WaitJobRequest) GetNumber() uint64 {
@@ -2469,7 +3004,7 @@ type WaitJobResponse struct {
 
 func (x *WaitJobResponse) Reset() {
 	*x = WaitJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2481,7 +3016,7 @@ func (x *WaitJobResponse) String() string {
 func (*WaitJobResponse) ProtoMessage() {}
 
 func (x *WaitJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[27]
+	mi := &file_conclave_v1_queue_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2494,7 +3029,7 @@ func (x *WaitJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitJobResponse.ProtoReflect.Descriptor instead.
 func (*WaitJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{27}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WaitJobResponse) GetHeader() *ResponseHeader {
@@ -2543,7 +3078,7 @@ type WaitClaimRequest struct {
 
 func (x *WaitClaimRequest) Reset() {
 	*x = WaitClaimRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +3090,7 @@ func (x *WaitClaimRequest) String() string {
 func (*WaitClaimRequest) ProtoMessage() {}
 
 func (x *WaitClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[28]
+	mi := &file_conclave_v1_queue_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +3103,7 @@ func (x *WaitClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimRequest.ProtoReflect.Descriptor instead.
 func (*WaitClaimRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{28}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *WaitClaimRequest) GetClaim() *JobClaim {
@@ -2595,7 +3130,7 @@ type WaitClaimResponse struct {
 
 func (x *WaitClaimResponse) Reset() {
 	*x = WaitClaimResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2607,7 +3142,7 @@ func (x *WaitClaimResponse) String() string {
 func (*WaitClaimResponse) ProtoMessage() {}
 
 func (x *WaitClaimResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[29]
+	mi := &file_conclave_v1_queue_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2620,7 +3155,7 @@ func (x *WaitClaimResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimResponse.ProtoReflect.Descriptor instead.
 func (*WaitClaimResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{29}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *WaitClaimResponse) GetHeader() *ResponseHeader {
@@ -2649,7 +3184,7 @@ type WaitClaimsRequest struct {
 
 func (x *WaitClaimsRequest) Reset() {
 	*x = WaitClaimsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +3196,7 @@ func (x *WaitClaimsRequest) String() string {
 func (*WaitClaimsRequest) ProtoMessage() {}
 
 func (x *WaitClaimsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[30]
+	mi := &file_conclave_v1_queue_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +3209,7 @@ func (x *WaitClaimsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimsRequest.ProtoReflect.Descriptor instead.
 func (*WaitClaimsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{30}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WaitClaimsRequest) GetClaims() []*JobClaim {
@@ -2702,7 +3237,7 @@ type WaitClaimsResponse struct {
 
 func (x *WaitClaimsResponse) Reset() {
 	*x = WaitClaimsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2714,7 +3249,7 @@ func (x *WaitClaimsResponse) String() string {
 func (*WaitClaimsResponse) ProtoMessage() {}
 
 func (x *WaitClaimsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[31]
+	mi := &file_conclave_v1_queue_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2727,7 +3262,7 @@ func (x *WaitClaimsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitClaimsResponse.ProtoReflect.Descriptor instead.
 func (*WaitClaimsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{31}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WaitClaimsResponse) GetHeader() *ResponseHeader {
@@ -2755,7 +3290,7 @@ type EndedClaim struct {
 
 func (x *EndedClaim) Reset() {
 	*x = EndedClaim{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2767,7 +3302,7 @@ func (x *EndedClaim) String() string {
 func (*EndedClaim) ProtoMessage() {}
 
 func (x *EndedClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[32]
+	mi := &file_conclave_v1_queue_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2780,7 +3315,7 @@ func (x *EndedClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndedClaim.ProtoReflect.Descriptor instead.
 func (*EndedClaim) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{32}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *EndedClaim) GetClaim() *JobClaim {
@@ -2806,7 +3341,7 @@ type ConfigureQueueResponse struct {
 
 func (x *ConfigureQueueResponse) Reset() {
 	*x = ConfigureQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2818,7 +3353,7 @@ func (x *ConfigureQueueResponse) String() string {
 func (*ConfigureQueueResponse) ProtoMessage() {}
 
 func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[33]
+	mi := &file_conclave_v1_queue_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2831,7 +3366,7 @@ func (x *ConfigureQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureQueueResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{33}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ConfigureQueueResponse) GetHeader() *ResponseHeader {
@@ -2862,7 +3397,7 @@ type RescheduleJobsRequest struct {
 
 func (x *RescheduleJobsRequest) Reset() {
 	*x = RescheduleJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2874,7 +3409,7 @@ func (x *RescheduleJobsRequest) String() string {
 func (*RescheduleJobsRequest) ProtoMessage() {}
 
 func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[34]
+	mi := &file_conclave_v1_queue_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2887,7 +3422,7 @@ func (x *RescheduleJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsRequest.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{34}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RescheduleJobsRequest) GetNumbers() []uint64 {
@@ -2943,7 +3478,7 @@ type RescheduleJobsResponse struct {
 
 func (x *RescheduleJobsResponse) Reset() {
 	*x = RescheduleJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2955,7 +3490,7 @@ func (x *RescheduleJobsResponse) String() string {
 func (*RescheduleJobsResponse) ProtoMessage() {}
 
 func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[35]
+	mi := &file_conclave_v1_queue_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2968,7 +3503,7 @@ func (x *RescheduleJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RescheduleJobsResponse.ProtoReflect.Descriptor instead.
 func (*RescheduleJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{35}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RescheduleJobsResponse) GetHeader() *ResponseHeader {
@@ -2997,7 +3532,7 @@ type RedriveQueueRequest struct {
 
 func (x *RedriveQueueRequest) Reset() {
 	*x = RedriveQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3009,7 +3544,7 @@ func (x *RedriveQueueRequest) String() string {
 func (*RedriveQueueRequest) ProtoMessage() {}
 
 func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[36]
+	mi := &file_conclave_v1_queue_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3022,7 +3557,7 @@ func (x *RedriveQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueRequest.ProtoReflect.Descriptor instead.
 func (*RedriveQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{36}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RedriveQueueRequest) GetQueue() string {
@@ -3059,7 +3594,7 @@ type RedriveQueueResponse struct {
 
 func (x *RedriveQueueResponse) Reset() {
 	*x = RedriveQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3071,7 +3606,7 @@ func (x *RedriveQueueResponse) String() string {
 func (*RedriveQueueResponse) ProtoMessage() {}
 
 func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[37]
+	mi := &file_conclave_v1_queue_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3084,7 +3619,7 @@ func (x *RedriveQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveQueueResponse.ProtoReflect.Descriptor instead.
 func (*RedriveQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{37}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RedriveQueueResponse) GetHeader() *ResponseHeader {
@@ -3125,7 +3660,7 @@ type RankJobsRequest struct {
 
 func (x *RankJobsRequest) Reset() {
 	*x = RankJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3137,7 +3672,7 @@ func (x *RankJobsRequest) String() string {
 func (*RankJobsRequest) ProtoMessage() {}
 
 func (x *RankJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[38]
+	mi := &file_conclave_v1_queue_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3150,7 +3685,7 @@ func (x *RankJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankJobsRequest.ProtoReflect.Descriptor instead.
 func (*RankJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{38}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RankJobsRequest) GetNumbers() []uint64 {
@@ -3171,7 +3706,7 @@ type RankJobsResponse struct {
 
 func (x *RankJobsResponse) Reset() {
 	*x = RankJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3183,7 +3718,7 @@ func (x *RankJobsResponse) String() string {
 func (*RankJobsResponse) ProtoMessage() {}
 
 func (x *RankJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[39]
+	mi := &file_conclave_v1_queue_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3196,7 +3731,7 @@ func (x *RankJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RankJobsResponse.ProtoReflect.Descriptor instead.
 func (*RankJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{39}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RankJobsResponse) GetHeader() *ResponseHeader {
@@ -3226,7 +3761,7 @@ type DeleteJobsRequest struct {
 
 func (x *DeleteJobsRequest) Reset() {
 	*x = DeleteJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3238,7 +3773,7 @@ func (x *DeleteJobsRequest) String() string {
 func (*DeleteJobsRequest) ProtoMessage() {}
 
 func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[40]
+	mi := &file_conclave_v1_queue_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3251,7 +3786,7 @@ func (x *DeleteJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsRequest.ProtoReflect.Descriptor instead.
 func (*DeleteJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{40}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DeleteJobsRequest) GetNumbers() []uint64 {
@@ -3279,7 +3814,7 @@ type DeleteJobsResponse struct {
 
 func (x *DeleteJobsResponse) Reset() {
 	*x = DeleteJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3291,7 +3826,7 @@ func (x *DeleteJobsResponse) String() string {
 func (*DeleteJobsResponse) ProtoMessage() {}
 
 func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[41]
+	mi := &file_conclave_v1_queue_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3304,7 +3839,7 @@ func (x *DeleteJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteJobsResponse.ProtoReflect.Descriptor instead.
 func (*DeleteJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{41}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *DeleteJobsResponse) GetHeader() *ResponseHeader {
@@ -3337,7 +3872,7 @@ type PurgeQueueRequest struct {
 
 func (x *PurgeQueueRequest) Reset() {
 	*x = PurgeQueueRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3349,7 +3884,7 @@ func (x *PurgeQueueRequest) String() string {
 func (*PurgeQueueRequest) ProtoMessage() {}
 
 func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[42]
+	mi := &file_conclave_v1_queue_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3362,7 +3897,7 @@ func (x *PurgeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueRequest.ProtoReflect.Descriptor instead.
 func (*PurgeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{42}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PurgeQueueRequest) GetQueue() string {
@@ -3413,7 +3948,7 @@ type PurgeQueueResponse struct {
 
 func (x *PurgeQueueResponse) Reset() {
 	*x = PurgeQueueResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3425,7 +3960,7 @@ func (x *PurgeQueueResponse) String() string {
 func (*PurgeQueueResponse) ProtoMessage() {}
 
 func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[43]
+	mi := &file_conclave_v1_queue_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3438,7 +3973,7 @@ func (x *PurgeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeQueueResponse.ProtoReflect.Descriptor instead.
 func (*PurgeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{43}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PurgeQueueResponse) GetHeader() *ResponseHeader {
@@ -3489,7 +4024,7 @@ type ScheduleJobRequest struct {
 
 func (x *ScheduleJobRequest) Reset() {
 	*x = ScheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3501,7 +4036,7 @@ func (x *ScheduleJobRequest) String() string {
 func (*ScheduleJobRequest) ProtoMessage() {}
 
 func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[44]
+	mi := &file_conclave_v1_queue_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3514,7 +4049,7 @@ func (x *ScheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*ScheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{44}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ScheduleJobRequest) GetName() string {
@@ -3570,7 +4105,7 @@ type ScheduleJobResponse struct {
 
 func (x *ScheduleJobResponse) Reset() {
 	*x = ScheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3582,7 +4117,7 @@ func (x *ScheduleJobResponse) String() string {
 func (*ScheduleJobResponse) ProtoMessage() {}
 
 func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[45]
+	mi := &file_conclave_v1_queue_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3595,7 +4130,7 @@ func (x *ScheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*ScheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{45}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ScheduleJobResponse) GetHeader() *ResponseHeader {
@@ -3621,7 +4156,7 @@ type UnscheduleJobRequest struct {
 
 func (x *UnscheduleJobRequest) Reset() {
 	*x = UnscheduleJobRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3633,7 +4168,7 @@ func (x *UnscheduleJobRequest) String() string {
 func (*UnscheduleJobRequest) ProtoMessage() {}
 
 func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[46]
+	mi := &file_conclave_v1_queue_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3646,7 +4181,7 @@ func (x *UnscheduleJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobRequest.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{46}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UnscheduleJobRequest) GetName() string {
@@ -3665,7 +4200,7 @@ type UnscheduleJobResponse struct {
 
 func (x *UnscheduleJobResponse) Reset() {
 	*x = UnscheduleJobResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3677,7 +4212,7 @@ func (x *UnscheduleJobResponse) String() string {
 func (*UnscheduleJobResponse) ProtoMessage() {}
 
 func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[47]
+	mi := &file_conclave_v1_queue_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3690,7 +4225,7 @@ func (x *UnscheduleJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnscheduleJobResponse.ProtoReflect.Descriptor instead.
 func (*UnscheduleJobResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{47}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *UnscheduleJobResponse) GetHeader() *ResponseHeader {
@@ -3712,7 +4247,7 @@ type ListSchedulesRequest struct {
 
 func (x *ListSchedulesRequest) Reset() {
 	*x = ListSchedulesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +4259,7 @@ func (x *ListSchedulesRequest) String() string {
 func (*ListSchedulesRequest) ProtoMessage() {}
 
 func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[48]
+	mi := &file_conclave_v1_queue_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3737,7 +4272,7 @@ func (x *ListSchedulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesRequest.ProtoReflect.Descriptor instead.
 func (*ListSchedulesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{48}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListSchedulesRequest) GetAfter() string {
@@ -3767,7 +4302,7 @@ type ListSchedulesResponse struct {
 
 func (x *ListSchedulesResponse) Reset() {
 	*x = ListSchedulesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3779,7 +4314,7 @@ func (x *ListSchedulesResponse) String() string {
 func (*ListSchedulesResponse) ProtoMessage() {}
 
 func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[49]
+	mi := &file_conclave_v1_queue_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3792,7 +4327,7 @@ func (x *ListSchedulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSchedulesResponse.ProtoReflect.Descriptor instead.
 func (*ListSchedulesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{49}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListSchedulesResponse) GetHeader() *ResponseHeader {
@@ -3829,7 +4364,7 @@ type ScheduleInfo struct {
 
 func (x *ScheduleInfo) Reset() {
 	*x = ScheduleInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	mi := &file_conclave_v1_queue_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3841,7 +4376,7 @@ func (x *ScheduleInfo) String() string {
 func (*ScheduleInfo) ProtoMessage() {}
 
 func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[50]
+	mi := &file_conclave_v1_queue_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3854,7 +4389,7 @@ func (x *ScheduleInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleInfo.ProtoReflect.Descriptor instead.
 func (*ScheduleInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{50}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ScheduleInfo) GetSchedule() *ScheduleJobRequest {
@@ -3894,7 +4429,7 @@ type ListQueuesRequest struct {
 
 func (x *ListQueuesRequest) Reset() {
 	*x = ListQueuesRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	mi := &file_conclave_v1_queue_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3906,7 +4441,7 @@ func (x *ListQueuesRequest) String() string {
 func (*ListQueuesRequest) ProtoMessage() {}
 
 func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[51]
+	mi := &file_conclave_v1_queue_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3919,7 +4454,7 @@ func (x *ListQueuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesRequest.ProtoReflect.Descriptor instead.
 func (*ListQueuesRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{51}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListQueuesRequest) GetAfter() string {
@@ -3963,7 +4498,7 @@ type ListQueuesResponse struct {
 
 func (x *ListQueuesResponse) Reset() {
 	*x = ListQueuesResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[52]
+	mi := &file_conclave_v1_queue_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3975,7 +4510,7 @@ func (x *ListQueuesResponse) String() string {
 func (*ListQueuesResponse) ProtoMessage() {}
 
 func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[52]
+	mi := &file_conclave_v1_queue_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3988,7 +4523,7 @@ func (x *ListQueuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQueuesResponse.ProtoReflect.Descriptor instead.
 func (*ListQueuesResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{52}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListQueuesResponse) GetHeader() *ResponseHeader {
@@ -4015,7 +4550,7 @@ func (x *ListQueuesResponse) GetMore() bool {
 type QueueInfo struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// Jobs that can be claimed.
+	// Jobs that can be claimed, or that wait only for a limit of the queue or the rate of their group.
 	Ready uint64 `protobuf:"varint,2,opt,name=ready,proto3" json:"ready,omitempty"`
 	// Jobs that are not yet due and have not failed.
 	Delayed uint64 `protobuf:"varint,3,opt,name=delayed,proto3" json:"delayed,omitempty"`
@@ -4026,7 +4561,8 @@ type QueueInfo struct {
 	Waiting uint64 `protobuf:"varint,6,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	// Total job size.
 	Bytes uint64 `protobuf:"varint,7,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	// Time since the oldest ready job was enqueued; absent: none is ready.
+	// Time since the oldest ready job was enqueued; absent: none is ready. Jobs that wait for the rate
+	// of their group are left out.
 	OldestReadyMs *uint64 `protobuf:"varint,8,opt,name=oldest_ready_ms,json=oldestReadyMs,proto3,oneof" json:"oldest_ready_ms,omitempty"`
 	// All effective settings.
 	Settings *QueueSettings `protobuf:"bytes,9,opt,name=settings,proto3" json:"settings,omitempty"`
@@ -4034,14 +4570,15 @@ type QueueInfo struct {
 	Retrying uint64 `protobuf:"varint,10,opt,name=retrying,proto3" json:"retrying,omitempty"`
 	// Completed jobs whose keys are still retained.
 	Done uint64 `protobuf:"varint,11,opt,name=done,proto3" json:"done,omitempty"`
-	// Jobs that are due, but behind others in their group or held for a batch.
+	// Jobs that are due, but behind others in their group, in a paused group or held for a batch.
 	Blocked uint64 `protobuf:"varint,12,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	// The full effective policy.
 	Policy *QueuePolicy `protobuf:"bytes,13,opt,name=policy,proto3" json:"policy,omitempty"`
 	Totals *QueueTotals `protobuf:"bytes,14,opt,name=totals,proto3" json:"totals,omitempty"`
 	// Ready jobs are held back by this limit.
 	AtConcurrencyLimit bool `protobuf:"varint,15,opt,name=at_concurrency_limit,json=atConcurrencyLimit,proto3" json:"at_concurrency_limit,omitempty"`
-	AtRateLimit        bool `protobuf:"varint,16,opt,name=at_rate_limit,json=atRateLimit,proto3" json:"at_rate_limit,omitempty"`
+	// All ready jobs wait for a rate: that of the queue, or those of their groups.
+	AtRateLimit bool `protobuf:"varint,16,opt,name=at_rate_limit,json=atRateLimit,proto3" json:"at_rate_limit,omitempty"`
 	// The full effective ordering.
 	Ordering *QueueOrdering `protobuf:"bytes,17,opt,name=ordering,proto3" json:"ordering,omitempty"`
 	// Jobs that wait for a batch. They also count as blocked or delayed.
@@ -4056,14 +4593,19 @@ type QueueInfo struct {
 	Kept uint64 `protobuf:"varint,22,opt,name=kept,proto3" json:"kept,omitempty"`
 	// The total of the snoozes with a delay, since apply version 10. It is not in `totals`, since
 	// released Rust programs name all the fields of that message.
-	Snoozed       uint64 `protobuf:"varint,23,opt,name=snoozed,proto3" json:"snoozed,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Snoozed uint64 `protobuf:"varint,23,opt,name=snoozed,proto3" json:"snoozed,omitempty"`
+	// The full effective rate of each group that has none of its own.
+	GroupRate    *GroupRate `protobuf:"bytes,24,opt,name=group_rate,json=groupRate,proto3" json:"group_rate,omitempty"`
+	PausedGroups uint64     `protobuf:"varint,25,opt,name=paused_groups,json=pausedGroups,proto3" json:"paused_groups,omitempty"`
+	// Groups whose next job waits only for their rate. Each of those jobs counts as ready.
+	RateLimitedGroups uint64 `protobuf:"varint,26,opt,name=rate_limited_groups,json=rateLimitedGroups,proto3" json:"rate_limited_groups,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *QueueInfo) Reset() {
 	*x = QueueInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[53]
+	mi := &file_conclave_v1_queue_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4075,7 +4617,7 @@ func (x *QueueInfo) String() string {
 func (*QueueInfo) ProtoMessage() {}
 
 func (x *QueueInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[53]
+	mi := &file_conclave_v1_queue_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4088,7 +4630,7 @@ func (x *QueueInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueInfo.ProtoReflect.Descriptor instead.
 func (*QueueInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{53}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *QueueInfo) GetName() string {
@@ -4252,6 +4794,27 @@ func (x *QueueInfo) GetSnoozed() uint64 {
 	return 0
 }
 
+func (x *QueueInfo) GetGroupRate() *GroupRate {
+	if x != nil {
+		return x.GroupRate
+	}
+	return nil
+}
+
+func (x *QueueInfo) GetPausedGroups() uint64 {
+	if x != nil {
+		return x.PausedGroups
+	}
+	return 0
+}
+
+func (x *QueueInfo) GetRateLimitedGroups() uint64 {
+	if x != nil {
+		return x.RateLimitedGroups
+	}
+	return 0
+}
+
 type ShowBatchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4261,7 +4824,7 @@ type ShowBatchRequest struct {
 
 func (x *ShowBatchRequest) Reset() {
 	*x = ShowBatchRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[54]
+	mi := &file_conclave_v1_queue_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4273,7 +4836,7 @@ func (x *ShowBatchRequest) String() string {
 func (*ShowBatchRequest) ProtoMessage() {}
 
 func (x *ShowBatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[54]
+	mi := &file_conclave_v1_queue_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4286,7 +4849,7 @@ func (x *ShowBatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBatchRequest.ProtoReflect.Descriptor instead.
 func (*ShowBatchRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{54}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ShowBatchRequest) GetName() string {
@@ -4328,7 +4891,7 @@ type ShowBatchResponse struct {
 
 func (x *ShowBatchResponse) Reset() {
 	*x = ShowBatchResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[55]
+	mi := &file_conclave_v1_queue_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4340,7 +4903,7 @@ func (x *ShowBatchResponse) String() string {
 func (*ShowBatchResponse) ProtoMessage() {}
 
 func (x *ShowBatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[55]
+	mi := &file_conclave_v1_queue_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4353,7 +4916,7 @@ func (x *ShowBatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowBatchResponse.ProtoReflect.Descriptor instead.
 func (*ShowBatchResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{55}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ShowBatchResponse) GetHeader() *ResponseHeader {
@@ -4457,7 +5020,7 @@ type QueueTotals struct {
 
 func (x *QueueTotals) Reset() {
 	*x = QueueTotals{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[56]
+	mi := &file_conclave_v1_queue_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4469,7 +5032,7 @@ func (x *QueueTotals) String() string {
 func (*QueueTotals) ProtoMessage() {}
 
 func (x *QueueTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[56]
+	mi := &file_conclave_v1_queue_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4482,7 +5045,7 @@ func (x *QueueTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueueTotals.ProtoReflect.Descriptor instead.
 func (*QueueTotals) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{56}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *QueueTotals) GetPut() uint64 {
@@ -4541,7 +5104,7 @@ type ShowJobsRequest struct {
 
 func (x *ShowJobsRequest) Reset() {
 	*x = ShowJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[57]
+	mi := &file_conclave_v1_queue_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4553,7 +5116,7 @@ func (x *ShowJobsRequest) String() string {
 func (*ShowJobsRequest) ProtoMessage() {}
 
 func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[57]
+	mi := &file_conclave_v1_queue_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4566,7 +5129,7 @@ func (x *ShowJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsRequest.ProtoReflect.Descriptor instead.
 func (*ShowJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{57}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ShowJobsRequest) GetNumber() uint64 {
@@ -4630,7 +5193,7 @@ type ShowJobsResponse struct {
 
 func (x *ShowJobsResponse) Reset() {
 	*x = ShowJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[58]
+	mi := &file_conclave_v1_queue_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4642,7 +5205,7 @@ func (x *ShowJobsResponse) String() string {
 func (*ShowJobsResponse) ProtoMessage() {}
 
 func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[58]
+	mi := &file_conclave_v1_queue_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4655,7 +5218,7 @@ func (x *ShowJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowJobsResponse.ProtoReflect.Descriptor instead.
 func (*ShowJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{58}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ShowJobsResponse) GetHeader() *ResponseHeader {
@@ -4715,7 +5278,7 @@ type FindJobsRequest struct {
 
 func (x *FindJobsRequest) Reset() {
 	*x = FindJobsRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[59]
+	mi := &file_conclave_v1_queue_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4727,7 +5290,7 @@ func (x *FindJobsRequest) String() string {
 func (*FindJobsRequest) ProtoMessage() {}
 
 func (x *FindJobsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[59]
+	mi := &file_conclave_v1_queue_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4740,7 +5303,7 @@ func (x *FindJobsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindJobsRequest.ProtoReflect.Descriptor instead.
 func (*FindJobsRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{59}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *FindJobsRequest) GetQueue() string {
@@ -4861,7 +5424,7 @@ type FindJobsResponse struct {
 
 func (x *FindJobsResponse) Reset() {
 	*x = FindJobsResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[60]
+	mi := &file_conclave_v1_queue_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4873,7 +5436,7 @@ func (x *FindJobsResponse) String() string {
 func (*FindJobsResponse) ProtoMessage() {}
 
 func (x *FindJobsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[60]
+	mi := &file_conclave_v1_queue_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4886,7 +5449,7 @@ func (x *FindJobsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindJobsResponse.ProtoReflect.Descriptor instead.
 func (*FindJobsResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{60}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *FindJobsResponse) GetHeader() *ResponseHeader {
@@ -4959,7 +5522,7 @@ type ChangeMatchingRequest struct {
 
 func (x *ChangeMatchingRequest) Reset() {
 	*x = ChangeMatchingRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[61]
+	mi := &file_conclave_v1_queue_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4971,7 +5534,7 @@ func (x *ChangeMatchingRequest) String() string {
 func (*ChangeMatchingRequest) ProtoMessage() {}
 
 func (x *ChangeMatchingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[61]
+	mi := &file_conclave_v1_queue_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4984,7 +5547,7 @@ func (x *ChangeMatchingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMatchingRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMatchingRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{61}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ChangeMatchingRequest) GetSearch() *FindJobsRequest {
@@ -5026,7 +5589,7 @@ type ChangeMatchingResponse struct {
 
 func (x *ChangeMatchingResponse) Reset() {
 	*x = ChangeMatchingResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[62]
+	mi := &file_conclave_v1_queue_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5038,7 +5601,7 @@ func (x *ChangeMatchingResponse) String() string {
 func (*ChangeMatchingResponse) ProtoMessage() {}
 
 func (x *ChangeMatchingResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[62]
+	mi := &file_conclave_v1_queue_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5051,7 +5614,7 @@ func (x *ChangeMatchingResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMatchingResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMatchingResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{62}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ChangeMatchingResponse) GetHeader() *ResponseHeader {
@@ -5136,7 +5699,7 @@ type RunScheduleRequest struct {
 
 func (x *RunScheduleRequest) Reset() {
 	*x = RunScheduleRequest{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[63]
+	mi := &file_conclave_v1_queue_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5148,7 +5711,7 @@ func (x *RunScheduleRequest) String() string {
 func (*RunScheduleRequest) ProtoMessage() {}
 
 func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[63]
+	mi := &file_conclave_v1_queue_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5161,7 +5724,7 @@ func (x *RunScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleRequest.ProtoReflect.Descriptor instead.
 func (*RunScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{63}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RunScheduleRequest) GetName() string {
@@ -5197,7 +5760,7 @@ type RunScheduleResponse struct {
 
 func (x *RunScheduleResponse) Reset() {
 	*x = RunScheduleResponse{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[64]
+	mi := &file_conclave_v1_queue_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5209,7 +5772,7 @@ func (x *RunScheduleResponse) String() string {
 func (*RunScheduleResponse) ProtoMessage() {}
 
 func (x *RunScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[64]
+	mi := &file_conclave_v1_queue_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5222,7 +5785,7 @@ func (x *RunScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunScheduleResponse.ProtoReflect.Descriptor instead.
 func (*RunScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{64}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RunScheduleResponse) GetHeader() *ResponseHeader {
@@ -5294,14 +5857,16 @@ type JobInfo struct {
 	// When it became done, cancelled or dead.
 	FinishedMs uint64 `protobuf:"varint,23,opt,name=finished_ms,json=finishedMs,proto3" json:"finished_ms,omitempty"`
 	// The name of the claiming session; empty: none.
-	Worker        string `protobuf:"bytes,24,opt,name=worker,proto3" json:"worker,omitempty"`
+	Worker string `protobuf:"bytes,24,opt,name=worker,proto3" json:"worker,omitempty"`
+	// Set for a waiting job while its group is paused or at its rate.
+	GroupInfo     *GroupInfo `protobuf:"bytes,25,opt,name=group_info,json=groupInfo,proto3" json:"group_info,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JobInfo) Reset() {
 	*x = JobInfo{}
-	mi := &file_conclave_v1_queue_proto_msgTypes[65]
+	mi := &file_conclave_v1_queue_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5313,7 +5878,7 @@ func (x *JobInfo) String() string {
 func (*JobInfo) ProtoMessage() {}
 
 func (x *JobInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_conclave_v1_queue_proto_msgTypes[65]
+	mi := &file_conclave_v1_queue_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5326,7 +5891,7 @@ func (x *JobInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobInfo.ProtoReflect.Descriptor instead.
 func (*JobInfo) Descriptor() ([]byte, []int) {
-	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{65}
+	return file_conclave_v1_queue_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *JobInfo) GetNumber() uint64 {
@@ -5497,6 +6062,13 @@ func (x *JobInfo) GetWorker() string {
 	return ""
 }
 
+func (x *JobInfo) GetGroupInfo() *GroupInfo {
+	if x != nil {
+		return x.GroupInfo
+	}
+	return nil
+}
+
 var File_conclave_v1_queue_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_queue_proto_rawDesc = "" +
@@ -5554,7 +6126,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x0fPutJobsResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\anumbers\x18\x02 \x03(\x04R\anumbers\x12\x14\n" +
-	"\x05known\x18\x03 \x03(\x04R\x05known\"\xd5\x01\n" +
+	"\x05known\x18\x03 \x03(\x04R\x05known\"\xed\x01\n" +
 	"\x0fTakeJobsRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x1d\n" +
 	"\n" +
@@ -5563,7 +6135,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x03max\x18\x04 \x01(\rR\x03max\x12\x1c\n" +
 	"\await_ms\x18\x05 \x01(\x04H\x00R\x06waitMs\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x06 \x01(\x04R\ttimeoutMsB\n" +
+	"timeout_ms\x18\x06 \x01(\x04R\ttimeoutMs\x12\x16\n" +
+	"\x06queues\x18\a \x03(\tR\x06queuesB\n" +
 	"\n" +
 	"\b_wait_ms\"r\n" +
 	"\x10TakeJobsResponse\x123\n" +
@@ -5608,10 +6181,11 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\tJobResult\x12+\n" +
 	"\x05claim\x18\x01 \x01(\v2\x15.conclave.v1.JobClaimR\x05claim\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\fR\x06result\x12\x18\n" +
-	"\adropped\x18\x03 \x01(\bR\adropped\"S\n" +
+	"\adropped\x18\x03 \x01(\bR\adropped\"i\n" +
 	"\tJobSnooze\x12+\n" +
 	"\x05claim\x18\x01 \x01(\v2\x15.conclave.v1.JobClaimR\x05claim\x12\x19\n" +
-	"\bdelay_ms\x18\x02 \x01(\x04R\adelayMs\"\x8d\x01\n" +
+	"\bdelay_ms\x18\x02 \x01(\x04R\adelayMs\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\bR\x05group\"\x8d\x01\n" +
 	"\aJobNack\x12+\n" +
 	"\x05claim\x18\x01 \x01(\v2\x15.conclave.v1.JobClaimR\x05claim\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1e\n" +
@@ -5670,15 +6244,68 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\n" +
 	"_bytes_maxB\x11\n" +
 	"\x0f_waiting_ms_maxB\x0e\n" +
-	"\f_dead_ms_max\"\x80\x02\n" +
+	"\f_dead_ms_max\"\xb7\x02\n" +
 	"\x15SetQueuePolicyRequest\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x120\n" +
 	"\x06policy\x18\x02 \x01(\v2\x18.conclave.v1.QueuePolicyR\x06policy\x126\n" +
 	"\bsettings\x18\x03 \x01(\v2\x1a.conclave.v1.QueueSettingsR\bsettings\x126\n" +
 	"\bordering\x18\x04 \x01(\v2\x1a.conclave.v1.QueueOrderingR\bordering\x12!\n" +
-	"\tunordered\x18\x05 \x01(\bH\x00R\tunordered\x88\x01\x01B\f\n" +
+	"\tunordered\x18\x05 \x01(\bH\x00R\tunordered\x88\x01\x01\x125\n" +
 	"\n" +
-	"_unordered\"\xb1\x01\n" +
+	"group_rate\x18\x06 \x01(\v2\x16.conclave.v1.GroupRateR\tgroupRateB\f\n" +
+	"\n" +
+	"_unordered\"\xa6\x01\n" +
+	"\tGroupRate\x12\x1e\n" +
+	"\brate_max\x18\x01 \x01(\rH\x00R\arateMax\x88\x01\x01\x12)\n" +
+	"\x0erate_period_ms\x18\x02 \x01(\x04H\x01R\fratePeriodMs\x88\x01\x01\x12 \n" +
+	"\tburst_max\x18\x03 \x01(\rH\x02R\bburstMax\x88\x01\x01B\v\n" +
+	"\t_rate_maxB\x11\n" +
+	"\x0f_rate_period_msB\f\n" +
+	"\n" +
+	"_burst_max\"\xfb\x01\n" +
+	"\x15ConfigureGroupRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1b\n" +
+	"\x06paused\x18\x03 \x01(\bH\x00R\x06paused\x88\x01\x01\x12\x1e\n" +
+	"\bpause_ms\x18\x04 \x01(\x04H\x01R\apauseMs\x88\x01\x01\x12*\n" +
+	"\x04rate\x18\x05 \x01(\v2\x16.conclave.v1.GroupRateR\x04rate\x12%\n" +
+	"\vconcurrency\x18\x06 \x01(\rH\x02R\vconcurrency\x88\x01\x01B\t\n" +
+	"\a_pausedB\v\n" +
+	"\t_pause_msB\x0e\n" +
+	"\f_concurrency\"M\n" +
+	"\x16ConfigureGroupResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"\xab\x01\n" +
+	"\x11ListGroupsRequest\x12\x14\n" +
+	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1f\n" +
+	"\vpaused_only\x18\x03 \x01(\bR\n" +
+	"pausedOnly\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x1d\n" +
+	"\n" +
+	"by_backlog\x18\x05 \x01(\bR\tbyBacklog\x12\x14\n" +
+	"\x05after\x18\x06 \x01(\tR\x05after\"\xa3\x01\n" +
+	"\x12ListGroupsResponse\x123\n" +
+	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12.\n" +
+	"\x06groups\x18\x02 \x03(\v2\x16.conclave.v1.GroupInfoR\x06groups\x12\x12\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\x12\x14\n" +
+	"\x05total\x18\x04 \x01(\x04R\x05total\"\xac\x03\n" +
+	"\tGroupInfo\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\awaiting\x18\x02 \x01(\x04R\awaiting\x12\x18\n" +
+	"\aclaimed\x18\x03 \x01(\x04R\aclaimed\x12\x12\n" +
+	"\x04dead\x18\x04 \x01(\x04R\x04dead\x12#\n" +
+	"\vnext_age_ms\x18\x05 \x01(\x04H\x00R\tnextAgeMs\x88\x01\x01\x12\x1b\n" +
+	"\thalted_by\x18\x06 \x01(\x04R\bhaltedBy\x12\x16\n" +
+	"\x06paused\x18\a \x01(\bR\x06paused\x12\"\n" +
+	"\rat_rate_limit\x18\b \x01(\bR\vatRateLimit\x12\x1c\n" +
+	"\aleft_ms\x18\t \x01(\x04H\x01R\x06leftMs\x88\x01\x01\x12*\n" +
+	"\x04rate\x18\n" +
+	" \x01(\v2\x16.conclave.v1.GroupRateR\x04rate\x12 \n" +
+	"\vconcurrency\x18\v \x01(\rR\vconcurrency\x12=\n" +
+	"\x0eeffective_rate\x18\f \x01(\v2\x16.conclave.v1.GroupRateR\reffectiveRateB\x0e\n" +
+	"\f_next_age_msB\n" +
+	"\n" +
+	"\b_left_ms\"\xb1\x01\n" +
 	"\rQueueOrdering\x12%\n" +
 	"\fhalt_on_dead\x18\x01 \x01(\bH\x00R\n" +
 	"haltOnDead\x88\x01\x01\x120\n" +
@@ -5821,7 +6448,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x12ListQueuesResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12.\n" +
 	"\x06queues\x18\x02 \x03(\v2\x16.conclave.v1.QueueInfoR\x06queues\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x83\x06\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\x8f\a\n" +
 	"\tQueueInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\x04R\x05ready\x12\x18\n" +
@@ -5846,7 +6473,11 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\tunordered\x18\x14 \x01(\bR\tunordered\x12\x1a\n" +
 	"\bsuspects\x18\x15 \x01(\x04R\bsuspects\x12\x12\n" +
 	"\x04kept\x18\x16 \x01(\x04R\x04kept\x12\x18\n" +
-	"\asnoozed\x18\x17 \x01(\x04R\asnoozedB\x12\n" +
+	"\asnoozed\x18\x17 \x01(\x04R\asnoozed\x125\n" +
+	"\n" +
+	"group_rate\x18\x18 \x01(\v2\x16.conclave.v1.GroupRateR\tgroupRate\x12#\n" +
+	"\rpaused_groups\x18\x19 \x01(\x04R\fpausedGroups\x12.\n" +
+	"\x13rate_limited_groups\x18\x1a \x01(\x04R\x11rateLimitedGroupsB\x12\n" +
 	"\x10_oldest_ready_ms\"&\n" +
 	"\x10ShowBatchRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xeb\x02\n" +
@@ -5939,7 +6570,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x13RunScheduleResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x1c\n" +
-	"\tduplicate\x18\x03 \x01(\bR\tduplicate\"\xcd\x06\n" +
+	"\tduplicate\x18\x03 \x01(\bR\tduplicate\"\x84\a\n" +
 	"\aJobInfo\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x123\n" +
 	"\x06status\x18\x02 \x01(\x0e2\x1b.conclave.v1.JobInfo.StatusR\x06status\x12\x1a\n" +
@@ -5970,7 +6601,9 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"started_ms\x18\x16 \x01(\x04R\tstartedMs\x12\x1f\n" +
 	"\vfinished_ms\x18\x17 \x01(\x04R\n" +
 	"finishedMs\x12\x16\n" +
-	"\x06worker\x18\x18 \x01(\tR\x06worker\"i\n" +
+	"\x06worker\x18\x18 \x01(\tR\x06worker\x125\n" +
+	"\n" +
+	"group_info\x18\x19 \x01(\v2\x16.conclave.v1.GroupInfoR\tgroupInfo\"i\n" +
 	"\x06Status\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\t\n" +
 	"\x05READY\x10\x01\x12\v\n" +
@@ -5981,7 +6614,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x04DONE\x10\x06\x12\v\n" +
 	"\aBLOCKED\x10\aB\n" +
 	"\n" +
-	"\b_left_ms2\xf8\x10\n" +
+	"\b_left_ms2\xa2\x12\n" +
 	"\x05Queue\x12@\n" +
 	"\x03Put\x12\x1b.conclave.v1.PutJobsRequest\x1a\x1c.conclave.v1.PutJobsResponse\x12C\n" +
 	"\x04Take\x12\x1c.conclave.v1.TakeJobsRequest\x1a\x1d.conclave.v1.TakeJobsResponse\x12I\n" +
@@ -6013,7 +6646,10 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\vRunSchedule\x12\x1f.conclave.v1.RunScheduleRequest\x1a .conclave.v1.RunScheduleResponse\x12C\n" +
 	"\x04Rank\x12\x1c.conclave.v1.RankJobsRequest\x1a\x1d.conclave.v1.RankJobsResponse\x12[\n" +
 	"\x0eCancelMatching\x12\".conclave.v1.ChangeMatchingRequest\x1a#.conclave.v1.ChangeMatchingResponse0\x01\x12\\\n" +
-	"\x0fRedriveMatching\x12\".conclave.v1.ChangeMatchingRequest\x1a#.conclave.v1.ChangeMatchingResponse0\x01b\x06proto3"
+	"\x0fRedriveMatching\x12\".conclave.v1.ChangeMatchingRequest\x1a#.conclave.v1.ChangeMatchingResponse0\x01\x12Y\n" +
+	"\x0eConfigureGroup\x12\".conclave.v1.ConfigureGroupRequest\x1a#.conclave.v1.ConfigureGroupResponse\x12M\n" +
+	"\n" +
+	"ListGroups\x12\x1e.conclave.v1.ListGroupsRequest\x1a\x1f.conclave.v1.ListGroupsResponseb\x06proto3"
 
 var (
 	file_conclave_v1_queue_proto_rawDescOnce sync.Once
@@ -6028,7 +6664,7 @@ func file_conclave_v1_queue_proto_rawDescGZIP() []byte {
 }
 
 var file_conclave_v1_queue_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 69)
+var file_conclave_v1_queue_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_conclave_v1_queue_proto_goTypes = []any{
 	(WaitJobResponse_Outcome)(0),   // 0: conclave.v1.WaitJobResponse.Outcome
 	(WaitClaimResponse_State)(0),   // 1: conclave.v1.WaitClaimResponse.State
@@ -6058,73 +6694,79 @@ var file_conclave_v1_queue_proto_goTypes = []any{
 	(*ConfigureQueueRequest)(nil),  // 25: conclave.v1.ConfigureQueueRequest
 	(*QueueSettings)(nil),          // 26: conclave.v1.QueueSettings
 	(*SetQueuePolicyRequest)(nil),  // 27: conclave.v1.SetQueuePolicyRequest
-	(*QueueOrdering)(nil),          // 28: conclave.v1.QueueOrdering
-	(*QueuePolicy)(nil),            // 29: conclave.v1.QueuePolicy
-	(*WaitJobRequest)(nil),         // 30: conclave.v1.WaitJobRequest
-	(*WaitJobResponse)(nil),        // 31: conclave.v1.WaitJobResponse
-	(*WaitClaimRequest)(nil),       // 32: conclave.v1.WaitClaimRequest
-	(*WaitClaimResponse)(nil),      // 33: conclave.v1.WaitClaimResponse
-	(*WaitClaimsRequest)(nil),      // 34: conclave.v1.WaitClaimsRequest
-	(*WaitClaimsResponse)(nil),     // 35: conclave.v1.WaitClaimsResponse
-	(*EndedClaim)(nil),             // 36: conclave.v1.EndedClaim
-	(*ConfigureQueueResponse)(nil), // 37: conclave.v1.ConfigureQueueResponse
-	(*RescheduleJobsRequest)(nil),  // 38: conclave.v1.RescheduleJobsRequest
-	(*RescheduleJobsResponse)(nil), // 39: conclave.v1.RescheduleJobsResponse
-	(*RedriveQueueRequest)(nil),    // 40: conclave.v1.RedriveQueueRequest
-	(*RedriveQueueResponse)(nil),   // 41: conclave.v1.RedriveQueueResponse
-	(*RankJobsRequest)(nil),        // 42: conclave.v1.RankJobsRequest
-	(*RankJobsResponse)(nil),       // 43: conclave.v1.RankJobsResponse
-	(*DeleteJobsRequest)(nil),      // 44: conclave.v1.DeleteJobsRequest
-	(*DeleteJobsResponse)(nil),     // 45: conclave.v1.DeleteJobsResponse
-	(*PurgeQueueRequest)(nil),      // 46: conclave.v1.PurgeQueueRequest
-	(*PurgeQueueResponse)(nil),     // 47: conclave.v1.PurgeQueueResponse
-	(*ScheduleJobRequest)(nil),     // 48: conclave.v1.ScheduleJobRequest
-	(*ScheduleJobResponse)(nil),    // 49: conclave.v1.ScheduleJobResponse
-	(*UnscheduleJobRequest)(nil),   // 50: conclave.v1.UnscheduleJobRequest
-	(*UnscheduleJobResponse)(nil),  // 51: conclave.v1.UnscheduleJobResponse
-	(*ListSchedulesRequest)(nil),   // 52: conclave.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),  // 53: conclave.v1.ListSchedulesResponse
-	(*ScheduleInfo)(nil),           // 54: conclave.v1.ScheduleInfo
-	(*ListQueuesRequest)(nil),      // 55: conclave.v1.ListQueuesRequest
-	(*ListQueuesResponse)(nil),     // 56: conclave.v1.ListQueuesResponse
-	(*QueueInfo)(nil),              // 57: conclave.v1.QueueInfo
-	(*ShowBatchRequest)(nil),       // 58: conclave.v1.ShowBatchRequest
-	(*ShowBatchResponse)(nil),      // 59: conclave.v1.ShowBatchResponse
-	(*QueueTotals)(nil),            // 60: conclave.v1.QueueTotals
-	(*ShowJobsRequest)(nil),        // 61: conclave.v1.ShowJobsRequest
-	(*ShowJobsResponse)(nil),       // 62: conclave.v1.ShowJobsResponse
-	(*FindJobsRequest)(nil),        // 63: conclave.v1.FindJobsRequest
-	(*FindJobsResponse)(nil),       // 64: conclave.v1.FindJobsResponse
-	(*ChangeMatchingRequest)(nil),  // 65: conclave.v1.ChangeMatchingRequest
-	(*ChangeMatchingResponse)(nil), // 66: conclave.v1.ChangeMatchingResponse
-	(*RunScheduleRequest)(nil),     // 67: conclave.v1.RunScheduleRequest
-	(*RunScheduleResponse)(nil),    // 68: conclave.v1.RunScheduleResponse
-	(*JobInfo)(nil),                // 69: conclave.v1.JobInfo
-	nil,                            // 70: conclave.v1.NewJob.HeadersEntry
-	nil,                            // 71: conclave.v1.Job.HeadersEntry
-	nil,                            // 72: conclave.v1.FindJobsRequest.HeadersEntry
-	(*RequestNumber)(nil),          // 73: conclave.v1.RequestNumber
-	(*Guard)(nil),                  // 74: conclave.v1.Guard
-	(*ResponseHeader)(nil),         // 75: conclave.v1.ResponseHeader
+	(*GroupRate)(nil),              // 28: conclave.v1.GroupRate
+	(*ConfigureGroupRequest)(nil),  // 29: conclave.v1.ConfigureGroupRequest
+	(*ConfigureGroupResponse)(nil), // 30: conclave.v1.ConfigureGroupResponse
+	(*ListGroupsRequest)(nil),      // 31: conclave.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),     // 32: conclave.v1.ListGroupsResponse
+	(*GroupInfo)(nil),              // 33: conclave.v1.GroupInfo
+	(*QueueOrdering)(nil),          // 34: conclave.v1.QueueOrdering
+	(*QueuePolicy)(nil),            // 35: conclave.v1.QueuePolicy
+	(*WaitJobRequest)(nil),         // 36: conclave.v1.WaitJobRequest
+	(*WaitJobResponse)(nil),        // 37: conclave.v1.WaitJobResponse
+	(*WaitClaimRequest)(nil),       // 38: conclave.v1.WaitClaimRequest
+	(*WaitClaimResponse)(nil),      // 39: conclave.v1.WaitClaimResponse
+	(*WaitClaimsRequest)(nil),      // 40: conclave.v1.WaitClaimsRequest
+	(*WaitClaimsResponse)(nil),     // 41: conclave.v1.WaitClaimsResponse
+	(*EndedClaim)(nil),             // 42: conclave.v1.EndedClaim
+	(*ConfigureQueueResponse)(nil), // 43: conclave.v1.ConfigureQueueResponse
+	(*RescheduleJobsRequest)(nil),  // 44: conclave.v1.RescheduleJobsRequest
+	(*RescheduleJobsResponse)(nil), // 45: conclave.v1.RescheduleJobsResponse
+	(*RedriveQueueRequest)(nil),    // 46: conclave.v1.RedriveQueueRequest
+	(*RedriveQueueResponse)(nil),   // 47: conclave.v1.RedriveQueueResponse
+	(*RankJobsRequest)(nil),        // 48: conclave.v1.RankJobsRequest
+	(*RankJobsResponse)(nil),       // 49: conclave.v1.RankJobsResponse
+	(*DeleteJobsRequest)(nil),      // 50: conclave.v1.DeleteJobsRequest
+	(*DeleteJobsResponse)(nil),     // 51: conclave.v1.DeleteJobsResponse
+	(*PurgeQueueRequest)(nil),      // 52: conclave.v1.PurgeQueueRequest
+	(*PurgeQueueResponse)(nil),     // 53: conclave.v1.PurgeQueueResponse
+	(*ScheduleJobRequest)(nil),     // 54: conclave.v1.ScheduleJobRequest
+	(*ScheduleJobResponse)(nil),    // 55: conclave.v1.ScheduleJobResponse
+	(*UnscheduleJobRequest)(nil),   // 56: conclave.v1.UnscheduleJobRequest
+	(*UnscheduleJobResponse)(nil),  // 57: conclave.v1.UnscheduleJobResponse
+	(*ListSchedulesRequest)(nil),   // 58: conclave.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),  // 59: conclave.v1.ListSchedulesResponse
+	(*ScheduleInfo)(nil),           // 60: conclave.v1.ScheduleInfo
+	(*ListQueuesRequest)(nil),      // 61: conclave.v1.ListQueuesRequest
+	(*ListQueuesResponse)(nil),     // 62: conclave.v1.ListQueuesResponse
+	(*QueueInfo)(nil),              // 63: conclave.v1.QueueInfo
+	(*ShowBatchRequest)(nil),       // 64: conclave.v1.ShowBatchRequest
+	(*ShowBatchResponse)(nil),      // 65: conclave.v1.ShowBatchResponse
+	(*QueueTotals)(nil),            // 66: conclave.v1.QueueTotals
+	(*ShowJobsRequest)(nil),        // 67: conclave.v1.ShowJobsRequest
+	(*ShowJobsResponse)(nil),       // 68: conclave.v1.ShowJobsResponse
+	(*FindJobsRequest)(nil),        // 69: conclave.v1.FindJobsRequest
+	(*FindJobsResponse)(nil),       // 70: conclave.v1.FindJobsResponse
+	(*ChangeMatchingRequest)(nil),  // 71: conclave.v1.ChangeMatchingRequest
+	(*ChangeMatchingResponse)(nil), // 72: conclave.v1.ChangeMatchingResponse
+	(*RunScheduleRequest)(nil),     // 73: conclave.v1.RunScheduleRequest
+	(*RunScheduleResponse)(nil),    // 74: conclave.v1.RunScheduleResponse
+	(*JobInfo)(nil),                // 75: conclave.v1.JobInfo
+	nil,                            // 76: conclave.v1.NewJob.HeadersEntry
+	nil,                            // 77: conclave.v1.Job.HeadersEntry
+	nil,                            // 78: conclave.v1.FindJobsRequest.HeadersEntry
+	(*RequestNumber)(nil),          // 79: conclave.v1.RequestNumber
+	(*Guard)(nil),                  // 80: conclave.v1.Guard
+	(*ResponseHeader)(nil),         // 81: conclave.v1.ResponseHeader
 }
 var file_conclave_v1_queue_proto_depIdxs = []int32{
-	70,  // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
-	71,  // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
+	76,  // 0: conclave.v1.NewJob.headers:type_name -> conclave.v1.NewJob.HeadersEntry
+	77,  // 1: conclave.v1.Job.headers:type_name -> conclave.v1.Job.HeadersEntry
 	6,   // 2: conclave.v1.Job.awaited:type_name -> conclave.v1.BatchOutcome
-	73,  // 3: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	79,  // 3: conclave.v1.PutJobsRequest.number:type_name -> conclave.v1.RequestNumber
 	4,   // 4: conclave.v1.PutJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	74,  // 5: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
-	75,  // 6: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	73,  // 7: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
-	75,  // 8: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	80,  // 5: conclave.v1.PutJobsRequest.guard:type_name -> conclave.v1.Guard
+	81,  // 6: conclave.v1.PutJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	79,  // 7: conclave.v1.TakeJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	81,  // 8: conclave.v1.TakeJobsResponse.header:type_name -> conclave.v1.ResponseHeader
 	11,  // 9: conclave.v1.TakeJobsResponse.jobs:type_name -> conclave.v1.TakenJob
 	5,   // 10: conclave.v1.TakenJob.job:type_name -> conclave.v1.Job
-	73,  // 11: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
+	79,  // 11: conclave.v1.FinishJobsRequest.number:type_name -> conclave.v1.RequestNumber
 	12,  // 12: conclave.v1.FinishJobsRequest.acks:type_name -> conclave.v1.JobClaim
 	17,  // 13: conclave.v1.FinishJobsRequest.nacks:type_name -> conclave.v1.JobNack
 	18,  // 14: conclave.v1.FinishJobsRequest.extensions:type_name -> conclave.v1.JobExtension
 	4,   // 15: conclave.v1.FinishJobsRequest.jobs:type_name -> conclave.v1.NewJob
-	74,  // 16: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
+	80,  // 16: conclave.v1.FinishJobsRequest.guard:type_name -> conclave.v1.Guard
 	12,  // 17: conclave.v1.FinishJobsRequest.releases:type_name -> conclave.v1.JobClaim
 	15,  // 18: conclave.v1.FinishJobsRequest.results:type_name -> conclave.v1.JobResult
 	16,  // 19: conclave.v1.FinishJobsRequest.snoozes:type_name -> conclave.v1.JobSnooze
@@ -6134,7 +6776,7 @@ var file_conclave_v1_queue_proto_depIdxs = []int32{
 	12,  // 23: conclave.v1.JobSnooze.claim:type_name -> conclave.v1.JobClaim
 	12,  // 24: conclave.v1.JobNack.claim:type_name -> conclave.v1.JobClaim
 	12,  // 25: conclave.v1.JobExtension.claim:type_name -> conclave.v1.JobClaim
-	75,  // 26: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	81,  // 26: conclave.v1.FinishJobsResponse.header:type_name -> conclave.v1.ResponseHeader
 	12,  // 27: conclave.v1.FinishJobsResponse.stale:type_name -> conclave.v1.JobClaim
 	12,  // 28: conclave.v1.FinishJobsResponse.progress_dropped:type_name -> conclave.v1.JobClaim
 	21,  // 29: conclave.v1.WorkRequest.start:type_name -> conclave.v1.WorkStart
@@ -6146,111 +6788,124 @@ var file_conclave_v1_queue_proto_depIdxs = []int32{
 	24,  // 35: conclave.v1.WorkResponse.refused:type_name -> conclave.v1.WorkRefusal
 	12,  // 36: conclave.v1.LostClaims.claims:type_name -> conclave.v1.JobClaim
 	26,  // 37: conclave.v1.ConfigureQueueRequest.settings:type_name -> conclave.v1.QueueSettings
-	29,  // 38: conclave.v1.SetQueuePolicyRequest.policy:type_name -> conclave.v1.QueuePolicy
+	35,  // 38: conclave.v1.SetQueuePolicyRequest.policy:type_name -> conclave.v1.QueuePolicy
 	26,  // 39: conclave.v1.SetQueuePolicyRequest.settings:type_name -> conclave.v1.QueueSettings
-	28,  // 40: conclave.v1.SetQueuePolicyRequest.ordering:type_name -> conclave.v1.QueueOrdering
-	75,  // 41: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	0,   // 42: conclave.v1.WaitJobResponse.outcome:type_name -> conclave.v1.WaitJobResponse.Outcome
-	12,  // 43: conclave.v1.WaitClaimRequest.claim:type_name -> conclave.v1.JobClaim
-	75,  // 44: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
-	1,   // 45: conclave.v1.WaitClaimResponse.state:type_name -> conclave.v1.WaitClaimResponse.State
-	12,  // 46: conclave.v1.WaitClaimsRequest.claims:type_name -> conclave.v1.JobClaim
-	75,  // 47: conclave.v1.WaitClaimsResponse.header:type_name -> conclave.v1.ResponseHeader
-	36,  // 48: conclave.v1.WaitClaimsResponse.ended:type_name -> conclave.v1.EndedClaim
-	12,  // 49: conclave.v1.EndedClaim.claim:type_name -> conclave.v1.JobClaim
-	1,   // 50: conclave.v1.EndedClaim.state:type_name -> conclave.v1.WaitClaimResponse.State
-	75,  // 51: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	75,  // 52: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	75,  // 53: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	75,  // 54: conclave.v1.RankJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	75,  // 55: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	75,  // 56: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
-	4,   // 57: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
-	75,  // 58: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	75,  // 59: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
-	75,  // 60: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
-	54,  // 61: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
-	48,  // 62: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
-	75,  // 63: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
-	57,  // 64: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
-	26,  // 65: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
-	29,  // 66: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
-	60,  // 67: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
-	28,  // 68: conclave.v1.QueueInfo.ordering:type_name -> conclave.v1.QueueOrdering
-	75,  // 69: conclave.v1.ShowBatchResponse.header:type_name -> conclave.v1.ResponseHeader
-	2,   // 70: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
-	75,  // 71: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	69,  // 72: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
-	72,  // 73: conclave.v1.FindJobsRequest.headers:type_name -> conclave.v1.FindJobsRequest.HeadersEntry
-	75,  // 74: conclave.v1.FindJobsResponse.header:type_name -> conclave.v1.ResponseHeader
-	69,  // 75: conclave.v1.FindJobsResponse.jobs:type_name -> conclave.v1.JobInfo
-	63,  // 76: conclave.v1.ChangeMatchingRequest.search:type_name -> conclave.v1.FindJobsRequest
-	75,  // 77: conclave.v1.ChangeMatchingResponse.header:type_name -> conclave.v1.ResponseHeader
-	73,  // 78: conclave.v1.RunScheduleRequest.number:type_name -> conclave.v1.RequestNumber
-	75,  // 79: conclave.v1.RunScheduleResponse.header:type_name -> conclave.v1.ResponseHeader
-	3,   // 80: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
-	5,   // 81: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
-	7,   // 82: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
-	9,   // 83: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
-	13,  // 84: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
-	20,  // 85: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
-	25,  // 86: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
-	38,  // 87: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
-	40,  // 88: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
-	44,  // 89: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
-	46,  // 90: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
-	48,  // 91: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
-	50,  // 92: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
-	52,  // 93: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
-	55,  // 94: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
-	61,  // 95: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
-	27,  // 96: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
-	44,  // 97: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
-	30,  // 98: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
-	32,  // 99: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
-	34,  // 100: conclave.v1.Queue.WaitClaims:input_type -> conclave.v1.WaitClaimsRequest
-	7,   // 101: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
-	13,  // 102: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
-	48,  // 103: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
-	58,  // 104: conclave.v1.Queue.ShowBatch:input_type -> conclave.v1.ShowBatchRequest
-	63,  // 105: conclave.v1.Queue.Find:input_type -> conclave.v1.FindJobsRequest
-	67,  // 106: conclave.v1.Queue.RunSchedule:input_type -> conclave.v1.RunScheduleRequest
-	42,  // 107: conclave.v1.Queue.Rank:input_type -> conclave.v1.RankJobsRequest
-	65,  // 108: conclave.v1.Queue.CancelMatching:input_type -> conclave.v1.ChangeMatchingRequest
-	65,  // 109: conclave.v1.Queue.RedriveMatching:input_type -> conclave.v1.ChangeMatchingRequest
-	8,   // 110: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
-	10,  // 111: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
-	19,  // 112: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
-	22,  // 113: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
-	37,  // 114: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
-	39,  // 115: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
-	41,  // 116: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
-	45,  // 117: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
-	47,  // 118: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
-	49,  // 119: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
-	51,  // 120: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
-	53,  // 121: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
-	56,  // 122: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
-	62,  // 123: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
-	37,  // 124: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
-	45,  // 125: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
-	31,  // 126: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
-	33,  // 127: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
-	35,  // 128: conclave.v1.Queue.WaitClaims:output_type -> conclave.v1.WaitClaimsResponse
-	8,   // 129: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
-	19,  // 130: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
-	49,  // 131: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
-	59,  // 132: conclave.v1.Queue.ShowBatch:output_type -> conclave.v1.ShowBatchResponse
-	64,  // 133: conclave.v1.Queue.Find:output_type -> conclave.v1.FindJobsResponse
-	68,  // 134: conclave.v1.Queue.RunSchedule:output_type -> conclave.v1.RunScheduleResponse
-	43,  // 135: conclave.v1.Queue.Rank:output_type -> conclave.v1.RankJobsResponse
-	66,  // 136: conclave.v1.Queue.CancelMatching:output_type -> conclave.v1.ChangeMatchingResponse
-	66,  // 137: conclave.v1.Queue.RedriveMatching:output_type -> conclave.v1.ChangeMatchingResponse
-	110, // [110:138] is the sub-list for method output_type
-	82,  // [82:110] is the sub-list for method input_type
-	82,  // [82:82] is the sub-list for extension type_name
-	82,  // [82:82] is the sub-list for extension extendee
-	0,   // [0:82] is the sub-list for field type_name
+	34,  // 40: conclave.v1.SetQueuePolicyRequest.ordering:type_name -> conclave.v1.QueueOrdering
+	28,  // 41: conclave.v1.SetQueuePolicyRequest.group_rate:type_name -> conclave.v1.GroupRate
+	28,  // 42: conclave.v1.ConfigureGroupRequest.rate:type_name -> conclave.v1.GroupRate
+	81,  // 43: conclave.v1.ConfigureGroupResponse.header:type_name -> conclave.v1.ResponseHeader
+	81,  // 44: conclave.v1.ListGroupsResponse.header:type_name -> conclave.v1.ResponseHeader
+	33,  // 45: conclave.v1.ListGroupsResponse.groups:type_name -> conclave.v1.GroupInfo
+	28,  // 46: conclave.v1.GroupInfo.rate:type_name -> conclave.v1.GroupRate
+	28,  // 47: conclave.v1.GroupInfo.effective_rate:type_name -> conclave.v1.GroupRate
+	81,  // 48: conclave.v1.WaitJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	0,   // 49: conclave.v1.WaitJobResponse.outcome:type_name -> conclave.v1.WaitJobResponse.Outcome
+	12,  // 50: conclave.v1.WaitClaimRequest.claim:type_name -> conclave.v1.JobClaim
+	81,  // 51: conclave.v1.WaitClaimResponse.header:type_name -> conclave.v1.ResponseHeader
+	1,   // 52: conclave.v1.WaitClaimResponse.state:type_name -> conclave.v1.WaitClaimResponse.State
+	12,  // 53: conclave.v1.WaitClaimsRequest.claims:type_name -> conclave.v1.JobClaim
+	81,  // 54: conclave.v1.WaitClaimsResponse.header:type_name -> conclave.v1.ResponseHeader
+	42,  // 55: conclave.v1.WaitClaimsResponse.ended:type_name -> conclave.v1.EndedClaim
+	12,  // 56: conclave.v1.EndedClaim.claim:type_name -> conclave.v1.JobClaim
+	1,   // 57: conclave.v1.EndedClaim.state:type_name -> conclave.v1.WaitClaimResponse.State
+	81,  // 58: conclave.v1.ConfigureQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	81,  // 59: conclave.v1.RescheduleJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	81,  // 60: conclave.v1.RedriveQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	81,  // 61: conclave.v1.RankJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	81,  // 62: conclave.v1.DeleteJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	81,  // 63: conclave.v1.PurgeQueueResponse.header:type_name -> conclave.v1.ResponseHeader
+	4,   // 64: conclave.v1.ScheduleJobRequest.job:type_name -> conclave.v1.NewJob
+	81,  // 65: conclave.v1.ScheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	81,  // 66: conclave.v1.UnscheduleJobResponse.header:type_name -> conclave.v1.ResponseHeader
+	81,  // 67: conclave.v1.ListSchedulesResponse.header:type_name -> conclave.v1.ResponseHeader
+	60,  // 68: conclave.v1.ListSchedulesResponse.schedules:type_name -> conclave.v1.ScheduleInfo
+	54,  // 69: conclave.v1.ScheduleInfo.schedule:type_name -> conclave.v1.ScheduleJobRequest
+	81,  // 70: conclave.v1.ListQueuesResponse.header:type_name -> conclave.v1.ResponseHeader
+	63,  // 71: conclave.v1.ListQueuesResponse.queues:type_name -> conclave.v1.QueueInfo
+	26,  // 72: conclave.v1.QueueInfo.settings:type_name -> conclave.v1.QueueSettings
+	35,  // 73: conclave.v1.QueueInfo.policy:type_name -> conclave.v1.QueuePolicy
+	66,  // 74: conclave.v1.QueueInfo.totals:type_name -> conclave.v1.QueueTotals
+	34,  // 75: conclave.v1.QueueInfo.ordering:type_name -> conclave.v1.QueueOrdering
+	28,  // 76: conclave.v1.QueueInfo.group_rate:type_name -> conclave.v1.GroupRate
+	81,  // 77: conclave.v1.ShowBatchResponse.header:type_name -> conclave.v1.ResponseHeader
+	2,   // 78: conclave.v1.ShowJobsRequest.which:type_name -> conclave.v1.ShowJobsRequest.Which
+	81,  // 79: conclave.v1.ShowJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	75,  // 80: conclave.v1.ShowJobsResponse.jobs:type_name -> conclave.v1.JobInfo
+	78,  // 81: conclave.v1.FindJobsRequest.headers:type_name -> conclave.v1.FindJobsRequest.HeadersEntry
+	81,  // 82: conclave.v1.FindJobsResponse.header:type_name -> conclave.v1.ResponseHeader
+	75,  // 83: conclave.v1.FindJobsResponse.jobs:type_name -> conclave.v1.JobInfo
+	69,  // 84: conclave.v1.ChangeMatchingRequest.search:type_name -> conclave.v1.FindJobsRequest
+	81,  // 85: conclave.v1.ChangeMatchingResponse.header:type_name -> conclave.v1.ResponseHeader
+	79,  // 86: conclave.v1.RunScheduleRequest.number:type_name -> conclave.v1.RequestNumber
+	81,  // 87: conclave.v1.RunScheduleResponse.header:type_name -> conclave.v1.ResponseHeader
+	3,   // 88: conclave.v1.JobInfo.status:type_name -> conclave.v1.JobInfo.Status
+	5,   // 89: conclave.v1.JobInfo.job:type_name -> conclave.v1.Job
+	33,  // 90: conclave.v1.JobInfo.group_info:type_name -> conclave.v1.GroupInfo
+	7,   // 91: conclave.v1.Queue.Put:input_type -> conclave.v1.PutJobsRequest
+	9,   // 92: conclave.v1.Queue.Take:input_type -> conclave.v1.TakeJobsRequest
+	13,  // 93: conclave.v1.Queue.Finish:input_type -> conclave.v1.FinishJobsRequest
+	20,  // 94: conclave.v1.Queue.Work:input_type -> conclave.v1.WorkRequest
+	25,  // 95: conclave.v1.Queue.Configure:input_type -> conclave.v1.ConfigureQueueRequest
+	44,  // 96: conclave.v1.Queue.Reschedule:input_type -> conclave.v1.RescheduleJobsRequest
+	46,  // 97: conclave.v1.Queue.Redrive:input_type -> conclave.v1.RedriveQueueRequest
+	50,  // 98: conclave.v1.Queue.Delete:input_type -> conclave.v1.DeleteJobsRequest
+	52,  // 99: conclave.v1.Queue.Purge:input_type -> conclave.v1.PurgeQueueRequest
+	54,  // 100: conclave.v1.Queue.Schedule:input_type -> conclave.v1.ScheduleJobRequest
+	56,  // 101: conclave.v1.Queue.Unschedule:input_type -> conclave.v1.UnscheduleJobRequest
+	58,  // 102: conclave.v1.Queue.ListSchedules:input_type -> conclave.v1.ListSchedulesRequest
+	61,  // 103: conclave.v1.Queue.List:input_type -> conclave.v1.ListQueuesRequest
+	67,  // 104: conclave.v1.Queue.Show:input_type -> conclave.v1.ShowJobsRequest
+	27,  // 105: conclave.v1.Queue.SetPolicy:input_type -> conclave.v1.SetQueuePolicyRequest
+	50,  // 106: conclave.v1.Queue.Cancel:input_type -> conclave.v1.DeleteJobsRequest
+	36,  // 107: conclave.v1.Queue.Wait:input_type -> conclave.v1.WaitJobRequest
+	38,  // 108: conclave.v1.Queue.WaitClaim:input_type -> conclave.v1.WaitClaimRequest
+	40,  // 109: conclave.v1.Queue.WaitClaims:input_type -> conclave.v1.WaitClaimsRequest
+	7,   // 110: conclave.v1.Queue.Submit:input_type -> conclave.v1.PutJobsRequest
+	13,  // 111: conclave.v1.Queue.Complete:input_type -> conclave.v1.FinishJobsRequest
+	54,  // 112: conclave.v1.Queue.Declare:input_type -> conclave.v1.ScheduleJobRequest
+	64,  // 113: conclave.v1.Queue.ShowBatch:input_type -> conclave.v1.ShowBatchRequest
+	69,  // 114: conclave.v1.Queue.Find:input_type -> conclave.v1.FindJobsRequest
+	73,  // 115: conclave.v1.Queue.RunSchedule:input_type -> conclave.v1.RunScheduleRequest
+	48,  // 116: conclave.v1.Queue.Rank:input_type -> conclave.v1.RankJobsRequest
+	71,  // 117: conclave.v1.Queue.CancelMatching:input_type -> conclave.v1.ChangeMatchingRequest
+	71,  // 118: conclave.v1.Queue.RedriveMatching:input_type -> conclave.v1.ChangeMatchingRequest
+	29,  // 119: conclave.v1.Queue.ConfigureGroup:input_type -> conclave.v1.ConfigureGroupRequest
+	31,  // 120: conclave.v1.Queue.ListGroups:input_type -> conclave.v1.ListGroupsRequest
+	8,   // 121: conclave.v1.Queue.Put:output_type -> conclave.v1.PutJobsResponse
+	10,  // 122: conclave.v1.Queue.Take:output_type -> conclave.v1.TakeJobsResponse
+	19,  // 123: conclave.v1.Queue.Finish:output_type -> conclave.v1.FinishJobsResponse
+	22,  // 124: conclave.v1.Queue.Work:output_type -> conclave.v1.WorkResponse
+	43,  // 125: conclave.v1.Queue.Configure:output_type -> conclave.v1.ConfigureQueueResponse
+	45,  // 126: conclave.v1.Queue.Reschedule:output_type -> conclave.v1.RescheduleJobsResponse
+	47,  // 127: conclave.v1.Queue.Redrive:output_type -> conclave.v1.RedriveQueueResponse
+	51,  // 128: conclave.v1.Queue.Delete:output_type -> conclave.v1.DeleteJobsResponse
+	53,  // 129: conclave.v1.Queue.Purge:output_type -> conclave.v1.PurgeQueueResponse
+	55,  // 130: conclave.v1.Queue.Schedule:output_type -> conclave.v1.ScheduleJobResponse
+	57,  // 131: conclave.v1.Queue.Unschedule:output_type -> conclave.v1.UnscheduleJobResponse
+	59,  // 132: conclave.v1.Queue.ListSchedules:output_type -> conclave.v1.ListSchedulesResponse
+	62,  // 133: conclave.v1.Queue.List:output_type -> conclave.v1.ListQueuesResponse
+	68,  // 134: conclave.v1.Queue.Show:output_type -> conclave.v1.ShowJobsResponse
+	43,  // 135: conclave.v1.Queue.SetPolicy:output_type -> conclave.v1.ConfigureQueueResponse
+	51,  // 136: conclave.v1.Queue.Cancel:output_type -> conclave.v1.DeleteJobsResponse
+	37,  // 137: conclave.v1.Queue.Wait:output_type -> conclave.v1.WaitJobResponse
+	39,  // 138: conclave.v1.Queue.WaitClaim:output_type -> conclave.v1.WaitClaimResponse
+	41,  // 139: conclave.v1.Queue.WaitClaims:output_type -> conclave.v1.WaitClaimsResponse
+	8,   // 140: conclave.v1.Queue.Submit:output_type -> conclave.v1.PutJobsResponse
+	19,  // 141: conclave.v1.Queue.Complete:output_type -> conclave.v1.FinishJobsResponse
+	55,  // 142: conclave.v1.Queue.Declare:output_type -> conclave.v1.ScheduleJobResponse
+	65,  // 143: conclave.v1.Queue.ShowBatch:output_type -> conclave.v1.ShowBatchResponse
+	70,  // 144: conclave.v1.Queue.Find:output_type -> conclave.v1.FindJobsResponse
+	74,  // 145: conclave.v1.Queue.RunSchedule:output_type -> conclave.v1.RunScheduleResponse
+	49,  // 146: conclave.v1.Queue.Rank:output_type -> conclave.v1.RankJobsResponse
+	72,  // 147: conclave.v1.Queue.CancelMatching:output_type -> conclave.v1.ChangeMatchingResponse
+	72,  // 148: conclave.v1.Queue.RedriveMatching:output_type -> conclave.v1.ChangeMatchingResponse
+	30,  // 149: conclave.v1.Queue.ConfigureGroup:output_type -> conclave.v1.ConfigureGroupResponse
+	32,  // 150: conclave.v1.Queue.ListGroups:output_type -> conclave.v1.ListGroupsResponse
+	121, // [121:151] is the sub-list for method output_type
+	91,  // [91:121] is the sub-list for method input_type
+	91,  // [91:91] is the sub-list for extension type_name
+	91,  // [91:91] is the sub-list for extension extendee
+	0,   // [0:91] is the sub-list for field type_name
 }
 
 func init() { file_conclave_v1_queue_proto_init() }
@@ -6276,16 +6931,19 @@ func file_conclave_v1_queue_proto_init() {
 	file_conclave_v1_queue_proto_msgTypes[23].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[24].OneofWrappers = []any{}
 	file_conclave_v1_queue_proto_msgTypes[25].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[50].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[53].OneofWrappers = []any{}
-	file_conclave_v1_queue_proto_msgTypes[65].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[29].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[30].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[31].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[56].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[59].OneofWrappers = []any{}
+	file_conclave_v1_queue_proto_msgTypes[71].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_conclave_v1_queue_proto_rawDesc), len(file_conclave_v1_queue_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   69,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

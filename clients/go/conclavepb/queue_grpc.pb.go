@@ -47,6 +47,8 @@ const (
 	Queue_Rank_FullMethodName            = "/conclave.v1.Queue/Rank"
 	Queue_CancelMatching_FullMethodName  = "/conclave.v1.Queue/CancelMatching"
 	Queue_RedriveMatching_FullMethodName = "/conclave.v1.Queue/RedriveMatching"
+	Queue_ConfigureGroup_FullMethodName  = "/conclave.v1.Queue/ConfigureGroup"
+	Queue_ListGroups_FullMethodName      = "/conclave.v1.Queue/ListGroups"
 )
 
 // QueueClient is the client API for Queue service.
@@ -138,6 +140,13 @@ type QueueClient interface {
 	CancelMatching(ctx context.Context, in *ChangeMatchingRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ChangeMatchingResponse], error)
 	// Likewise requeues the dead jobs that a search finds, oldest first and as if never attempted.
 	RedriveMatching(ctx context.Context, in *ChangeMatchingRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ChangeMatchingResponse], error)
+	// Pauses or resumes one group of a queue, or gives it limits of its own. The group need not have
+	// jobs, and the queue then exists even when empty. A pause or a limit can fail with QUEUE_FULL.
+	// Needs apply version 10. Members before 0.1.7 reject it as unimplemented, like the next one.
+	ConfigureGroup(ctx context.Context, in *ConfigureGroupRequest, opts ...grpc.CallOption) (*ConfigureGroupResponse, error)
+	// Lists the groups of a queue that have jobs, a pause or limits of their own. The member reads them
+	// in bounded steps, each of them linearizable, so a long list is not a snapshot.
+	ListGroups(ctx context.Context, in *ListGroupsRequest, opts ...grpc.CallOption) (*ListGroupsResponse, error)
 }
 
 type queueClient struct {
@@ -449,6 +458,26 @@ func (c *queueClient) RedriveMatching(ctx context.Context, in *ChangeMatchingReq
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Queue_RedriveMatchingClient = grpc.ServerStreamingClient[ChangeMatchingResponse]
 
+func (c *queueClient) ConfigureGroup(ctx context.Context, in *ConfigureGroupRequest, opts ...grpc.CallOption) (*ConfigureGroupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ConfigureGroupResponse)
+	err := c.cc.Invoke(ctx, Queue_ConfigureGroup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *queueClient) ListGroups(ctx context.Context, in *ListGroupsRequest, opts ...grpc.CallOption) (*ListGroupsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListGroupsResponse)
+	err := c.cc.Invoke(ctx, Queue_ListGroups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // QueueServer is the server API for Queue service.
 // All implementations must embed UnimplementedQueueServer
 // for forward compatibility.
@@ -538,6 +567,13 @@ type QueueServer interface {
 	CancelMatching(*ChangeMatchingRequest, grpc.ServerStreamingServer[ChangeMatchingResponse]) error
 	// Likewise requeues the dead jobs that a search finds, oldest first and as if never attempted.
 	RedriveMatching(*ChangeMatchingRequest, grpc.ServerStreamingServer[ChangeMatchingResponse]) error
+	// Pauses or resumes one group of a queue, or gives it limits of its own. The group need not have
+	// jobs, and the queue then exists even when empty. A pause or a limit can fail with QUEUE_FULL.
+	// Needs apply version 10. Members before 0.1.7 reject it as unimplemented, like the next one.
+	ConfigureGroup(context.Context, *ConfigureGroupRequest) (*ConfigureGroupResponse, error)
+	// Lists the groups of a queue that have jobs, a pause or limits of their own. The member reads them
+	// in bounded steps, each of them linearizable, so a long list is not a snapshot.
+	ListGroups(context.Context, *ListGroupsRequest) (*ListGroupsResponse, error)
 	mustEmbedUnimplementedQueueServer()
 }
 
@@ -631,6 +667,12 @@ func (UnimplementedQueueServer) CancelMatching(*ChangeMatchingRequest, grpc.Serv
 }
 func (UnimplementedQueueServer) RedriveMatching(*ChangeMatchingRequest, grpc.ServerStreamingServer[ChangeMatchingResponse]) error {
 	return status.Errorf(codes.Unimplemented, "method RedriveMatching not implemented")
+}
+func (UnimplementedQueueServer) ConfigureGroup(context.Context, *ConfigureGroupRequest) (*ConfigureGroupResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ConfigureGroup not implemented")
+}
+func (UnimplementedQueueServer) ListGroups(context.Context, *ListGroupsRequest) (*ListGroupsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ListGroups not implemented")
 }
 func (UnimplementedQueueServer) mustEmbedUnimplementedQueueServer() {}
 func (UnimplementedQueueServer) testEmbeddedByValue()               {}
@@ -1132,6 +1174,42 @@ func _Queue_RedriveMatching_Handler(srv interface{}, stream grpc.ServerStream) e
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Queue_RedriveMatchingServer = grpc.ServerStreamingServer[ChangeMatchingResponse]
 
+func _Queue_ConfigureGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfigureGroupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServer).ConfigureGroup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Queue_ConfigureGroup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServer).ConfigureGroup(ctx, req.(*ConfigureGroupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Queue_ListGroups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListGroupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(QueueServer).ListGroups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Queue_ListGroups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(QueueServer).ListGroups(ctx, req.(*ListGroupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Queue_ServiceDesc is the grpc.ServiceDesc for Queue service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1238,6 +1316,14 @@ var Queue_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Rank",
 			Handler:    _Queue_Rank_Handler,
+		},
+		{
+			MethodName: "ConfigureGroup",
+			Handler:    _Queue_ConfigureGroup_Handler,
+		},
+		{
+			MethodName: "ListGroups",
+			Handler:    _Queue_ListGroups_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
