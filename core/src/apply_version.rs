@@ -201,3 +201,9 @@ pub const JOB_STATUS_SINCE: u32 = 10;
 /// The backoff after an attempt's timeout is lengthened, differently for each job.
 #[doc(hidden)]
 pub const TIMEOUT_SPREAD_SINCE: u32 = 10;
+/// A group can have a rate, a pause and limits of its own.
+#[doc(hidden)]
+pub const GROUP_LIMITS_SINCE: u32 = 10;
+/// One take can name several queues.
+#[doc(hidden)]
+pub const SEVERAL_QUEUES_SINCE: u32 = 10;

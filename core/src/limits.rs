@@ -402,6 +402,17 @@ pub const LIST_BYTES_MAX: usize = 3 << 20;
 /// Requests that wait for jobs of one queue. It allows a large fleet of idle workers, whose waits
 /// then count about 5 MB towards the quota. Changing it needs a new apply version.
 pub const QUEUE_WAITS_MAX: usize = 10_000;
+/// Queues that one take may name. Each member visits all of them when its wait begins and ends.
+#[doc(hidden)]
+pub const TAKE_QUEUES_MAX: usize = 100;
+/// The shortest snooze of a group, so that a date in the past causes no busy loop. Changing it needs
+/// a new apply version.
+#[doc(hidden)]
+pub const GROUP_SNOOZE_MS_MIN: u64 = 1_000;
+/// The longest one, so that a date which is mistaken for seconds stops a group for only a day.
+/// Changing it needs a new apply version.
+#[doc(hidden)]
+pub const GROUP_SNOOZE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// Jobs that one request enqueues, claims or lists. A large batch amortizes the commit, but is
 /// handled in one step of the event loop. Changing it needs a new apply version.
 pub const JOBS_TAKEN_MAX: usize = 1_000;

@@ -301,6 +301,13 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
         0
     }
 
+    /// What rewriting or deleting these records costs the index beyond the usual, in changes of keys.
+    /// It decides when an entry [is busy](Context::is_busy), so it must be deterministic.
+    #[doc(hidden)]
+    fn extra_work<'a>(&self, _records: impl Iterator<Item = &'a Record>) -> usize {
+        0
+    }
+
     /// Whether this encoded command may have a [`Machine::reach`] even if it is short. Only such
     /// short commands are decoded to find out.
     #[doc(hidden)]

@@ -369,6 +369,11 @@ impl<M: Machine> State<M> {
         self.keyspace.keys_bound(session) + self.records.bound_to(session)
     }
 
+    /// What ending a session costs, in changes of keys.
+    pub(crate) fn work_of_ending(&self, session: SessionId) -> usize {
+        self.bound_to(session) + self.machine.extra_work(self.records.of_session(session))
+    }
+
     /// The live sessions.
     pub fn sessions(&self) -> &Sessions {
         &self.sessions
@@ -882,7 +887,8 @@ impl<M: Machine> State<M> {
         if changes.is_empty() {
             return Settled::default();
         }
-        applied.work += changes.len();
+        let replaced = changes.records.iter().flat_map(|change| &change.before);
+        applied.work += changes.len() + self.machine.extra_work(replaced);
         match self.recorder() {
             (machine, Some(mut recorder)) => {
                 machine.settle_and_record(changes, cause, &mut recorder)

@@ -52,6 +52,7 @@ combine::combine! {
         Detailed(contention::Detailed) in contenders: contention::Contenders,
         Slots(contention::slots::Query) in contenders: contention::Contenders,
         SafePoint(safe_point::Query) in safe_points: safe_point::SafePoints,
+        Groups(queue::GroupQuery) in queues: queue::Queues,
     }
 }
 wire::schema! {

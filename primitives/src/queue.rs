@@ -5,6 +5,8 @@
 //!   *group*, such as a customer, start in FIFO order regardless of priority, and by default one at
 //!   a time. A queue's settings can make its groups take turns, let priorities apply within a
 //!   group, or make a dead job halt its group.
+//! - A group can have a rate, a pause and a concurrency of its own. While it must wait, the other
+//!   groups go on.
 //! - A job can be held until batches of other jobs have finished. A job with a unique key can be
 //!   replaced, and then runs again even if it was claimed.
 //! - A claim has a token. A worker can complete, fail or extend a job only while its claim is
@@ -18,7 +20,7 @@
 //!   once, and fewer after each further crash.
 //! - The command that makes jobs ready also hands them to waiting workers, in FIFO order and
 //!   subject to the queue's concurrency and rate limits. A wait without an open call is parked, and
-//!   gets none.
+//!   gets none. A take can name several queues, and then waits once for all of them.
 //! - An attempt can have a timeout, which extensions do not move. Cancelling deletes a job even if
 //!   it is claimed. A completed or cancelled job can be retained for a while with its result.
 //! - A worker can save a job's progress, which the next attempt receives.
@@ -46,6 +48,7 @@ mod commands;
 mod conflict;
 mod cost;
 mod error;
+mod group_record;
 mod history;
 mod index;
 mod legacy;
@@ -63,9 +66,10 @@ mod totals;
 
 use conclave_core::{
     apply_version::{
-        BATCH_OUTCOMES_SINCE, CHECKED_DELETES_SINCE, CLAIM_EVENTS_SINCE, JOB_STATUS_SINCE,
-        ON_DEMAND_RUNS_SINCE, PARKED_WAITS_SINCE, QUEUE_ORDERING_SINCE, QUEUE_POLICIES_SINCE,
-        QUEUES_SINCE, SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE, UNORDERED_GROUPS_SINCE,
+        BATCH_OUTCOMES_SINCE, CHECKED_DELETES_SINCE, CLAIM_EVENTS_SINCE, GROUP_LIMITS_SINCE,
+        JOB_STATUS_SINCE, ON_DEMAND_RUNS_SINCE, PARKED_WAITS_SINCE, QUEUE_ORDERING_SINCE,
+        QUEUE_POLICIES_SINCE, QUEUES_SINCE, SEVERAL_QUEUES_SINCE, SUSPECT_LIMITS_SINCE,
+        SUSPECTS_SINCE, UNORDERED_GROUPS_SINCE,
     },
     auth::{Denied, Permit},
     flow::Flow,
@@ -91,7 +95,11 @@ pub(crate) use self::{
 #[doc(hidden)]
 pub use self::{
     announcements::{ClaimEnd, Notice},
-    queries::kept::Cursor,
+    commands::reports::snooze_ms,
+    queries::{
+        groups::{GroupPage, GroupQuery},
+        kept::Cursor,
+    },
     stored::newest_job,
 };
 pub use self::{
@@ -122,6 +130,10 @@ use crate::{
     name::INVALID,
     primitive::{Primitive, Read, writes_under},
 };
+
+/// Entering a wait in this many queues, or removing it, takes about as long as changing a key.
+/// Changing it needs a new apply version.
+const QUEUES_PER_KEY: usize = 4;
 
 /// The index of all queues.
 #[derive(Debug, PartialEq)]
@@ -218,6 +230,17 @@ impl Queues {
         self.0.footprint()
     }
 
+    /// What rewriting or deleting these records costs because some are waits for several queues.
+    #[inline]
+    pub(crate) fn extra_work<'a>(&self, records: impl Iterator<Item = &'a Record>) -> usize {
+        if !self.0.has_shared_waits() {
+            return 0;
+        }
+        let waits = records.filter(|record| record.key.starts_with(stored::WAITS));
+        let work = |record| stored::wait(record).more_queues.len() / QUEUES_PER_KEY;
+        waits.map(work).sum()
+    }
+
     /// Assigns a report to the flow of its job's queue. With a flow for each job, many workers
     /// would outweigh another queue's one producer. Reports on unknown jobs share a flow.
     pub(crate) fn resolve_flow(&self, flow: Flow) -> Flow {
@@ -269,6 +292,8 @@ impl Primitive for Queues {
         let policies = |are_used: bool| if are_used { QUEUE_POLICIES_SINCE } else { 0 };
         let since = match &command.command {
             Some(Command::Put(put)) => newest(&put.jobs),
+            Some(Command::Finish(it)) if it.snoozes.iter().any(|it| it.group) => GROUP_LIMITS_SINCE,
+            Some(Command::ConfigureGroup(_)) => GROUP_LIMITS_SINCE,
             Some(Command::Finish(it))
                 if !it.progress.is_empty() || it.snoozes.iter().any(|it| it.is_undelivered) =>
             {
@@ -279,6 +304,7 @@ impl Primitive for Queues {
                 newest(&it.jobs).max(policies(it.results.len() + it.snoozes.len() > 0))
             }
             Some(Command::Configure(it)) => match it.settings.unwrap_or_default() {
+                settings if settings.group_rate.is_some() => GROUP_LIMITS_SINCE,
                 settings if settings.ordering.is_some_and(|it| it.unordered()) => {
                     UNORDERED_GROUPS_SINCE
                 }
@@ -291,6 +317,7 @@ impl Primitive for Queues {
                 let job = it.schedule.as_ref().and_then(|it| it.job.as_ref());
                 job.map_or(0, job_known_since)
             }
+            Some(Command::Take(take)) if !take.more_queues.is_empty() => SEVERAL_QUEUES_SINCE,
             Some(Command::Take(take)) if take.held.is_some() => SUSPECT_LIMITS_SINCE,
             Some(Command::Take(take)) if take.has_suspect => SUSPECTS_SINCE,
             Some(Command::Park(_)) => PARKED_WAITS_SINCE,
@@ -318,6 +345,7 @@ impl Primitive for Queues {
                 Command::Put(_)
                 | Command::Take(_)
                 | Command::Configure(_)
+                | Command::ConfigureGroup(_)
                 | Command::Reschedule(_)
                 | Command::Schedule(_)
                 | Command::Dates(_)
@@ -345,6 +373,7 @@ impl Primitive for Queues {
                 2 * reports::reported(finish).count()
                     + finish.jobs.iter().map(records_of).sum::<usize>()
             }
+            Some(Command::Take(take)) => take.more_queues.len() / QUEUES_PER_KEY,
             Some(Command::Reschedule(reschedule)) => reschedule.numbers.len(),
             Some(Command::Delete(delete)) => 2 * delete.numbers.len(),
             _ => 0,
@@ -720,6 +749,7 @@ fn dispatch(
         other => {
             match other {
                 Some(Command::Configure(configure)) => commands.configure(configure)?,
+                Some(Command::ConfigureGroup(change)) => commands.configure_group(&change)?,
                 Some(Command::Schedule(schedule)) => commands.schedule(schedule)?,
                 Some(Command::Dates(runs)) => commands.add_run_times(runs),
                 Some(Command::Gone(gone)) => commands.end_disconnected_wait(gone.tag),

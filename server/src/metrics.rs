@@ -28,7 +28,7 @@ use conclave_primitives::{
     contention::{Census, slots},
     queue::QueueInfo,
 };
-use conclave_proto::v1::QueueDiskStatus;
+use conclave_proto::{internal::QueueObstacles, v1::QueueDiskStatus};
 use futures_util::Stream;
 use tonic::Code;
 
@@ -572,24 +572,18 @@ fn render_queues(page: &mut Page, queues: &[QueueInfo]) {
         let labels = [("queue", &queue.name[..])];
         page.series(QUEUE_OLDEST, &labels, oldest.as_secs_f64());
     }
-    let obstacles = |queue: &QueueInfo| queue.settings.obstacles.unwrap_or_default();
-    page.begin(QUEUE_HELD);
-    for queue in queues {
-        page.series(QUEUE_HELD, &[("queue", &queue.name)], obstacles(queue).held);
-    }
-    page.begin(QUEUE_SUSPECTS);
-    for queue in queues {
-        let suspects = obstacles(queue).suspects;
-        page.series(QUEUE_SUSPECTS, &[("queue", &queue.name)], suspects);
-    }
-    page.begin(QUEUE_HALTED);
-    for queue in queues {
-        page.series(
-            QUEUE_HALTED,
-            &[("queue", &queue.name)],
-            obstacles(queue).halted_groups,
-        );
-    }
+    let mut obstacles = |metric, count: fn(QueueObstacles) -> u64| {
+        page.begin(metric);
+        for queue in queues {
+            let obstacles = queue.settings.obstacles.unwrap_or_default();
+            page.series(metric, &[("queue", &queue.name)], count(obstacles));
+        }
+    };
+    obstacles(QUEUE_HELD, |it| it.held);
+    obstacles(QUEUE_SUSPECTS, |it| it.suspects);
+    obstacles(QUEUE_HALTED, |it| it.halted_groups);
+    obstacles(QUEUE_PAUSED_GROUPS, |it| it.paused_groups);
+    obstacles(QUEUE_RATE_LIMITED_GROUPS, |it| it.rate_limited_groups);
     page.begin(QUEUE_WORKERS);
     for queue in queues {
         page.series(QUEUE_WORKERS, &[("queue", &queue.name)], queue.waits);

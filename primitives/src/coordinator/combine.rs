@@ -207,6 +207,10 @@ macro_rules! combine {
                 APPLY_VERSION_LATEST
             }
 
+            fn extra_work<'a>(&self, records: impl Iterator<Item = &'a Record>) -> usize {
+                self.queues.extra_work(records)
+            }
+
             fn footprint(&self) -> Footprint {
                 self.queues.footprint()
             }

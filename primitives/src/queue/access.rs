@@ -15,6 +15,7 @@ use conclave_proto::internal::{
 use super::{
     JobNumber, Queues,
     commands::reports::reported,
+    index::waits::named,
     queries::{Query, progress::batch_of},
     stored,
 };
@@ -30,7 +31,10 @@ impl Queues {
         let may_use = |queue: &str| Kind::Queue.write(permit, queue);
         match &command.command {
             Some(Command::Put(put)) => may_put(permit, &put.jobs),
-            Some(Command::Take(take)) => may_use(&take.queue),
+            Some(Command::Take(take)) => {
+                named(&take.queue, &take.more_queues).try_for_each(may_use)
+            }
+            Some(Command::ConfigureGroup(change)) => may_use(&change.queue),
             Some(Command::Configure(configure)) => may_use(&configure.queue),
             Some(Command::Redrive(redrive)) => may_use(&redrive.queue),
             Some(Command::Purge(purge)) => may_use(&purge.queue),
@@ -43,6 +47,7 @@ impl Queues {
                 let only_releases = || {
                     view.system.apply_version() >= RELEASE_WITHOUT_PERMISSION_SINCE
                         && finish.extensions.is_empty()
+                        && !finish.snoozes.iter().any(|snooze| snooze.group)
                         && reported(finish).any(is_held)
                 };
                 // A claim that has just ended must not keep the session from ending the others.
@@ -102,7 +107,9 @@ impl Queues {
         record: &Record,
     ) -> Option<Result<(), Denied>> {
         if record.key.starts_with(stored::WAITS) {
-            return Some(Kind::Queue.write(permit, &stored::wait(record).queue));
+            let wait = stored::wait(record);
+            let mut queues = named(&wait.queue, &wait.more_queues);
+            return Some(queues.try_for_each(|queue| Kind::Queue.write(permit, queue)));
         }
         let is_claim = record.key.starts_with(stored::STATES);
         is_claim.then(|| self.may_use_jobs(permit, &[stored::number(&record.key)]))

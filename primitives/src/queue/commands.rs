@@ -7,6 +7,7 @@
 pub(super) mod batches;
 pub(super) mod claims;
 pub(super) mod firing;
+pub(super) mod groups;
 pub(super) mod losses;
 pub(super) mod operator;
 pub(super) mod parking;

@@ -10,12 +10,15 @@ use conclave_core::{
     records::Records,
     session::Sessions,
 };
-use conclave_proto::internal::{Job, JobSchedule, JobState, Queue, QueuePurge, job_state::State};
+use conclave_proto::internal::{
+    Job, JobGroup, JobSchedule, JobState, Queue, QueueConfigureGroup, QueuePurge, job_state::State,
+};
 
 use super::{
     commands::{Commands, Numbers, settings::effective_settings},
     cron_as_written,
     index::{JobNumber, jobs_of_queue::QueueIndex},
+    rate,
     status::Stage,
     stored,
 };
@@ -156,10 +159,7 @@ impl Commands<'_, '_> {
     pub(super) fn record_settings(&mut self, queue: &str, before: Queue, after: Queue) {
         let version = self.context.view().system.apply_version();
         let values = |settings| named_settings(&effective_settings(settings, version));
-        let changes = values(before).into_iter().zip(values(after));
-        let changes = changes.filter(|(old, new)| old != new);
-        let changes = changes.map(|((name, old), (_, new))| format!("{name} {old} -> {new}"));
-        let detail = Vec::from_iter(changes).join(", ");
+        let detail = differences(&values(before), &values(after));
         if !detail.is_empty() {
             self.record_call(Event {
                 detail,
@@ -169,6 +169,32 @@ impl Commands<'_, '_> {
         if before.paused() != after.paused() {
             let action = if after.paused() { "paused" } else { "resumed" };
             self.record_call(event(Subject::Queue, queue, action));
+        }
+    }
+
+    /// Records what an operator has changed about a group.
+    pub(super) fn record_group_change(
+        &mut self,
+        change: &QueueConfigureGroup,
+        before: &JobGroup,
+        after: &JobGroup,
+    ) {
+        let group = &change.group;
+        let mut record = |action, detail| {
+            self.record_call(Event {
+                detail,
+                ..event(Subject::Queue, &change.queue, action)
+            });
+        };
+        let limits = differences(&named_limits(before), &named_limits(after));
+        if !limits.is_empty() {
+            record("group_configured", format!("{group}: {limits}"));
+        }
+        match (after.paused_until_ms, change.pause_ms) {
+            (until, _) if until == before.paused_until_ms => {}
+            (0, _) => record("group_resumed", group.clone()),
+            (_, None) => record("group_paused", group.clone()),
+            (_, Some(ms)) => record("group_paused", format!("{group}: for {ms} ms")),
         }
     }
 
@@ -288,8 +314,27 @@ fn runs_of(schedule: &JobSchedule) -> Category {
     }
 }
 
+/// Describes the named values that differ.
+fn differences(before: &[(&str, u64)], after: &[(&str, u64)]) -> String {
+    let changes = before.iter().zip(after).filter(|(old, new)| old != new);
+    let changes = changes.map(|((name, old), (_, new))| format!("{name} {old} -> {new}"));
+    Vec::from_iter(changes).join(", ")
+}
+
+/// A group's own limits, with their names in the API.
+fn named_limits(record: &JobGroup) -> [(&'static str, u64); 4] {
+    let rate = rate::effective(record.rate.unwrap_or_default());
+    [
+        ("rate_max", rate.rate_max().into()),
+        ("rate_period_ms", rate.rate_period_ms()),
+        ("burst_max", rate.burst_max().into()),
+        ("concurrency", record.concurrency.into()),
+    ]
+}
+
 /// The settings apart from `paused`, with their names in the API.
-fn named_settings(settings: &Queue) -> [(&'static str, u64); 18] {
+fn named_settings(settings: &Queue) -> [(&'static str, u64); 21] {
+    let group_rate = settings.group_rate.unwrap_or_default();
     let policy = settings.policy.unwrap_or_default();
     let ordering = settings.ordering.unwrap_or_default();
     [
@@ -311,5 +356,8 @@ fn named_settings(settings: &Queue) -> [(&'static str, u64); 18] {
         ("group_concurrency", ordering.group_concurrency().into()),
         ("fair", ordering.fair().into()),
         ("unordered", ordering.unordered().into()),
+        ("group_rate.rate_max", group_rate.rate_max().into()),
+        ("group_rate.rate_period_ms", group_rate.rate_period_ms()),
+        ("group_rate.burst_max", group_rate.burst_max().into()),
     ]
 }

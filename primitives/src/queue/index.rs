@@ -2,8 +2,8 @@
 //!
 //! [`Index`] has an `entry` for each job, by its number. Each queue also has an index of its own,
 //! in `jobs_of_queue`, which sorts the numbers of its jobs by what can happen to them next.
-//! `queues_by_name` finds that index. The `batches`, the retained `results`, the saved `progress`
-//! and the `timers` span all queues.
+//! `queues_by_name` finds that index. The `batches`, the retained `results`, the saved `progress`,
+//! the `waits` and the `timers` span all queues.
 //!
 //! Only the next job of a group is indexed as ready. So a claim costs O(log n) however many
 //! jobs are queued, and a stalled group does not block others.
@@ -12,6 +12,7 @@ pub(super) mod batches;
 pub(super) mod claim_order;
 pub(super) mod entry;
 pub(super) mod group;
+pub(super) mod groups;
 pub(super) mod jobs_of_queue;
 pub(super) mod progress;
 pub(super) mod queues_by_name;
@@ -19,24 +20,20 @@ pub(super) mod ready;
 pub(super) mod results;
 pub(super) mod timers;
 pub(super) mod waiters;
+pub(super) mod waits;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Bound,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
 use conclave_core::{
     ids::{LogTime, Revision, SessionId},
     keyspace::{Change, Record},
-    limits,
     machine::WaiterId,
     numbered::{NumberMap, NumberSet},
     planted,
     records::Records,
     space::Footprint,
 };
-use conclave_proto::internal::{Horizon, JobSchedule, JobWaiter, Queue, QueuePolicy};
+use conclave_proto::internal::{Horizon, JobSchedule, Queue, QueuePolicy};
 
 use self::{
     batches::Batches,
@@ -47,15 +44,15 @@ use self::{
     queues_by_name::QueuesByName,
     results::Results,
     timers::{Timer, Timers},
-    waiters::Accepts,
+    waits::Waits,
 };
 use super::{
     cost, payload,
     per_queue::QueueHash,
     status::Status,
     stored::{
-        self, BATCH_ENDS, BATCHES, JOBS, PROGRESS, QUEUES, RESULTS, SCHEDULES, STATES, THROTTLES,
-        TOTALS, WAITS,
+        self, BATCH_ENDS, BATCHES, GROUPS, JOBS, PROGRESS, QUEUES, RESULTS, SCHEDULES, STATES,
+        THROTTLES, TOTALS, WAITS,
     },
     suspects::{SuspectLoad, SuspectsBySession},
 };
@@ -76,11 +73,8 @@ pub(super) struct Index {
     pub(super) payloads: NumberSet,
     pub(super) batches: Batches,
     pub(super) queues: QueuesByName,
-    /// The waits of all queues.
-    waits: u64,
+    waits: Waits,
     pub(super) timers: Timers,
-    /// The waits of requests without an ID, by tag.
-    tagged: BTreeMap<u64, Revision>,
     /// Schedules that need more run times.
     short_schedules: BTreeSet<String>,
     /// Schedules by the last run time that they reached.
@@ -110,10 +104,9 @@ impl Index {
         index.suspects.changed.clear();
         for prefix in [
             QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES, BATCH_ENDS, PROGRESS,
+            GROUPS,
         ] {
-            records
-                .scan(prefix)
-                .for_each(|record| index.create(&record));
+            records.scan(prefix).for_each(|record| index.write(&record));
         }
         index
     }
@@ -129,6 +122,9 @@ impl Index {
             (Some(before), Some(after)) if before.key.starts_with(JOBS) => {
                 self.rewrite_job(before, after);
             }
+            (Some(_), Some(after)) if after.key.starts_with(WAITS) => {
+                self.set_wait(after, &stored::wait(after));
+            }
             (Some(before), Some(after)) => {
                 if before.key.starts_with(SCHEDULES) {
                     self.remove_schedule(before);
@@ -137,45 +133,17 @@ impl Index {
                 }
                 self.write(after);
             }
-            (None, Some(record)) => self.create(record),
+            (None, Some(record)) => self.write(record),
             (Some(record), None) => return self.erase(record),
             (None, None) => {}
         }
         None
     }
 
-    /// Indexes the waits of the sessions that have gained or lost a suspect. Must follow updates.
-    #[inline]
-    pub(super) fn reindex_waits(&mut self, records: &Records) {
-        while let Some(session) = self.suspects.changed.pop() {
-            for record in records.of_session_under(session, WAITS) {
-                self.set_wait(record, &stored::wait(record));
-            }
-        }
-    }
-
-    fn set_wait(&mut self, record: &Record, wait: &JobWaiter) {
-        let accepts = if wait.is_parked && !planted!(ServeAParkedWait) {
-            Accepts::Nothing
-        } else {
-            let load = SuspectLoad::reported(wait.has_suspect, wait.held)
-                .or_else(|| self.suspect_load(record.lease?));
-            load.map_or(Accepts::All, Accepts::Limited)
-        };
-        self.queues.change(&wait.queue, |queue| {
-            queue.waits.set(record.create_revision, accepts)
-        });
-    }
-
     pub(super) fn suspect_load(&self, session: SessionId) -> Option<SuspectLoad> {
         self.suspects
             .of(session)
             .filter(|_| !planted!(HandOverASecondSuspect))
-    }
-
-    fn create(&mut self, record: &Record) {
-        self.waits += u64::from(record.key.starts_with(WAITS));
-        self.write(record);
     }
 
     fn write(&mut self, record: &Record) {
@@ -195,18 +163,7 @@ impl Index {
             self.batches
                 .set_since(name, Some(stored::batch(record).since));
         } else if key.starts_with(WAITS) {
-            let wait = stored::wait(record);
-            let revision = record.create_revision;
-            let until = wait.wait_until_ms;
-            if until != 0 {
-                self.timers
-                    .of_workers
-                    .insert((until, Timer::Wait(revision)));
-            }
-            if wait.request > limits::REQUEST_NUMBER_MAX {
-                self.tagged.insert(wait.request, revision);
-            }
-            self.set_wait(record, &wait);
+            self.add_wait(record);
         } else if let Some((revision, name)) = stored::batch_end_of(key) {
             let end = stored::batch_end(record);
             self.batches.set_end(name, revision, Some(end));
@@ -220,8 +177,11 @@ impl Index {
             self.queues.change(name, |queue| queue.is_throttled = true);
         } else if let Some(name) = stored::name_after(QUEUES, key) {
             let settings = stored::settings(record);
-            self.queues
-                .change(name, |queue| queue.settings = Some(settings));
+            self.change_group_timers(name, |queue, _| queue.set_settings(Some(settings)));
+        } else if let Some((name, group)) = stored::group_of(key) {
+            self.change_group_timers(name, |queue, jobs| {
+                queue.set_group_record(group, Some(record), jobs);
+            });
         } else if key.starts_with(PROGRESS) {
             self.progress.insert(record);
         }
@@ -244,15 +204,7 @@ impl Index {
         } else if key.starts_with(SCHEDULES) {
             self.remove_schedule(record);
         } else if key.starts_with(WAITS) {
-            let wait = stored::wait(record);
-            let revision = record.create_revision;
-            let timer = (wait.wait_until_ms, Timer::Wait(revision));
-            self.timers.of_workers.remove(&timer);
-            self.tagged.remove(&wait.request);
-            self.waits -= 1;
-            self.queues
-                .change(&wait.queue, |queue| queue.waits.remove(revision));
-            return Some(Effect::WaitEnded(WaiterId::of(record)));
+            return Some(self.remove_wait(record));
         } else if let Some(name) = stored::name_after(THROTTLES, key) {
             let timer = Timer::Throttle(name.into());
             self.timers
@@ -260,13 +212,27 @@ impl Index {
                 .remove(&(stored::throttled_until(record), timer));
             self.queues.change(name, |queue| queue.is_throttled = false);
         } else if let Some(name) = stored::name_after(QUEUES, key) {
-            self.queues.change(name, |queue| queue.settings = None);
+            self.change_group_timers(name, |queue, _| queue.set_settings(None));
+        } else if let Some((name, group)) = stored::group_of(key) {
+            self.change_group_timers(name, |queue, jobs| {
+                queue.set_group_record(group, None, jobs)
+            });
         } else if let Some((revision, name)) = stored::batch_end_of(key) {
             self.batches.set_end(name, revision, None);
         } else if key.starts_with(PROGRESS) {
             self.progress.remove(record);
         }
         None
+    }
+
+    /// Modifies a queue in a way that may change when the first of its groups is due.
+    fn change_group_timers(&mut self, name: &str, change: impl FnOnce(&mut QueueIndex, &Entries)) {
+        self.queues.change(name, |queue| {
+            let before = queue.groups.next_due();
+            change(queue, &self.jobs);
+            self.timers
+                .move_groups(&queue.name, before, queue.groups.next_due());
+        });
     }
 
     fn add_job(&mut self, record: &Record, state: Option<&Record>) {
@@ -389,11 +355,6 @@ impl Index {
         Some((&queue.name, queue.next_wait()?))
     }
 
-    /// Finds the wait of a request without an ID by its tag.
-    pub(super) fn tagged(&self, tag: u64) -> Option<Revision> {
-        self.tagged.get(&tag).copied()
-    }
-
     /// The schedules after this name that need more run times.
     pub(super) fn short_schedules(&self, after: &str) -> impl Iterator<Item = &str> {
         let behind = (Bound::Excluded(after), Bound::Unbounded);
@@ -426,10 +387,6 @@ impl Index {
         }
     }
 
-    pub(super) fn waits(&self) -> u64 {
-        self.waits
-    }
-
     /// A queue's settings, or the defaults if it does not exist.
     pub(super) fn settings(&self, name: &str) -> Queue {
         let settings = self.queues.get(name).and_then(|queue| queue.settings);
@@ -457,7 +414,7 @@ impl Index {
         Some((&entry.queue, entry.status))
     }
 
-    /// Whether a job is ready but held, or blocked by other jobs of its group.
+    /// Whether a job is ready but held, in a paused group, or blocked by other jobs of its group.
     pub(super) fn is_blocked(&self, number: JobNumber) -> bool {
         let entry = self.entry(number);
         let entry = entry.filter(|entry| entry.status == Status::Ready);

@@ -3,6 +3,7 @@
 
 pub(super) mod deletion;
 pub(super) mod find;
+pub(super) mod groups;
 pub(super) mod kept;
 pub(super) mod progress;
 pub(super) mod stuck;
@@ -151,7 +152,7 @@ pub struct QueueInfo {
     pub is_idle: bool,
     /// Whether the concurrency limit is holding back ready jobs.
     pub at_concurrency_limit: bool,
-    /// Whether the rate limit is holding back ready jobs.
+    /// Whether all ready jobs wait for a rate: that of the queue, or those of their groups.
     pub at_rate_limit: bool,
 }
 
@@ -178,7 +179,7 @@ pub struct JobInfo {
     pub job: Job,
     /// The full length of the body.
     pub body_bytes: usize,
-    /// Whether it is ready but held, or blocked by other jobs of its group.
+    /// Whether it is ready but held, in a paused group, or blocked by other jobs of its group.
     pub is_blocked: bool,
     /// How it finished, if it is retained and was queried by number or searched for as finished.
     pub finished: Option<FinishedJob>,
@@ -257,7 +258,8 @@ fn queue_info(index: &Index, view: View<'_>, name: &str, queue: &QueueIndex) -> 
         totals: Totals::of(recorded, queue),
         is_idle: queue.is_unused(),
         at_concurrency_limit: has_work && queue.free_claims() == 0,
-        at_rate_limit: has_work && Bucket::of(queue.policy()).is_some_and(is_empty),
+        at_rate_limit: has_work
+            && (queue.ready().is_empty() || Bucket::of(queue.policy()).is_some_and(is_empty)),
         bytes: queue.total_bytes(),
         waits: queue.waits.open(),
         oldest_ready_ms: queue.oldest_ready().and_then(age_ms),
@@ -286,7 +288,8 @@ fn jobs(
     let mut jobs = Vec::new();
     let mut more = false;
     let newest = stored::newest(view.records.get(stored::NEWEST));
-    let next = |queue| picks(index, queue, newest, Revision::MAX, None).map(|it| it.number);
+    let next =
+        |queue| picks(index, queue, newest, Revision::MAX, view.now, None).map(|it| it.number);
     let numbers: Box<dyn Iterator<Item = JobNumber>> = match (index.queue(queue), which) {
         (None, _) => Box::new(std::iter::empty()),
         (Some(queue), Which::Next) => Box::new(next(queue)),
@@ -348,7 +351,7 @@ pub(super) fn job_info(index: &Index, view: View<'_>, number: JobNumber) -> Opti
         describe_attempt(&mut job, &state, Some(&index.settings(queue)), version);
     }
     let job = Job {
-        obstacles: obstacles(index, number, &state),
+        obstacles: obstacles(index, view, number, &state),
         awaited: state.awaited,
         ..with_defaults(job, index.policy(queue))
     };

@@ -14,7 +14,7 @@ mod v7;
 use std::borrow::Cow;
 
 use conclave_core::{planted, space::Rules};
-use conclave_proto::internal::{FinishedJob, Job, NewJob};
+use conclave_proto::internal::{FinishedJob, Job, NewJob, QueueTake};
 
 pub(super) use self::growth::{Gain, Growth};
 use super::{
@@ -71,14 +71,14 @@ impl Commands<'_, '_> {
                 finished.replacement_index_bytes += cost::QUEUE_BYTES;
             }
         }
-        if !job.group.is_empty() && index.is_none_or(|it| it.group(&job.group).is_none()) {
-            bytes += cost::GROUP_BYTES;
+        if let Some(group_bytes) = new_group_bytes(job, index) {
+            bytes += group_bytes;
             if let Some(finished) = growth
                 .finished
                 .as_mut()
                 .filter(|it| it.groups.contains(&job.group))
             {
-                finished.replacement_index_bytes += cost::GROUP_BYTES;
+                finished.replacement_index_bytes += group_bytes;
             }
         }
         growth.new_indexes += bytes;
@@ -185,17 +185,30 @@ impl Commands<'_, '_> {
             }
     }
 
-    /// Whether one more request may wait for jobs. All waits together count as one consumer.
-    pub(super) fn has_space_for_wait(&self) -> bool {
-        let size = self.index.waits() * cost::WAIT_BYTES;
-        let gain = cost::WAIT_BYTES;
-        size < WAITS_BYTES_MIN.max(self.context.quota_bytes() / WAITS_QUOTA_DIVISOR)
-            || match self.context.rules() {
-                Rules::Current(shares) => shares.state().admits(size, gain as i64, gain as i64),
-                Rules::V7(space) => space.admits(size, gain, gain),
-                Rules::V6 => true,
-            }
+    /// Whether this take may wait for jobs. All waits together count as one consumer.
+    pub(super) fn has_space_for_wait(&self, take: &QueueTake) -> bool {
+        let size = self.index.wait_bytes();
+        if size < WAITS_BYTES_MIN.max(self.context.quota_bytes() / WAITS_QUOTA_DIVISOR) {
+            return true;
+        }
+        let gain = self.index.new_wait_bytes(&take.queue, &take.more_queues);
+        match self.context.rules() {
+            Rules::Current(shares) => shares.state().admits(size, gain as i64, gain as i64),
+            Rules::V7(space) => space.admits(size, gain, gain),
+            Rules::V6 => true,
+        }
     }
+}
+
+/// What a job's group adds if the job is its first: its index, and under a group rate its record.
+fn new_group_bytes(job: &Job, index: Option<&QueueIndex>) -> Option<u64> {
+    if job.group.is_empty() || index.is_some_and(|it| it.group(&job.group).is_some()) {
+        return None;
+    }
+    let groups = index.map(|index| &index.groups);
+    let reserves = groups.is_some_and(|it| it.has_rate() && it.get(&job.group).is_none());
+    let record = cost::of_group_record(&job.queue, &job.group);
+    Some(cost::GROUP_BYTES + u64::from(reserves) * record)
 }
 
 /// At most `bytes` of a longer text. Errors start with their cause, but tracebacks end with it.

@@ -10,6 +10,7 @@
 //! | `job-rest/NAME` | the log time until which a queue is throttled |
 //! | `job-schedule/NAME` | a recurring job |
 //! | `job-rate/NAME` | when the token bucket of a queue is full again, in nanoseconds of log time |
+//! | `job-group/NAME\0GROUP` | the pause, the own limits and the token bucket of a queue's group |
 //! | `job-totals/NAME` | counters for the jobs that have left a queue |
 //! | `job-result/NUMBER` | a retained finished job, with its result |
 //! | `job-batch/NAME` | the progress of a batch that has unfinished jobs |
@@ -26,8 +27,8 @@ use conclave_core::{
     records::Records,
 };
 use conclave_proto::internal::{
-    BatchEnd, FinishedJob, Job, JobBatch, JobNumber, JobSchedule, JobState, JobWaiter, Queue,
-    QueueTotals, job_state::State,
+    BatchEnd, FinishedJob, Job, JobBatch, JobGroup, JobNumber, JobSchedule, JobState, JobWaiter,
+    Queue, QueueTotals, job_state::State,
 };
 use prost::Message;
 use smallvec::SmallVec;
@@ -46,6 +47,7 @@ pub(super) const SCHEDULES: &[u8] = b"job-schedule/";
 /// The first key after all schedules.
 pub(super) const SCHEDULES_END: &[u8] = b"job-schedule0";
 const RATES: &[u8] = b"job-rate/";
+pub(super) const GROUPS: &[u8] = b"job-group/";
 pub(super) const TOTALS: &[u8] = b"job-totals/";
 pub(super) const RESULTS: &[u8] = b"job-result/";
 pub(super) const BATCHES: &[u8] = b"job-batch/";
@@ -93,6 +95,16 @@ pub(super) fn schedule_key(name: &str) -> Bytes {
 
 pub(super) fn rate_key(queue: &str) -> Bytes {
     [RATES, queue.as_bytes()].concat().into()
+}
+
+/// The name of a queue has no zero byte.
+pub(super) fn group_key(queue: &str, group: &str) -> Vec<u8> {
+    [GROUPS, queue.as_bytes(), b"\0", group.as_bytes()].concat()
+}
+
+/// The queue and the group, if this is such a key.
+pub(super) fn group_of(key: &[u8]) -> Option<(&str, &str)> {
+    name_after(GROUPS, key)?.split_once('\0')
 }
 
 pub(super) fn totals_key(queue: &str) -> SmallVec<[u8; 64]> {
@@ -156,6 +168,10 @@ pub(super) fn wait(record: &Record) -> JobWaiter {
     decoded(record)
 }
 
+pub(super) fn group(record: &Record) -> JobGroup {
+    decoded(record)
+}
+
 pub(super) fn schedule(record: &Record) -> JobSchedule {
     shared(record)
 }
@@ -215,6 +231,13 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
         JobBatch::decode(value).is_ok()
     } else if batch_end_of(key).is_some() {
         BatchEnd::decode(value).is_ok()
+    } else if let Some((queue, group)) = group_of(key) {
+        let has_valid_bucket =
+            |it: JobGroup| it.bucket.is_none_or(|it| it.token_ns != 0 && it.burst != 0);
+        is_name(queue)
+            && !group.is_empty()
+            && record.lease.is_none()
+            && JobGroup::decode(value).is_ok_and(has_valid_bucket)
     } else if named(TOTALS) {
         QueueTotals::decode(value).is_ok()
     } else if named(THROTTLES) || named(RATES) {

@@ -127,6 +127,8 @@ catalog! {
     QUEUE_HELD = gauge "conclave_queue_held_jobs" "Jobs that wait for a batch, by queue.";
     QUEUE_SUSPECTS = gauge "conclave_queue_suspect_jobs" "Ready jobs that have lost workers, and so may wait beside idle ones, by queue.";
     QUEUE_HALTED = gauge "conclave_queue_halted_groups" "Groups that a dead job blocks, by queue.";
+    QUEUE_PAUSED_GROUPS = gauge "conclave_queue_paused_groups" "Groups that an operator or a snooze has paused, by queue.";
+    QUEUE_RATE_LIMITED_GROUPS = gauge "conclave_queue_rate_limited_groups" "Groups whose next job waits only for their rate, by queue.";
     QUEUE_EVENTS = counter "conclave_queue_events_total"
         "Jobs enqueued, done, dead or cancelled, failed attempts and snoozes, by queue and event.";
     UNNAMED_STUCK = gauge "conclave_unnamed_queue_stuck_timestamp_seconds"

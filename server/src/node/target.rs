@@ -145,10 +145,11 @@ targets! {
     v1::AcquireSetRequest => |it| it.locks.first().target();
     v3electionpb::ProclaimRequest, v3electionpb::ResignRequest => |it| it.leader.as_ref().target();
 
-    v1::NewJob, v1::TakeJobsRequest, v1::ConfigureQueueRequest, v1::SetQueuePolicyRequest,
+    v1::NewJob, v1::ConfigureGroupRequest, v1::ConfigureQueueRequest, v1::SetQueuePolicyRequest,
     v1::RedriveQueueRequest, v1::PurgeQueueRequest, v1::ListQueuesRequest, v1::FindJobsRequest,
-    v1::InspectJobsRequest
+    v1::InspectJobsRequest, v1::ListGroupsRequest
         => |it| text(Kind::Queue, &it.queue);
+    v1::TakeJobsRequest => |it| text(Kind::Queue, it.queues.first().unwrap_or(&it.queue));
     v1::PutJobsRequest => |it| it.jobs.first().target();
     v1::ShowJobsRequest => |it| match it.number {
         0 => text(Kind::Queue, &it.queue),

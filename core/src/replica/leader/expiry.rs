@@ -69,7 +69,7 @@ impl<M: Machine> Leader<'_, M> {
         let Some(liveness) = self.own.liveness.as_mut().filter(|_| is_idle) else {
             return Vec::new();
         };
-        let work = |session: SessionId| 1 + state.bound_to(session);
+        let work = |session: SessionId| 1 + state.work_of_ending(session);
         let work_max = limits::EXPIRY_WORK_PER_COMMAND_MAX;
         let due = liveness.expire(self.base.clock.micros(), work_max, work);
         let is_full = due.iter().copied().map(work).sum::<usize>() >= work_max;

@@ -198,5 +198,5 @@ fn reach_of<M: Machine>(state: &State<M>, command: &Command) -> usize {
         Some(body) => return reach::of_command(state.keyspace(), body),
         None => return 0,
     };
-    state.bound_to(SessionId(session))
+    state.work_of_ending(SessionId(session))
 }

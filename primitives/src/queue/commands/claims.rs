@@ -1,4 +1,8 @@
 //! The commands that claim jobs.
+//!
+//! A take can name several queues. The index does not change during a command, so [`Claims`] carries
+//! from one queue to the next what the take has used up. It thus gets the same jobs as one take for
+//! each queue.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +28,7 @@ use crate::{
             claim_order::{Pick, picks},
             group::Group,
             jobs_of_queue::QueueIndex,
+            waits::named,
         },
         payload,
         queries::describe_status,
@@ -48,6 +53,32 @@ struct Taker {
     held: Option<HeldJobs>,
 }
 
+/// What one take has claimed so far.
+struct Claims {
+    taker: Taker,
+    taken: Vec<Taken>,
+    /// How many jobs it may claim in all.
+    max: usize,
+    bytes: usize,
+    /// The suspects of its worker, including those in `taken`.
+    load: SuspectLoad,
+}
+
+/// The records of a job that may be claimed, and its size in a response.
+struct Claimable {
+    job: Job,
+    state: JobState,
+    bytes: usize,
+}
+
+impl Claims {
+    /// Whether it has claimed a job of this queue.
+    fn has_visited(&self, queue: &str) -> bool {
+        let mut jobs = self.taken.iter().flat_map(|taken| &taken.job);
+        jobs.any(|job| job.queue == queue)
+    }
+}
+
 impl Commands<'_, '_> {
     /// Claims ready jobs, or starts waiting for some.
     pub(in crate::queue) fn take(
@@ -56,35 +87,48 @@ impl Commands<'_, '_> {
         request: u64,
         take: QueueTake,
     ) -> Result<Outcome<Reply>, Error> {
-        validate_name(&take.queue).map_err(Rejection::Invalid)?;
+        let names = || named(&take.queue, &take.more_queues);
+        names()
+            .try_for_each(validate_name)
+            .map_err(Rejection::Invalid)?;
         // Allowed above the quota, since claiming jobs is what drains a queue.
         self.context.gives_back();
-        if self.room(session) == 0 {
+        let mut claims = self.begin_claims(Taker {
+            session,
+            max: take.max,
+            timeout_ms: take.timeout_ms,
+            has_suspect: take.has_suspect,
+            held: take.held,
+        });
+        if claims.max == 0 {
             return Err(Rejection::TooManyJobs.into());
         }
-        let index = self.index.queue(&take.queue);
         let is_try = take.wait_ms == Some(0);
-        // Jobs that are ready now may belong to requests that have waited longer.
-        if is_try || !index.is_some_and(QueueIndex::has_deliverable_jobs) {
-            let taker = Taker {
-                session,
-                max: take.max,
-                timeout_ms: take.timeout_ms,
-                has_suspect: take.has_suspect,
-                held: take.held,
-            };
-            let taken = self.claim_ready(&take.queue, taker).unwrap_or_default();
-            if !taken.is_empty() || is_try {
-                return Ok(Outcome::Done(Reply::Taken(taken)));
+        let index = self.index;
+        let mut is_crowded = false;
+        for queue in names().filter_map(|name| index.queue(name)) {
+            is_crowded |= queue.is_at_waiter_limit();
+            // Jobs that are ready now may belong to requests that have waited longer.
+            if is_try || !queue.has_deliverable_jobs() {
+                self.claim_ready(queue, &mut claims);
+            }
+            if claims.taken.len() == claims.max {
+                break;
             }
         }
-        if index.is_some_and(QueueIndex::is_at_waiter_limit) || !self.has_space_for_wait() {
+        if !claims.taken.is_empty() || is_try {
+            return Ok(Outcome::Done(Reply::Taken(
+                self.end_claims(claims, names()),
+            )));
+        }
+        if is_crowded || !self.has_space_for_wait(&take) {
             return Err(Rejection::TooManyWaits.into());
         }
         let key = stored::wait_key(self.context.records.revision());
         let now = self.context.now();
         let wait = JobWaiter {
             queue: take.queue,
+            more_queues: take.more_queues,
             max: take.max,
             timeout_ms: take.timeout_ms,
             request: if request == 0 { take.tag } else { request },
@@ -121,17 +165,20 @@ impl Commands<'_, '_> {
         let wait = self.context.view().records.get(&stored::wait_key(wait));
         let wait = wait.expect("every indexed wait has a record");
         let waiter = stored::wait(wait);
-        let taker = Taker {
+        let mut claims = self.begin_claims(Taker {
             session: wait.lease.unwrap_or(SessionId(0)),
             max: waiter.max,
             timeout_ms: waiter.timeout_ms,
             has_suspect: waiter.has_suspect,
             held: waiter.held,
-        };
-        let Some(taken) = self.claim_ready(queue, taker) else {
+        });
+        // Only from this queue, since the jobs of its others may belong to older waits.
+        let index = self.index.queue(queue).expect("a matched queue is indexed");
+        if !self.claim_ready(index, &mut claims) {
             self.throttle(queue, after(self.context.now(), WITHHELD_PAUSE_MS));
             return None;
-        };
+        }
+        let taken = self.end_claims(claims, named(&waiter.queue, &waiter.more_queues));
         self.context.records.delete(&wait.key);
         Some(taken)
     }
@@ -145,24 +192,48 @@ impl Commands<'_, '_> {
     fn throttle_deadline(&self, queue: &str) -> Option<LogTime> {
         let view = self.context.view();
         match Bucket::of(self.index.policy(queue)) {
-            Some(bucket) if bucket.tokens(view, queue) == 0 => Some(bucket.next_token(view, queue)),
+            Some(bucket) if bucket.tokens(view, queue) == 0 => {
+                Some(bucket.level_of_queue(view, queue).next_token())
+            }
             _ => self.context.is_busy().then(|| after(self.context.now(), 0)),
         }
     }
 
-    /// Claims the next jobs. `None` if the first one fails an assertion.
-    fn claim_ready(&mut self, queue: &str, taker: Taker) -> Option<Vec<Taken>> {
-        let Some(index) = self.index.queue(queue).filter(|index| !index.is_paused()) else {
-            return Some(Vec::new());
+    fn begin_claims(&self, taker: Taker) -> Claims {
+        // Leaves time for the other commands of this entry.
+        let max = if self.context.is_busy() {
+            1
+        } else {
+            (taker.max.max(1) as usize).min(limits::JOBS_TAKEN_MAX)
         };
-        // Only the turns of a fair queue need the newest job number.
-        let newest = index.ordering().fair().then(|| self.newest());
-        let token = self.context.records.revision();
         let load = SuspectLoad::reported(taker.has_suspect, taker.held);
-        let load = load
-            .or_else(|| self.index.suspect_load(taker.session))
-            .or(Some(SuspectLoad::NONE));
-        let ready = picks(self.index, index, newest.unwrap_or(0), token, load);
+        let load = load.or_else(|| self.index.suspect_load(taker.session));
+        Claims {
+            taker,
+            taken: Vec::new(),
+            max: max.min(self.room(taker.session)),
+            bytes: 0,
+            load: load.unwrap_or(SuspectLoad::NONE),
+        }
+    }
+
+    /// Claims the next jobs of a queue. Returns `false` if the first one fails an assertion.
+    fn claim_ready(&mut self, queue: &QueueIndex, claims: &mut Claims) -> bool {
+        if queue.ready().is_empty() || queue.is_paused() || claims.has_visited(&queue.name) {
+            return true;
+        }
+        // Only the turns of a fair queue need the newest job number.
+        let newest = queue.ordering().fair().then(|| self.newest()).unwrap_or(0);
+        let token = self.context.records.revision();
+        let view = self.context.view();
+        let ready = picks(
+            self.index,
+            queue,
+            newest,
+            token,
+            view.now,
+            Some(claims.load),
+        );
         #[cfg(feature = "plants")]
         let ready = {
             let mut ready: Vec<_> = ready.collect();
@@ -171,66 +242,97 @@ impl Commands<'_, '_> {
             }
             ready.into_iter()
         };
-        // Leaves time for the other commands of this entry.
-        let max = if self.context.is_busy() {
-            1
-        } else {
-            (taker.max.max(1) as usize).min(limits::JOBS_TAKEN_MAX)
-        };
-        let policy = index.policy();
-        let view = self.context.view();
-        let bucket = Bucket::of(policy);
-        let tokens = bucket.map_or(max, |bucket| bucket.tokens(view, queue));
-        let max = max
-            .min(tokens)
-            .min(index.free_claims())
-            .min(self.room(taker.session));
-        let mut bytes = 0;
-        let mut taken = Vec::with_capacity(max.min(index.counts().ready));
+        let first = claims.taken.len();
+        let bucket = Bucket::of(queue.policy());
+        let tokens = bucket.map_or(usize::MAX, |bucket| bucket.tokens(view, &queue.name));
+        let max = (claims.max - first).min(tokens).min(queue.free_claims());
+        claims.taken.reserve_exact(max.min(queue.ready().len()));
         let mut started = BTreeMap::new();
         for pick in ready.take(max) {
-            let number = pick.number;
-            let (mut job, before, size) = match self.claimable(index, number, &mut started) {
-                Some(claimable) => claimable,
-                None if taken.is_empty() => return None,
-                None => break,
+            let Some(job) = self.claimable(queue, pick.number, &mut started) else {
+                if claims.taken.len() == first {
+                    return false;
+                }
+                break;
             };
-            describe_status(&mut job, number, &before, self.index, view);
-            bytes += size + job.progress().len();
-            if bytes > limits::JOBS_TAKEN_BYTES_MAX && !taken.is_empty() {
+            if !self.add_claim(queue, &pick, job, claims) {
+                claims.max = claims.taken.len();
                 break;
             }
-            let mut job = with_defaults(job, policy);
-            let state = self.claim(&pick, &job, before, taker);
-            let version = view.system.apply_version();
-            describe_attempt(&mut job, &state, index.settings.as_ref(), version);
-            job.started_ms = state.started_ms;
-            job.awaited = state.awaited;
-            taken.push(Taken {
-                number,
-                token: self.context.records.revision(),
-                attempt: state.attempts,
-                job: Some(job),
-            });
         }
+        let taken = &claims.taken[first..];
         if let Some(bucket) = bucket.filter(|_| !taken.is_empty()) {
-            self.spend(bucket, queue, taken.len());
+            self.spend(bucket, &queue.name, taken.len());
         }
+        if queue.groups.may_have_rates() {
+            self.spend_group_tokens(queue, taken);
+        }
+        true
+    }
+
+    /// Claims a job, and returns whether it did. It does not if the response would get too large.
+    #[inline]
+    fn add_claim(
+        &mut self,
+        queue: &QueueIndex,
+        pick: &Pick,
+        claimable: Claimable,
+        claims: &mut Claims,
+    ) -> bool {
+        let Claimable {
+            mut job,
+            state,
+            bytes,
+        } = claimable;
+        let view = self.context.view();
+        describe_status(&mut job, pick.number, &state, self.index, view);
+        claims.bytes += bytes + job.progress().len();
+        if claims.bytes > limits::JOBS_TAKEN_BYTES_MAX && !claims.taken.is_empty() {
+            return false;
+        }
+        let mut job = with_defaults(job, queue.policy());
+        let state = self.claim(pick, &job, state, claims.taker);
+        let version = view.system.apply_version();
+        describe_attempt(&mut job, &state, queue.settings.as_ref(), version);
+        if job.suspect_limit != 0 {
+            claims.load.add(job.suspect_limit);
+        }
+        job.started_ms = state.started_ms;
+        job.awaited = state.awaited;
+        claims.taken.push(Taken {
+            number: pick.number,
+            token: self.context.records.revision(),
+            attempt: state.attempts,
+            job: Some(job),
+        });
+        true
+    }
+
+    /// Returns the jobs of a take that has named these queues.
+    fn end_claims<'n>(
+        &mut self,
+        claims: Claims,
+        queues: impl Iterator<Item = &'n str>,
+    ) -> Vec<Taken> {
+        let Claims { taker, taken, .. } = claims;
         if taker.session.0 == 0 && !taken.is_empty() && self.has_version(SUSPECT_LIMITS_SINCE) {
-            self.store_worker(queue, &taken, taker.held.unwrap_or_default());
+            self.store_worker(queues, &taken, taker.held.unwrap_or_default());
         }
-        Some(taken)
+        taken
     }
 
     /// Stores in the claims of a worker without a session what would be lost with them. That does not
     /// matter in a first attempt.
-    fn store_worker(&mut self, queue: &str, taken: &[Taken], held: HeldJobs) {
+    fn store_worker<'n>(
+        &mut self,
+        mut queues: impl Iterator<Item = &'n str>,
+        taken: &[Taken],
+        held: HeldJobs,
+    ) {
         let only = held.only.filter(|claim| {
-            let is_of_queue = self
-                .index
-                .find(claim.number)
-                .is_some_and(|it| it.0 == queue);
-            is_of_queue && self.claimed(Some(*claim)).is_ok()
+            let found = self.index.find(claim.number);
+            let is_named = found.is_some_and(|(queue, _)| queues.any(|name| name == queue));
+            is_named && self.claimed(Some(*claim)).is_ok()
         });
         let suspects = taken.iter().flat_map(|it| &it.job).filter(|it| it.suspect);
         let loss = Loss {
@@ -245,25 +347,25 @@ impl Commands<'_, '_> {
         }
     }
 
-    /// The records and size of a job that the index offers, unless they contradict it. `started`
+    /// A job that the index offers, unless its records contradict that. `started`
     /// counts this request's claims by group, which the index does not have yet.
     fn claimable(
         &self,
         queue: &QueueIndex,
         number: JobNumber,
         started: &mut BTreeMap<String, usize>,
-    ) -> Option<(Job, JobState, usize)> {
+    ) -> Option<Claimable> {
         let record = self.context.records.get(&stored::job_key(number));
         check(record.is_some(), "an indexed job has a record", number);
         let (job, size) = record.map(|it| (stored::job(it), it.value.len()))?;
-        let size = size + payload::bytes(&job) as usize;
+        let bytes = size + payload::bytes(&job) as usize;
         let state = self.state(number);
         let group = queue.group(&job.group).map(|group| {
             let started = started.entry(job.group.clone()).or_default();
             *started += 1;
             (group, *started)
         });
-        may_start(number, &job, &state, group).then_some((job, state, size))
+        may_start(number, &job, &state, group).then_some(Claimable { job, state, bytes })
     }
 
     /// How many more jobs a session may claim. Bounded because its end releases them all at once.
@@ -311,11 +413,14 @@ fn may_start(
     let halted_by = group.and_then(|(group, _)| group.halted_by());
     let is_halted = !job.unordered && halted_by.is_some_and(|dead| dead < number);
     let claims = group.map_or(0, |(group, added)| group.claims() + added);
-    let has_room = claims <= job.group_concurrency.max(1) as usize;
+    let own = group.and_then(|(group, _)| group.own_concurrency(|| job.halt_on_dead));
+    let has_room = claims <= own.unwrap_or(job.group_concurrency.max(1)) as usize;
+    let must_wait = group.is_some_and(|(group, _)| group.must_wait());
     check(is_ready, "a job is due and unclaimed", number)
         && check(is_released, "a held job does not start", number)
         && check(!is_halted, "no job overtakes a halting one", number)
         && check(has_room, "a group is within its concurrency", number)
+        && check(!must_wait, "a group is not paused or at its rate", number)
 }
 
 fn bound(session: SessionId) -> Option<SessionId> {

@@ -10,6 +10,7 @@
 //! due:
 //!
 //! - the jobs of each queue, separately for log time and for the wall clock;
+//! - the groups of each queue;
 //! - all waits and throttled queues; all retained results; all schedules;
 //! - each batch that has ended.
 //!
@@ -58,6 +59,7 @@ impl Commands<'_, '_> {
         match timer {
             Timer::Job(number) => self.fire_job_timer(number),
             Timer::Schedule(name) => self.reach_run_time(&name),
+            Timer::Group(queue) => self.fire_group_timer(&queue),
             Timer::Result(number) => drop(records.delete(&stored::result_key(number))),
             Timer::Wait(wait) => drop(records.delete(&stored::wait_key(wait))),
             Timer::Throttle(queue) => drop(records.delete(&stored::throttle_key(&queue))),

@@ -225,19 +225,35 @@ impl Commands<'_, '_> {
             Order::OldestFirst
         };
         let reply = self.step(&purge.queue, after, up_to, purge.dead_only, order, cancel)?;
-        if let Reply::Stepped { after, up_to, .. } = reply
-            && after == up_to
-            && purge.with_settings
-        {
-            let settings = stored::queue_key(&purge.queue);
-            self.context.records.delete(&settings);
-            self.reset_rate(&purge.queue);
-            self.totals = Default::default();
-            self.context
-                .records
-                .delete(&stored::totals_key(&purge.queue));
+        match reply {
+            Reply::Stepped {
+                changed,
+                after,
+                up_to,
+            } if after == up_to && purge.with_settings && !self.delete_queue(&purge.queue) => {
+                // Clients stop once the two numbers are equal, so repeat the last one.
+                let up_to = up_to.max(1);
+                Ok(Reply::Stepped {
+                    changed,
+                    after: up_to - 1,
+                    up_to,
+                })
+            }
+            reply => Ok(reply),
         }
-        Ok(reply)
+    }
+
+    /// Deletes what is left of a queue after its jobs, and returns whether one step has sufficed. The
+    /// records of its groups have stayed until now, so that no job of a paused group could start.
+    fn delete_queue(&mut self, queue: &str) -> bool {
+        if !self.delete_group_records(queue, self.step_max()) {
+            return false;
+        }
+        self.context.records.delete(&stored::queue_key(queue));
+        self.reset_rate(queue);
+        self.totals = Default::default();
+        self.context.records.delete(&stored::totals_key(queue));
+        true
     }
 
     /// One step's worth of the jobs that must be [deleted before](crate::queue::queries::deletion)

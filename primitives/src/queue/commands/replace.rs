@@ -105,7 +105,7 @@ impl Commands<'_, '_> {
 
     /// The logical time that ranks a job behind all existing ones; `None` if this apply version
     /// does not move replaced jobs. The schema calls every such time a `Turn`.
-    fn back_of_queue(&self) -> Option<Turn> {
+    pub(super) fn back_of_queue(&self) -> Option<Turn> {
         self.has_version(GROUP_TURNS_SINCE).then(|| Turn {
             newest: self.newest(),
             token: self.context.records.revision(),

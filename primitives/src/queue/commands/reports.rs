@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, mem};
 
 use bytes::Bytes;
-use conclave_core::{apply_version::JOB_STATUS_SINCE, flow::Flow, ids::SessionId, planted};
+use conclave_core::{apply_version::JOB_STATUS_SINCE, flow::Flow, ids::SessionId, limits, planted};
 use conclave_proto::internal::{
     FinishedJob, Job, JobClaim, JobExtension, JobNack, JobResult, JobSnooze, JobState, QueueFinish,
     job_state::State,
@@ -79,7 +79,7 @@ impl Commands<'_, '_> {
         stale.extend(
             releases
                 .chain(snoozes)
-                .filter_map(|it| self.give_back(it).err()),
+                .filter_map(|it| self.give_back(it, &mut growth).err()),
         );
         if !stale.is_empty() && planted!(PutTheNextJobAnyway) {
             self.put_all(jobs, &mut growth)?;
@@ -202,9 +202,9 @@ impl Commands<'_, '_> {
 
     /// Releases a job, or snoozes it. Only a delay shows that it has run: the Python
     /// and Java workers of 0.1.4 give back a suspect that they have not started with a snooze of 0.
-    fn give_back(&mut self, snooze: JobSnooze) -> Reported {
+    fn give_back(&mut self, snooze: JobSnooze, growth: &mut Growth) -> Reported {
         let (number, mut state, _) = self.claimed(snooze.claim)?;
-        let snooze_ms = snooze.delay_ms;
+        let snooze_ms = snooze_ms(snooze.delay_ms, snooze.group);
         let counts = (snooze_ms != 0 || planted!(CountASnoozeOfZero)) && !snooze.is_undelivered;
         if counts
             && self.has_version(JOB_STATUS_SINCE)
@@ -213,7 +213,18 @@ impl Commands<'_, '_> {
             state.snoozes = state.snoozes.saturating_add(1);
             self.totals.of(&queue).snoozed += 1;
         }
-        let delay_ms = planted!(WakeASnoozedJob, 0, snooze_ms);
+        let mut delay_ms = planted!(WakeASnoozedJob, 0, snooze_ms);
+        if snooze.group
+            && let Some(job) = self.index.entry(number)
+            && self.pause_for_snooze(job, snooze_ms, growth)
+        {
+            // The job is not delayed, so that a resume lets it run at once.
+            delay_ms = 0;
+            // If it kept its place, a job that always snoozes would stop an unordered group.
+            if job.is_unordered() {
+                state.turn = self.back_of_queue();
+            }
+        }
         let (suspect_until_ms, losses) = match snooze_ms {
             0 => (state.suspect_until_ms, state.losses),
             _ => (0, suspects::cleared(state.losses)),
@@ -247,6 +258,16 @@ impl Commands<'_, '_> {
             }
             _ => Err(claim),
         }
+    }
+}
+
+/// The duration of a snooze with this delay. That of a group is kept within a safe range.
+#[doc(hidden)]
+pub fn snooze_ms(delay_ms: u64, is_of_group: bool) -> u64 {
+    if is_of_group {
+        delay_ms.clamp(limits::GROUP_SNOOZE_MS_MIN, limits::GROUP_SNOOZE_MS_MAX)
+    } else {
+        delay_ms
     }
 }
 

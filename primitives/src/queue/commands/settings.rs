@@ -1,7 +1,9 @@
 //! The settings of a queue: their defaults, and the command that changes them.
 
 use conclave_core::{apply_version::QUEUE_POLICIES_SINCE, limits};
-use conclave_proto::internal::{Job, Queue, QueueConfigure, QueueOrdering, QueuePolicy};
+use conclave_proto::internal::{
+    Job, Queue, QueueConfigure, QueueOrdering, QueuePolicy, RateChange,
+};
 use prost::Message as _;
 
 use super::{Commands, or};
@@ -12,7 +14,7 @@ use crate::{
         conflict::check_settings,
         cost,
         index::jobs_of_queue::QueueIndex,
-        rate::Bucket,
+        rate::{self, Bucket},
         space::{Gain, Growth},
         stored,
     },
@@ -67,10 +69,8 @@ pub(in crate::queue) fn effective_settings(settings: Queue, apply_version: u32) 
             fair: Some(ordering.fair()),
             unordered: Some(ordering.unordered()),
         }),
-        obstacles: None,
-        payload_bytes: 0,
-        kept: 0,
-        snoozed: 0,
+        group_rate: Some(rate::effective(settings.group_rate.unwrap_or_default())),
+        ..Queue::default()
     }
 }
 
@@ -94,18 +94,15 @@ impl Commands<'_, '_> {
         let queue = &configure.queue;
         validate_name(queue).map_err(Rejection::Invalid)?;
         let before = self.index.settings(queue);
-        let settings = merged(configure.settings.unwrap_or_default(), before);
+        let mut settings = merged(configure.settings.unwrap_or_default(), before);
         let policy = settings.policy.unwrap_or_default();
         if (1..or(settings.backoff_ms(), BACKOFF_MS)).contains(&policy.backoff_ms_max()) {
             return Err(Rejection::BackoffAboveMax.into());
         }
         check_settings(queue, &settings)?;
         let index = self.index.queue(queue);
-        if !index.is_some_and(QueueIndex::is_stored) {
-            let bytes = cost::QUEUE_BYTES + limits::RECORD_OVERHEAD_BYTES + queue.len() as u64;
-            let gain = Gain::overhead(bytes.cast_signed());
-            self.make_room(queue, index, gain, &mut Growth::default())?;
-        }
+        self.make_room_for_queue(queue, &mut Growth::default())?;
+        self.change_group_rate(queue, &before, &mut settings)?;
         if index.is_some() {
             // Allowed above the quota: a paused queue may fill it, and must be resumed to drain.
             self.context.gives_back();
@@ -116,6 +113,48 @@ impl Commands<'_, '_> {
         self.context
             .records
             .put(stored::queue_key(queue), value, None);
+        Ok(())
+    }
+
+    /// Stores the default settings of a queue that has none, so that it exists even when empty.
+    pub(super) fn create_queue(&mut self, queue: &str, growth: &mut Growth) -> Result<(), Error> {
+        let key = stored::queue_key(queue);
+        if self.context.records.get(&key).is_none() {
+            self.make_room_for_queue(queue, growth)?;
+            self.context.records.put_slices(&key, &[], None);
+        }
+        Ok(())
+    }
+
+    /// Counts the index and the settings of a queue that is not stored yet.
+    fn make_room_for_queue(&self, queue: &str, growth: &mut Growth) -> Result<(), Error> {
+        let index = self.index.queue(queue);
+        if index.is_some_and(QueueIndex::is_stored) {
+            return Ok(());
+        }
+        let bytes = cost::QUEUE_BYTES + limits::RECORD_OVERHEAD_BYTES + queue.len() as u64;
+        self.make_room(queue, index, Gain::overhead(bytes.cast_signed()), growth)
+    }
+
+    /// If the new settings have another group rate, notes that in them, which makes the records of
+    /// the [groups](crate::queue::index::groups) due. A first rate needs space for those records.
+    fn change_group_rate(&self, queue: &str, old: &Queue, new: &mut Queue) -> Result<(), Error> {
+        let bucket = |settings: &Queue| settings.group_rate.and_then(Bucket::of_group);
+        if bucket(old) == bucket(new) {
+            return Ok(());
+        }
+        let index = self.index.queue(queue);
+        let reserved = index.map_or(0, |index| index.groups.counts().unrecorded_cost);
+        if bucket(old).is_none() && reserved != 0 {
+            let gain = Gain::overhead(reserved.cast_signed());
+            self.make_room(queue, index, gain, &mut Growth::default())?;
+        }
+        let changes = old.group_rate_change.map_or(0, |change| change.number);
+        new.group_rate_change = Some(RateChange {
+            number: changes.saturating_add(1),
+            // Timers that are due at 0 would all fire in one entry.
+            time_ms: self.context.now().max(1),
+        });
         Ok(())
     }
 }
@@ -155,9 +194,8 @@ fn merged(new: Queue, old: Queue) -> Queue {
         dead_ms_max: new.dead_ms_max.or(old.dead_ms_max),
         policy: new.policy.map(policy).or(old.policy),
         ordering: new.ordering.map(ordering).or(old.ordering),
-        obstacles: None,
-        payload_bytes: 0,
-        kept: 0,
-        snoozed: 0,
+        group_rate: rate::merged(new.group_rate, old.group_rate),
+        group_rate_change: old.group_rate_change,
+        ..Queue::default()
     }
 }

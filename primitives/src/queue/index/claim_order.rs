@@ -6,10 +6,16 @@
 
 use std::{collections::BTreeMap, iter};
 
+use conclave_core::ids::LogTime;
 use conclave_proto::internal::job_state::Turn;
 
-use super::{Index, JobNumber, entry::Rank, group::Started, jobs_of_queue::QueueIndex};
-use crate::queue::suspects::SuspectLoad;
+use super::{
+    Index, JobNumber,
+    entry::Rank,
+    group::{Group, Started},
+    jobs_of_queue::QueueIndex,
+};
+use crate::queue::{group_record, rate::Level, suspects::SuspectLoad};
 
 /// A job to claim.
 pub(in crate::queue) struct Pick {
@@ -18,13 +24,15 @@ pub(in crate::queue) struct Pick {
     pub(in crate::queue) turn: Option<Turn>,
 }
 
-/// The jobs that a request with this token can claim, in order. `newest` is the newest job number.
-/// `load` describes the suspects that the worker already has; with `None`, no suspect is skipped.
+/// The jobs that a request with this token can claim `now`, in order. `newest` is the newest job
+/// number. `load` describes the suspects that the worker already has; with `None`, no suspect is
+/// skipped.
 pub(in crate::queue) fn picks<'a>(
     index: &'a Index,
     queue: &'a QueueIndex,
     newest: JobNumber,
     token: u64,
+    now: LogTime,
     mut load: Option<SuspectLoad>,
 ) -> impl Iterator<Item = Pick> {
     let is_fair = queue.ordering().fair();
@@ -64,11 +72,26 @@ pub(in crate::queue) fn picks<'a>(
             token,
             position,
         });
-        if let Some(group) = group.filter(|_| entry.group_concurrency() > 1) {
-            let started = started.and(number, entry);
+        let concurrency = |group: &Group| {
+            let own = group.own_concurrency(|| entry.halts());
+            own.unwrap_or(entry.group_concurrency())
+        };
+        if let Some(group) = group.filter(|group| concurrency(group) > 1)
+            && let started = started.and(number, entry)
+            && started.jobs < tokens(queue, group, now)
+        {
             let next = group.startable(started, index.entries());
             exposed.extend(next.map(|rank| (rank.after(group.turn()).after(turn), started)));
         }
         Some(Pick { number, turn })
     })
+}
+
+/// How many jobs of a group its rate allows to start.
+fn tokens(queue: &QueueIndex, group: &Group, now: LogTime) -> usize {
+    if !queue.groups.may_have_rates() {
+        return usize::MAX;
+    }
+    let record = group.record().copied().unwrap_or_default();
+    group_record::level(&record, queue.settings.as_ref(), now).map_or(usize::MAX, Level::tokens)
 }

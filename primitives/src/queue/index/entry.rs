@@ -9,9 +9,10 @@
 //! [`Arrival`], then the lowest job number. A job normally arrives when it is enqueued, and keeps
 //! that position through retries. Two things give it a later arrival, and so move it to the back:
 //!
-//! - **The job is [replaced](crate::queue::commands::replace) during a claim.** That moves only
-//!   this job. The new arrival is `requeued_at` in its entry, and `turn` in its stored state. (Up
-//!   to apply version 6, `turn` held the group's turn instead.)
+//! - **The job is [replaced](crate::queue::commands::replace) during a claim, or it is unordered
+//!   and snoozes its group.** That moves only this job. The new arrival is `requeued_at` in its
+//!   entry, and `turn` in its stored state. (Up to apply version 6, `turn` held the group's turn
+//!   instead.)
 //! - **Its group is served in a fair queue.** That moves whichever job of the group is next. The
 //!   arrival is the group's [turn](crate::queue::commands::turns), and is stored as `group_turn`.
 //!
@@ -74,7 +75,7 @@ struct Extras {
     is_unordered: bool,
     even_if_failed: bool,
     joined_late: bool,
-    /// When a replacement moved this job to the back.
+    /// When a replacement or a snooze moved this job to the back.
     requeued_at: Option<Box<Turn>>,
     /// The turn of the job's group, as of when it was stored in this job.
     group_turn: Option<Box<Turn>>,

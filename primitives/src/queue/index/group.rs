@@ -2,6 +2,9 @@
 //!
 //! Ordered jobs start in FIFO order. Unordered ones start by rank once they are ready, and block
 //! nothing before that. If a group has both kinds, they share only its concurrency and its turn.
+//!
+//! Each job carries the group concurrency that its queue had when it was enqueued. A concurrency in the
+//! group's [record](group_record) takes the place of those, except in jobs that halt the group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,13 +12,13 @@ use std::{
 };
 
 use conclave_core::planted;
-use conclave_proto::internal::job_state::Turn;
+use conclave_proto::internal::{JobGroup, job_state::Turn};
 
 use super::{
     Entries, JobNumber,
     entry::{Arrival, Entry, Rank},
 };
-use crate::queue::status::Status;
+use crate::queue::{group_record, status::Status};
 
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::queue) struct Group {
@@ -25,7 +28,11 @@ pub(in crate::queue) struct Group {
     ready_unordered: BTreeMap<Rank, u32>,
     claimed: BTreeSet<JobNumber>,
     /// The claimed jobs that allow no other claim, whatever the settings of later jobs.
-    exclusive: usize,
+    exclusive: u32,
+    /// Those of them that halt the group, and so allow none whatever the group's own concurrency.
+    always_exclusive: u32,
+    /// How many of its jobs are dead.
+    dead: usize,
     /// The dead jobs among `waiting`.
     halting: BTreeSet<JobNumber>,
     /// The jobs that neither can start nor block others: dead ones that do not halt the group, and
@@ -33,14 +40,16 @@ pub(in crate::queue) struct Group {
     inactive: BTreeSet<JobNumber>,
     /// The latest turn in the states of its jobs; see [`crate::queue::commands::turns`].
     turn: Option<Turn>,
-    /// The rank under which the next job is among its queue's ready jobs.
-    pub(in crate::queue) listed: Option<Rank>,
+    /// The job that starts next unless the group must wait, with its rank in the queue.
+    head: Option<Rank>,
+    /// With its size.
+    record: Option<Box<(JobGroup, u64)>>,
 }
 
 /// The jobs of a group that one request has started. The index does not have those claims yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::queue) struct Started {
-    jobs: usize,
+    pub(super) jobs: usize,
     /// The last ordered job that it has started, and the last unordered one.
     last_ordered: JobNumber,
     last_unordered: Option<Rank>,
@@ -98,10 +107,12 @@ impl Group {
             self.turn = Some(turn);
         }
         let concurrency = entry.group_concurrency();
+        self.dead += usize::from(entry.status.is_dead());
         match Subset::of(entry) {
             Subset::Claimed => {
                 self.claimed.insert(number);
-                self.exclusive += usize::from(concurrency == 1);
+                self.exclusive += u32::from(concurrency == 1);
+                self.always_exclusive += u32::from(entry.halts());
             }
             Subset::Waiting => {
                 let ready = (entry.status == Status::Ready).then_some(concurrency);
@@ -116,10 +127,12 @@ impl Group {
     }
 
     pub(in crate::queue) fn remove(&mut self, number: JobNumber, entry: &Entry) {
+        self.dead -= usize::from(entry.status.is_dead());
         match Subset::of(entry) {
             Subset::Claimed => {
                 self.claimed.remove(&number);
-                self.exclusive -= usize::from(entry.group_concurrency() == 1);
+                self.exclusive -= u32::from(entry.group_concurrency() == 1);
+                self.always_exclusive -= u32::from(entry.halts());
             }
             Subset::Waiting => {
                 self.waiting.remove(&number);
@@ -128,11 +141,82 @@ impl Group {
             Subset::ReadyUnordered => drop(self.ready_unordered.remove(&entry.rank(number))),
             Subset::Inactive => drop(self.inactive.remove(&number)),
         }
+        if self.is_empty() {
+            self.turn = None;
+        }
     }
 
+    /// Whether it has no jobs.
     pub(in crate::queue) fn is_empty(&self) -> bool {
-        self.waiting.len() + self.ready_unordered.len() + self.claimed.len() + self.inactive.len()
-            == 0
+        self.len() == 0
+    }
+
+    /// Replaces the record by one of this size, and returns the size of the old one.
+    pub(super) fn set_record(&mut self, record: Option<JobGroup>, bytes: u64) -> u64 {
+        let old_bytes = self.record.as_ref().map_or(0, |record| record.1);
+        self.record = record.map(|record| Box::new((record, bytes)));
+        old_bytes
+    }
+
+    pub(in crate::queue) fn record(&self) -> Option<&JobGroup> {
+        self.record.as_ref().map(|record| &record.0)
+    }
+
+    pub(in crate::queue) fn is_paused(&self) -> bool {
+        self.record().is_some_and(|it| it.paused_until_ms != 0)
+    }
+
+    /// Whether it has a pause or limits of its own.
+    pub(in crate::queue) fn is_configured(&self) -> bool {
+        self.is_paused() || self.record().is_some_and(group_record::has_own_limits)
+    }
+
+    /// Whether it is paused or has no token.
+    pub(in crate::queue) fn must_wait(&self) -> bool {
+        self.is_paused() || self.record().is_some_and(|it| it.is_at_rate)
+    }
+
+    /// Whether its next job waits only for a token.
+    pub(in crate::queue) fn waits_for_rate(&self) -> bool {
+        self.head.is_some() && self.must_wait() && !self.is_paused()
+    }
+
+    /// Must follow each change.
+    pub(super) fn find_head(&mut self, entries: &Entries) {
+        let head = self.startable(Started::default(), entries);
+        self.head = head.map(|rank| rank.after(self.turn));
+    }
+
+    pub(in crate::queue) fn is_head(&self, number: JobNumber) -> bool {
+        self.head.is_some_and(|rank| rank.number == number)
+    }
+
+    /// The rank under which the next job is among its queue's ready jobs.
+    pub(super) fn listed(&self) -> Option<Rank> {
+        self.head.filter(|_| !self.must_wait())
+    }
+
+    /// How many of its jobs are neither claimed nor dead.
+    pub(in crate::queue) fn backlog(&self) -> usize {
+        self.len() - self.claimed.len() - self.dead
+    }
+
+    pub(in crate::queue) fn dead(&self) -> usize {
+        self.dead
+    }
+
+    /// The waiting job that is first in line, even if it cannot start yet.
+    pub(in crate::queue) fn next_job(&self, entries: &Entries) -> Option<JobNumber> {
+        let ready = self.next(Started::default(), entries);
+        let mut ordered = self.waiting.keys().copied();
+        let ordered = || ordered.find(|number| !self.halting.contains(number));
+        ready.map(|(rank, _)| rank.number).or_else(ordered)
+    }
+
+    /// The group's own concurrency, if that applies to a job.
+    pub(in crate::queue) fn own_concurrency(&self, halts: impl FnOnce() -> bool) -> Option<u32> {
+        let own = self.record()?.concurrency;
+        (own != 0 && !halts()).then_some(own)
     }
 
     pub(in crate::queue) fn members(&self) -> impl Iterator<Item = JobNumber> {
@@ -156,10 +240,15 @@ impl Group {
     /// The own rank of the job that can start once these have, if any.
     pub(in crate::queue) fn startable(&self, started: Started, entries: &Entries) -> Option<Rank> {
         let (rank, concurrency) = self.next(started, entries)?;
+        let halts = || entries.get(rank.number).is_some_and(Entry::halts);
+        let (concurrency, exclusive) = match self.own_concurrency(halts) {
+            Some(own) => (own, self.always_exclusive),
+            None => (concurrency, self.exclusive),
+        };
         let is_exceeded = concurrency > 1 && planted!(ExceedTheGroupConcurrency);
         let concurrency = concurrency as usize + usize::from(is_exceeded);
         let claims = self.claimed.len() + started.jobs;
-        (self.exclusive == 0 && claims < concurrency).then_some(rank)
+        (exclusive == 0 && claims < concurrency).then_some(rank)
     }
 
     /// The ready job that is next once these have started, with its group concurrency.

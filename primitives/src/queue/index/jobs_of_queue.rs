@@ -2,19 +2,18 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use conclave_core::{ids::Revision, limits, numbered::NumberSet, planted, space::Footprint};
+use conclave_core::{
+    ids::Revision, keyspace::Record, limits, numbered::NumberSet, planted, space::Footprint,
+};
 use conclave_proto::internal::{Queue, QueueObstacles, QueueOrdering, QueuePolicy};
 
 use super::{
-    Entries, JobNumber,
-    entry::Entry,
-    group::{Group, Started},
-    ready::Ready,
-    waiters::Waiters,
+    Entries, JobNumber, entry::Entry, group::Group, groups::Groups, ready::Ready, waiters::Waiters,
 };
 use crate::queue::{
     cost,
     status::{Counts, Stage, Status},
+    stored,
 };
 
 #[derive(Debug, Default, PartialEq)]
@@ -26,9 +25,7 @@ pub(in crate::queue) struct QueueIndex {
     jobs: NumberSet,
     /// The jobs that can be claimed, of each group only the next.
     ready: Ready,
-    /// Boxed, since a map allocates room for eleven values at once.
-    groups: BTreeMap<String, Box<Group>>,
-    halted_groups: u64,
+    pub(in crate::queue) groups: Groups,
     /// Live jobs that wait for a batch, by [`Entry::joined_late`].
     held: [NumberSet; 2],
     /// Jobs by key, excluding dead jobs that have given theirs up.
@@ -121,45 +118,49 @@ impl QueueIndex {
         }
     }
 
-    /// Modifies a group, keeping only its head among the queue's ready jobs.
     fn change_group(&mut self, name: &str, entries: &Entries, change: impl FnOnce(&mut Group)) {
-        if !self.groups.contains_key(name) {
-            self.groups.insert(name.to_owned(), Box::default());
-        }
-        let group = self.groups.get_mut(name).expect("just inserted");
-        self.halted_groups -= u64::from(group.halted_by().is_some());
-        change(group);
-        self.halted_groups += u64::from(group.halted_by().is_some());
-        if let Some(before) = group.listed {
-            self.ready.remove(before);
-        }
-        let head = group.startable(Started::default(), entries);
-        group.listed = head.map(|rank| rank.after(group.turn()));
-        if let Some(rank) = group.listed {
-            let limit = entries.get(rank.number).map_or(0, Entry::suspect_limit);
-            self.ready.insert(rank, limit);
-        }
-        if group.is_empty() {
-            self.groups.remove(name);
-        }
+        self.groups
+            .change(&self.name, name, &mut self.ready, entries, change);
     }
 
+    pub(super) fn set_settings(&mut self, settings: Option<Queue>) {
+        self.groups.adopt(settings.as_ref());
+        self.settings = settings;
+    }
+
+    /// Indexes the new record of a group, or with `None` its deletion.
+    pub(super) fn set_group_record(
+        &mut self,
+        name: &str,
+        record: Option<&Record>,
+        entries: &Entries,
+    ) {
+        let bytes = record.map_or(0, Record::bytes);
+        let record = record.map(stored::group);
+        self.groups.set_timer(name, record.as_ref());
+        let mut replaced_bytes = 0;
+        self.change_group(name, entries, |group| {
+            replaced_bytes = group.set_record(record, bytes);
+        });
+        self.groups.record_bytes = self.groups.record_bytes + bytes - replaced_bytes;
+    }
+
+    /// A group that has jobs.
     pub(in crate::queue) fn group(&self, name: &str) -> Option<&Group> {
-        self.groups.get(name).map(Box::as_ref)
+        self.groups.get(name).filter(|group| !group.is_empty())
     }
 
-    /// Whether it has jobs or settings. The index of any other queue is not counted: idle ones are
-    /// few, and one with only waits is a cost of their open calls.
+    /// Whether it has jobs, settings or records of groups. The index of any other queue is not
+    /// counted: idle ones are few, and one with only waits is a cost of those.
     pub(in crate::queue) fn is_stored(&self) -> bool {
-        self.settings.is_some() || !self.jobs.is_empty()
+        self.settings.is_some() || !self.jobs.is_empty() || !self.groups.is_empty()
     }
 
     pub(in crate::queue) fn footprint(&self) -> Footprint {
         let own = u64::from(self.is_stored()) * cost::QUEUE_BYTES;
-        let groups = self.groups.len() as u64 * cost::GROUP_BYTES;
         Footprint {
-            uncounted_bytes: own + groups + self.uncounted_bytes,
-            job_bytes: self.bytes + self.record_bytes,
+            uncounted_bytes: own + self.groups.uncounted_bytes() + self.uncounted_bytes,
+            job_bytes: self.bytes + self.record_bytes + self.groups.record_bytes,
             batch_bytes: 0,
             payload_bytes: self.payload_bytes,
         }
@@ -182,17 +183,20 @@ impl QueueIndex {
     }
 
     pub(in crate::queue) fn has_groups(&self) -> bool {
-        !self.groups.is_empty()
+        self.groups.counts().with_jobs > 0
     }
 
     pub(in crate::queue) fn has_halted_groups(&self) -> bool {
-        self.halted_groups > 0
+        self.groups.counts().halted > 0
     }
 
     pub(in crate::queue) fn obstacles(&self) -> QueueObstacles {
+        let groups = self.groups.counts();
         QueueObstacles {
             held: self.held.iter().map(|it| it.len() as u64).sum(),
-            halted_groups: self.halted_groups,
+            halted_groups: groups.halted,
+            paused_groups: groups.paused,
+            rate_limited_groups: groups.at_rate,
             first_dead: 0,
             suspects: self.ready.suspects().len() as u64,
         }
@@ -234,14 +238,11 @@ impl QueueIndex {
     }
 
     pub(in crate::queue) fn is_unused(&self) -> bool {
-        self.settings.is_none()
-            && self.jobs.is_empty()
-            && self.waits.len() == 0
-            && !self.is_throttled
+        !self.is_stored() && self.waits.len() == 0 && !self.is_throttled
     }
 
     pub(in crate::queue) fn is_paused(&self) -> bool {
-        self.settings.is_some_and(|settings| settings.paused())
+        self.settings.as_ref().is_some_and(Queue::paused)
     }
 
     /// The jobs that can be claimed now. Of each group it has only the next.
@@ -253,8 +254,9 @@ impl QueueIndex {
         self.keys.get(key).copied()
     }
 
+    /// A job that waits only for its group's rate counts as ready, like one that waits for the queue's.
     pub(in crate::queue) fn counts(&self) -> Counts {
-        let ready = self.ready.len();
+        let ready = self.ready.len() + self.groups.counts().at_rate as usize;
         Counts {
             ready,
             blocked: self.counts.ready.saturating_sub(ready),
@@ -262,10 +264,10 @@ impl QueueIndex {
         }
     }
 
-    /// Whether a ready job can be claimed, rather than being blocked by its group or held.
+    /// Whether a ready job counts as ready, rather than being blocked by its group or held.
     pub(in crate::queue) fn is_next(&self, number: JobNumber, entry: &Entry) -> bool {
         match self.group(entry.group()) {
-            Some(group) => group.listed.is_some_and(|rank| rank.number == number),
+            Some(group) => group.is_head(number) && !group.is_paused(),
             None => !entry.is_held(),
         }
     }

@@ -25,6 +25,8 @@ pub(in crate::queue) struct Timers {
     pub(in crate::queue) schedules: BTreeSet<(u64, String)>,
     jobs_by_log_time: ByQueue,
     jobs_by_wall_clock: ByQueue,
+    /// When the first of each queue's [groups](super::groups) is due.
+    groups: BTreeSet<(LogTime, Arc<str>)>,
 }
 
 /// A timer. Of those with the same time, the lowest fires first.
@@ -40,6 +42,8 @@ pub(in crate::queue) enum Timer {
     Result(JobNumber),
     /// A schedule enqueues a job.
     Schedule(Arc<str>),
+    /// The record of one of this queue's groups is due.
+    Group(Arc<str>),
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -103,13 +107,28 @@ impl Timers {
         set(&mut self.results, (until, number), is_set);
     }
 
+    /// Notes that a queue's groups are first due at another time.
+    pub(in crate::queue) fn move_groups(
+        &mut self,
+        queue: &Arc<str>,
+        before: Option<LogTime>,
+        after: Option<LogTime>,
+    ) {
+        let timer = |due| (due, Arc::clone(queue));
+        if before != after {
+            before.map(|due| self.groups.remove(&timer(due)));
+            self.groups.extend(after.map(timer));
+        }
+    }
+
     #[inline]
     pub(in crate::queue) fn next_due(&self) -> Option<LogTime> {
         let of_jobs = earlier(
             time_of(&self.jobs_by_log_time.heads),
             time_of(&self.results),
         );
-        earlier(time_of(&self.of_workers), of_jobs)
+        let of_others = earlier(time_of(&self.of_workers), time_of(&self.groups));
+        earlier(of_others, of_jobs)
     }
 
     #[inline]
@@ -147,7 +166,10 @@ impl Timers {
             .jobs_by_log_time
             .first(queues)
             .chain(self.of_workers.first().cloned());
-        all.chain(result).filter(move |(due, _)| *due <= now)
+        let groups = self.groups.iter().take(queues);
+        let groups = groups.map(|(due, queue)| (*due, Timer::Group(Arc::clone(queue))));
+        let all = all.chain(result).chain(groups);
+        all.filter(move |(due, _)| *due <= now)
     }
 
     fn by_wall_clock(&self, wall_ms: u64, queues: usize) -> impl Iterator<Item = (u64, Timer)> {

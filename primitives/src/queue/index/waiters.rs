@@ -27,11 +27,14 @@ pub(in crate::queue) struct Waiters {
     /// Those of them whose suspects allow another, by that number.
     with_room: BTreeSet<(u32, Revision)>,
     parked: BTreeSet<Revision>,
+    /// How many of them are *shared*, which means that they wait in other queues too.
+    shared: usize,
 }
 
 impl Waiters {
-    pub(in crate::queue) fn set(&mut self, wait: Revision, accepts: Accepts) {
-        self.remove(wait);
+    pub(in crate::queue) fn set(&mut self, wait: Revision, accepts: Accepts, is_shared: bool) {
+        self.remove(wait, is_shared);
+        self.shared += usize::from(is_shared);
         match accepts {
             Accepts::All => drop(self.all.insert(wait)),
             Accepts::Limited(load) => {
@@ -44,13 +47,18 @@ impl Waiters {
         }
     }
 
-    pub(in crate::queue) fn remove(&mut self, wait: Revision) {
-        if !self.all.remove(&wait)
-            && !self.parked.remove(&wait)
-            && let Some(count) = self.with_suspects.remove(&wait)
-        {
+    pub(in crate::queue) fn remove(&mut self, wait: Revision, is_shared: bool) {
+        if !self.all.remove(&wait) && !self.parked.remove(&wait) {
+            let Some(count) = self.with_suspects.remove(&wait) else {
+                return;
+            };
             self.with_room.remove(&(count, wait));
         }
+        self.shared -= usize::from(is_shared);
+    }
+
+    pub(in crate::queue) fn has_shared(&self) -> bool {
+        self.shared != 0
     }
 
     pub(in crate::queue) fn len(&self) -> usize {

@@ -7,13 +7,13 @@ use conclave_core::{
 };
 use conclave_proto::internal::{JobObstacles, JobState, Queue, QueueObstacles};
 
-use super::stuck;
+use super::{groups, stuck};
 use crate::{
     permissions::Kind,
     primitive::Read,
     queue::{
         Counts, Query, QueueInfo, Queues, Totals,
-        index::{Index, JobNumber},
+        index::{Index, JobNumber, group::Group},
         stored,
     },
 };
@@ -127,9 +127,8 @@ pub(in crate::queue) fn batch_as_queue(
         settings: Queue {
             obstacles: Some(QueueObstacles {
                 held: batch.held as u64,
-                halted_groups: 0,
-                suspects: 0,
                 first_dead: batch.first_dead.unwrap_or(0),
+                ..QueueObstacles::default()
             }),
             ..Queue::default()
         },
@@ -144,6 +143,7 @@ pub(in crate::queue) fn batch_as_queue(
 /// `None` if there are none.
 pub(in crate::queue) fn obstacles(
     index: &Index,
+    view: View<'_>,
     number: JobNumber,
     state: &JobState,
 ) -> Option<JobObstacles> {
@@ -151,7 +151,10 @@ pub(in crate::queue) fn obstacles(
     let group = index.group_of(entry);
     let has_to_start = (entry.status.is_waiting() && !entry.is_unordered()) || entry.is_halting();
     let halted_by = group.and_then(|group| group.halted_by());
-    let blocking = group.filter(|_| index.is_blocked(number));
+    let blocking = group.filter(|group| index.is_blocked(number) && !group.is_head(number));
+    let is_waiting = |group: &&Group| group.is_paused() || group.waits_for_rate();
+    let waiting = group.filter(|group| entry.status.is_waiting() && is_waiting(group));
+    let info = |(group, queue)| Box::new(groups::info(index, view, queue, entry.group(), group));
     let obstacles = JobObstacles {
         held_for: entry.held_for().map(|(_, name)| name.to_owned()).collect(),
         behind: blocking
@@ -161,6 +164,7 @@ pub(in crate::queue) fn obstacles(
             .filter(|dead| has_to_start && *dead <= number)
             .unwrap_or(0),
         replaced: state.restart.is_some(),
+        group: waiting.zip(index.queue(&entry.queue)).map(info),
     };
     (obstacles != JobObstacles::default()).then_some(obstacles)
 }

@@ -4,6 +4,7 @@ mod abandoned;
 mod bodies;
 mod convert;
 mod find;
+mod groups;
 mod largest;
 mod matching;
 mod operate;
@@ -16,7 +17,7 @@ mod work;
 use std::sync::Arc;
 
 use conclave_core::{
-    apply_version::{SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE},
+    apply_version::{GROUP_LIMITS_SINCE, SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE},
     replica::Failure,
 };
 use conclave_primitives::{
@@ -33,12 +34,13 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, Streaming};
 
 use self::{
-    convert::{as_job, new_jobs, reports, stale},
+    convert::{as_job, new_jobs, reports, stale, taken_queues},
     matching::Action,
 };
 pub(crate) use self::{
     find::find,
     finish as complete,
+    groups::{configure_group, list_groups},
     largest::largest,
     operate::{
         cancel, claimed_by, configure, delete, in_stage, list, purge, rank, redrive, reschedule,
@@ -96,6 +98,8 @@ service! {
         find(FindJobsRequest) -> FindJobsResponse: QueueFind,
         run_schedule(RunScheduleRequest) -> RunScheduleResponse: QueueRunSchedule,
         rank(RankJobsRequest) -> RankJobsResponse: QueueRank,
+        configure_group(ConfigureGroupRequest) -> ConfigureGroupResponse: QueueConfigureGroup,
+        list_groups(ListGroupsRequest) -> ListGroupsResponse: QueueListGroups,
     }
 
     type CancelMatchingStream = Placeholder<v1::ChangeMatchingResponse>;
@@ -188,7 +192,7 @@ async fn take_for(
     held: Option<HeldJobs>,
     suspect_ended: Option<CancellationToken>,
 ) -> Result<v1::TakeJobsResponse, ApiError> {
-    validate::lock_name(&request.queue)?;
+    let (queue, more_queues) = taken_queues(request.queue, request.queues)?;
     let number = request.number.as_ref().map_or(0, |number| number.request);
     let mut wait_ms = request.wait_ms;
     let mut timeout_ms = request.timeout_ms;
@@ -206,7 +210,8 @@ async fn take_for(
     };
     let version = held.map_or(0, |_| context.handle.status().apply_version);
     let take = QueueTake {
-        queue: request.queue.clone(),
+        queue: queue.clone(),
+        more_queues: more_queues.clone(),
         max: request.max,
         wait_ms,
         timeout_ms,
@@ -226,7 +231,7 @@ async fn take_for(
     if taken
         .iter()
         .flat_map(|it| &it.job)
-        .any(|job| job.queue != request.queue)
+        .any(|job| job.queue != queue && !more_queues.contains(&job.queue))
     {
         return Err(REQUEST_ID_REUSED.into());
     }
@@ -283,6 +288,12 @@ pub(crate) async fn finish(
     };
     let updates = std::mem::take(&mut request.progress);
     let mut finish = reports(request)?;
+    if finish.snoozes.iter().any(|snooze| snooze.group)
+        && context.handle.status().apply_version < GROUP_LIMITS_SINCE
+    {
+        // Workers must go on during an upgrade, so these become ordinary snoozes.
+        finish.snoozes.iter_mut().for_each(|it| it.group = false);
+    }
     let mut progress_dropped = progress::add(context, &mut finish, updates)?;
     // The report goes ahead even if no room comes, since a worker may take `OVERLOADED` for a failure
     // of its job.

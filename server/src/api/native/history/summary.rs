@@ -141,7 +141,7 @@ fn queue(event: &Event) -> String {
     let action = &event.action;
     let worker = worker(event);
     match (event.attempt, event.count) {
-        (0, 0) if event.jobs.is_empty() => action.clone(),
+        (0, 0) if event.jobs.is_empty() => action.replace('_', " "),
         (0, 0) => format!("{} {action}", jobs(event)),
         (0, _) if action == "deleted" => format!("deleted with {}", jobs(event)),
         (0, _) if action == "redriven" => format!("{} redriven", jobs(event)),

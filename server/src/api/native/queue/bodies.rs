@@ -171,6 +171,7 @@ fn give_back(
                 claim: Some(claim),
                 delay_ms: SNOOZE_MS,
                 is_undelivered: context.handle.status().apply_version >= JOB_STATUS_SINCE,
+                group: false,
             });
         } else {
             finish.nacks.push(JobNack {

@@ -1,9 +1,11 @@
 //! Converts jobs and queues between the API and the log.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use conclave_core::limits;
-use conclave_primitives::queue::{BatchInfo, JobInfo, QueueInfo, Status, cron_as_written};
+use conclave_primitives::queue::{
+    BatchInfo, JobInfo, QueueInfo, Status, cron_as_written, snooze_ms,
+};
 use conclave_proto::{
     internal::{self, JobHeader, JobSchedule},
     v1,
@@ -75,6 +77,27 @@ pub(super) fn new_job(job: v1::NewJob) -> Result<internal::NewJob, Invalid> {
     })
 }
 
+/// The first queue of a take, and the others.
+pub(super) fn taken_queues(
+    queue: String,
+    mut queues: Vec<String>,
+) -> Result<(String, Vec<String>), Invalid> {
+    if queues.is_empty() {
+        return validate::lock_name(&queue).map(|()| (queue, queues));
+    }
+    if !queue.is_empty() {
+        return Err(Invalid::Argument("queue, queues: only one may be set"));
+    }
+    if queues.len() > limits::TAKE_QUEUES_MAX {
+        return Err(Invalid::Argument("queues: at most 100 are allowed"));
+    }
+    queues.iter().try_for_each(|it| validate::lock_name(it))?;
+    if HashSet::<&String>::from_iter(&queues).len() < queues.len() {
+        return Err(Invalid::Argument("queues: must be distinct"));
+    }
+    Ok((queues.remove(0), queues))
+}
+
 /// Converts a worker's report. Oversized errors and results never fail it: they are truncated and
 /// dropped, respectively.
 pub(super) fn reports(request: v1::FinishJobsRequest) -> Result<internal::QueueFinish, Invalid> {
@@ -101,8 +124,9 @@ pub(super) fn reports(request: v1::FinishJobsRequest) -> Result<internal::QueueF
     };
     let snooze = |it: v1::JobSnooze| internal::JobSnooze {
         claim: it.claim.map(claim),
-        delay_ms: it.delay_ms,
+        delay_ms: snooze_ms(it.delay_ms, it.group),
         is_undelivered: false,
+        group: it.group,
     };
     let mut finish = internal::QueueFinish {
         acks: acks.into_iter().map(claim).collect(),
@@ -227,11 +251,7 @@ pub(super) fn policy(policy: v1::QueuePolicy) -> Result<internal::QueuePolicy, I
     if policy.jitter_percent() > 100 {
         return Err(Invalid::Argument("jitter_percent: must be at most 100"));
     }
-    if policy.rate_period_ms() > RATE_PERIOD_MS_MAX {
-        return Err(Invalid::Argument(
-            "rate_period_ms: must be at most one year",
-        ));
-    }
+    check_rate_period(policy.rate_period_ms())?;
     Ok(internal::QueuePolicy {
         backoff_ms_max: policy.backoff_ms_max,
         jitter_percent: policy.jitter_percent,
@@ -242,6 +262,48 @@ pub(super) fn policy(policy: v1::QueuePolicy) -> Result<internal::QueuePolicy, I
         rate_period_ms: policy.rate_period_ms,
         burst_max: policy.burst_max,
     })
+}
+
+pub(super) fn group_rate(rate: v1::GroupRate) -> Result<internal::GroupRate, Invalid> {
+    check_rate_period(rate.rate_period_ms())?;
+    Ok(internal::GroupRate {
+        rate_max: rate.rate_max,
+        rate_period_ms: rate.rate_period_ms,
+        burst_max: rate.burst_max,
+    })
+}
+
+fn check_rate_period(period_ms: u64) -> Result<(), Invalid> {
+    if period_ms > RATE_PERIOD_MS_MAX {
+        let long = "rate_period_ms: must be at most one year";
+        return Err(Invalid::Argument(long));
+    }
+    Ok(())
+}
+
+fn as_group_rate(rate: internal::GroupRate) -> v1::GroupRate {
+    v1::GroupRate {
+        rate_max: rate.rate_max,
+        rate_period_ms: rate.rate_period_ms,
+        burst_max: rate.burst_max,
+    }
+}
+
+pub(super) fn group_info(group: internal::GroupInfo) -> v1::GroupInfo {
+    v1::GroupInfo {
+        name: group.name,
+        waiting: group.waiting,
+        claimed: group.claimed,
+        dead: group.dead,
+        next_age_ms: group.next_age_ms,
+        halted_by: group.halted_by,
+        paused: group.paused,
+        at_rate_limit: group.at_rate_limit,
+        left_ms: group.left_ms,
+        rate: group.rate.map(as_group_rate),
+        concurrency: group.concurrency,
+        effective_rate: group.effective_rate.map(as_group_rate),
+    }
 }
 
 pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
@@ -300,6 +362,9 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
         halted_groups: obstacles.halted_groups,
         suspects: obstacles.suspects,
         kept: settings.kept,
+        group_rate: settings.group_rate.map(as_group_rate),
+        paused_groups: obstacles.paused_groups,
+        rate_limited_groups: obstacles.rate_limited_groups,
     }
 }
 
@@ -360,6 +425,7 @@ pub(super) fn job_info(mut info: JobInfo) -> v1::JobInfo {
         behind: obstacles.behind,
         halted_by: obstacles.halted_by,
         replaced: obstacles.replaced,
+        group_info: obstacles.group.map(|group| group_info(*group)),
     }
 }
 

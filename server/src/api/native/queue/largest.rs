@@ -101,6 +101,8 @@ fn sum(name: &str, mut queues: impl Iterator<Item = QueueInfo>) -> Option<QueueI
         sum.suspects += obstacles.suspects;
         sum.held += obstacles.held;
         sum.halted_groups += obstacles.halted_groups;
+        sum.paused_groups += obstacles.paused_groups;
+        sum.rate_limited_groups += obstacles.rate_limited_groups;
         total.oldest_ready_ms = total.oldest_ready_ms.max(queue.oldest_ready_ms);
     }
     Some(total)

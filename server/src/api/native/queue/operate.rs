@@ -17,7 +17,7 @@ use conclave_proto::{
 
 use super::{
     NOBODY, TOO_MANY, UNEXPECTED_RESPONSE, ask, bodies,
-    convert::{batch_progress, job_info, ordering, policy, queue_info, settings},
+    convert::{batch_progress, group_rate, job_info, ordering, policy, queue_info, settings},
     execute, jobs, numbers,
 };
 use crate::{
@@ -57,6 +57,7 @@ pub(crate) async fn set_policy(
         settings: Some(Queue {
             policy: request.policy.map(policy).transpose()?,
             ordering: ordering(&request),
+            group_rate: request.group_rate.map(group_rate).transpose()?,
             ..settings(request.settings.unwrap_or_default())
         }),
         queue: request.queue,
