@@ -60,7 +60,7 @@ func (a *attempt) run() {
 		if !hasReturned {
 			crashed := newCrash(recover())
 			if failure = judgeCrash(crashed); crashed.panicked != nil {
-				w.log.Error("conclave: a handler panicked", "job", job.Number, "panic", failure.error, "stack", string(debug.Stack()))
+				job.logger().Error("conclave: a handler panicked", "panic", failure.error, "stack", string(debug.Stack()))
 			}
 		}
 		s.claims.remove(a.claim)
@@ -119,7 +119,7 @@ func (a *attempt) supervise() {
 	case <-time.After(outliveMax):
 	case <-w.overdue.Done():
 	}
-	log := w.log.With("job", a.job.claim.Number, "cause", context.Cause(a.ctx))
+	log := a.job.logger().With("cause", context.Cause(a.ctx))
 	log.Warn("conclave: a handler still runs after its context has ended")
 	if !w.abandoned.tryTake() {
 		log.Error("conclave: too many handlers hang; this one keeps its slot", "limit", cap(w.abandoned))

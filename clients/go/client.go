@@ -42,7 +42,8 @@ type Client struct {
 	notices        sync.Map // the subjects of waits that were logged
 	obstacles      *obstacles
 
-	progressWarnings progressWarnings
+	progressWarnings    progressWarnings
+	groupSnoozeWarnings sync.Map // the reasons that were logged
 
 	middleware atomic.Pointer[middleware]
 

@@ -12,10 +12,12 @@ const (
 	featureOrdering
 	// featureOutcomes: EvenIfFailed and unordered groups.
 	featureOutcomes
+	// featureTenants: group rates, snoozes of groups, and takes from several queues.
+	featureTenants
 )
 
 // applyVersions has the features that a member can reject only by a version in the name of a call.
-var applyVersions = map[feature]string{featureOrdering: "6", featureOutcomes: "7"}
+var applyVersions = map[feature]string{featureOrdering: "6", featureOutcomes: "7", featureTenants: "10"}
 
 // needing returns a connection that sends a method of the queue service only on a channel, under a name
 // that members without the feature reject. The feature must be in applyVersions.

@@ -2,7 +2,7 @@ package conclave
 
 import (
 	"context"
-	"fmt"
+	"log/slog"
 	"time"
 
 	pb "conclave.example/conclave/conclavepb"
@@ -72,6 +72,10 @@ func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
 // Queue returns the name of the job's queue.
 func (j *Job) Queue() string { return j.queue.name }
 
+func (j *Job) logger() *slog.Logger {
+	return j.queue.scope.client.config.Logger.With("queue", j.queue.name, "job", j.claim.Number)
+}
+
 // SetResult sets what [Queue.Result] returns if the handler succeeds. Above 64 KiB it is dropped.
 func (j *Job) SetResult(result []byte) { j.result, j.resultErr = result, nil }
 
@@ -96,6 +100,8 @@ type verdict struct {
 	error
 	delay             *time.Duration
 	isDead, isSnoozed bool
+	// isForGroup: the snooze is that of the job's group.
+	isForGroup bool
 	// text is what the cluster keeps; see [judge].
 	text string
 }
@@ -117,15 +123,3 @@ func RetryAfter(delay time.Duration, err error) error {
 	}
 	return &verdict{error: err, delay: &delay}
 }
-
-// Snooze returns an error with which a handler has its job run again after delay, without using an
-// attempt. A negative delay counts as 1 ms. A delay of zero is not counted in [Job.Snoozes].
-func Snooze(delay time.Duration) error {
-	if delay < 0 {
-		delay = time.Millisecond
-	}
-	return &verdict{error: fmt.Errorf("snoozed for %v", delay), delay: &delay, isSnoozed: true}
-}
-
-// IsSnooze reports whether a handler's error snoozes its job, which is not a failure.
-func IsSnooze(err error) bool { return err != nil && verdictIn(err).isSnoozed }

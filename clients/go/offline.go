@@ -34,9 +34,9 @@ func offlineRun(ctx context.Context, handler Handler, job *Job) offline.Report[N
 	case endingRequeued:
 		return offline.Report[NewJob]{Err: err, IsRequeued: true}
 	case endingFailed:
-		report := offline.Report[NewJob]{Err: err, IsDead: failure.isDead, IsSnoozed: failure.isSnoozed}
+		report := offline.Report[NewJob]{Err: err, IsDead: failure.isDead, IsSnoozed: failure.isSnoozed, IsForGroup: failure.isForGroup}
 		if failure.delay != nil {
-			report.Delay = time.Duration(millis(*failure.delay)) * time.Millisecond
+			report.Delay = time.Duration(millis(failure.effectiveDelay())) * time.Millisecond
 		}
 		return report
 	}

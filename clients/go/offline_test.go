@@ -25,6 +25,8 @@ func TestOfflineOutcomes(t *testing.T) {
 		{"", conclave.RetryAfter(time.Minute, io.EOF), outcome{State: conclavetest.Failed, Delay: time.Minute}},
 		{"", conclave.Permanent(io.EOF), outcome{State: conclavetest.Dead}},
 		{"", conclave.Snooze(time.Hour), outcome{State: conclavetest.Snoozed, Delay: time.Hour}},
+		{"", conclave.SnoozeGroup(-time.Hour), outcome{State: conclavetest.Snoozed, Delay: time.Second, IsGroupSnoozed: true}},
+		{"", conclave.SnoozeGroup(48 * time.Hour), outcome{State: conclavetest.Snoozed, Delay: 24 * time.Hour, IsGroupSnoozed: true}},
 		{conclave.ErrJobCancelled, nil, outcome{State: conclavetest.Lost}},
 		{conclave.ErrSessionExpired, io.EOF, outcome{State: conclavetest.Lost}},
 		{conclave.ErrWorkerStopped, io.EOF, outcome{State: conclavetest.Requeued}},

@@ -181,7 +181,7 @@ type ageing struct {
 func (a ageing) Write(data []byte) (int, error) {
 	// No member will ever know it, since it is not a number. Its length keeps the frames valid.
 	unknown := strings.Repeat("?", len(a.version))
-	for _, method := range []string{"Put", "Finish", "Schedule", "SetPolicy", "ShowBatch"} {
+	for _, method := range []string{"Put", "Finish", "Schedule", "SetPolicy", "ShowBatch", "Take"} {
 		data = bytes.ReplaceAll(data, []byte("Queue/"+method+"@"+a.version), []byte("Queue/"+method+"@"+unknown))
 	}
 	for _, method := range []string{"Election/Campaign", "Lock/Acquire"} {
@@ -191,6 +191,10 @@ func (a ageing) Write(data []byte) (int, error) {
 }
 
 func connectToOldMember(t *testing.T, lacking string) *conclave.Client {
+	return connect(t, oldMemberConfig(t, lacking))
+}
+
+func oldMemberConfig(t *testing.T, lacking string) conclave.Config {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	t.Cleanup(func() { _ = listener.Close() })
 	go func() {
@@ -201,7 +205,7 @@ func connectToOldMember(t *testing.T, lacking string) *conclave.Client {
 			}
 		}
 	}()
-	return connect(t, conclave.Config{Endpoints: []string{listener.Addr().String()}})
+	return conclave.Config{Endpoints: []string{listener.Addr().String()}}
 }
 
 func TestOldMemberNeverDropsUnorderedOrEvenIfFailed(t *testing.T) {

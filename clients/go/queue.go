@@ -22,8 +22,8 @@ func (sc scope) Queue(name string) Queue { return Queue{scope: sc, name: name} }
 
 // Guarded returns a handle that enqueues and completes jobs only while the guard passes. Its
 // worker stops with [ErrNotHolder] once a completion fails the guard. The cluster cannot guard
-// Cancel, CancelMatching, RedriveMatching, Configure, SetOrdering, SetUnordered, Schedule and
-// Unschedule, so the handle rejects them.
+// Cancel, CancelMatching, RedriveMatching, Configure, SetOrdering, SetUnordered, SetGroupRate, Schedule,
+// Unschedule and the changes of a group, so the handle rejects them.
 func (q Queue) Guarded(guard Guard) Queue {
 	q.guard = guard.message()
 	return q
@@ -121,8 +121,8 @@ func (q Queue) SetUnordered(ctx context.Context, unordered bool) error {
 	return err
 }
 
-// Info returns the queue's counts and settings. Those of an unused queue are zero. Held and
-// HaltedGroups tell why jobs do not run.
+// Info returns the queue's counts and settings. Those of an unused queue are zero. Held, HaltedGroups,
+// PausedGroups and RateLimitedGroups tell why jobs do not run.
 func (q Queue) Info(ctx context.Context) (*pb.QueueInfo, error) {
 	if q.name == "" { // The cluster would list all queues.
 		return nil, newError("INVALID_NAME", "the queue's name is empty")

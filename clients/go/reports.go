@@ -85,10 +85,12 @@ func newAckMerger(s *Session) *merger[*pb.JobResult, *pb.FinishJobsResponse] {
 }
 
 func (j *Job) fail(v *verdict) error {
-	if v.isSnoozed {
+	if v.isForGroup {
+		j.queue.scope.client.checkDuration("SnoozeGroup", *v.delay)
+		return j.snoozeGroup(v.effectiveDelay())
+	} else if v.isSnoozed {
 		j.queue.scope.client.checkDuration("Snooze", *v.delay)
-		snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: millis(*v.delay)}
-		return j.reportUnfinished(&pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, featureResults)
+		return j.snooze(*v.delay)
 	}
 	nack := &pb.JobNack{Claim: j.claim, Error: v.text, Dead: v.isDead}
 	if v.delay != nil {
@@ -137,7 +139,7 @@ func (j *Job) outcome(response *pb.FinishJobsResponse, err error) error {
 func sendFinish(ctx context.Context, r request, finish *pb.FinishJobsRequest, needs feature) (*pb.FinishJobsResponse, error) {
 	finish.SessionId, finish.Number = r.session.id, r.number
 	switch needs {
-	case featureOrdering, featureOutcomes:
+	case featureOrdering, featureOutcomes, featureTenants:
 		r.caller = r.needing(needs, "Finish")
 	case featureResults:
 		return pb.NewQueueClient(r).Complete(ctx, finish)

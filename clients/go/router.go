@@ -27,8 +27,8 @@ type Route struct {
 	serve func(ctx context.Context, job *Job, args []byte) error
 }
 
-// Router returns a handler for [Queue.Work] that passes each job to the route with exactly its task's
-// name. Several workers and queues may share the handler.
+// Router returns a handler for [Queue.Work] or [Client.Work] that passes each job to the route with exactly
+// its task's name. Several workers and queues may share the handler.
 //
 // A job that is not a task is dead at once. One that has no route fails its attempt, since a newer worker
 // may know the task: it is retried after a minute, and from its seventh attempt on after its queue's backoff.

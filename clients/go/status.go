@@ -20,7 +20,7 @@ type JobState string
 const (
 	JobReady   JobState = "ready"
 	JobDelayed JobState = "delayed"
-	// JobBlocked means that the job is due, but waits for its group or for a batch.
+	// JobBlocked means that the job is due, but waits for its group, which may be paused, or for a batch.
 	JobBlocked JobState = "blocked"
 	// JobClaimed means that a worker has the job.
 	JobClaimed JobState = "claimed"
@@ -53,6 +53,8 @@ type JobStatus struct {
 	// The times are by the cluster's clock. StartedAt is that of the latest attempt, and FinishedAt tells when
 	// the job became done, cancelled or dead.
 	EnqueuedAt, StartedAt, FinishedAt time.Time
+	// GroupInfo is set for a waiting job while its group is paused or at its rate.
+	GroupInfo *pb.GroupInfo
 
 	_ struct{} // Literals must name their fields, so that more can be added.
 }
@@ -117,7 +119,7 @@ func isDeniedByCluster(err error) bool {
 func statusOf(job *pb.JobInfo) *JobStatus {
 	return &JobStatus{
 		Number: job.Number, Status: stateOf(job), Attempts: job.Attempts, Snoozes: job.Snoozes, Error: job.Error,
-		Group: job.Job.GetGroup(), Key: job.Job.GetKey(), Progress: rawJSON(job.Progress),
+		Group: job.Job.GetGroup(), Key: job.Job.GetKey(), Progress: rawJSON(job.Progress), GroupInfo: job.GroupInfo,
 		EnqueuedAt: timeOf(job.EnqueuedMs), StartedAt: timeOf(job.StartedMs), FinishedAt: timeOf(job.FinishedMs),
 	}
 }

@@ -201,11 +201,15 @@ func TestOldMemberThatDropsFinishedFindsAndChangesNothing(t *testing.T) {
 	is(t, findError(ctx, q, conclave.Finished()), conclave.ErrUpgradeUnfinished)
 }
 
-func TestOnlyTheSearchOfFinishedJobsFailsBeforeTheUpgrade(t *testing.T) {
+func TestOnlyNewCallsFailBeforeTheUpgrade(t *testing.T) {
 	ctx, name := begin(t)
 	client, log := logging(t, serveWith(t, ctx, "--hold-upgrade"))
 	q := client.Queue(name)
 	is(t, findError(ctx, q, conclave.Finished()), conclave.ErrUpgradeUnfinished)
+	is(t, q.SetGroupRate(ctx, hourly(1)), conclave.ErrUpgradeUnfinished)
+	is(t, q.PauseGroup(ctx, "a"), conclave.ErrUpgradeUnfinished)
+	is(t, client.Work(ctx, []string{name, "other"}, succeed), conclave.ErrUpgradeUnfinished)
+	snoozesOnlyItsJob(t, ctx, client.Queue("snoozed"))
 
 	job, jobs := q.Job(put(t, ctx, q, "")), step(t, ctx, q, 1)
 	for i, verdict := range []error{conclave.RetryAfter(0, errors.New("again")), conclave.Snooze(time.Millisecond), nil} {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -21,8 +22,8 @@ const (
 )
 
 // Handler processes a job. If it returns nil, the job is done. If it returns an error or panics, the
-// job is retried after its backoff; see also [Permanent], [RetryAfter] and [Snooze]. The job keeps the
-// error's text, the place of a panic, and the causes that the text lacks, in up to 1,024 bytes.
+// job is retried after its backoff; see also [Permanent], [RetryAfter], [Snooze] and [SnoozeGroup]. The job
+// keeps the error's text, the place of a panic, and the causes that the text lacks, in up to 1,024 bytes.
 //
 // ctx ends when the claim does: the job was cancelled, its attempt timed out, or the session was
 // lost. [context.Cause] tells which, or is [ErrClaimLost] if the reason did not arrive. Until all members
@@ -34,7 +35,7 @@ const (
 // A worker abandons up to 100 such handlers at a time, or as many as its [Concurrency].
 type Handler func(ctx context.Context, job *Job) error
 
-// WorkOption configures [Queue.Work].
+// WorkOption configures [Queue.Work] and [Client.Work].
 type WorkOption func(*worker)
 
 // Concurrency runs up to this many handlers at a time. The default is one.
@@ -54,8 +55,16 @@ func StopTimeout(d time.Duration) WorkOption { return func(w *worker) { w.stopTi
 // that is known only at shutdown, or for a second signal.
 func AbortOn(ctx context.Context) WorkOption { return func(w *worker) { w.abortOn = ctx } }
 
+// InOrder makes a worker for several queues take from a later one only what the earlier ones cannot supply, so the
+// later ones can starve. An idle worker gets the first job that is ready in any of them.
+func InOrder() WorkOption { return func(w *worker) { w.isInOrder = true } }
+
 type worker struct {
-	queue       Queue
+	scope scope
+	guard *pb.Guard // for the completions
+	// queues changes only between takes, so that a retry sends the same list.
+	queues      queueList
+	isInOrder   bool
 	handler     Handler
 	log         *slog.Logger
 	concurrency int
@@ -86,15 +95,34 @@ type worker struct {
 //
 // A handler may end ctx, and close the session or the client. It must not wait for Work to return.
 func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption) error {
-	w, err := newWorker(q, handler, options)
+	return q.scope.work(ctx, queueList{q.name}, q.guard, handler, options)
+}
+
+// Work is like [Queue.Work] for 1 to 100 queues, which share one [Concurrency]. Those with ready jobs take turns,
+// unless it has [InOrder], and priorities count only within a queue. [Job.Queue] tells a job's queue. Repeated
+// names are dropped.
+//
+// It needs write permission for all of the queues. With more than one, it fails with [ErrUpgradeUnfinished] until
+// all members run 0.1.7.
+func (sc scope) Work(ctx context.Context, queues []string, handler Handler, options ...WorkOption) error {
+	list, err := newQueueList(queues)
+	if err != nil {
+		return err
+	}
+	return sc.work(ctx, list, nil, handler, options)
+}
+
+func (sc scope) work(ctx context.Context, queues queueList, guard *pb.Guard, handler Handler, options []WorkOption) error {
+	w, err := sc.newWorker(queues, guard, handler, options)
 	if err != nil {
 		return err
 	}
 	return w.run(ctx, w.claimJobs)
 }
 
-func newWorker(q Queue, handler Handler, options []WorkOption) (*worker, error) {
-	w := &worker{queue: q, handler: handler, log: q.scope.client.config.Logger.With("queue", q.name), concurrency: 1}
+func (sc scope) newWorker(queues queueList, guard *pb.Guard, handler Handler, options []WorkOption) (*worker, error) {
+	w := &worker{scope: sc, guard: guard, queues: queues, handler: handler, concurrency: 1}
+	w.log = sc.client.config.Logger.With("queue", strings.Join(queues, ", "))
 	for _, option := range options {
 		if option != nil {
 			option(w)
@@ -103,12 +131,12 @@ func newWorker(q Queue, handler Handler, options []WorkOption) (*worker, error) 
 	if handler == nil || w.concurrency < 1 || w.heartbeat < 0 {
 		return nil, newError(ErrInvalid, "a worker needs a handler, a concurrency of at least 1, and no negative timeout")
 	}
-	if w.handler = q.scope.client.middleware.Load().wrapHandler(handler); w.handler == nil {
+	if w.handler = sc.client.middleware.Load().wrapHandler(handler); w.handler == nil {
 		return nil, newError(ErrInvalid, "a middleware returned no handler")
 	}
-	q.scope.client.checkDuration("HeartbeatTimeout", w.heartbeat)
+	sc.client.checkDuration("HeartbeatTimeout", w.heartbeat)
 	if w.stopTimeout != nil {
-		q.scope.client.checkDuration("StopTimeout", *w.stopTimeout)
+		sc.client.checkDuration("StopTimeout", *w.stopTimeout)
 	}
 	return w, nil
 }
@@ -157,7 +185,7 @@ func (w *worker) abortWhenDue(abort context.CancelCauseFunc) {
 // drain waits until the last take has ended, which closes claimed, and until all attempts are settled.
 // After the stop timeout it waits only briefly.
 func (w *worker) drain(claimed <-chan struct{}) {
-	client := w.queue.scope.client
+	client := w.scope.client
 	expired, expire := context.WithCancel(context.Background())
 	defer expire()
 	defer context.AfterFunc(w.overdue, func() { time.AfterFunc(client.cleanupWait(), expire) })()
@@ -198,7 +226,7 @@ func (w *worker) claimJobs() error {
 			w.start(job)
 		}
 		if err != nil && w.stopped.Err() == nil {
-			if !w.queue.scope.shouldRetry(err) {
+			if !w.shouldRetry(err) {
 				return err
 			}
 			w.log.Warn("conclave: cannot claim jobs; retrying", "error", err)
@@ -206,6 +234,12 @@ func (w *worker) claimJobs() error {
 		}
 	}
 	return nil
+}
+
+// shouldRetry does not wait for the upgrade that several queues need, which may be weeks away.
+func (w *worker) shouldRetry(err error) bool {
+	lacksUpgrade := w.queues.hasSeveral() && errors.Is(err, ErrUpgradeUnfinished)
+	return !lacksUpgrade && w.scope.shouldRetry(err)
 }
 
 // reserve waits for a free slot and takes all that are free, up to takeMax. It returns 0 if the worker is stopped.
@@ -223,7 +257,7 @@ func (w *worker) reserve() int {
 }
 
 func (w *worker) take(free int) ([]*Job, error) {
-	s, err := w.queue.scope.session(w.stopped)
+	s, err := w.scope.session(w.stopped)
 	if err != nil {
 		return nil, err
 	}
@@ -236,18 +270,26 @@ func (w *worker) take(free int) ([]*Job, error) {
 		return jobs, err
 	}
 	s.chores.add(1)
-	jobs, err := await(w.stopped, s, subject{kind: kindQueue, name: w.queue.name}, call)
+	jobs, err := await(w.stopped, s, subject{kind: kindQueue}, call)
 	s.chores.add(len(jobs) - 1)
+	if len(jobs) > 0 && !w.isInOrder {
+		w.queues = w.queues.after(jobs[len(jobs)-1].Queue())
+	}
 	return jobs, err
 }
 
 func (w *worker) sendTake(ctx context.Context, r request, free int) (jobs []*Job, err error) {
-	q := w.queue
-	q.scope = r.session.scope
-	response, err := pb.NewQueueClient(r).Take(ctx, &pb.TakeJobsRequest{
-		Queue: q.name, SessionId: r.session.id, Number: r.number, Max: uint32(free), TimeoutMs: millis(w.heartbeat), WaitMs: r.waitMs,
-	})
+	take := &pb.TakeJobsRequest{
+		SessionId: r.session.id, Number: r.number, Max: uint32(free), TimeoutMs: millis(w.heartbeat), WaitMs: r.waitMs,
+	}
+	if w.queues.hasSeveral() {
+		take.Queues, r.caller = w.queues, r.needing(featureTenants, "Take")
+	} else {
+		take.Queue = w.queues[0]
+	}
+	response, err := pb.NewQueueClient(r).Take(ctx, take)
 	for _, taken := range response.GetJobs() {
+		q := Queue{scope: r.session.scope, name: taken.Job.GetQueue(), guard: w.guard}
 		jobs = append(jobs, newJob(q, taken, w.heartbeat))
 	}
 	return jobs, err
@@ -264,7 +306,7 @@ func (w *worker) conclude(job *Job, failure *verdict, ended error) error {
 		return w.fail(job, failure)
 	}
 	if job.resultErr != nil {
-		w.log.Error("conclave: cannot encode a task's result; the job is done without it", "job", job.claim.Number, "error", job.resultErr)
+		job.logger().Error("conclave: cannot encode a task's result; the job is done without it", "error", job.resultErr)
 	}
 	err := w.complete(job)
 	switch {
@@ -285,7 +327,7 @@ func isClaimOver(ended error) bool { return ended != nil && !errors.Is(ended, Er
 
 func (w *worker) fail(job *Job, failure *verdict) error {
 	if !failure.isSnoozed {
-		w.log.Warn("conclave: a job failed", "job", job.claim.Number, "attempt", job.attempt, "error", failure.error)
+		job.logger().Warn("conclave: a job failed", "attempt", job.attempt, "error", failure.error)
 	}
 	return job.fail(failure)
 }
@@ -313,6 +355,6 @@ func (w *worker) awaitRoom(job *Job) bool {
 
 func (w *worker) note(job *Job, err error) {
 	if err != nil {
-		w.log.Warn("conclave: cannot report a job's outcome; it may run again", "job", job.claim.Number, "error", err)
+		job.logger().Warn("conclave: cannot report a job's outcome; it may run again", "error", err)
 	}
 }

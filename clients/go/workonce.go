@@ -16,11 +16,12 @@ import (
 func init() {
 	stepping.WorkOnce = workOnce
 	stepping.ConnOf = func(q Queue) grpc.ClientConnInterface { return q.scope.client.Conn() }
+	stepping.NameOf = func(q Queue) string { return q.name }
 }
 
 // workOnce returns nil if no job can be claimed.
 func workOnce(ctx context.Context, q Queue, handler Handler) (*stepping.Attempt, error) {
-	w, err := newWorker(q, handler, []WorkOption{AbortOn(ctx)})
+	w, err := q.scope.newWorker(queueList{q.name}, q.guard, handler, []WorkOption{AbortOn(ctx)})
 	if err != nil {
 		return nil, err
 	}
@@ -32,7 +33,7 @@ func workOnce(ctx context.Context, q Queue, handler Handler) (*stepping.Attempt,
 	if len(jobs) == 0 {
 		return nil, err
 	}
-	attempt := &stepping.Attempt{Number: jobs[0].Number}
+	attempt := &stepping.Attempt{Number: jobs[0].Number, Group: jobs[0].Group}
 	if err := w.run(ctx, func() error { w.startOnly(jobs[0]); return nil }); err != nil {
 		return nil, err
 	}

@@ -34,8 +34,10 @@ type Outcome struct {
 	State State
 	// Err is the handler's error, or describes its panic.
 	Err error
-	// Delay is that of [conclave.RetryAfter] or [conclave.Snooze].
+	// Delay is that of [conclave.RetryAfter] or [conclave.Snooze], or that of [conclave.SnoozeGroup] within its range.
 	Delay time.Duration
+	// IsGroupSnoozed means that the state Snoozed comes from [conclave.SnoozeGroup].
+	IsGroupSnoozed bool
 	// Result, IsResultDropped and Next, the jobs of [conclave.Job.Then], are set only if the job is done.
 	Result          []byte
 	IsResultDropped bool
@@ -66,7 +68,7 @@ func NewAttempt(job conclave.NewJob) *Attempt {
 func (a *Attempt) Run(ctx context.Context, handler conclave.Handler) Outcome {
 	report := run(ctx, handler, a.Job)
 	return Outcome{
-		State: stateOf(report), Err: report.Err, Delay: report.Delay,
+		State: stateOf(report), Err: report.Err, Delay: report.Delay, IsGroupSnoozed: report.IsForGroup,
 		Result: report.Result, IsResultDropped: report.IsResultDropped, Next: report.Next,
 	}
 }

@@ -1,7 +1,7 @@
 package conclavetest
 
-// A test cannot wait for delays and backoffs. So whenever no job is ready, Drain skips ahead to the one that
-// is due next. It counts the time that it has skipped, to keep the order of production: a job that snoozes
+// A test cannot wait for delays, backoffs and pauses. So whenever no job is ready, Drain skips the wait that
+// ends next. It counts the time that it has skipped, to keep the order of production: a job that snoozes
 // for an hour each time runs 24 times before one with a delay of a day.
 
 import (
@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 var (
 	workOnce = stepping.WorkOnce.(func(context.Context, conclave.Queue, conclave.Handler) (*stepping.Attempt, error))
 	connOf   = stepping.ConnOf.(func(conclave.Queue) grpc.ClientConnInterface)
+	nameOf   = stepping.NameOf.(func(conclave.Queue) string)
 )
 
 const (
@@ -30,8 +32,8 @@ const (
 	limitPoll = 20 * time.Millisecond
 )
 
-// errHeldBack ends a drain without an error.
-var errHeldBack = errors.New("a pause or a limit holds the jobs back")
+// errFinished ends a drain without an error.
+var errFinished = errors.New("no job can run")
 
 // ErrTooManyAttempts means that [Drain] has reached [MaxAttempts] while jobs were still ready.
 var ErrTooManyAttempts = errors.New("conclavetest: too many attempts")
@@ -56,30 +58,37 @@ func MaxAttempts(attempts int) DrainOption { return func(d *drain) { d.attemptsM
 type drain struct {
 	Drained
 	queue       conclave.Queue
+	name        string // the queue's
 	handler     conclave.Handler
 	attemptsMax int
 	last        stepping.Attempt
-	// skippedMs is the time skipped so far, and postponedAt its value when each job's wait began.
+	// skippedMs is the time skipped so far, and postponedAt its value when each wait began.
 	skippedMs   uint64
-	postponedAt map[uint64]uint64
+	postponedAt map[wait]uint64
+}
+
+// wait is the delay of a job, or else the pause of a group.
+type wait struct {
+	job   uint64
+	group string
 }
 
 // Drain runs a queue's jobs now, one at a time, in a real worker with the client's middleware. For tasks,
 // pass a [conclave.Router]. Delayed, snoozed and retrying jobs run without their wait, and so do the jobs that
-// handlers add to this queue. Groups keep their order, and dead jobs stay dead. No other worker should
-// serve the queue meanwhile.
+// handlers add to this queue. Groups keep their order, and dead jobs stay dead. A group that is snoozed or
+// paused for a limited time is resumed early. No other worker should serve the queue meanwhile.
 //
-// Drain returns once no job can be claimed. It leaves blocked jobs, those of a paused queue, and those that
-// a rate limit holds back for two seconds; see [Drained.Remaining]. Failed attempts are in the result, and are
-// not an error of Drain.
+// Drain returns once no job can be claimed. It leaves blocked jobs, those of a paused queue or of a group whose
+// pause has no end, and those that a rate limit holds back for two seconds; see [Drained.Remaining]. Failed attempts
+// are in the result, and are not an error of Drain.
 func Drain(ctx context.Context, queue conclave.Queue, handler conclave.Handler, options ...DrainOption) (Drained, error) {
-	d := &drain{queue: queue, handler: handler, attemptsMax: 1000, postponedAt: map[uint64]uint64{}}
+	d := &drain{queue: queue, name: nameOf(queue), handler: handler, attemptsMax: 1000, postponedAt: map[wait]uint64{}}
 	for _, option := range options {
 		if option != nil {
 			option(d)
 		}
 	}
-	if err := d.run(ctx); err != nil && err != errHeldBack {
+	if err := d.run(ctx); err != nil && err != errFinished {
 		return d.Drained, err
 	}
 	info, err := queue.Info(ctx)
@@ -89,47 +98,81 @@ func Drain(ctx context.Context, queue conclave.Queue, handler conclave.Handler, 
 
 func (d *drain) attempts() int { return d.Completed + d.Failed + d.Snoozed }
 
-func (d *drain) run(ctx context.Context) error {
-	for {
-		if err := d.runReady(ctx); err != nil {
-			return err
-		}
-		next, err := d.findNext(ctx)
-		if next == nil {
-			return err
-		} else if isPostponed(next) {
-			d.skippedMs = max(d.skippedMs, d.dueMs(next))
-			if err := d.makeDue(ctx, next.Number); err != nil {
-				return err
-			}
-		}
+func (d *drain) run(ctx context.Context) (err error) {
+	for err == nil {
+		err = d.step(ctx)
 	}
+	return err
 }
 
-func (d *drain) dueMs(job *pb.JobInfo) uint64 { return d.postponedAt[job.Number] + job.GetLeftMs() }
+// step runs one job, or skips one wait.
+func (d *drain) step(ctx context.Context) error {
+	info, err := d.queue.Info(ctx)
+	switch {
+	case err != nil:
+		return err
+	case info.GetSettings().GetPaused():
+		return errFinished
+	case info.Ready > info.RateLimitedGroups: // Each of those groups counts as one ready job.
+		return d.runOne(ctx)
+	}
+	leftMs := map[wait]uint64{}
+	for job, err := range d.queue.Find(ctx) {
+		if err != nil {
+			return err
+		} else if canStartSoon(job) {
+			return d.runOne(ctx)
+		}
+		addWaits(leftMs, job)
+	}
+	return d.skipFirst(ctx, leftMs)
+}
+
+// canStartSoon passes over a group with a slow rate, which must not end the drain of the others.
+func canStartSoon(job *pb.JobInfo) bool {
+	return job.Status == pb.JobInfo_READY && job.GroupInfo.GetLeftMs() <= uint64(limitWait.Milliseconds())
+}
 
 func isPostponed(job *pb.JobInfo) bool {
 	return job.Status == pb.JobInfo_DELAYED || job.Status == pb.JobInfo_RETRYING
 }
 
-// findNext returns a job that has become ready by itself, or else the one that is due next, or nil.
-func (d *drain) findNext(ctx context.Context) (next *pb.JobInfo, _ error) {
-	for job, err := range d.queue.Find(ctx) {
-		if err != nil {
-			return nil, err
-		} else if job.Status == pb.JobInfo_READY {
-			return job, nil
-		} else if !isPostponed(job) {
-			continue
-		}
-		if _, isKnown := d.postponedAt[job.Number]; !isKnown {
-			d.postponedAt[job.Number] = d.skippedMs
-		}
-		if next == nil || d.dueMs(job) < d.dueMs(next) {
-			next = job
+// addWaits records the time that is left of those waits of a job that can be skipped.
+func addWaits(leftMs map[wait]uint64, job *pb.JobInfo) {
+	if isPostponed(job) {
+		leftMs[wait{job: job.Number}] = job.GetLeftMs()
+	}
+	if group := job.GroupInfo; group.GetPaused() && group.LeftMs != nil {
+		leftMs[wait{group: group.Name}] = group.GetLeftMs()
+	}
+}
+
+// skipFirst ends the wait that would end first.
+func (d *drain) skipFirst(ctx context.Context, leftMs map[wait]uint64) error {
+	if len(leftMs) == 0 {
+		return errFinished
+	}
+	for w := range leftMs {
+		if _, isKnown := d.postponedAt[w]; !isKnown {
+			d.postponedAt[w] = d.skippedMs
 		}
 	}
-	return next, nil
+	dueMs := func(w wait) uint64 { return d.postponedAt[w] + leftMs[w] }
+	first := slices.MinFunc(slices.Collect(maps.Keys(leftMs)), func(a, b wait) int {
+		return cmp.Or(cmp.Compare(dueMs(a), dueMs(b)), cmp.Compare(a.job, b.job), cmp.Compare(a.group, b.group))
+	})
+	d.skippedMs = max(d.skippedMs, dueMs(first))
+	if first.group != "" {
+		return d.resume(ctx, first.group)
+	}
+	return d.makeDue(ctx, first.job)
+}
+
+// resume uses the stub, since a handle with a guard rejects ResumeGroup.
+func (d *drain) resume(ctx context.Context, group string) error {
+	request := &pb.ConfigureGroupRequest{Queue: d.name, Group: group, Paused: new(false)}
+	_, err := pb.NewQueueClient(connOf(d.queue)).ConfigureGroup(ctx, request)
+	return err
 }
 
 // makeDue looks again, since the job may have died after the search, and Reschedule would revive it.
@@ -142,38 +185,25 @@ func (d *drain) makeDue(ctx context.Context, number uint64) error {
 	return err
 }
 
-func (d *drain) runReady(ctx context.Context) error {
-	for {
-		info, err := d.queue.Info(ctx)
-		switch {
-		case info.GetSettings().GetPaused():
-			return errHeldBack
-		case info.GetReady() == 0:
-			return err
-		case d.attempts() >= d.attemptsMax:
-			return fmt.Errorf("%w: the queue %q still has jobs after %d; does a job always snooze or enqueue another? "+
-				"If not, raise MaxAttempts (the last was job %d, with the error %v)", ErrTooManyAttempts, info.Name, d.attempts(), d.last.Number, d.last.Err)
-		}
-		if err := d.runOne(ctx); err != nil {
-			return err
-		}
-	}
-}
-
 func (d *drain) runOne(ctx context.Context) error {
+	if d.attempts() >= d.attemptsMax {
+		return fmt.Errorf("%w: the queue %q still has jobs after %d; does a job always snooze or enqueue another? "+
+			"If not, raise MaxAttempts (the last was job %d, with the error %v)", ErrTooManyAttempts, d.name, d.attempts(), d.last.Number, d.last.Err)
+	}
 	for start := time.Now(); ; time.Sleep(limitPoll) {
 		isLast := time.Since(start) >= limitWait
 		if attempt, err := workOnce(ctx, d.queue, d.handler); attempt != nil {
 			d.record(*attempt)
 			return nil
 		} else if err != nil || isLast {
-			return cmp.Or(err, errHeldBack)
+			return cmp.Or(err, errFinished)
 		}
 	}
 }
 
 func (d *drain) record(attempt stepping.Attempt) {
-	delete(d.postponedAt, attempt.Number)
+	delete(d.postponedAt, wait{job: attempt.Number})
+	delete(d.postponedAt, wait{group: attempt.Group})
 	switch d.last = attempt; {
 	case attempt.Err == nil:
 		d.Completed++

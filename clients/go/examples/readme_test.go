@@ -1,6 +1,7 @@
 package examples
 
 import (
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -8,12 +9,18 @@ import (
 	"conclave.example/conclave/conclavetest"
 )
 
+// readmeImports has those that the text tells the reader to add.
+const readmeImports = `"bytes"; "errors"; "log"; "net/http"; "strconv"; "time"; "conclave.example/conclave/conclavepb"`
+
 func TestReadme(t *testing.T) {
 	t.Parallel()
 	blocks, directory := blocksOf(t, "../README.md", "go"), t.TempDir()
 	code, test := strings.Join(blocks[:len(blocks)-1], "\n"), blocks[len(blocks)-1]
-	code = strings.Replace(code, `"log"`, `"errors"; "log"; "time"`, 1) // The text tells the reader to add them.
-	runGo(t, "test", "-vet=off", "-count=1", write(t, directory, "main.go", code), write(t, directory, "main_test.go", test))
+	code = strings.Replace(code, `"log"`, readmeImports, 1)
+	webhookTest, err := os.ReadFile("testdata/webhooks_test.go")
+	ok(t, err)
+	runGo(t, "test", "-vet=off", "-count=1", "-timeout=2m", write(t, directory, "main.go", code),
+		write(t, directory, "main_test.go", test), write(t, directory, "webhooks_test.go", string(webhookTest)))
 
 	const chosen = `map[string]func(context.Context, *conclave.Client) error{"run": run, "export": export, "lead": lead, "stamp": stamp}[os.Args[1]]`
 	app := build(t, strings.NewReplacer("= run(", "= "+chosen+"(", `"log"`, `"log"; "os"`).Replace(code))

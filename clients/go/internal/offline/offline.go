@@ -33,6 +33,7 @@ type Report[NewJob any] struct {
 	// Err is nil if the handler succeeded.
 	Err                                   error
 	IsLost, IsRequeued, IsDead, IsSnoozed bool
+	IsForGroup                            bool
 	Delay                                 time.Duration
 	Result                                []byte
 	IsResultDropped                       bool

@@ -3,12 +3,13 @@
 package stepping
 
 // Package conclave sets these functions. Their types mention that package, which this one cannot import.
-var WorkOnce, ConnOf any
+var WorkOnce, ConnOf, NameOf any
 
 // Attempt is one run of a handler.
 type Attempt struct {
-	// Number is the job's.
+	// Number and Group are the job's.
 	Number uint64
+	Group  string
 	// Err is nil if the job was completed.
 	Err error
 }
