@@ -2,6 +2,7 @@ package conclave;
 
 import java.lang.invoke.MethodHandles;
 import java.time.Duration;
+import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
@@ -125,6 +126,27 @@ public final class Client implements AutoCloseable {
 
   public JobQueue queue(String name) {
     return new JobQueue(this, Objects.requireNonNull(name));
+  }
+
+  /**
+   * Like {@link JobQueue#worker} for 1 to 100 queues, which share the concurrency. Those with ready
+   * jobs take turns, and priorities count only within a queue. Repeated names are dropped.
+   *
+   * <p>It needs write permission for all of them. With more than one, {@link Worker#run} fails with
+   * {@code UPGRADE_UNFINISHED} until all members run 0.1.7.
+   */
+  public Worker worker(List<String> queues, int concurrency, Worker.Handler handler) {
+    return new Worker(
+        JobSource.of(this, queues, false), concurrency, Objects.requireNonNull(handler));
+  }
+
+  /**
+   * Like {@link #worker}, but takes from a later queue only what the earlier ones cannot supply, so
+   * the later ones can starve. An idle worker gets the first job that is ready in any of them.
+   */
+  public Worker workerInOrder(List<String> queues, int concurrency, Worker.Handler handler) {
+    return new Worker(
+        JobSource.of(this, queues, true), concurrency, Objects.requireNonNull(handler));
   }
 
   /** The safe point of this name, which has 1 to 1,024 bytes. */

@@ -1,21 +1,35 @@
 package conclave;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.Comparator;
 import java.util.HashMap;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.ToLongFunction;
 
 /**
- * A test cannot wait for delays and backoffs. So whenever no job is ready, a drain skips ahead to
- * the one that is due next. It counts the time that it has skipped, to keep the order of
- * production: a job that always snoozes for an hour runs 24 times before one with a delay of a day.
+ * A test cannot wait for delays, backoffs and pauses. So whenever no job is ready, a drain skips
+ * the wait that ends next. It counts the time that it has skipped, to keep the order of production:
+ * a job that always snoozes for an hour runs 24 times before one with a delay of a day.
  */
 final class Drain {
   /** How long a queue's limits may hold ready jobs back. Any rate per second allows one by then. */
   private static final long LIMIT_WAIT = 2_000;
+
+  /** The delay of a job, or the pause of a group. The other component is 0 or empty. */
+  private record Wait(long job, String group) {
+    static Wait ofJob(long number) {
+      return new Wait(number, "");
+    }
+
+    static Wait ofGroup(String name) {
+      return new Wait(0, name);
+    }
+  }
 
   private final JobQueue queue;
   private final Worker worker;
@@ -24,8 +38,8 @@ final class Drain {
   private int attempts, completed;
   private long skippedMillis;
 
-  /** For each waiting job's number, the time that had been skipped when its wait began. */
-  private final Map<Long, Long> postponedAt = new HashMap<>();
+  /** For each wait, the time that had been skipped when it began. */
+  private final Map<Wait, Long> postponedAt = new HashMap<>();
 
   Drain(JobQueue queue, int maxAttempts, Worker.Handler handler) {
     this.queue = queue;
@@ -34,48 +48,72 @@ final class Drain {
   }
 
   Drained run() throws InterruptedException {
-    while (runReady()) {
-      // A job may have become due by itself just before the search.
-      if (!skipToNext() && new QueueStats(queue.info()).ready() == 0) {
-        break;
-      }
+    boolean continues = true;
+    while (continues) {
+      continues = step();
     }
     return new Drained(completed, errors);
   }
 
-  /** Returns false if no job is postponed. */
-  private boolean skipToNext() throws InterruptedException {
-    var all = queue.find(new JobFilter(), Integer.MAX_VALUE);
-    var jobs = all.stream().filter(FoundJob::isPostponed).toList();
-    if (jobs.isEmpty()) {
+  /** Runs one job, or skips one wait. Returns false if it can do neither. */
+  private boolean step() throws InterruptedException {
+    JsonNode info = queue.info();
+    var stats = new QueueStats(info);
+    if (new QueueSettings(info).paused()) {
+      return false;
+    } else if (stats.ready() > stats.rateLimitedGroups()) {
+      return runOne();
+    }
+    List<FoundJob> jobs = queue.find(new JobFilter(), Integer.MAX_VALUE);
+    return jobs.stream().anyMatch(Drain::canStartSoon) ? runOne() : skipFirst(waitsOf(jobs));
+  }
+
+  /** Passes over a group with a slow rate, which must not end the drain of the others. */
+  private static boolean canStartSoon(FoundJob job) {
+    Duration left = job.groupInfo().flatMap(GroupInfo::timeLeft).orElse(Duration.ZERO);
+    return job.status() == FoundJob.Status.READY && left.toMillis() <= LIMIT_WAIT;
+  }
+
+  /** The waits that can be skipped, with the milliseconds that are left of each. */
+  private static Map<Wait, Long> waitsOf(List<FoundJob> jobs) {
+    var waits = new LinkedHashMap<Wait, Long>();
+    for (FoundJob job : jobs) {
+      if (job.isPostponed()) {
+        waits.put(Wait.ofJob(job.number()), job.millisLeft());
+      }
+      job.groupInfo()
+          .filter(GroupInfo::isPaused)
+          .flatMap(GroupInfo::timeLeft)
+          .ifPresent(left -> waits.put(Wait.ofGroup(job.group()), left.toMillis()));
+    }
+    return waits;
+  }
+
+  /** Ends the wait that would end first. Returns false if there is none. */
+  private boolean skipFirst(Map<Wait, Long> millisLeft) throws InterruptedException {
+    if (millisLeft.isEmpty()) {
       return false;
     }
-    jobs.forEach(job -> postponedAt.putIfAbsent(job.number(), skippedMillis));
-    FoundJob next = Collections.min(jobs, Comparator.comparingLong(this::dueMillis));
-    skippedMillis = Math.max(skippedMillis, dueMillis(next));
-    makeDue(next.number());
+    millisLeft.keySet().forEach(wait -> postponedAt.putIfAbsent(wait, skippedMillis));
+    ToLongFunction<Wait> dueMillis = wait -> postponedAt.get(wait) + millisLeft.get(wait);
+    Wait first = Collections.min(millisLeft.keySet(), Comparator.comparingLong(dueMillis));
+    skippedMillis = Math.max(skippedMillis, dueMillis.applyAsLong(first));
+    if (first.group().isEmpty()) {
+      makeDue(first.job());
+    } else {
+      queue.resumeGroup(first.group());
+    }
     return true;
   }
 
-  private long dueMillis(FoundJob job) {
-    return postponedAt.get(job.number()) + job.millisLeft();
-  }
-
-  /** Returns false if the queue has stopped delivering. */
-  private boolean runReady() throws InterruptedException {
-    while (true) {
-      JsonNode info = queue.info();
-      if (info.at("/settings/paused").asBoolean()) {
-        return false;
-      } else if (new QueueStats(info).ready() == 0) {
-        return true;
-      }
-      List<Job> taken = queue.take(1, LIMIT_WAIT);
-      if (taken.isEmpty()) {
-        return false;
-      }
-      attempt(taken.get(0));
+  /** Returns false if a limit holds the ready jobs back. */
+  private boolean runOne() throws InterruptedException {
+    List<Job> taken = JobSource.of(queue).take(1, LIMIT_WAIT);
+    if (taken.isEmpty()) {
+      return false;
     }
+    attempt(taken.get(0));
+    return true;
   }
 
   /** The job may have died since the search, and rescheduling would then revive it. */
@@ -95,7 +133,8 @@ final class Drain {
               .formatted(queue.name, maxAttempts, completed, errors.size(), job.number()),
           errors.isEmpty() ? null : errors.get(errors.size() - 1));
     }
-    postponedAt.remove(job.number());
+    postponedAt.remove(Wait.ofJob(job.number()));
+    postponedAt.remove(Wait.ofGroup(job.group()));
     worker.runOnly(job);
     if (job.failure != null) {
       errors.add(job.failure);

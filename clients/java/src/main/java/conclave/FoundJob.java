@@ -12,7 +12,7 @@ public final class FoundJob extends JobStatus {
     READY,
     /** Not yet due. */
     DELAYED,
-    /** Behind others of its group, or held for a batch. */
+    /** Behind others of its group, in a paused group, or held for a batch. */
     BLOCKED,
     /** Failed, and awaiting its next attempt. */
     RETRYING,

@@ -288,6 +288,25 @@ public final class Job {
     isSnoozed = check(giveUp(List.of(this), Wire.object("snoozes", List.of(snooze))));
   }
 
+  /**
+   * The job must not stay claimed for lack of a new member or permission, so it is then snoozed
+   * alone.
+   */
+  void snoozeGroup(long millis) throws InterruptedException {
+    var snooze = Wire.object("claim", claim, "delay_ms", millis, "group", true);
+    try {
+      isSnoozed = check(reportUnfinished(List.of(this), Wire.object("snoozes", List.of(snooze))));
+    } catch (ConclaveException e) {
+      if (!e.is("UPGRADE_UNFINISHED", "PERMISSION_DENIED")) {
+        throw e;
+      }
+      snooze(millis);
+      if (session.groupSnoozeWarnings.add(e.reason())) {
+        Log.warn("failed to snooze a group, so only " + this + " is snoozed: " + e.getMessage());
+      }
+    }
+  }
+
   /** Gives back jobs of one session as if never claimed, so that a suspect remains one. */
   static void release(Collection<Job> jobs) throws InterruptedException {
     if (!jobs.isEmpty()) {
@@ -298,13 +317,19 @@ public final class Job {
   }
 
   /** Ends claims of one session, with their latest progress, which may not have arrived yet. */
-  private static JsonNode giveUp(Collection<Job> jobs, Map<String, Object> body)
+  private static JsonNode reportUnfinished(Collection<Job> jobs, Map<String, Object> body)
       throws InterruptedException {
     Session session = jobs.iterator().next().session;
+    JsonNode reported = report(session, Wire.with(body, "progress", progressOf(jobs)));
+    session.progress.noteDropped(reported);
+    return reported;
+  }
+
+  /** Likewise, for a report that needs no permission. */
+  private static JsonNode giveUp(Collection<Job> jobs, Map<String, Object> body)
+      throws InterruptedException {
     try {
-      JsonNode reported = report(session, Wire.with(body, "progress", progressOf(jobs)));
-      session.progress.noteDropped(reported);
-      return reported;
+      return reportUnfinished(jobs, body);
     } catch (ConclaveException e) {
       // Denied only if the session no longer has the claim.
       if (!e.is("PERMISSION_DENIED")) {

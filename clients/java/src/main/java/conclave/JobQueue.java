@@ -22,10 +22,12 @@ public final class JobQueue {
 
   final Client client;
   final String name;
+  private final Groups groups;
 
   JobQueue(Client client, String name) {
     this.client = client;
     this.name = name;
+    groups = new Groups(client.transport, name);
   }
 
   /** Like {@link #put(NewJob)}, for text without options. */
@@ -52,7 +54,7 @@ public final class JobQueue {
 
   /** A worker that runs up to {@code concurrency} jobs at a time, once it is {@link Worker#run}. */
   public Worker worker(int concurrency, Worker.Handler handler) {
-    return new Worker(this, concurrency, Objects.requireNonNull(handler));
+    return new Worker(JobSource.of(this), concurrency, Objects.requireNonNull(handler));
   }
 
   /** The job with this number, if it is in this queue. Makes no call. */
@@ -174,6 +176,62 @@ public final class JobQueue {
   }
 
   /**
+   * Keeps a group from starting jobs until {@link #resumeGroup}. It still accepts puts, and its
+   * running jobs go on. The group need not have jobs.
+   *
+   * @throws ConclaveException with {@code QUEUE_FULL} if there is no space for the pause. Like all
+   *     methods for groups, with {@code UPGRADE_UNFINISHED} until all members run 0.1.7.
+   * @throws IllegalArgumentException if the name is empty
+   */
+  public void pauseGroup(String group) throws InterruptedException {
+    groups.configure(group, Wire.object("paused", true));
+  }
+
+  /**
+   * Like {@link #pauseGroup(String)}, for a limited time. It never shortens a pause. Zero pauses
+   * nothing, and a negative time is rejected.
+   */
+  public void pauseGroup(String group, Duration time) throws InterruptedException {
+    groups.configure(group, Wire.object("paused", true, "pause_ms", Time.millis(time)));
+  }
+
+  /** Ends any pause of a group, including one from {@link Snooze#group}. */
+  public void resumeGroup(String group) throws InterruptedException {
+    groups.configure(group, Wire.object("paused", false));
+  }
+
+  /**
+   * Atomically changes a group's own limits, and leaves the others. They also apply to jobs that
+   * already wait. It fails like {@link #pauseGroup(String)}.
+   */
+  public void limitGroup(String group, GroupLimits limits) throws InterruptedException {
+    groups.configure(group, limits.encode());
+  }
+
+  /** Nothing if the group has no jobs, no pause and no limits of its own. Linearizable. */
+  public Optional<GroupInfo> group(String group) throws InterruptedException {
+    return groups.named(group);
+  }
+
+  /**
+   * The groups with the most waiting jobs, in that order. The limit is from 1 to 1,000. Only groups
+   * with jobs, a pause or limits of their own are listed, and a long list is not a snapshot.
+   */
+  public List<GroupInfo> groups(int limit) throws InterruptedException {
+    return groups.largest(limit, false);
+  }
+
+  /** Like {@link #groups}, for the groups that are paused. */
+  public List<GroupInfo> pausedGroups(int limit) throws InterruptedException {
+    return groups.largest(limit, true);
+  }
+
+  /** Like {@link #groups}, but any number of them, sorted by name. */
+  public List<GroupInfo> allGroups() throws InterruptedException {
+    return groups.all();
+  }
+
+  /**
    * Enqueues the job at the times of a cron expression. Replaces the cluster's schedule of this
    * name, so every process may call it at its start.
    *
@@ -202,47 +260,7 @@ public final class JobQueue {
 
   /** Waits for up to {@code count} jobs. If it fails or is interrupted, it leaves none claimed. */
   List<Job> take(int count) throws InterruptedException {
-    return take(count, Time.FOREVER);
-  }
-
-  /** Returns none after so many milliseconds. */
-  List<Job> take(int count, long limit) throws InterruptedException {
-    var body = Wire.object("queue", name, "max", count);
-    Optional<List<Job>> taken =
-        client.takes.run(
-            name,
-            limit,
-            wait -> {
-              Session session = client.session();
-              try (var request = new Request(session)) {
-                JsonNode response =
-                    request.await("queue/take", body, wait, () -> undoTake(session, request, body));
-                return Optional.of(jobsOf(session, response)).filter(it -> !it.isEmpty());
-              }
-            });
-    return taken.orElse(List.of());
-  }
-
-  private static void undoTake(Session session, Request request, Map<String, Object> body)
-      throws InterruptedException {
-    request.send("session/withdraw", Map::of, Transport.Kind.REPORT);
-    try {
-      // The take may have claimed jobs already, which only its response names.
-      JsonNode response =
-          request.send("queue/take", () -> Wire.with(body, "wait_ms", 0), Transport.Kind.REPORT);
-      Job.release(jobsOf(session, response));
-    } catch (ConclaveException e) {
-      if (!e.is("CANCELLED")) {
-        throw e;
-      }
-    }
-  }
-
-  private static List<Job> jobsOf(Session session, JsonNode taken) {
-    var jobs = new ArrayList<Job>();
-    taken.path("jobs").forEach(it -> jobs.add(new Job(session, it)));
-    jobs.forEach(session.claims::add);
-    return jobs;
+    return JobSource.of(this).take(count, Time.FOREVER);
   }
 
   private List<Long> submit(List<NewJob> jobs, Guard guard) throws InterruptedException {

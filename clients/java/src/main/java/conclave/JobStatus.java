@@ -47,6 +47,11 @@ public sealed class JobStatus permits FoundJob {
     return info.at("/job/group").asText();
   }
 
+  /** For a waiting job, its group while that is paused or at its rate. */
+  public Optional<GroupInfo> groupInfo() {
+    return Optional.ofNullable(info.get("group_info")).map(GroupInfo::new);
+  }
+
   public String key() {
     return info.at("/job/key").asText();
   }

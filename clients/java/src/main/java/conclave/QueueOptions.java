@@ -8,16 +8,18 @@ import java.util.Map;
  * default, which is no limit unless one is stated.
  */
 public final class QueueOptions {
-  private final Map<String, Object> settings, policy;
+  private final Map<String, Object> settings, policy, groupRate;
 
   /** Changes nothing. */
   public QueueOptions() {
-    this(Map.of(), Map.of());
+    this(Map.of(), Map.of(), Map.of());
   }
 
-  private QueueOptions(Map<String, Object> settings, Map<String, Object> policy) {
+  private QueueOptions(
+      Map<String, Object> settings, Map<String, Object> policy, Map<String, Object> groupRate) {
     this.settings = settings;
     this.policy = policy;
+    this.groupRate = groupRate;
   }
 
   /** After this many attempts, a job is dead; by default 25. */
@@ -95,19 +97,45 @@ public final class QueueOptions {
     return withPolicy("burst_max", checked(count));
   }
 
+  /**
+   * How many jobs of each group start per {@link #groupRatePeriod}, unless the group has a rate
+   * from {@link JobQueue#limitGroup}. It also applies to jobs that already wait. Turning it on can
+   * fail with {@code QUEUE_FULL}. Like the next two, it fails with {@code UPGRADE_UNFINISHED} until
+   * all members run 0.1.7.
+   */
+  public QueueOptions groupRate(int count) {
+    return withGroupRate("rate_max", checked(count));
+  }
+
+  /** By default 1 s. */
+  public QueueOptions groupRatePeriod(Duration time) {
+    return withGroupRate("rate_period_ms", Time.millis(time));
+  }
+
+  /** By how many jobs a group may exceed its rate in any span of time. */
+  public QueueOptions groupBurst(int count) {
+    return withGroupRate("burst_max", checked(count));
+  }
+
   Map<String, Object> encode(String queue) {
-    return Wire.object("queue", queue, "settings", settings, "policy", policy);
+    var body = Wire.object("queue", queue, "settings", settings, "policy", policy);
+    // Members before 0.1.7 reject the field, even if it is empty.
+    return groupRate.isEmpty() ? body : Wire.with(body, "group_rate", groupRate);
   }
 
   private QueueOptions withSetting(String field, Object value) {
-    return new QueueOptions(Wire.with(settings, field, value), policy);
+    return new QueueOptions(Wire.with(settings, field, value), policy, groupRate);
   }
 
   private QueueOptions withPolicy(String field, Object value) {
-    return new QueueOptions(settings, Wire.with(policy, field, value));
+    return new QueueOptions(settings, Wire.with(policy, field, value), groupRate);
   }
 
-  private static long checked(long number) {
+  private QueueOptions withGroupRate(String field, Object value) {
+    return new QueueOptions(settings, policy, Wire.with(groupRate, field, value));
+  }
+
+  static long checked(long number) {
     if (number < 0) {
       throw new IllegalArgumentException("the setting is negative: " + number);
     }

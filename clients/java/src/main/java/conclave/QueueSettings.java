@@ -75,6 +75,18 @@ public final class QueueSettings {
     return info.at("/policy/burst_max").asInt();
   }
 
+  public int groupRate() {
+    return info.at("/group_rate/rate_max").asInt();
+  }
+
+  public Duration groupRatePeriod() {
+    return Duration.ofMillis(info.at("/group_rate/rate_period_ms").asLong());
+  }
+
+  public int groupBurst() {
+    return info.at("/group_rate/burst_max").asInt();
+  }
+
   public boolean haltOnDead() {
     return info.at("/ordering/halt_on_dead").asBoolean();
   }
@@ -110,6 +122,9 @@ public final class QueueSettings {
             "rate=" + rate(),
             "ratePeriod=" + ratePeriod(),
             "burst=" + burst(),
+            "groupRate=" + groupRate(),
+            "groupRatePeriod=" + groupRatePeriod(),
+            "groupBurst=" + groupBurst(),
             "haltOnDead=" + haltOnDead(),
             "groupConcurrency=" + groupConcurrency(),
             "fair=" + fair(),

@@ -12,7 +12,9 @@ public final class QueueStats {
     this.info = info;
   }
 
-  /** Jobs that a worker can claim. */
+  /**
+   * Jobs that a worker can claim, or that wait only for a limit of the queue or their group's rate.
+   */
   public long ready() {
     return info.path("ready").asLong();
   }
@@ -22,7 +24,7 @@ public final class QueueStats {
     return info.path("delayed").asLong();
   }
 
-  /** Jobs that are due, but behind others of their group or held for a batch. */
+  /** Jobs that are due, but behind others of their group, in a paused group or held for a batch. */
   public long blocked() {
     return info.path("blocked").asLong();
   }
@@ -50,10 +52,19 @@ public final class QueueStats {
     return info.path("halted_groups").asLong();
   }
 
-  /** The time since the oldest ready job was enqueued. */
+  /** Groups that are paused or snoozed. */
+  public long pausedGroups() {
+    return info.path("paused_groups").asLong();
+  }
+
+  /** Groups whose next job waits only for their rate. Each of those jobs counts as ready. */
+  public long rateLimitedGroups() {
+    return info.path("rate_limited_groups").asLong();
+  }
+
+  /** The time since the oldest ready job was enqueued, unless it waits for its group's rate. */
   public Optional<Duration> oldestReady() {
-    return Optional.ofNullable(info.get("oldest_ready_ms"))
-        .map(it -> Duration.ofMillis(it.asLong()));
+    return Wire.duration(info.path("oldest_ready_ms"));
   }
 
   @Override

@@ -34,6 +34,9 @@ final class Session {
   final ProgressSender progress = new ProgressSender(this);
   final Pins pins;
 
+  /** The reasons for which the rejected snooze of a group has been logged. */
+  final Set<String> groupSnoozeWarnings = ConcurrentHashMap.newKeySet();
+
   /** Thousands of virtual threads may release at once, and must not need a platform thread each. */
   final Executor releases = Background.limited(Transport.Kind.RELEASE.limit);
 

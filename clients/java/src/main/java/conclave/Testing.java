@@ -11,8 +11,9 @@ public final class Testing {
    * retrying and follow-up jobs, so one that always fails runs until it is dead. They run one at a
    * time, and as in a {@link Worker}, on another thread. For tasks, pass their {@link Task#router}.
    *
-   * <p>It leaves the jobs that are dead, blocked or claimed by another worker, and all of a paused
-   * queue. The queue's limits apply: if they hold the ready jobs back for two seconds, it returns.
+   * <p>A group that is snoozed or paused for a limited time is resumed early. It leaves the jobs
+   * that are dead, blocked or claimed by another worker, and all of a paused queue or of a group
+   * whose pause has no end. Limits apply: it leaves the jobs that they hold back for two seconds.
    *
    * @throws IllegalStateException if a job can still run after 1,000 attempts, including snoozes
    */

@@ -9,6 +9,7 @@ import com.fasterxml.jackson.databind.node.MissingNode;
 import java.nio.ByteBuffer;
 import java.nio.CharBuffer;
 import java.nio.charset.CodingErrorAction;
+import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Base64;
@@ -77,6 +78,13 @@ final class Wire {
   /** A time in Unix milliseconds, where 0 means none. */
   static Optional<Instant> instant(JsonNode millis) {
     return Optional.of(millis.asLong()).filter(it -> it != 0).map(Instant::ofEpochMilli);
+  }
+
+  /** An optional number of milliseconds. */
+  static Optional<Duration> duration(JsonNode millis) {
+    return millis.isMissingNode()
+        ? Optional.empty()
+        : Optional.of(Duration.ofMillis(millis.asLong()));
   }
 
   static Map<String, String> strings(JsonNode object) {

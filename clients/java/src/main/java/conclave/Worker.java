@@ -30,7 +30,8 @@ public final class Worker {
     void handle(Job job) throws Exception;
   }
 
-  private final JobQueue queue;
+  private final Client client;
+  private final JobSource source;
   private final Handler handler;
   private final int concurrency;
   private final Semaphore slots;
@@ -55,11 +56,12 @@ public final class Worker {
   /** The failure that ended the work, if any. */
   private volatile Throwable ending;
 
-  Worker(JobQueue queue, int concurrency, Handler handler) {
+  Worker(JobSource source, int concurrency, Handler handler) {
     if (concurrency < 1 || concurrency > 1000) {
       throw new IllegalArgumentException("the concurrency must be between 1 and 1,000");
     }
-    this.queue = queue;
+    client = source.client;
+    this.source = source;
     this.handler = handler;
     this.concurrency = concurrency;
     slots = new Semaphore(concurrency);
@@ -77,8 +79,8 @@ public final class Worker {
       throw new IllegalStateException("the worker has run before");
     }
     chooseLoader();
-    queue.client.workers.add(this);
-    returned.thenRun(() -> queue.client.workers.remove(this));
+    client.workers.add(this);
+    returned.thenRun(() -> client.workers.remove(this));
     begin();
     try {
       Time.await(returned, Time.FOREVER);
@@ -114,7 +116,7 @@ public final class Worker {
 
   @Override
   public String toString() {
-    return "the worker of " + queue.name;
+    return "the worker of " + source;
   }
 
   /** Stops it because the client closes. The result is done once it has stopped. */
@@ -133,7 +135,7 @@ public final class Worker {
     start(job);
     try {
       if (!Time.acquire(slots, Time.FOREVER)) {
-        throw queue.client.transport.overdue(true);
+        throw client.transport.overdue(true);
       }
     } finally {
       running.forEach(it -> it.stop(StopReason.SHUTDOWN));
@@ -141,8 +143,7 @@ public final class Worker {
   }
 
   private void chooseLoader() {
-    loader =
-        ContextLoader.current().or(creator).or(queue.client.loader).or(ContextLoader.of(handler));
+    loader = ContextLoader.current().or(creator).or(client.loader).or(ContextLoader.of(handler));
   }
 
   private void begin() {
@@ -158,7 +159,7 @@ public final class Worker {
   private void work() throws InterruptedException {
     try {
       ending = claiming.run(this::claim);
-      queue.client.abandonIfBroken(ending);
+      client.abandonIfBroken(ending);
       if (ending instanceof Error) {
         // The jobs end with the session, and a slot may never be given back.
         overdue.complete(null);
@@ -182,16 +183,16 @@ public final class Worker {
       int free = 1 + slots.drainPermits();
       var unstarted = new ArrayDeque<Job>();
       try {
-        unstarted.addAll(queue.take(free));
+        unstarted.addAll(source.take(free, Time.FOREVER));
         for (; !unstarted.isEmpty(); unstarted.remove()) {
           start(unstarted.element());
           free--;
         }
       } catch (ConclaveException e) {
-        if (!queue.client.outlasts(e)) {
+        if (!source.outlasts(e)) {
           throw e;
         }
-        Log.warn("failed to claim jobs of " + queue.name + "; retrying: " + e.getMessage());
+        Log.warn("failed to claim jobs of " + source + "; retrying: " + e.getMessage());
         Thread.sleep(Client.RETRY_PAUSE);
       } finally {
         slots.release(free);
@@ -205,15 +206,15 @@ public final class Worker {
   private void finish() throws InterruptedException {
     var idle = Background.run(() -> slots.acquire(concurrency));
     // The take that was interrupted may have claimed jobs, which a cleanup gives back.
-    long patience = Math.max(queue.client.transport.timeout, Session.CLEANUP_WAIT);
-    CompletableFuture<Void> cleanedUp = queue.client.cleanedUp();
+    long patience = Math.max(client.transport.timeout, Session.CLEANUP_WAIT);
+    CompletableFuture<Void> cleanedUp = client.cleanedUp();
     var givenBack = Background.completeAfter(patience, cleanedUp.copy());
     var settled = CompletableFuture.allOf(idle, givenBack);
     Time.await(CompletableFuture.anyOf(settled, overdue), Time.FOREVER);
     running.forEach(it -> it.stop(StopReason.SHUTDOWN));
     Time.await(settled, 2 * GRACE);
     if (!cleanedUp.isDone()) {
-      queue.client.giveUpOnCleanups();
+      client.giveUpOnCleanups();
     }
     idle.cancel(true);
     overdue.complete(null);
@@ -253,7 +254,7 @@ public final class Worker {
   private void process(Job job) {
     try {
       LogContext.enter(job);
-      Throwable failure = queue.client.traces.attempt(job, handler);
+      Throwable failure = client.traces.attempt(job, handler);
       running.remove(job);
       job.session.claims.remove(job);
       // The handler may have left an interrupt, or something that sends one later.
@@ -291,7 +292,9 @@ public final class Worker {
       fail(job, failure);
     } else {
       try {
-        if (failure instanceof Snooze snooze) {
+        if (failure instanceof Snooze snooze && snooze.isForGroup) {
+          job.snoozeGroup(snooze.millis);
+        } else if (failure instanceof Snooze snooze) {
           job.snooze(snooze.millis);
         } else {
           complete(job);

@@ -178,7 +178,7 @@ class JobStatusTest {
   }
 
   @Test
-  void beforeTheUpgradeOnlyTheSearchFails(@TempDir Path directory) throws Exception {
+  void beforeTheUpgradeOnlyNewCallsFail(@TempDir Path directory) throws Exception {
     try (var server = new LoneServer(directory, "--hold-upgrade");
         Client client = server.connect()) {
       JobQueue queue = client.queue("held");
@@ -205,6 +205,9 @@ class JobStatusTest {
       ref.result();
       assertGone(client.queue("other").job(ref.number()));
       assertTrue(queue.job(queue.put("")).cancel());
+      assertEquals("UPGRADE_UNFINISHED", reasonOf(() -> queue.pauseGroup("a")));
+      assertEquals(
+          "UPGRADE_UNFINISHED", reasonOf(client.worker(List.of("a", "b"), 1, handler)::run));
       assertEquals("UPGRADE_UNFINISHED", reasonOf(() -> queue.find(FINISHED, 1)));
     }
   }

@@ -16,7 +16,7 @@ import java.util.stream.Stream;
 /** Builds the complete classes that the documentation shows. */
 final class Pages {
   private static final Pattern BLOCK = Pattern.compile("(?ms)^```java\n(.*?)^```");
-  private static final Pattern CLASS = Pattern.compile("(?m)^(?:public )?class (\\w+)");
+  private static final Pattern CLASS = Pattern.compile("(?m)^(?:public )?(?:class|record) (\\w+)");
 
   private Pages() {}
 

@@ -11,12 +11,16 @@ import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
 import java.io.File;
 import java.io.IOException;
+import java.net.URL;
+import java.net.URLClassLoader;
+import java.net.http.HttpClient;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.HashSet;
 import java.util.List;
+import java.util.Map;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -81,6 +85,34 @@ class ReadmeTest {
     process.waitFor();
     assertEquals("SHUTDOWN after row " + exportedRows(export), process.inputReader().readLine());
     assertEquals(1, exports.stats().ready());
+  }
+
+  @Test
+  void retryAfterPausesOneCustomerAndADrainSkipsThat(TestCluster cluster, Client client)
+      throws Exception {
+    JobQueue hooks = client.queue("hooks");
+    try (var customers = new Customers();
+        var loader = new URLClassLoader(new URL[] {classes.toUri().toURL()})) {
+      String path = classes + File.pathSeparator + Pages.jars("conclave|jackson-(?!datatype)");
+      customers.rejectNext("3600");
+      hooks.putAll(List.of(NewJob.of("a1").group("acme"), NewJob.of("a2").group("acme")));
+      launch(cluster, "-cp", path, "Webhooks", "" + customers.url(), "" + customers.url());
+      customers.expect("a1");
+      hooks.putAll(List.of(NewJob.of("b1").group("bolt"), NewJob.of("b2").group("bolt")));
+      customers.expect("b1", "b2");
+      process.destroy();
+      process.waitFor();
+      assertTrue(hooks.group("acme").orElseThrow().timeLeft().orElseThrow().toMinutes() > 50);
+
+      var recipe = loader.loadClass("Webhooks").getConstructor(HttpClient.class, Map.class);
+      var handler =
+          (Worker.Handler)
+              recipe.newInstance(HttpClient.newHttpClient(), Map.of("acme", customers.url()));
+      customers.rejectNext("Fri, 31 Dec 2100 23:59:59 GMT");
+      customers.rejectNext("soon");
+      assertEquals("2 completed, 0 failed: []", Testing.drain(hooks, handler).toString());
+      customers.expect("a1", "a1", "a1", "a2");
+    }
   }
 
   @Test
